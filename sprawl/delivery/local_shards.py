@@ -96,7 +96,7 @@ class LocalShards:
         self._delivery: Final = delivery
         self._records: Final = records
         self._leaders: Final = leaders
-        assert delivery.edge is not None, "the edge is there before the cluster"
+        assert delivery.edge is not None, "the server starts before the cluster"
         self._edge: Final = delivery.edge
         self._read: Final = read
         self._learn: Final = learn

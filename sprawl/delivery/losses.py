@@ -1,7 +1,7 @@
 """Predict when retention or memory eviction will delete a subscription's unsettled messages.
 
-Predictions are stored in ``LiveSubscription.loss``. Each step checks a bounded number of partitions. A warning
-is logged once per subscription, and again only after it has recovered.
+Predictions are stored in ``LiveSubscription.loss``. Each step checks a bounded number of
+partitions. A warning is logged once per subscription, and again only after it has recovered.
 """
 
 import logging

@@ -398,7 +398,7 @@ class RemoteShards:
     def check_leases(self, done: Callable[[int], None]) -> None:
         """Ask the other leaders when their last lease ends, and pass that time to ``done``.
 
-        The time is 0 if there is no lease, and at least the current time if a leader is unreachable.
+        The time is 0 if there is no lease, and at least now if a leader is unreachable.
         """
         ends = [0]
 

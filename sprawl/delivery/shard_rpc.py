@@ -34,7 +34,7 @@ Position = tuple[tuple[_U64, Annotated[int, Meta(ge=0, lt=2**16)]], _I63, _I63]
 
 
 KeyReport = tuple[_U64, list[Annotated[int, Meta(ge=0, lt=2**16)]], _I63, list[tuple[_I63, _U64]]]
-"""Topic id, partitions, the time up to which it is complete, and (append time, hash) of unsettled keys."""
+"""Topic id, partitions, complete-until time, and (append time, hash) of unsettled keys."""
 
 
 class Directive(Struct, frozen=True, array_like=True):

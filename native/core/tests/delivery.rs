@@ -1,8 +1,8 @@
-//! A subscription's progress against what was promised, under random consumers, clocks and restarts.
+//! Model-based tests of `Progress` with random consumers, clocks and restarts.
 //!
-//! Held after each step: a record is given only when it was not settled, when nobody has it, and when all earlier records of its
-//! key are settled; an ack works once. At the end every record is settled. A restart goes on from the state that was written when
-//! the last verdict was answered: what was only given since may be given again.
+//! A record may be delivered only if it is unsettled, not leased, and next in key order. An ack
+//! succeeds once, and every record is eventually settled. A restart resumes from the state saved at
+//! the last acknowledgement, so later deliveries may repeat.
 
 use proptest::prelude::*;
 use sprawl_core::delivery::progress::{Cause, Offer, Policy, Progress, Stale};
@@ -23,12 +23,12 @@ enum Op {
     Term(usize),
     Bury,
     Wait(i64),
-    /// All that one consumer has.
+    /// Acknowledge everything leased to one consumer.
     AckAll(u32),
     Restart,
-    /// A restart from what was written before the last so many verdicts, of which nobody was told that they count.
+    /// Restart without the last n acknowledgements, which were never confirmed.
     Cut(usize),
-    /// The order of keys begins to matter, or does so no more.
+    /// Toggle key order.
     Order,
 }
 
@@ -66,22 +66,22 @@ struct Twin {
     written: Vec<u8>,
     now_ns: i64,
     tokens: Vec<Token>,
-    /// Until when somebody has a record, in this life.
+    /// Expiry of each lease granted since the last restart.
     delivered: BTreeMap<u64, i64>,
-    /// Who has it, and the bytes it took; nobody knows of those that an earlier life gave.
+    /// Consumer and size of each lease granted since the last restart.
     shares: BTreeMap<u64, (u32, u32)>,
     given_up: BTreeSet<u64>,
-    /// Before when records are not to be given again, in whatever life.
+    /// Retry deadlines, which must survive restarts.
     due: BTreeMap<u64, i64>,
     is_settled: Vec<bool>,
-    /// Below which offset an earlier life had given records, and when the last of their leases ends; as written, too.
+    /// End offset and last expiry of leases from before the restart, currently and as persisted.
     leased: (u64, i64),
     written_leased: (u64, i64),
-    /// What was written in this life.
+    /// States persisted since the last restart.
     earlier: Vec<Earlier>,
 }
 
-/// A state, and what held when it was written.
+/// A persisted state and the model at that time.
 struct Earlier {
     written: Vec<u8>,
     leased: (u64, i64),
@@ -128,8 +128,8 @@ impl Twin {
         });
     }
 
-    /// Finds what waited behind more of its key than is remembered.
-    fn look_again(&mut self) {
+    /// Rescans for evicted held records.
+    fn rescan(&mut self) {
         while let Some(at) = self.progress.rescan_from() {
             if at < self.progress.next() {
                 self.progress.offer_rescanned(&self.policy, at, self.keys[at as usize]);
@@ -139,7 +139,7 @@ impl Twin {
     }
 
     fn look(&mut self) {
-        self.look_again();
+        self.rescan();
         let next = self.progress.next();
         if self.progress.has_room(&self.policy) && (next as usize) < self.keys.len() {
             let leases = |progress: &Progress| progress.clone().expire(&self.policy, i64::MAX);
@@ -147,7 +147,7 @@ impl Twin {
             let offer = self.progress.offer(&self.policy, next, self.keys[next as usize], self.now_ns);
             if leases(&self.progress) > before {
                 // Its last attempt was running: it may still be acknowledged.
-                assert!(next < self.leased.0 && self.leased.1 > 0, "nobody had record {next}");
+                assert!(next < self.leased.0 && self.leased.1 > 0, "record {next} was not leased");
                 self.delivered.insert(next, self.leased.1);
             }
             assert_eq!(offer == Offer::Settled, self.is_settled[next as usize], "record {next}");
@@ -165,7 +165,7 @@ impl Twin {
         }
     }
 
-    /// Whether an earlier record of its key is open.
+    /// Returns `true` if an earlier record with the same key is open.
     fn is_behind(&self, offset: u64) -> bool {
         let (at, key) = (offset as usize, self.keys[offset as usize]);
         key != 0 && (0..at).any(|before| self.keys[before] == key && !self.is_settled[before])
@@ -175,7 +175,7 @@ impl Twin {
         let Some(offset) = self.progress.first_ready(0) else { return };
         let at = offset as usize;
         assert!(!self.is_settled[at], "record {offset} is given after it was settled");
-        assert!(!self.delivered.contains_key(&offset), "record {offset} is somebody's");
+        assert!(!self.delivered.contains_key(&offset), "record {offset} is already leased");
         assert!(!self.given_up.contains(&offset), "record {offset} is given after a consumer gave it up");
         let due_ns = self.due.get(&offset).copied().unwrap_or_default();
         assert!(due_ns <= self.now_ns, "record {offset} is given before its time");
@@ -211,7 +211,7 @@ impl Twin {
                 let Some(Token { offset, attempt, .. }) = self.token(at) else { return };
                 let (policy, now_ns) = (self.policy.clone(), self.now_ns);
                 if self.progress.nack(&policy, offset, attempt, delay_ns, now_ns).is_ok() {
-                    self.delivered.remove(&offset).expect("only what is somebody's is given back");
+                    self.delivered.remove(&offset).expect("only leased records can be returned");
                     // Without a delay it waits for the first step of the schedule at least.
                     self.due.insert(offset, now_ns + delay_ns.unwrap_or(policy.retry_ns[0]));
                     self.write();
@@ -222,7 +222,7 @@ impl Twin {
                 let (policy, now_ns) = (self.policy.clone(), self.now_ns);
                 let dead_count = self.progress.dead_count();
                 if self.progress.defer(&policy, offset, attempt, delay_ns, now_ns).is_ok() {
-                    self.delivered.remove(&offset).expect("only what is somebody's is given back");
+                    self.delivered.remove(&offset).expect("only leased records can be returned");
                     assert_eq!(self.progress.dead_count(), dead_count, "no attempt was used up");
                     self.due.insert(offset, now_ns + delay_ns);
                     self.write();
@@ -295,7 +295,7 @@ impl Twin {
                 self.leased = self.written_leased;
             }
         }
-        // Each record that was given is released once, as what it was given.
+        // Each delivery is released exactly once, with its consumer and size.
         let mut released: Vec<_> = self.progress.take_released().collect();
         released.sort_unstable();
         let mut gone = vec![];
@@ -322,14 +322,14 @@ proptest! {
         drops_oldest in any::<bool>(),
         ops in prop::collection::vec(op(), 1..200),
     ) {
-        // Who drops the oldest never has so many.
+        // `drop_oldest` never reaches the held limit.
         let held_max = if drops_oldest { 99 } else { held_max };
         let policy = Policy { in_flight_max, held_max, by_key, retry_ns: vec![5, 20], attempts_max, drops_oldest };
         let mut twin = Twin::new(policy, keys);
         for op in ops {
             twin.apply(op);
         }
-        // A consumer that does all it is given finishes everything.
+        // A consumer that acks everything drains the partition.
         for _ in 0..4 * twin.keys.len() + 4 {
             twin.apply(Op::Wait(100));
             twin.apply(Op::Bury);
@@ -344,7 +344,7 @@ proptest! {
     }
 
     #[test]
-    fn no_bytes_make_a_progress_that_panics(bytes in prop::collection::vec(any::<u8>(), 0..80)) {
+    fn decoding_arbitrary_bytes_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..80)) {
         if let Some(progress) = Progress::decode(&bytes) {
             let policy = Policy { in_flight_max: 9, held_max: 99, by_key: true, retry_ns: vec![], attempts_max: 0, drops_oldest: false };
             prop_assert!(Progress::decode(&progress.encode(&policy)).is_some());
@@ -371,11 +371,11 @@ fn the_largest_progress_fits_a_record() {
             let attempt = progress.deliver(at * far, 1, 1).delivered;
             progress.defer(&policy, at * far, attempt, 0, 0).unwrap();
         }
-        // Each waits for another time.
+        // Use a distinct deadline for each record.
         let attempt = progress.deliver(at * far, 1, 1).delivered;
         progress.defer(&policy, at * far, attempt, i64::MAX - at as i64 - 1, 1).unwrap();
     }
-    // Acks for what an earlier life gave.
+    // Ack deliveries from before the restart.
     let next = progress.next();
     let early = SUBSCRIPTION_IN_FLIGHT_MAX as u64;
     assert!((0..early).all(|at| progress.ack(next + at * far, 1, 9, 0).is_ok()));
@@ -399,7 +399,7 @@ fn one_in_flight(policy: &Policy) -> Progress {
 }
 
 #[test]
-fn what_waits_for_a_record_is_given_though_that_one_is_gone_after_a_restart() {
+fn held_record_is_delivered_if_its_predecessor_vanishes_in_a_restart() {
     let policy = Policy {
         in_flight_max: 9,
         held_max: 99,
@@ -408,7 +408,7 @@ fn what_waits_for_a_record_is_given_though_that_one_is_gone_after_a_restart() {
         attempts_max: 0,
         drops_oldest: false,
     };
-    // Its lifetime is over, or a new filter does not take it.
+    // The record expired, or a new filter excludes it.
     let mut progress = one_in_flight(&policy);
     progress.skip(0, 1);
     assert_eq!([(1, 2), (2, 0)].map(|(at, key)| progress.offer(&policy, at, key, 0)), [Offer::Settled; 2]);
@@ -416,7 +416,8 @@ fn what_waits_for_a_record_is_given_though_that_one_is_gone_after_a_restart() {
     assert_eq!(progress.offer(&policy, 3, 1, 0), Offer::Ready);
     again.offer(&policy, 0, 1, 0);
     assert_eq!(again.offer(&policy, 3, 1, 0), Offer::Ready);
-    // Retention took it: any record with a key may have waited for it, also in the life after the next.
+    // Retention deleted it, so any keyed record may have been held by it, even after another
+    // restart.
     let mut progress = one_in_flight(&policy);
     for _ in 0..2 {
         progress.settle_below(1);
@@ -426,8 +427,9 @@ fn what_waits_for_a_record_is_given_though_that_one_is_gone_after_a_restart() {
     }
 }
 
-/// Of twelve records of a key, of which eight may be remembered: which were given, and how many are gone. One could not be read when
-/// it was looked at first, another is over by the second time.
+/// Delivers twelve records of one key with a held limit of eight, and returns the delivered offsets
+/// and the lost count. One record is unreadable in the first scan; another expires before the
+/// rescan.
 fn given_of_a_rest(unread: Option<u64>, over: Option<u64>) -> (Vec<u64>, u64) {
     let policy = Policy {
         in_flight_max: 9,
@@ -461,7 +463,7 @@ fn given_of_a_rest(unread: Option<u64>, over: Option<u64>) -> (Vec<u64>, u64) {
 }
 
 #[test]
-fn a_rest_ends_behind_its_last_record_however_many_are_found() {
+fn rescan_ends_at_the_last_evicted_offset() {
     let all_but = |one| (0..12).filter(|offset| *offset != one).collect::<Vec<_>>();
     assert_eq!(given_of_a_rest(None, None), (all_but(12), 0));
     assert_eq!(given_of_a_rest(Some(10), None), (all_but(12), 0));
@@ -470,7 +472,7 @@ fn a_rest_ends_behind_its_last_record_however_many_are_found() {
 }
 
 #[test]
-fn what_is_settled_out_of_order_stays_so_when_keys_matter_no_more() {
+fn out_of_order_acks_survive_disabling_key_order() {
     let keyed = Policy {
         in_flight_max: 9,
         held_max: 99,
@@ -483,7 +485,7 @@ fn what_is_settled_out_of_order_stays_so_when_keys_matter_no_more() {
     let mut progress = Progress::new(0);
     (0..4).for_each(|offset| _ = progress.offer(&keyed, offset, 1, 0));
     progress.deliver(0, 9, 1);
-    // The second is settled before the first, and two were not looked at.
+    // The second is settled before the first, and two are not replayed.
     let mut progress = Progress::decode(&progress.encode(&keyed)).unwrap();
     assert_eq!([0, 1].map(|offset| progress.offer(&free, offset, 1, 0)), [Offer::Ready; 2]);
     let attempt = progress.deliver(1, 9, 1).delivered;
@@ -502,7 +504,7 @@ fn what_is_settled_out_of_order_stays_so_when_keys_matter_no_more() {
 }
 
 #[test]
-fn what_a_consumer_gave_up_is_not_given_when_keys_begin_to_matter() {
+fn terminated_record_stays_dead_when_key_order_is_enabled() {
     let free = Policy {
         in_flight_max: 9,
         held_max: 99,
@@ -519,7 +521,7 @@ fn what_a_consumer_gave_up_is_not_given_when_keys_begin_to_matter() {
     }
     progress.terminate(1, 1).unwrap();
     let mut state = progress.encode(&free);
-    // It waits for the first one, as long as that takes.
+    // It stays held behind the first record.
     for _ in 0..2 {
         progress = Progress::decode(&state).unwrap();
         let offers = [0, 1, 2].map(|offset| progress.offer(&keyed, offset, 1, 0));
@@ -533,7 +535,7 @@ fn what_a_consumer_gave_up_is_not_given_when_keys_begin_to_matter() {
 }
 
 #[test]
-fn only_what_is_dead_is_buried() {
+fn settle_dead_ignores_live_records() {
     let policy = Policy {
         in_flight_max: 9,
         held_max: 99,
@@ -553,7 +555,7 @@ fn only_what_is_dead_is_buried() {
 }
 
 #[test]
-fn an_attempt_that_was_over_before_a_restart_is_over_after_it() {
+fn ended_attempt_stays_stale_after_a_restart() {
     let policy = Policy {
         in_flight_max: 9,
         held_max: 99,
@@ -571,12 +573,12 @@ fn an_attempt_that_was_over_before_a_restart_is_over_after_it() {
     progress.terminate(1, 1).unwrap();
     let mut progress = Progress::decode(&progress.encode(&policy)).unwrap();
     assert!(progress.ack(0, 1, 9, 1).is_err() && progress.ack(1, 1, 9, 1).is_err());
-    // Given after that was written.
+    // Delivered after the state was saved.
     progress.ack(0, 2, 9, 1).unwrap();
 }
 
 #[test]
-fn an_attempt_that_nobody_made_costs_none() {
+fn deferred_attempt_is_not_counted() {
     let policy = Policy {
         in_flight_max: 9,
         held_max: 99,
@@ -591,7 +593,7 @@ fn an_attempt_that_nobody_made_costs_none() {
         let attempts = progress.deliver(0, 9, 1);
         assert_eq!((attempts.delivered, attempts.count()), (delivered, 1));
         progress.defer(&policy, 0, delivered, 0, 0).unwrap();
-        // Said again, it is about an attempt that is over.
+        // Repeating the deferral is stale.
         assert!(progress.defer(&policy, 0, delivered, 0, 0).is_err());
         progress = Progress::decode(&progress.encode(&policy)).unwrap();
         assert_eq!(progress.offer(&policy, 0, 1, 0), Offer::Ready);
@@ -602,7 +604,7 @@ fn an_attempt_that_nobody_made_costs_none() {
 }
 
 #[test]
-fn the_last_attempt_lasts_as_long_as_its_lease_also_after_a_restart() {
+fn last_attempt_keeps_its_lease_after_a_restart() {
     let policy = Policy {
         in_flight_max: 9,
         held_max: 99,
@@ -620,7 +622,7 @@ fn the_last_attempt_lasts_as_long_as_its_lease_also_after_a_restart() {
         assert_eq!(progress.offer(&policy, 0, 0, 0), Offer::Blocked);
         progress
     };
-    // Also when nobody has looked at it yet, and by the end that the ack id does not know.
+    // This also holds before replay, and for an extension that the ack id does not reflect.
     let mut early = Progress::decode(&before.encode(&policy)).unwrap();
     assert!(early.clone().ack(0, attempt, 9, 20).is_err());
     early.ack(0, attempt, 9, 19).unwrap();
@@ -634,7 +636,7 @@ fn the_last_attempt_lasts_as_long_as_its_lease_also_after_a_restart() {
 }
 
 #[test]
-fn whoever_has_a_record_for_the_last_time_may_settle_it_though_it_waits_for_its_key() {
+fn held_record_can_be_acked_during_its_last_attempt() {
     let free = Policy {
         in_flight_max: 9,
         held_max: 99,
@@ -647,7 +649,7 @@ fn whoever_has_a_record_for_the_last_time_may_settle_it_though_it_waits_for_its_
     let mut before = Progress::new(0);
     (0..4).for_each(|offset| _ = before.offer(&free, offset, 1, 0));
     (1..3).for_each(|offset| _ = before.deliver(offset, 9, 1));
-    // As long as the lease lasts, and in each life.
+    // This holds for the whole lease, across restarts.
     let life = |mut progress: Progress| {
         progress = Progress::decode(&progress.encode(&keyed)).unwrap();
         let offers = [0, 1, 2, 3].map(|offset| progress.offer(&keyed, offset, 1, 0));
@@ -662,13 +664,13 @@ fn whoever_has_a_record_for_the_last_time_may_settle_it_though_it_waits_for_its_
     let mut again = Progress::decode(&progress.encode(&keyed)).unwrap();
     let offers = [0, 1, 2, 3].map(|offset| again.offer(&keyed, offset, 1, 0));
     assert_eq!(offers, [Offer::Ready, Offer::Settled, Offer::Blocked, Offer::Blocked]);
-    // Its key is free, and it is still somebody's.
+    // Its key is unblocked, but it is still leased.
     progress.settle(0);
     assert_eq!((progress.first_ready(0), progress.due_ns()), (None, 9));
     progress.ack(2, 1, 9, 8).unwrap();
     assert_eq!(progress.first_ready(0), Some(3));
 
-    // Nobody tried the one, the other is not settled in time.
+    // One record is deferred and the other times out.
     let mut progress = held;
     progress.defer(&keyed, 1, 1, 0, 8).unwrap();
     assert_eq!((progress.expire(&keyed, 9), progress.first_ready(0), progress.dead_count()), (1, Some(0), 0));
@@ -680,7 +682,7 @@ fn whoever_has_a_record_for_the_last_time_may_settle_it_though_it_waits_for_its_
 }
 
 #[test]
-fn what_is_dead_is_not_dropped_before_it_is_stored() {
+fn drop_oldest_keeps_dead_records() {
     let policy = Policy {
         in_flight_max: 2,
         held_max: 99,
@@ -703,7 +705,7 @@ fn what_is_dead_is_not_dropped_before_it_is_stored() {
 }
 
 #[test]
-fn an_ack_lasts_though_that_of_an_earlier_record_of_its_key_was_lost() {
+fn ack_survives_the_loss_of_an_earlier_ack_for_its_key() {
     let policy = Policy {
         in_flight_max: 9,
         held_max: 99,
@@ -717,7 +719,7 @@ fn an_ack_lasts_though_that_of_an_earlier_record_of_its_key_was_lost() {
         let offers: Vec<_> = (progress.next()..4).map(|at| progress.offer(&policy, at, 1, 0)).collect();
         (progress, offers)
     };
-    // A life of which nothing lasted gave three, one after another.
+    // Three records were delivered in order before a restart that lost all state.
     let mut progress = Progress::new(0);
     (1..3).for_each(|offset| progress.ack(offset, 1, 9, 0).unwrap());
     for _ in 0..3 {

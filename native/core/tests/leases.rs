@@ -1,7 +1,7 @@
-//! Leases that go from leader to leader, under random consumers and clocks.
+//! Model-based tests of leases across leader changes.
 //!
-//! Held after each step: every verdict on a lease that runs counts, whether the present leader has looked at its record or not; no
-//! record is given before its lease ends; none stays in flight beyond the second in which that does, however often it moves.
+//! Every action on a valid lease succeeds, even before the new leader has replayed its record. No
+//! record is redelivered early, and no lease outlasts the second in which it expires.
 
 use proptest::prelude::*;
 use sprawl_core::delivery::progress::{Policy, Progress};
@@ -62,9 +62,9 @@ struct Twin {
     keys: Vec<u64>,
     progress: Progress,
     now_ns: i64,
-    /// Attempt and end, as its consumer was told.
+    /// Attempt number and expiry, as reported to the consumer.
     leases: BTreeMap<u64, (u16, i64)>,
-    /// Those of them that another leader gave.
+    /// Leases granted by a previous leader.
     inherited: BTreeSet<u64>,
     settled: BTreeSet<u64>,
 }
@@ -87,7 +87,7 @@ impl Twin {
             }
         }
         for offset in self.progress.dead().map(|(offset, ..)| offset).collect::<Vec<_>>() {
-            assert!(!self.leases.contains_key(&offset), "record {offset} is somebody's");
+            assert!(!self.leases.contains_key(&offset), "record {offset} is already leased");
             assert!(self.progress.settle_dead(offset));
             self.settled.insert(offset);
         }
@@ -100,7 +100,11 @@ impl Twin {
         let Some(offset) = self.progress.first_ready(0) else { return };
         assert!(!self.settled.contains(&offset), "record {offset} is settled");
         let attempt = self.progress.deliver(offset, until_ns, 1).delivered;
-        assert_eq!(self.leases.insert(offset, (attempt, until_ns)), None, "record {offset} is somebody's");
+        assert_eq!(
+            self.leases.insert(offset, (attempt, until_ns)),
+            None,
+            "record {offset} is already leased"
+        );
     }
 
     fn say(&mut self, at: usize, action: AckAction) {
@@ -126,7 +130,7 @@ impl Twin {
         }
     }
 
-    /// Up to a whole second, when rounded ends are over, too.
+    /// Advances to a whole second, so that rounded expiries have passed too.
     fn wait(&mut self, ns: i64) {
         let is_open =
             |twin: &Self| twin.leases.values().filter(|(_, until_ns)| *until_ns > twin.now_ns).count();
@@ -145,7 +149,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 1_000, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_lease_lasts_as_long_whoever_leads(
+    fn lease_duration_survives_leader_changes(
         keys in prop::collection::vec(0..5_u64, 1..20),
         by_key in any::<bool>(),
         attempts_max in 0..3_u16,
@@ -173,7 +177,7 @@ proptest! {
     }
 
     #[test]
-    fn no_bytes_make_a_lease_longer_than_the_last_one(bytes in prop::collection::vec(any::<u8>(), 0..30)) {
+    fn arbitrary_bytes_cannot_extend_leases(bytes in prop::collection::vec(any::<u8>(), 0..30)) {
         let policy = policy(false, 0);
         let (state, leases) = leased(&policy, &[5, 60]).encode_with_leases(&policy);
         let record = [&leases.expect("they differ")[..9], &bytes].concat();
@@ -183,7 +187,7 @@ proptest! {
     }
 }
 
-/// Records that are in flight for so many seconds.
+/// Builds a state with one in-flight record per lease duration.
 fn leased(policy: &Policy, leases_s: &[i64]) -> Progress {
     let mut progress = Progress::new(0);
     for (offset, lease_s) in (0..).zip(leases_s) {
@@ -194,7 +198,7 @@ fn leased(policy: &Policy, leases_s: &[i64]) -> Progress {
 }
 
 #[test]
-fn leases_of_one_second_need_no_record() {
+fn leases_ending_in_the_same_second_need_no_record() {
     let policy = policy(false, 0);
     let progress = leased(&policy, &[30, 30, 30]);
     assert_eq!(progress.encode_with_leases(&policy).1, None);
@@ -202,7 +206,7 @@ fn leases_of_one_second_need_no_record() {
 }
 
 #[test]
-fn a_record_from_before_an_earlier_version_led_ends_no_lease() {
+fn outdated_lease_record_shortens_no_lease() {
     let policy = policy(false, 0);
     let mut progress = leased(&policy, &[5, 60]);
     let leases = progress.encode_with_leases(&policy).1.expect("they differ");
@@ -212,7 +216,7 @@ fn a_record_from_before_an_earlier_version_led_ends_no_lease() {
 }
 
 #[test]
-fn the_most_leases_fit_a_record() {
+fn maximum_leases_fit_a_record() {
     let policy = Policy { in_flight_max: SUBSCRIPTION_IN_FLIGHT_MAX, ..policy(false, 0) };
     let mut progress = Progress::new(0);
     for at in 0..SUBSCRIPTION_IN_FLIGHT_MAX as u64 {

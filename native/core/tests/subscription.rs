@@ -1,8 +1,7 @@
-//! A subscription over many partitions against a list of records, under random publishes, consumers, clocks and restarts.
+//! Model-based tests of a multi-partition subscription with random operations and restarts.
 //!
-//! Held after each step: what a pull gives is free to be given, and a pull that was not full leaves nothing that is; so no
-//! partition is forgotten by the lines in which they stand. What is dead is listed until it is buried. Where the subscription
-//! holds retention, that takes what is settled and nothing else.
+//! A pull returns only deliverable records, and all of them unless it hits a limit. Dead records
+//! stay listed until settled. With a hold, retention deletes only settled records.
 
 #[path = "subscription/queue_model.rs"]
 mod queue_model;
@@ -29,7 +28,7 @@ const LEASE: i64 = 30 * SECOND;
 const RETRY: i64 = 5 * SECOND;
 const NAMES: [&str; 5] = ["jobs.a", "jobs.b", "jobs.c", "other", "jobs.d.e"];
 const PARTITIONS: u32 = 2;
-/// What retention leaves of a partition, where it is held.
+/// Per-partition retention count in tests with a hold.
 const RETAINED: u64 = 2;
 
 #[derive(Clone, Copy, Debug)]
@@ -50,7 +49,7 @@ enum Op {
     },
     AckAll,
     Bury,
-    /// Back or on to a record; `by_cursor` or by its offset.
+    /// Seek to a record, by cursor or by offset.
     Seek {
         which: usize,
         by_cursor: bool,
@@ -93,7 +92,7 @@ fn op() -> impl Strategy<Value = Op> {
     ]
 }
 
-/// What goes on around few keys, of which more wait than are remembered and some do not last.
+/// Generates operations on a few keys that overflow the held limit, with some TTLs.
 fn op_of_a_key() -> impl Strategy<Value = Op> {
     let ttl_s = prop_oneof![Just(None), (1..60u32).prop_map(Some)];
     let action = prop_oneof![9 => Just(AckAction::Ack), 1 => Just(AckAction::Nack(None))];
@@ -109,7 +108,7 @@ fn op_of_a_key() -> impl Strategy<Value = Op> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fate {
     Free,
-    /// A consumer has it for its n-th time, until then.
+    /// Leased to a consumer.
     Taken {
         until_ns: i64,
         consumer: u32,
@@ -129,14 +128,14 @@ type Place = (u64, u16, u64);
 struct Token {
     ack_id: Vec<u8>,
     id: AckId,
-    /// An earlier life gave it; and whether it was over then.
+    /// Whether it was issued before the last restart, and whether it had already ended then.
     is_old: bool,
     is_over: bool,
-    /// Its partition began anew since.
+    /// Whether a seek has invalidated it.
     is_revoked: bool,
 }
 
-struct Desk {
+struct Harness {
     log: Log,
     clock: Clock,
     encoded: Encoded,
@@ -144,15 +143,15 @@ struct Desk {
     policy: Policy,
     subscription: Subscription,
     now_ns: i64,
-    /// Whether it goes on from what an earlier life left, and need not have looked at all of it.
+    /// Whether restored state may still be awaiting replay.
     is_resumed: bool,
     consumer: u32,
     records: BTreeMap<Place, (Option<u8>, Fate)>,
-    /// When the lifetime of a record is over, if it has one.
+    /// TTL expiry of each record that has one.
     ends: BTreeMap<Place, i64>,
     dropped: u64,
     is_holding: bool,
-    /// The attempt in which each record was last given, and the bytes it took.
+    /// Attempt number and size of each record's last delivery.
     last: BTreeMap<Place, (u16, u64)>,
     delivered: Vec<Token>,
 }
@@ -165,7 +164,7 @@ fn subscription(log: &Log, policy: &Policy) -> Subscription {
     made
 }
 
-impl Desk {
+impl Harness {
     fn new(in_flight_max: usize, by_key: bool, drops_oldest: bool) -> Self {
         Self::with_held(in_flight_max, 99, by_key, drops_oldest)
     }
@@ -208,7 +207,7 @@ impl Desk {
         self.log.part(self.log.known_part(topic_id, partition).unwrap()).low
     }
 
-    /// What retention took was settled.
+    /// Checks that retention deleted only settled records.
     fn check_kept(&self) {
         for ((topic_id, partition, offset), (_, fate)) in &self.records {
             assert!(
@@ -219,8 +218,8 @@ impl Desk {
         assert_eq!(self.subscription.counts().totals.lost, 0);
     }
 
-    /// What nobody has and does not last any longer is settled.
-    fn lapse(&mut self) {
+    /// Settles expired records that are not leased.
+    fn expire_ttls(&mut self) {
         for (place, _) in self.ends.iter().filter(|(_, end_ns)| **end_ns <= self.now_ns) {
             let (_, fate) = self.records.get_mut(place).unwrap();
             if matches!(fate, Fate::Free | Fate::Waiting { .. }) {
@@ -229,10 +228,10 @@ impl Desk {
         }
     }
 
-    /// Once it knows how far all is settled, retention takes everything up to there that is too much.
+    /// Advances the hold and checks that retention deletes the excess below it.
     fn retire(&mut self) {
         self.subscription.take_states(true, false);
-        assert!(!self.subscription.advance_hold(&mut self.log, 0), "nobody waits for a disk");
+        assert!(!self.subscription.advance_hold(&mut self.log, 0), "no sync is pending");
         assert!(!self.log.sweep(self.now_ns));
         for at in self.subscription.partition_stats(&self.log, 0, usize::MAX) {
             let low = self.low(self.log.topics().get(at.topic).id, at.partition);
@@ -246,7 +245,7 @@ impl Desk {
         self.log.topics().get(topic).deleted_ns == 0
     }
 
-    /// Whether a record may be given: nobody has it, and all before it of its key are settled.
+    /// Returns `true` if a record is not leased and is next in key order.
     fn is_free(&self, place: Place) -> bool {
         let (key, fate) = self.records[&place];
         let (topic_id, partition, offset) = place;
@@ -263,7 +262,7 @@ impl Desk {
         open < self.policy.in_flight_max || self.policy.drops_oldest
     }
 
-    /// Newer records took the place of older ones: all up to there are settled.
+    /// Settles the records that `drop_oldest` displaced.
     fn drop_oldest(&mut self) {
         let mut count = 0;
         for (topic_id, partition, _, to, why) in self.subscription.take_gaps() {
@@ -277,7 +276,7 @@ impl Desk {
         assert_eq!(self.subscription.counts().totals.dropped, self.dropped);
     }
 
-    /// With `drops_oldest` no partition has more that is not settled than may be, once somebody asked.
+    /// Checks that `drop_oldest` keeps each partition within its limit after a pull.
     fn check_bound(&self) {
         let mut counts = BTreeMap::<(u64, u16), usize>::new();
         for ((topic_id, partition, _), (_, fate)) in &self.records {
@@ -288,8 +287,8 @@ impl Desk {
         assert!(counts.values().all(|count| *count <= self.policy.in_flight_max), "{counts:?}");
     }
 
-    /// What the subscription says that consumers have against the list.
-    fn check_shares(&self) {
+    /// Compares per-consumer in-flight counts with the model.
+    fn check_in_flight(&self) {
         let mut shares = BTreeMap::<u32, (u64, u64)>::new();
         for (place, (_, fate)) in &self.records {
             if let Fate::Taken { consumer, .. } = fate {
@@ -341,8 +340,8 @@ impl Desk {
         delivered.messages
     }
 
-    /// What the subscription says of its partitions against the list.
-    fn check_standings(&self) {
+    /// Compares partition stats with the model.
+    fn check_stats(&self) {
         let (log, subscription) = (&self.log, &self.subscription);
         let count = subscription.partitions_count();
         let (mut in_flight, mut backlog) = (0, 0);
@@ -369,7 +368,7 @@ impl Desk {
     }
 
     fn say(&mut self, which: usize, action: AckAction) {
-        // What is dead is not dropped, so then there may be more than the bound.
+        // Dead records are never dropped, so they could exceed the limit.
         if self.delivered.is_empty() || self.policy.drops_oldest && action == AckAction::Term {
             return;
         }
@@ -407,7 +406,7 @@ impl Desk {
 
     fn seek(&mut self, which: usize, by_cursor: bool) {
         if self.is_holding {
-            // A seek seals what is pending, and by that retention may take what is settled until then.
+            // A seek seals pending batches, which can trigger retention.
             self.log.end_tick(self.now_ns);
         }
         let is_kept = |place: &&Place| place.2 >= self.low(place.0, place.1);
@@ -454,7 +453,7 @@ impl Desk {
                 if name.starts_with(b"jobs.") {
                     let place = (self.log.topics().get(topic).id, stored.partition as u16, stored.offset);
                     self.records.insert(place, (key, Fate::Free));
-                    // A batch has one append time: when its first record came.
+                    // All records of a batch have the append time of the first.
                     let append_ns = stored.append_ms * (SECOND / 1_000);
                     self.ends.extend(ttl_s.map(|ttl_s| (place, append_ns + i64::from(ttl_s) * SECOND)));
                 }
@@ -495,7 +494,7 @@ impl Desk {
                 for (_, fate) in self.records.values_mut() {
                     if let Fate::Taken { until_ns, .. } | Fate::Waiting { until_ns } = *fate {
                         if until_ns <= self.now_ns {
-                            // What an earlier life had waiting is due when it was looked at.
+                            // Restored retry deadlines are scheduled only after replay.
                             assert!(is_over || self.is_resumed, "due when a lease or wait is over");
                             *fate = Fate::Free;
                         }
@@ -536,7 +535,7 @@ impl Desk {
                 }
             }
         }
-        self.lapse();
+        self.expire_ttls();
     }
 
     fn was_deleted(&self, topic: usize) -> bool {
@@ -555,7 +554,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 300, max_shrink_iters: 20_000, ..ProptestConfig::default() })]
 
     #[test]
-    fn no_partition_is_forgotten(
+    fn pulls_match_the_model_in_all_partitions(
         in_flight_max in 1..6usize,
         held_max in prop_oneof![1..8usize, Just(99)],
         by_key in any::<bool>(),
@@ -563,108 +562,108 @@ proptest! {
         is_holding in any::<bool>(),
         ops in prop::collection::vec(op(), 1..150),
     ) {
-        // Who drops the oldest never has so many.
+        // `drop_oldest` never reaches the held limit.
         let held_max = if drops_oldest { 99 } else { held_max };
-        let mut desk = Desk::with_held(in_flight_max, held_max, by_key, drops_oldest);
+        let mut harness = Harness::with_held(in_flight_max, held_max, by_key, drops_oldest);
         if is_holding {
-            desk.is_holding = true;
-            desk.subscription.hold(&mut desk.log);
+            harness.is_holding = true;
+            harness.subscription.hold(&mut harness.log);
         }
         for op in ops {
-            desk.apply(op);
-            desk.check_kept();
-            desk.check_standings();
-            desk.check_shares();
+            harness.apply(op);
+            harness.check_kept();
+            harness.check_stats();
+            harness.check_in_flight();
         }
     }
 
     #[test]
-    fn what_waits_for_its_key_is_given_though_others_there_are_over(
+    fn held_records_are_delivered_when_others_expire(
         held_max in 1..20usize,
         ops in prop::collection::vec(op_of_a_key(), 1..150),
     ) {
-        let mut desk = Desk::with_held(9, held_max, true, false);
+        let mut harness = Harness::with_held(9, held_max, true, false);
         for op in ops {
-            desk.apply(op);
-            desk.check_shares();
+            harness.apply(op);
+            harness.check_in_flight();
         }
-        // Whoever takes all that there is settles everything.
-        desk.apply(Op::Wait { seconds: 40 });
-        while desk.pull(1_000, 1 << 20) > 0 {
-            desk.apply(Op::AckAll);
+        // A consumer that acks everything drains the subscription.
+        harness.apply(Op::Wait { seconds: 40 });
+        while harness.pull(1_000, 1 << 20) > 0 {
+            harness.apply(Op::AckAll);
         }
-        let left: Vec<_> = desk.records.iter().filter(|(_, of)| of.1 != Fate::Settled).collect();
+        let left: Vec<_> = harness.records.iter().filter(|(_, of)| of.1 != Fate::Settled).collect();
         prop_assert!(left.is_empty(), "{left:?}");
-        prop_assert_eq!(desk.subscription.backlog(&desk.log, 0, usize::MAX), 0);
+        prop_assert_eq!(harness.subscription.backlog(&harness.log, 0, usize::MAX), 0);
     }
 }
 
 #[test]
-fn what_was_settled_before_a_start_stays_so_where_the_oldest_are_dropped() {
-    let mut desk = Desk::new(9, true, true);
-    (0..3).for_each(|key| desk.apply(Op::Publish { topic: 0, key: Some(key), ttl_s: None }));
-    desk.pull(9, 1 << 20);
+fn acks_survive_a_restart_with_drop_oldest() {
+    let mut harness = Harness::new(9, true, true);
+    (0..3).for_each(|key| harness.apply(Op::Publish { topic: 0, key: Some(key), ttl_s: None }));
+    harness.pull(9, 1 << 20);
     // At least two of three are in one partition. The first one there stays open.
-    let (topic_id, partition, _) = *desk.records.keys().find(|place| place.2 == 1).unwrap();
+    let (topic_id, partition, _) = *harness.records.keys().find(|place| place.2 == 1).unwrap();
     let all = (topic_id, partition, 0)..=(topic_id, partition, u64::MAX);
-    let count = desk.records.range(all).count();
-    for which in 0..desk.delivered.len() {
-        if desk.delivered[which].id.partition == partition && desk.delivered[which].id.offset > 0 {
-            desk.say(which, AckAction::Ack);
+    let count = harness.records.range(all).count();
+    for which in 0..harness.delivered.len() {
+        if harness.delivered[which].id.partition == partition && harness.delivered[which].id.offset > 0 {
+            harness.say(which, AckAction::Ack);
         }
     }
-    // One more than may be open.
-    desk.policy.in_flight_max = count;
-    desk.apply(Op::Restart);
-    let key = desk.records[&(topic_id, partition, 0)].0;
-    desk.apply(Op::Publish { topic: 0, key, ttl_s: None });
-    desk.pull(9, 1 << 20);
-    assert_eq!(desk.subscription.counts().totals.dropped, 0, "fewer are left than may be open");
+    // One more than the in-flight limit.
+    harness.policy.in_flight_max = count;
+    harness.apply(Op::Restart);
+    let key = harness.records[&(topic_id, partition, 0)].0;
+    harness.apply(Op::Publish { topic: 0, key, ttl_s: None });
+    harness.pull(9, 1 << 20);
+    assert_eq!(harness.subscription.counts().totals.dropped, 0, "fewer are left than may be open");
 }
 
 #[test]
-fn what_waited_for_its_key_before_a_start_is_counted_where_it_is_dropped() {
-    let mut desk = Desk::new(2, true, true);
+fn restored_held_records_are_counted_when_dropped() {
+    let mut harness = Harness::new(2, true, true);
     let publish = Op::Publish { topic: 0, key: Some(0), ttl_s: None };
-    (0..2).for_each(|_| desk.apply(publish));
-    assert_eq!(desk.pull(9, 1 << 20), 1);
-    desk.apply(Op::Restart);
-    (0..3).for_each(|_| desk.apply(publish));
-    assert_eq!(desk.pull(9, 1 << 20), 1);
-    assert_eq!(desk.subscription.counts().totals.dropped, 3);
+    (0..2).for_each(|_| harness.apply(publish));
+    assert_eq!(harness.pull(9, 1 << 20), 1);
+    harness.apply(Op::Restart);
+    (0..3).for_each(|_| harness.apply(publish));
+    assert_eq!(harness.pull(9, 1 << 20), 1);
+    assert_eq!(harness.subscription.counts().totals.dropped, 3);
 }
 
 #[test]
-fn what_was_over_when_it_was_looked_at_stands_for_no_record_behind_it() {
-    let mut desk = Desk::with_held(9, 1, true, false);
+fn expired_record_does_not_hide_a_later_one() {
+    let mut harness = Harness::with_held(9, 1, true, false);
     for ttl_s in [None, None, Some(1), None] {
-        desk.apply(Op::Publish { topic: 0, key: Some(0), ttl_s });
+        harness.apply(Op::Publish { topic: 0, key: Some(0), ttl_s });
     }
-    desk.apply(Op::Wait { seconds: 1 });
+    harness.apply(Op::Wait { seconds: 1 });
     for left in [3, 2, 1] {
-        assert_eq!(desk.pull(9, 1 << 20), 1, "{left} are left");
-        desk.apply(Op::AckAll);
+        assert_eq!(harness.pull(9, 1 << 20), 1, "{left} are left");
+        harness.apply(Op::AckAll);
     }
-    assert_eq!(desk.pull(9, 1 << 20), 0);
-    assert_eq!(desk.subscription.counts().totals.lost, 0);
+    assert_eq!(harness.pull(9, 1 << 20), 0);
+    assert_eq!(harness.subscription.counts().totals.lost, 0);
 }
 
 #[test]
-fn a_pull_looks_at_so_much_of_all_partitions_together() {
-    let mut desk = Desk::new(9, true, false);
+fn scan_budget_is_shared_by_all_partitions() {
+    let mut harness = Harness::new(9, true, false);
     let value = vec![7; READ_LOOK_BYTES_MAX / 8];
     for number in 0..12 {
         let name = format!("jobs.{number}");
-        desk.log.put_topic(name.as_bytes(), &Config::default(), desk.now_ns).unwrap();
-        let topic = desk.log.topic(name.as_bytes()).unwrap();
+        harness.log.put_topic(name.as_bytes(), &Config::default(), harness.now_ns).unwrap();
+        let topic = harness.log.topic(name.as_bytes()).unwrap();
         let record = NewRecord { value: &value, ..NewRecord::default() };
-        desk.log.publish(topic, &record, &Options::default(), desk.now_ns).unwrap();
+        harness.log.publish(topic, &record, &Options::default(), harness.now_ns).unwrap();
     }
     let filter = Filter { key: None, headers: vec![(b"is".to_vec(), b"wanted".to_vec())] };
     let patterns = vec!["jobs.>".into()];
-    desk.subscription = Subscription::new(7, patterns, "dead".into(), desk.policy.clone(), filter);
-    desk.subscription.adopt_all(&desk.log);
-    let Desk { log, clock, encoded, keys, subscription, now_ns, .. } = &mut desk;
+    harness.subscription = Subscription::new(7, patterns, "dead".into(), harness.policy.clone(), filter);
+    harness.subscription.adopt_all(&harness.log);
+    let Harness { log, clock, encoded, keys, subscription, now_ns, .. } = &mut harness;
     let ask =
         PullRequest { messages_max: 9, bytes_max: 1 << 20, lease_ns: LEASE, form: Form::Ndjson, consumer: 1 };
     let has_more =
@@ -673,55 +672,55 @@ fn a_pull_looks_at_so_much_of_all_partitions_together() {
 }
 
 #[test]
-fn a_page_from_before_a_seek_does_not_say_where_its_time_begins() {
-    let mut desk = Desk::new(9, true, false);
-    desk.apply(Op::Publish { topic: 0, key: None, ttl_s: None });
-    let (topic_id, partition, _) = *desk.records.keys().next().unwrap();
+fn page_from_before_a_seek_does_not_resolve_its_time() {
+    let mut harness = Harness::new(9, true, false);
+    harness.apply(Op::Publish { topic: 0, key: None, ttl_s: None });
+    let (topic_id, partition, _) = *harness.records.keys().next().unwrap();
     let mut progress = Progress::new(0);
-    progress.since_ns = desk.now_ns;
-    desk.subscription.restore(&desk.log, topic_id, partition, progress);
-    let since = [0, desk.now_ns].map(|since_ns| {
+    progress.since_ns = harness.now_ns;
+    harness.subscription.restore(&harness.log, topic_id, partition, progress);
+    let since = [0, harness.now_ns].map(|since_ns| {
         let want = Want { topic_id, partition, offset: 0, since_ns, end: 1, records: 0 };
         let page = Page::new(&want, 1, vec![], vec![]).unwrap();
-        desk.subscription.feed(&desk.log, Arc::new(page));
-        let states = desk.subscription.states();
+        harness.subscription.feed(&harness.log, Arc::new(page));
+        let states = harness.subscription.states();
         let state = states.iter().find(|state| (state.0, state.1) == (topic_id, partition)).unwrap();
         Progress::decode(&state.2).unwrap().since_ns
     });
-    assert_eq!(since, [desk.now_ns, 0]);
+    assert_eq!(since, [harness.now_ns, 0]);
 }
 
 #[test]
-fn retention_leaves_what_another_start_needs() {
-    let mut desk = Desk::new(99, true, false);
-    desk.is_holding = true;
-    desk.subscription.hold(&mut desk.log);
-    (0..20).for_each(|key| desk.apply(Op::Publish { topic: 0, key: Some(key), ttl_s: None }));
-    desk.pull(99, 1 << 20);
-    for which in 0..desk.delivered.len() {
-        if desk.delivered[which].id.offset > 0 {
-            desk.say(which, AckAction::Ack);
+fn retention_keeps_what_a_replay_needs() {
+    let mut harness = Harness::new(99, true, false);
+    harness.is_holding = true;
+    harness.subscription.hold(&mut harness.log);
+    (0..20).for_each(|key| harness.apply(Op::Publish { topic: 0, key: Some(key), ttl_s: None }));
+    harness.pull(99, 1 << 20);
+    for which in 0..harness.delivered.len() {
+        if harness.delivered[which].id.offset > 0 {
+            harness.say(which, AckAction::Ack);
         }
     }
-    desk.apply(Op::Restart);
-    // The first of one partition is settled before the others there were looked at.
-    assert_eq!(desk.pull(1, 1 << 20), 1);
-    desk.say(desk.delivered.len() - 1, AckAction::Ack);
-    desk.apply(Op::EndTick);
-    desk.apply(Op::Restart);
-    assert_eq!(desk.pull(99, 1 << 20), 1, "that of the other partition");
+    harness.apply(Op::Restart);
+    // Settle a partition's first record before the others are replayed.
+    assert_eq!(harness.pull(1, 1 << 20), 1);
+    harness.say(harness.delivered.len() - 1, AckAction::Ack);
+    harness.apply(Op::EndTick);
+    harness.apply(Op::Restart);
+    assert_eq!(harness.pull(99, 1 << 20), 1, "that of the other partition");
 }
 
-/// A start skipped offsets of an idle topic, the subscription passed over them, and the next start did not skip them.
+/// The subscription passed offsets that one restart skipped but the next did not.
 #[test]
-fn what_comes_below_where_a_subscription_was_is_given_when_nothing_was_there() {
-    let mut desk = Desk::new(9, true, false);
-    desk.apply(Op::Publish { topic: 0, key: Some(1), ttl_s: None });
-    let (&(topic_id, partition, _), of) = desk.records.iter_mut().next().unwrap();
+fn records_below_a_skipped_position_are_delivered() {
+    let mut harness = Harness::new(9, true, false);
+    harness.apply(Op::Publish { topic: 0, key: Some(1), ttl_s: None });
+    let (&(topic_id, partition, _), of) = harness.records.iter_mut().next().unwrap();
     of.1 = Fate::Settled;
-    let ahead = Progress::decode(&Progress::new(1 << 24).encode(&desk.policy)).unwrap();
-    desk.subscription = subscription(&desk.log, &desk.policy);
-    desk.subscription.restore(&desk.log, topic_id, partition, ahead);
-    desk.apply(Op::Publish { topic: 0, key: Some(1), ttl_s: None });
-    assert_eq!(desk.pull(9, 1 << 20), 1);
+    let ahead = Progress::decode(&Progress::new(1 << 24).encode(&harness.policy)).unwrap();
+    harness.subscription = subscription(&harness.log, &harness.policy);
+    harness.subscription.restore(&harness.log, topic_id, partition, ahead);
+    harness.apply(Op::Publish { topic: 0, key: Some(1), ttl_s: None });
+    assert_eq!(harness.pull(9, 1 << 20), 1);
 }

@@ -1,4 +1,4 @@
-"""Nodes that hold one log, each of which leads some of its slots; what one says reaches the others when the test says so."""
+"""An in-process cluster whose replication messages are delivered only when the test says so."""
 
 import asyncio
 import json
@@ -23,9 +23,9 @@ _T = TypeVar("_T")
 
 
 class Node:
-    """One of them; it has the subscriptions of the slots that it leads once it is told to ``load`` them.
+    """One node. It serves the subscriptions of its slots after ``load``.
 
-    With ``disk`` it starts again with that, and does not know yet who holds retention.
+    With ``disk`` it restarts from those bytes and does not yet know the retention holds.
     """
 
     def __init__(self, name: str, log: "SharedLog", disk: bytes = b"") -> None:
@@ -66,7 +66,7 @@ class Node:
         self.is_noted_in_parts = False
 
     async def _sealed(self, _prefixes: Sequence[bytes]) -> dict[bytes, bytes]:
-        """All is in memory; others have a turn meanwhile."""
+        """Yield once and return nothing, because no window is ever sealed."""
         await asyncio.sleep(0)
         return {}
 
@@ -76,10 +76,10 @@ class Node:
 
     @property
     def readers(self) -> set[object]:
-        """Who is told of new messages."""
+        """The readers being watched for new messages."""
         return set(self._watching)
 
-    # --- What the listener does. ---
+    # Listener stand-in
 
     def watch(self, reader: Any, callback: Callable[[], None]) -> None:
         self._watching[reader] = callback
@@ -96,11 +96,10 @@ class Node:
         del self._watching[reader]
 
     def fetch(self, reader: object, callback: Callable[[bool], None]) -> bool:
-        """All is in memory."""
         return False
 
     def turn(self) -> None:
-        """Ends a tick, whose bytes are synced at once."""
+        """End a tick and mark its data as synced."""
         now_ns = self._log.now_ns
         _, born, _ = self.engine.end_tick(now_ns)
         if born:
@@ -120,40 +119,40 @@ class Node:
             if reader not in self._parked and not set(woken).isdisjoint(reader.handles):
                 callback()
 
-    def hear(self, peer: int, message: bytes) -> None:
-        """Takes a message as ``HeldLog`` does."""
+    def receive(self, peer: int, message: bytes) -> None:
+        """Apply a replication message from a peer."""
         woken, _, _, faults = self.replicas.hear(peer, message, self._log.now_ns)
         assert not faults
         self.succession.apply_commits()
         self._wake(woken)
 
-    # --- What clients do. ---
+    # Client operations
 
     def publish(self, topic: str, *texts: str) -> None:
         for text in texts:
             line = json.dumps({"payload": text}).encode()
-            answer, _ = self.engine.publish_json(topic, line, self._log.now_ns)
-            assert b'"offset"' in answer, answer
+            response, _ = self.engine.publish_json(topic, line, self._log.now_ns)
+            assert b'"offset"' in response, response
 
     def publish_batch(self, topic: str, *texts: str) -> None:
-        """The same as a client that encodes batches."""
+        """Publish as one binary batch."""
         batch = encode_batch([(None, text.encode(), None, 0) for text in texts])
-        head = (
+        headers = (
             f"POST /v1/topics/{topic}/messages HTTP/1.1\r\nHost: n\r\n"
             f"Content-Type: application/x-sprawl-batch\r\nContent-Length: {len(batch)}\r\n\r\n"
         )
         connection = self.engine.connection(1, True, "", 0)
-        connection.receive(head.encode() + batch, self._log.now_ns)
+        connection.receive(headers.encode() + batch, self._log.now_ns)
 
     def subscribe(self, name: str, *topics: str, **settings: Any) -> None:
         config = {"start": "earliest", "order": "none", "dead_letter": f"{name}.dlq"} | settings
         self.all.put(name, SubscriptionConfig(topics=topics, **config), replaces=True)
 
     def take(self, name: str, messages_max: int = 100) -> list[dict[str, Any]]:
-        """Messages that are there now."""
+        """Pull the available messages without waiting."""
         live, ask = self.all.ask(name, "json", messages_max=messages_max, bytes_max=1 << 20)
-        given = live.take(ask)
-        return [] if given is None else json.loads(b"[" + given.data + b"]")
+        delivered = live.take(ask)
+        return [] if delivered is None else json.loads(b"[" + delivered.data + b"]")
 
     def texts(self, name: str) -> list[str]:
         return [message["payload"] for message in self.take(name)]
@@ -163,47 +162,53 @@ class Node:
         assert await self.all.acks.apply(name, "ack", ids) == ["ok"] * len(ids)
 
     def kept(self, topic: str) -> int:
-        """How many messages of a topic can be read here."""
+        """Run retention and count the topic's remaining messages."""
         self.engine.sweep(self._log.now_ns)
         reader = self.engine.reader(topic, b"from=earliest", "ndjson", None, self._log.now_ns)
         lines = reader.pull(1 << 20, 1_000, self._log.now_ns) or b""
         return sum("payload" in json.loads(line) for line in lines.splitlines())
 
     def give_up(self) -> None:
-        """Has no subscriptions any more."""
+        """Release all subscriptions."""
         self.succession.lead(frozenset())
 
     def load(self) -> None:
-        """Has those of the slots that it leads."""
+        """Load the subscriptions of the led slots."""
         assert not self.replicas.unsettled()
         self.succession.lead(self.led)
         _done(self.succession.load())
 
 
 class SharedLog:
-    """``leads`` says which slots another node than ``a`` leads; unless ``in_slots`` that has all subscriptions, as in earlier versions."""
+    """Three nodes.
+
+    ``a`` leads every slot not in ``leads``. Without ``in_slots``, it also owns all subscriptions,
+    as in the legacy layout.
+    """
 
     def __init__(self, leads: Mapping[int, str], *, in_slots: bool = True) -> None:
         self.now_ns = START_NS
         self._epoch = 0
         self.nodes = {name: Node(name, self) for name in NAMES}
-        self.agree(leads)
-        home = self.nodes["a"]
-        home.load()
+        self.assign(leads)
+        coordinator = self.nodes["a"]
+        coordinator.load()
         if in_slots:
-            assert _done(home.succession.begin_if_unused())
-            self.talk()
-            home.load()
+            assert _done(coordinator.succession.begin_if_unused())
+            self.replicate()
+            coordinator.load()
 
-    def start_again(self, name: str) -> Node:
-        """A node begins anew with what it has on disk; it takes part once something is agreed."""
+    def restart(self, name: str) -> Node:
+        """Restart a node from its disk. It rejoins with the next slot table."""
         self.nodes[name] = Node(name, self, self.nodes[name].disk)
         return self.nodes[name]
 
-    def agree(self, leads: Mapping[int, str], *, home: str = "a", warns: bool = True) -> None:
-        """All slots have these leaders from now on, the others ``home``; who loses some gives them up before, where it ``warns``."""
+    def assign(
+        self, leads: Mapping[int, str], *, coordinator: str = "a", warns: bool = True
+    ) -> None:
+        """Install a new slot table. With ``warns``, leaders release their lost slots first."""
         self._epoch += 1
-        leaders = [leads.get(slot, home) for slot in range(SLOTS_COUNT)]
+        leaders = [leads.get(slot, coordinator) for slot in range(SLOTS_COUNT)]
         entries = [(NAMES.index(name), self._epoch, [0, 1, 2], 0b111) for name in leaders]
         table = SlotTable(NAMES, entries, self._epoch)
         for number, node in enumerate(self.nodes.values()):
@@ -227,42 +232,42 @@ class SharedLog:
             if is_new:
                 _done(node.succession.gather())
 
-    def talk(self, *apart: str) -> None:
-        """Everybody hears what the others have to say, but for pairs that are ``apart``, as "bc"."""
+    def replicate(self, *partitioned: str) -> None:
+        """Replicate until idle, except between partitioned pairs such as "bc"."""
         nodes = list(self.nodes.values())
         for _ in range(_ROUNDS_MAX):
             is_quiet = True
             for node in nodes:
                 node.turn()
             for one, other in permutations(range(len(nodes)), 2):
-                if not {NAMES[one] + NAMES[other], NAMES[other] + NAMES[one]} & set(apart):
-                    is_quiet &= not self._tell(one, other)
+                if not {NAMES[one] + NAMES[other], NAMES[other] + NAMES[one]} & set(partitioned):
+                    is_quiet &= not self._send(one, other)
             if is_quiet:
                 return
-        raise AssertionError("they have the same to say again and again")
+        raise AssertionError("replication did not become idle")
 
-    def _tell(self, number: int, peer: int) -> bool:
+    def _send(self, number: int, peer: int) -> bool:
         log, other = list(self.nodes.values())[number].replicas, list(self.nodes.values())[peer]
         messages = [log.have(peer), log.took(peer), log.feed(peer, 1 << 20), log.committed(peer)]
         for message in messages:
             if message is not None:
-                other.hear(number, message)
+                other.receive(number, message)
         return any(messages)
 
 
 def _done(work: Coroutine[None, None, _T]) -> _T:
-    """What it gives; it waits for nothing but its next turn."""
+    """Run a coroutine that only yields, and return its result."""
     for _ in range(SLOTS_COUNT):
         try:
             assert work.send(None) is None
         except StopIteration as end:
             result: _T = end.value
             return result
-    raise AssertionError("it does not end")
+    raise AssertionError("the coroutine did not finish")
 
 
-def elsewhere(topic: str) -> int:
-    """The slot of a topic that is neither that of the home nor that of the subscription `work`."""
+def remote_slot(topic: str) -> int:
+    """Return a topic's slot, asserting that it is neither slot 0 nor the slot of `work`."""
     slot = slot_of(topic, 0)
     assert slot not in (0, slot_of("work", 0))
     return slot

@@ -7,7 +7,7 @@ import random
 import pytest
 
 from sprawl._native import partition_of_key, slot_of
-from tests.unit.delivery.parted_log import PartedLog, messages_of, texts
+from tests.unit.delivery.sharded_log import ShardedLog, messages_of, texts
 
 # The subscription's owner is node a.
 LEADERS = "bcab"
@@ -17,7 +17,7 @@ LEASE_S = 30
 
 @pytest.fixture
 async def log(monkeypatch):
-    cluster = PartedLog({slot_of("jobs", number): name for number, name in enumerate(LEADERS)})
+    cluster = ShardedLog({slot_of("jobs", number): name for number, name in enumerate(LEADERS)})
     monkeypatch.setattr(asyncio.get_running_loop(), "time", cluster.time)
     await cluster.start()
     yield cluster
@@ -30,16 +30,16 @@ def leader(log, partition):
 
 async def resize(log, partitions):
     leader(log, 0).engine.topic_put("jobs", {"partitions": partitions})
-    await log.rest()
+    await log.settle()
 
 
 async def publish(log, suffix, keys=KEYS):
-    count = len(log.head.engine.topic_get("jobs")["partitions"])
+    count = len(log.owner.engine.topic_get("jobs")["partitions"])
     for key in keys:
         body = json.dumps({"key": key, "payload": f"{key}/{suffix}"}).encode()
         engine = leader(log, partition_of_key(key.encode(), count)).engine
         assert b'"offset"' in engine.publish_json("jobs", body, log.now_ns)[0]
-    await log.rest()
+    await log.settle()
 
 
 async def grow_with_messages_in_flight(log, before=1, after=4):
@@ -57,7 +57,7 @@ async def grow_with_messages_in_flight(log, before=1, after=4):
 async def test_each_key_waits_only_for_its_own_predecessor(log, before, after):
     first = await grow_with_messages_in_flight(log, before, after)
     assert not await log.pull()
-    assert (await log.done(log.head.all.stats(log.head.all.table.get("work")))).held == len(KEYS)
+    assert (await log.done(log.owner.all.stats(log.owner.all.table.get("work")))).held == len(KEYS)
     for message in first:
         await log.ack(message)
         assert texts(await log.pull()) == [f"{message['key']}/2"]
@@ -74,7 +74,7 @@ async def test_an_ack_at_one_leader_wakes_a_consumer_waiting_for_another(log):
 async def test_order_survives_a_failover(log, failed):
     first = await grow_with_messages_in_flight(log)
     assert not await log.pull()
-    await log.rest(2)
+    await log.settle(2)
     await log.fail_over(failed, "a")
     assert not await log.pull()
     await log.ack(*first)
@@ -88,7 +88,7 @@ async def test_a_backlog_over_several_resizes_is_ordered_also_after_a_seek(log):
     for count in range(1, 5):
         await resize(log, count)
         await publish(log, count)
-    await log.rest(60)
+    await log.settle(60)
     await log.subscribe("jobs", order="key", max_in_flight=3)
     rng = random.Random(1)
     for _ in range(2):
@@ -99,7 +99,7 @@ async def test_a_backlog_over_several_resizes_is_ordered_also_after_a_seek(log):
             message = leased.pop(rng.randrange(len(leased)))
             await log.ack(message)
             acked[message["key"]] += 1
-        await log.done(log.head.all.seek("work", "earliest"))
+        await log.done(log.owner.all.seek("work", "earliest"))
 
 
 async def test_polling_stops_when_nothing_is_withheld(log):
@@ -108,10 +108,10 @@ async def test_polling_stops_when_nothing_is_withheld(log):
         await log.ack(*batch)
     waiting = await log.waiting()
     for _ in range(3):
-        await log.rest(LEASE_S)
-    log.asked.clear()
-    await log.rest(LEASE_S)
-    assert not log.asked
+        await log.settle(LEASE_S)
+    log.requests.clear()
+    await log.settle(LEASE_S)
+    assert not log.requests
     waiting.cancel()
 
 
@@ -125,7 +125,7 @@ async def test_only_messages_that_crash_a_batch_worker_run_out_of_attempts(log, 
         keys = [message["key"] for message in batch]
         delivered += keys
         if set(keys) & set(poison):
-            await log.rest(LEASE_S + 1)
+            await log.settle(LEASE_S + 1)
         else:
             await log.ack(*batch)
             acked += keys
@@ -141,10 +141,10 @@ async def test_idle_expiry_starts_when_the_last_lease_ends(log, partition, acks)
     await log.subscribe("jobs", idle_expiry_s=2)
     leased = await log.pull()
     for _ in range(4):
-        await log.rest(5)
+        await log.settle(5)
     if acks:
         await log.ack(*leased)
-    await log.rest(1 if acks else 10.5)
-    assert "work" in log.head.all
-    await log.rest(2)
-    assert "work" not in log.head.all
+    await log.settle(1 if acks else 10.5)
+    assert "work" in log.owner.all
+    await log.settle(2)
+    assert "work" not in log.owner.all

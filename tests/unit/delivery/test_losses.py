@@ -1,4 +1,4 @@
-"""Subscriptions that stall over a real log under a clock that the test moves: warned in time, and not without a reason."""
+"""Loss warnings for stalled subscriptions must come in time and have no false alarms."""
 
 import math
 import random
@@ -9,7 +9,7 @@ import pytest
 from sprawl._native import encode_batch
 from sprawl.clock import SECOND_NS
 from sprawl.predictor.loss import Loss
-from tests.unit.delivery.test_delivery import Desk
+from tests.unit.delivery.test_delivery import DeliveryHarness
 
 STEP_S: Final = 60
 BEFORE_S: Final = 600
@@ -20,7 +20,7 @@ CAUSES: Final = ("age", "count", "bytes", "memory")
 
 
 class Stall(NamedTuple):
-    """How a stall came out, in seconds since it began; ``early`` counts warnings before that."""
+    """The outcome of a stall, in seconds from its start. ``early`` counts prior warnings."""
 
     warned_s: int | None
     lost_s: int | None
@@ -28,28 +28,28 @@ class Stall(NamedTuple):
 
 
 class World:
-    """One topic whose traffic has a shape, and a consumer that takes all of it until it stalls."""
+    """A topic with a traffic pattern, and a consumer that keeps up until it stalls."""
 
     def __init__(self, number: int, cause: str, *, holds: bool = False) -> None:
         rng = self._rng = random.Random(number)  # a simulation
         self._shape = SHAPES[number // len(CAUSES) % len(SHAPES)]
-        # Messages that are kept, and the seconds that so many take to come, on the mean.
+        # Retained message count, and the mean time to publish that many.
         self.kept, self.life_s = rng.randint(50, 500), rng.randint(1_800, 6 * 3_600)
         self.size = MEMORY_BYTES // self.kept if cause == "memory" else 100
-        self.desk = Desk()
+        self.harness = DeliveryHarness()
         retention = {
             "age": {"age_s": self.life_s},
             "count": {"count": self.kept},
             "bytes": {"bytes": self.kept * (self.size + 200)},
             "memory": {},
         }[cause]
-        self.desk.engine.topic_put("jobs", {"retention": retention})
-        self.desk.put("work", ack="none", order="none", hold_retention=holds)
+        self.harness.engine.topic_put("jobs", {"retention": retention})
+        self.harness.put("work", ack="none", order="none", hold_retention=holds)
         self._phase = rng.random()
 
     def step(self) -> None:
-        """A minute passes, with what comes in it."""
-        at = self.desk.now_ns / SECOND_NS / self.life_s + self._phase
+        """Advance one minute and publish its traffic."""
+        at = self.harness.now_ns / SECOND_NS / self.life_s + self._phase
         weight = {
             "even": 1.0,
             "wave": 1 + 0.8 * math.sin(2 * math.pi * at),
@@ -58,39 +58,39 @@ class World:
         }[self._shape]
         mean = self.kept / self.life_s * STEP_S * weight
         count = int(self._rng.gammavariate(mean, 1) + self._rng.random()) if mean else 0
-        self.desk.publish("jobs", *[{"payload": "x" * self.size}] * count)
-        self.desk.now_ns += STEP_S * SECOND_NS
-        while self.desk.engine.sweep(self.desk.now_ns):
+        self.harness.publish("jobs", *[{"payload": "x" * self.size}] * count)
+        self.harness.now_ns += STEP_S * SECOND_NS
+        while self.harness.engine.sweep(self.harness.now_ns):
             pass
-        self.desk.tick()
+        self.harness.tick()
 
     def take(self) -> None:
-        """The consumer has all there is."""
-        live, ask = self.desk.all.ask("work", "json", messages_max=1_000, bytes_max=1 << 30)
+        """Consume all available messages."""
+        live, ask = self.harness.all.ask("work", "json", messages_max=1_000, bytes_max=1 << 30)
         while live.take(ask) is not None:
             pass
 
     @property
     def low(self) -> int:
-        """The oldest message that is there."""
-        info = self.desk.engine.topic_get("jobs")
+        """Return the log start offset."""
+        info = self.harness.engine.topic_get("jobs")
         assert info is not None
         return info["partitions"][0]["low_offset"]
 
 
 def stall(number: int, cause: str, *, holds: bool = False) -> Stall:
-    """A consumer keeps up for a while, then takes nothing until messages are gone."""
+    """Keep up for a while, then stop consuming until messages are lost."""
     world, early = World(number, cause, holds=holds), 0
     for _ in range(30):
         world.step()
-        early += world.desk.all.losses.near_count
+        early += world.harness.all.losses.near_count
         world.take()
-    live = world.desk.all.table.get("work")
+    live = world.harness.all.table.get("work")
     floor = live.native.partition_stats(0, 1)[0].floor if live.native.partitions_count else 0
     warned_s = None
     for at_s in range(0, 4 * world.life_s, STEP_S):
         world.step()
-        if warned_s is None and world.desk.all.losses.near_count:
+        if warned_s is None and world.harness.all.losses.near_count:
             warned_s = at_s
         if world.low > floor:
             return Stall(warned_s, at_s, early)
@@ -98,7 +98,7 @@ def stall(number: int, cause: str, *, holds: bool = False) -> Stall:
 
 
 @pytest.mark.long
-def test_a_stall_is_told_ten_minutes_before_messages_are_lost() -> None:
+def test_warning_comes_ten_minutes_before_loss() -> None:
     stalls = [stall(number, CAUSES[number % len(CAUSES)]) for number in range(100)]
     lost = [(one.warned_s, one.lost_s) for one in stalls if one.lost_s is not None]
     assert len(lost) >= 95, "the simulation loses messages"
@@ -108,15 +108,15 @@ def test_a_stall_is_told_ten_minutes_before_messages_are_lost() -> None:
 
 
 @pytest.mark.parametrize("cause", ["age", "count", "bytes"])
-def test_who_holds_retention_loses_nothing_and_is_not_warned(cause: str) -> None:
+def test_retention_hold_prevents_loss_and_warnings(cause: str) -> None:
     assert stall(3, cause, holds=True) == Stall(None, None, 0)
 
 
-def test_a_subscription_is_warned_of_once_until_there_is_room(
+def test_warning_is_logged_once_until_recovery(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     world = World(1, "count")
-    losses, live = world.desk.all.losses, world.desk.all.table.get("work")
+    losses, live = world.harness.all.losses, world.harness.all.table.get("work")
     for told in (1, 2):
         while not losses.near_count:
             world.step()
@@ -130,7 +130,7 @@ def test_a_subscription_is_warned_of_once_until_there_is_room(
         assert not losses.near_count
 
 
-def test_near_a_loss_lasts_until_there_is_room_again() -> None:
+def test_near_loss_state_lasts_until_recovery() -> None:
     loss = Loss(2_000 * SECOND_NS, "age", 0.45)
     assert loss.is_near(0, was_near=True) and not loss.is_near(0)
     assert not Loss(2_000 * SECOND_NS, "age", 0.9).is_near(0)
@@ -138,37 +138,37 @@ def test_near_a_loss_lasts_until_there_is_room_again() -> None:
     assert not Loss(10 * SECOND_NS, "age", 0.3).is_near(0, was_near=True)
 
 
-def test_offsets_that_a_crash_skipped_are_no_messages() -> None:
-    desk = Desk(has_disk=True)
+def test_offsets_skipped_by_a_crash_are_not_backlog() -> None:
+    harness = DeliveryHarness(has_disk=True)
     kept = {"count": 10_000, "bytes": 1 << 20}
-    desk.engine.topic_put("jobs", {"durability": "memory", "retention": kept})
-    desk.put("work")
-    live, _ = desk.all.ask("work", "json", messages_max=1, bytes_max=1)
-    desk.publish("jobs", *[{"payload": "x"}] * 100)
-    # As a start finds it: the partition goes on far above its newest message.
-    desk.engine.finish_restore([(1 << 40, 1)], [])
-    desk.now_ns += 3_600 * SECOND_NS
-    desk.tick()
-    (standing,) = live.native.partition_stats(0, 1)
-    assert (standing.end > 1 << 24, standing.behind, standing.backlog) == (True, 100, 100)
+    harness.engine.topic_put("jobs", {"durability": "memory", "retention": kept})
+    harness.put("work")
+    live, _ = harness.all.ask("work", "json", messages_max=1, bytes_max=1)
+    harness.publish("jobs", *[{"payload": "x"}] * 100)
+    # Recovery resumes the partition far above its newest message.
+    harness.engine.finish_restore([(1 << 40, 1)], [])
+    harness.now_ns += 3_600 * SECOND_NS
+    harness.tick()
+    (stats,) = live.native.partition_stats(0, 1)
+    assert (stats.end > 1 << 24, stats.behind, stats.backlog) == (True, 100, 100)
     assert live.loss is not None
     assert live.loss.share == 100 / 10_000
 
 
-def test_messages_of_which_many_share_a_byte_are_looked_at_like_others() -> None:
-    desk, count = Desk(), 10_000
-    desk.engine.topic_put("jobs", {"retention": {"bytes": 100_000}})
+def test_highly_compressed_backlog_is_handled() -> None:
+    harness, count = DeliveryHarness(), 10_000
+    harness.engine.topic_put("jobs", {"retention": {"bytes": 100_000}})
     batch = encode_batch([(None, b"x", None, 0)] * count, codec=4)
     assert len(batch) < count
-    head = (
+    owner = (
         "POST /v1/topics/jobs/messages HTTP/1.1\r\nHost: n\r\n"
         f"Content-Type: application/x-sprawl-batch\r\nContent-Length: {len(batch)}\r\n\r\n"
     )
-    desk.engine.connection(1, True, "", 0).receive(head.encode() + batch, desk.now_ns)
-    desk.put("work")
-    desk.all.seek("work", [("jobs", 0, count - 1)])
-    assert desk.all.table.get("work").native.partition_stats(0, 1)[0].bytes == 0
+    harness.engine.connection(1, True, "", 0).receive(owner.encode() + batch, harness.now_ns)
+    harness.put("work")
+    harness.all.seek("work", [("jobs", 0, count - 1)])
+    assert harness.all.table.get("work").native.partition_stats(0, 1)[0].bytes == 0
     for _ in range(100):
-        desk.now_ns += SECOND_NS
-        desk.tick()
-    assert not desk.all.losses.near_count
+        harness.now_ns += SECOND_NS
+        harness.tick()
+    assert not harness.all.losses.near_count

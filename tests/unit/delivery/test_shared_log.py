@@ -1,4 +1,4 @@
-"""Subscriptions over topics that other nodes lead, and what retention leaves of them on every replica."""
+"""Subscriptions to topics with remote leaders, and retention holds on replicas."""
 
 import asyncio
 import json
@@ -18,210 +18,218 @@ from sprawl.delivery.groups import subscription_of
 from sprawl.delivery.records import progress_place, slot_of_subscription, split_key
 from sprawl.errors import InvalidRequest, NotFound, Unavailable
 from sprawl.limits import EARLY_KEPT_S
-from tests.unit.delivery.shared_log import NAMES, Node, SharedLog, elsewhere
+from tests.unit.delivery.shared_log import NAMES, Node, SharedLog, remote_slot
 
 WAIT_S = 60
-JOBS = elsewhere("jobs")
+JOBS = remote_slot("jobs")
 WORK = slot_of_subscription("work")
 
 
-def test_a_pattern_has_the_topics_of_all_leaders() -> None:
-    log = SharedLog({elsewhere("jobs.b"): "b", elsewhere("jobs.c"): "c"})
-    home = log.nodes["a"]
-    home.subscribe("work", "jobs.*")
+def test_pattern_matches_topics_of_all_leaders() -> None:
+    log = SharedLog({remote_slot("jobs.b"): "b", remote_slot("jobs.c"): "c"})
+    coordinator = log.nodes["a"]
+    coordinator.subscribe("work", "jobs.*")
     for name, node in log.nodes.items():
         node.publish(f"jobs.{name}", f"of {name}")
-    log.talk()
-    assert sorted(home.texts("work")) == ["of a", "of b", "of c"]
+    log.replicate()
+    assert sorted(coordinator.texts("work")) == ["of a", "of b", "of c"]
 
 
-def test_a_topic_that_a_batch_makes_is_known_before_its_messages() -> None:
+def test_topic_created_by_a_batch_is_known_before_its_messages() -> None:
     log = SharedLog({JOBS: "b"})
-    home = log.nodes["a"]
-    home.subscribe("work", "jobs")
+    coordinator = log.nodes["a"]
+    coordinator.subscribe("work", "jobs")
     log.nodes["b"].publish_batch("jobs", "one", "two")
-    log.talk()
-    assert home.texts("work") == ["one", "two"]
+    log.replicate()
+    assert coordinator.texts("work") == ["one", "two"]
 
 
-async def test_who_waits_is_woken_by_what_another_leader_has_committed() -> None:
+async def test_remote_commit_wakes_a_waiter() -> None:
     log = SharedLog({JOBS: "b"})
-    home = log.nodes["a"]
-    home.subscribe("work", "jobs")
-    live, ask = home.all.ask("work", "json", messages_max=1, bytes_max=1 << 20)
+    coordinator = log.nodes["a"]
+    coordinator.subscribe("work", "jobs")
+    live, ask = coordinator.all.ask("work", "json", messages_max=1, bytes_max=1 << 20)
     for text in ("the first of its topic", "another"):
         waiting = asyncio.ensure_future(live.pull(ask, WAIT_S))
         await asyncio.sleep(0)
         log.nodes["b"].publish("jobs", text)
-        log.talk()
-        given = await waiting
-        assert given is not None
-        assert json.loads(given.data)["payload"] == text
+        log.replicate()
+        delivered = await waiting
+        assert delivered is not None
+        assert json.loads(delivered.data)["payload"] == text
 
 
 @pytest.mark.parametrize("known", [0, 1, 3])
-async def test_a_new_home_goes_on_where_the_last_one_was_with_topics_that_come_later(
+async def test_new_owner_restores_progress_for_topics_that_arrive_later(
     known: int,
 ) -> None:
     log = SharedLog({JOBS: "b"})
-    home, leader, heir = log.nodes.values()
-    home.subscribe("work", "jobs")
+    coordinator, leader, successor = log.nodes.values()
+    coordinator.subscribe("work", "jobs")
     texts = [str(number) for number in range(5)]
     leader.publish("jobs", *texts[:known])
-    log.talk()
-    # The heir hears no more of that leader, only that some of its messages were settled.
+    log.replicate()
+    # The next owner sees acks for messages that it has not replicated.
     leader.publish("jobs", *texts[known:])
-    log.talk("bc")
-    given = home.take("work")
-    assert [message["payload"] for message in given] == texts
-    await home.ack("work", given[0], given[2], given[4])
-    log.talk("bc")
-    log.agree({JOBS: "b"}, home="c")
-    log.talk("bc")
-    heir.load()
-    # The leases of the others are over.
+    log.replicate("bc")
+    delivered = coordinator.take("work")
+    assert [message["payload"] for message in delivered] == texts
+    await coordinator.ack("work", delivered[0], delivered[2], delivered[4])
+    log.replicate("bc")
+    log.assign({JOBS: "b"}, coordinator="c")
+    log.replicate("bc")
+    successor.load()
+    # Expire the remaining leases.
     log.now_ns += 31 * SECOND_NS
-    before = heir.texts("work")
-    log.talk()
+    before = successor.texts("work")
+    log.replicate()
     leader.publish("jobs", "new")
-    log.talk()
-    assert before + heir.texts("work") == ["1", "3", "new"]
-    assert heir.all.table.get("work").native.lost == 0
+    log.replicate()
+    assert before + successor.texts("work") == ["1", "3", "new"]
+    assert successor.all.table.get("work").native.lost == 0
 
 
-async def test_a_dead_letter_waits_for_its_message() -> None:
+async def test_dead_letter_waits_for_its_message_to_replicate() -> None:
     log = SharedLog({JOBS: "b"})
-    home, leader, heir = log.nodes.values()
-    home.subscribe("work", "jobs")
+    coordinator, leader, successor = log.nodes.values()
+    coordinator.subscribe("work", "jobs")
     leader.publish("jobs", "bad")
-    log.talk("bc")
-    (bad,) = home.take("work")
-    assert await home.all.acks.apply("work", "term", [bad["ack_id"]]) == ["ok"]
-    log.talk("bc")
-    log.agree({JOBS: "b"}, home="c")
-    log.talk("bc")
-    heir.load()
-    log.talk()
-    native = heir.all.table.get("work").native
+    log.replicate("bc")
+    (bad,) = coordinator.take("work")
+    assert await coordinator.all.acks.apply("work", "term", [bad["ack_id"]]) == ["ok"]
+    log.replicate("bc")
+    log.assign({JOBS: "b"}, coordinator="c")
+    log.replicate("bc")
+    successor.load()
+    log.replicate()
+    native = successor.all.table.get("work").native
     ((topic_id, partition, offset, _, is_terminated),) = native.dead(9)
     assert is_terminated
     assert not native.is_ahead(topic_id, partition, offset)
     assert native.is_ahead(topic_id, partition, offset + 1)
 
 
-async def test_what_was_given_up_needs_no_consumer_to_become_a_dead_letter() -> None:
+async def test_terminated_message_is_dead_lettered_without_a_consumer() -> None:
     log = SharedLog({JOBS: "b"})
-    home, leader, heir = log.nodes.values()
-    home.subscribe("work", "jobs")
+    coordinator, leader, successor = log.nodes.values()
+    coordinator.subscribe("work", "jobs")
     leader.publish("jobs", "bad")
-    log.talk("bc")
-    assert await home.all.acks.apply("work", "term", [home.take("work")[0]["ack_id"]]) == ["ok"]
-    log.talk("bc")
-    log.agree({JOBS: "b"}, home="c")
-    log.talk("bc")
-    heir.load()
-    live = heir.all.table.get("work")
+    log.replicate("bc")
+    assert await coordinator.all.acks.apply(
+        "work", "term", [coordinator.take("work")[0]["ack_id"]]
+    ) == ["ok"]
+    log.replicate("bc")
+    log.assign({JOBS: "b"}, coordinator="c")
+    log.replicate("bc")
+    successor.load()
+    live = successor.all.table.get("work")
     for _ in range(3):
         log.now_ns += SECOND_NS
-        heir.all.tick()
+        successor.all.tick()
     assert not live.native.dead(9), "its topic is not known here yet"
-    log.talk()
-    # Those are looked through for dead letters.
-    assert live in heir.all.scheduler.active
+    log.replicate()
+    # Only active subscriptions are checked for dead letters.
+    assert live in successor.all.scheduler.active
     assert live.native.dead(9)
 
 
-async def test_dead_records_of_a_deleted_topic_hold_up_nothing() -> None:
+async def test_dead_records_of_a_deleted_topic_do_not_block() -> None:
     log = SharedLog({JOBS: "b"})
-    home, leader, _ = log.nodes.values()
-    home.subscribe("work", "jobs")
+    coordinator, leader, _ = log.nodes.values()
+    coordinator.subscribe("work", "jobs")
     leader.publish("jobs", "bad")
-    log.talk()
-    assert await home.all.acks.apply("work", "term", [home.take("work")[0]["ack_id"]]) == ["ok"]
-    live = home.all.table.get("work")
+    log.replicate()
+    assert await coordinator.all.acks.apply(
+        "work", "term", [coordinator.take("work")[0]["ack_id"]]
+    ) == ["ok"]
+    live = coordinator.all.table.get("work")
     dead = live.native.dead(9)
     assert len(dead) == 1
     assert leader.engine.topic_delete("jobs", log.now_ns)
-    log.talk()
-    storing = store_dead_letters(home.engine, DiskWaits(), live, dead, log.now_ns, pytest.fail)
-    # It ends in its first step: the letters of all subscriptions are stored one after another.
+    log.replicate()
+    storing = store_dead_letters(
+        coordinator.engine, DiskWaits(), live, dead, log.now_ns, pytest.fail
+    )
+    # It must not block, because dead letters of all subscriptions are stored sequentially.
     with pytest.raises(StopIteration):
         storing.send(None)
     assert not live.native.dead(9)
 
 
-async def test_progress_in_a_topic_that_never_comes_is_forgotten() -> None:
+async def test_progress_for_a_missing_topic_is_discarded() -> None:
     log = SharedLog({})
-    home = log.nodes["a"]
-    home.subscribe("work", "jobs")
-    home.publish("jobs", "done")
-    log.talk()
-    await home.ack("work", *home.take("work"))
-    log.talk()
+    coordinator = log.nodes["a"]
+    coordinator.subscribe("work", "jobs")
+    coordinator.publish("jobs", "done")
+    log.replicate()
+    await coordinator.ack("work", *coordinator.take("work"))
+    log.replicate()
 
     def progress() -> dict[bytes, bytes | None]:
-        records = home.replicas.unsealed_subscriptions()
+        records = coordinator.replicas.unsealed_subscriptions()
         assert records is not None
         return {key: value for key, value in records if progress_place(split_key(key)[1])}
 
     ((key, value),) = progress().items()
     assert value is not None
-    # The same of a topic that was deleted long ago.
+    # Forge the same record for a topic that was purged long ago.
     number, topic_id, partition = struct.unpack(">QQH", key[4:])
     gone = key[:3] + struct.pack(">cQQH", b"p", number, topic_id + 1, partition)
-    home.engine.record_subscriptions(WORK, [(gone, value)], log.now_ns)
-    log.talk()
-    home.give_up()
-    home.load()
+    coordinator.engine.record_subscriptions(WORK, [(gone, value)], log.now_ns)
+    log.replicate()
+    coordinator.give_up()
+    coordinator.load()
     for seconds, left in ((EARLY_KEPT_S - 1, value), (1, None)):
         log.now_ns += seconds * SECOND_NS
-        home.all.tick()
-        log.talk()
+        coordinator.all.tick()
+        log.replicate()
         assert progress() == {key: value, gone: left}
 
 
-def test_offsets_that_another_node_has_yet_to_give_are_ahead() -> None:
+def test_unreplicated_offsets_are_ahead() -> None:
     log = SharedLog({JOBS: "b"})
-    home, leader, _ = log.nodes.values()
-    home.subscribe("work", "jobs")
+    coordinator, leader, _ = log.nodes.values()
+    coordinator.subscribe("work", "jobs")
     leader.publish("jobs", "one")
-    log.talk()
-    home.all.seek("work", [("jobs", 0, 1)])
+    log.replicate()
+    coordinator.all.seek("work", [("jobs", 0, 1)])
     with pytest.raises(InvalidRequest, match="offset 2 of partition 0 of jobs is above its end 1"):
-        home.all.seek("work", [("jobs", 0, 2)])
+        coordinator.all.seek("work", [("jobs", 0, 2)])
 
 
-async def test_an_offset_is_reached_once_its_leader_tells_of_it(
+async def test_awaited_offset_is_reached_after_replication(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     log = SharedLog({JOBS: "b"})
-    home, leader, _ = log.nodes.values()
-    home.subscribe("work", "jobs")
+    coordinator, leader, _ = log.nodes.values()
+    coordinator.subscribe("work", "jobs")
     leader.publish("jobs", "one")
-    log.talk()
+    log.replicate()
     leader.publish("jobs", "two", "three")
     reaching = asyncio.ensure_future(
-        await_offset(home.engine, lambda: home.all.seek("work", [("jobs", 0, 2)]))
+        await_offset(coordinator.engine, lambda: coordinator.all.seek("work", [("jobs", 0, 2)]))
     )
     await asyncio.sleep(0)
-    log.talk()
+    log.replicate()
     await reaching
-    assert home.texts("work") == ["three"]
+    assert coordinator.texts("work") == ["three"]
 
     monkeypatch.setattr("sprawl.broker.await_offset.LEADER_WORD_S", 0)
     for start in ("offset:4", [("jobs", 0, 4)]):
         with pytest.raises(InvalidRequest, match="above its end 3"):
-            await await_offset(home.engine, partial(home.all.seek, "work", start))
-    log.agree({JOBS: "b"})
+            await await_offset(coordinator.engine, partial(coordinator.all.seek, "work", start))
+    log.assign({JOBS: "b"})
     with pytest.raises(Unavailable, match="leader is unreachable"):
-        await await_offset(home.engine, partial(home.all.seek, "work", [("jobs", 0, 4)]))
+        await await_offset(
+            coordinator.engine, partial(coordinator.all.seek, "work", [("jobs", 0, 4)])
+        )
 
 
-async def test_an_offset_that_nobody_gave_is_looked_for_a_few_times(
+async def test_unknown_offset_is_retried_a_bounded_number_of_times(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("sprawl.broker.await_offset.LEADER_WORD_S", 0.3)
-    home = SharedLog({JOBS: "b"}).nodes["a"]
+    coordinator = SharedLog({JOBS: "b"}).nodes["a"]
     looks = 0
 
     def look() -> None:
@@ -230,358 +238,356 @@ async def test_an_offset_that_nobody_gave_is_looked_for_a_few_times(
         raise InvalidRequest("it is ahead", code=AHEAD)
 
     with pytest.raises((InvalidRequest, Unavailable)):
-        await await_offset(home.engine, look)
+        await await_offset(coordinator.engine, look)
     assert 1 < looks < 12
 
 
-async def test_a_group_goes_on_where_it_was_once_that_is_known(
+async def test_group_resumes_once_its_offset_is_replicated(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     log = SharedLog({JOBS: "b"})
-    home, leader, _ = log.nodes.values()
+    coordinator, leader, _ = log.nodes.values()
     name = subscription_of("readers")
-    home.subscribe(name, "jobs")
+    coordinator.subscribe(name, "jobs")
     leader.publish("jobs", "one")
-    log.talk()
+    log.replicate()
     leader.publish("jobs", "two", "three")
-    hearing = asyncio.ensure_future(await_replicated(home.engine, [("jobs", 0, 2)]))
+    hearing = asyncio.ensure_future(await_replicated(coordinator.engine, [("jobs", 0, 2)]))
     await asyncio.sleep(0)
     assert not hearing.done()
-    log.talk()
+    log.replicate()
     await hearing
-    home.all.seek(name, clamp_offsets(home.engine, [("jobs", 0, 2)]))
-    assert home.texts(name) == ["three"]
+    coordinator.all.seek(name, clamp_offsets(coordinator.engine, [("jobs", 0, 2)]))
+    assert coordinator.texts(name) == ["three"]
 
     monkeypatch.setattr("sprawl.broker.await_offset.LEADER_WORD_S", 0)
-    await await_replicated(home.engine, [("jobs", 0, 9)])
-    home.all.seek(name, clamp_offsets(home.engine, [("jobs", 0, 9)]))
+    await await_replicated(coordinator.engine, [("jobs", 0, 9)])
+    coordinator.all.seek(name, clamp_offsets(coordinator.engine, [("jobs", 0, 9)]))
     leader.publish("jobs", "four")
-    log.talk()
-    assert home.texts(name) == ["four"]
+    log.replicate()
+    assert coordinator.texts(name) == ["four"]
 
 
-def test_a_node_that_catches_up_does_not_have_all() -> None:
+def test_has_all_is_false_while_catching_up() -> None:
     log = SharedLog({JOBS: "b"})
     _, leader, behind = log.nodes.values()
-    log.talk()
+    log.replicate()
     leader.publish("jobs", *"0123")
-    log.talk("ac", "bc")
-    log.agree({JOBS: "b"})
-    log.talk("bc")
-    asked = behind.replicas.have(1)
-    assert asked is not None
-    leader.hear(2, asked)
+    log.replicate("ac", "bc")
+    log.assign({JOBS: "b"})
+    log.replicate("bc")
+    requests = behind.replicas.have(1)
+    assert requests is not None
+    leader.receive(2, requests)
     run = leader.replicas.feed(2, 100)
     assert run is not None
-    behind.hear(1, run)
+    behind.receive(1, run)
     assert not behind.engine.has_all
-    log.talk()
+    log.replicate()
     assert behind.engine.has_all
 
 
-def test_subscriptions_that_went_to_another_node_are_not_taken_for_deleted() -> None:
+def test_moved_subscriptions_are_not_reported_as_deleted() -> None:
     log = SharedLog({})
-    home = log.nodes["a"]
-    home.subscribe("work", "jobs")
-    home.give_up()
+    coordinator = log.nodes["a"]
+    coordinator.subscribe("work", "jobs")
+    coordinator.give_up()
     with pytest.raises(Unavailable) as refused:
-        home.all.seek("work", "latest")
+        coordinator.all.seek("work", "latest")
     assert refused.value.code == "no_leader"
-    log.talk()
-    home.load()
-    home.all.seek("work", "latest")
+    log.replicate()
+    coordinator.load()
+    coordinator.all.seek("work", "latest")
     with pytest.raises(NotFound):
-        home.all.seek("other", "latest")
+        coordinator.all.seek("other", "latest")
 
 
-async def test_progress_beyond_the_end_goes_back_to_it() -> None:
-    """A start skipped offsets, a subscription passed over them, and the next leader has not skipped them."""
+async def test_progress_past_the_end_is_clamped() -> None:
+    """The subscription passed offsets that a restart skipped but the next leader did not."""
     log = SharedLog({})
-    home = log.nodes["a"]
-    home.subscribe("work", "jobs", "more")
-    home.publish("jobs", "1")
-    home.publish("more", *"234")
-    log.talk()
-    await home.ack("work", *home.take("work"))
-    log.talk()
-    records = home.replicas.unsealed_subscriptions()
+    coordinator = log.nodes["a"]
+    coordinator.subscribe("work", "jobs", "more")
+    coordinator.publish("jobs", "1")
+    coordinator.publish("more", *"234")
+    log.replicate()
+    await coordinator.ack("work", *coordinator.take("work"))
+    log.replicate()
+    records = coordinator.replicas.unsealed_subscriptions()
     assert records is not None
     progress = {
         topic_id_text(place[1]): (key, value)
         for key, value in records
         if (place := progress_place(split_key(key)[1]))
     }
-    jobs, more = home.engine.topic_get("jobs"), home.engine.topic_get("more")
+    jobs, more = coordinator.engine.topic_get("jobs"), coordinator.engine.topic_get("more")
     assert jobs is not None and more is not None
     key, ahead = progress[jobs["topic_id"]][0], progress[more["topic_id"]][1]
-    home.engine.record_subscriptions(WORK, [(key, ahead)], log.now_ns)
-    log.talk()
-    home.give_up()
-    home.load()
-    home.publish("jobs", "5")
-    log.talk()
-    assert home.texts("work") == ["5"]
+    coordinator.engine.record_subscriptions(WORK, [(key, ahead)], log.now_ns)
+    log.replicate()
+    coordinator.give_up()
+    coordinator.load()
+    coordinator.publish("jobs", "5")
+    log.replicate()
+    assert coordinator.texts("work") == ["5"]
 
 
-def test_what_another_slot_has_open_keeps_no_home_from_loading() -> None:
+def test_uncommitted_data_in_another_slot_does_not_block_loading() -> None:
     log = SharedLog({JOBS: "b"})
-    home, leader, heir = log.nodes.values()
-    home.subscribe("work", "jobs")
+    coordinator, leader, successor = log.nodes.values()
+    coordinator.subscribe("work", "jobs")
     leader.publish("jobs", "one")
-    log.talk()
-    log.agree({JOBS: "b"}, home="c")
-    log.talk()
-    # Of this it hears, and not that it is committed.
+    log.replicate()
+    log.assign({JOBS: "b"}, coordinator="c")
+    log.replicate()
+    # This message is replicated, but its commit is not.
     leader.publish("jobs", "two")
     leader.turn()
     runs = leader.replicas.feed(2, 1 << 20)
     assert runs is not None
-    heir.hear(1, runs)
-    assert heir.replicas.awaited_bytes > 0
-    heir.load()
-    assert heir.texts("work") == ["one"]
+    successor.receive(1, runs)
+    assert successor.replicas.awaited_bytes > 0
+    successor.load()
+    assert successor.texts("work") == ["one"]
 
 
-def test_the_latest_message_is_one_that_no_leader_takes_back() -> None:
+def test_latest_position_excludes_uncommitted_messages() -> None:
     log = SharedLog({})
-    home = log.nodes["a"]
-    home.publish("jobs", "old")
-    log.talk()
-    home.publish("jobs", "not committed")
-    home.turn()
-    home.subscribe("work", "jobs", start="latest")
-    log.talk()
-    assert home.texts("work") == ["not committed"]
+    coordinator = log.nodes["a"]
+    coordinator.publish("jobs", "old")
+    log.replicate()
+    coordinator.publish("jobs", "not committed")
+    coordinator.turn()
+    coordinator.subscribe("work", "jobs", start="latest")
+    log.replicate()
+    assert coordinator.texts("work") == ["not committed"]
 
 
 def _held(log: SharedLog, *nodes: Node) -> set[int]:
-    """How many messages of the topic are left on nodes, which retention takes but for one."""
-    log.talk()
+    """Return the nodes' message counts for a topic that retains only one message."""
+    log.replicate()
     for node in nodes:
         node.all.tick()
     return {node.kept("jobs") for node in nodes}
 
 
-async def test_no_replica_takes_what_is_not_settled() -> None:
+async def test_replicas_retain_unsettled_messages() -> None:
     log = SharedLog({JOBS: "b"})
-    home, leader, heir = log.nodes.values()
+    coordinator, leader, successor = log.nodes.values()
     leader.engine.topic_put("jobs", {"retention": {"count": 1}})
-    log.talk()
-    home.subscribe("work", "jobs", hold_retention=True)
-    log.talk()
+    log.replicate()
+    coordinator.subscribe("work", "jobs", hold_retention=True)
+    log.replicate()
     leader.publish("jobs", *"01234")
     assert _held(log, *log.nodes.values()) == {5}
-    given = home.take("work")
-    await home.ack("work", *given[:2])
+    delivered = coordinator.take("work")
+    await coordinator.ack("work", *delivered[:2])
     assert _held(log, *log.nodes.values()) == {3}
-    # Neither does a new home, nor the one before.
-    home.give_up()
-    log.agree({JOBS: "b"}, home="c")
-    log.talk()
-    heir.load()
+    # The hold also survives a change of owner.
+    coordinator.give_up()
+    log.assign({JOBS: "b"}, coordinator="c")
+    log.replicate()
+    successor.load()
     leader.publish("jobs", *"56")
     assert _held(log, *log.nodes.values()) == {5}
     log.now_ns += 60 * 10**9
-    given = heir.take("work")
-    assert [message["payload"] for message in given] == list("23456")
-    await heir.ack("work", *given)
+    delivered = successor.take("work")
+    assert [message["payload"] for message in delivered] == list("23456")
+    await successor.ack("work", *delivered)
     assert _held(log, *log.nodes.values()) == {1}
 
 
-async def test_a_pause_changes_nothing_for_those_who_hold() -> None:
+async def test_pause_does_not_affect_holds() -> None:
     log = SharedLog({JOBS: "b"})
-    home, leader, _ = log.nodes.values()
+    coordinator, leader, _ = log.nodes.values()
     leader.engine.topic_put("jobs", {"retention": {"count": 1}})
-    home.subscribe("work", "jobs", hold_retention=True)
-    log.talk()
+    coordinator.subscribe("work", "jobs", hold_retention=True)
+    log.replicate()
     leader.publish("jobs", *"01234")
-    log.talk()
+    log.replicate()
     readers = leader.readers
     assert len(readers) == 1
     for is_paused in (True, False):
-        home.all.pause("work", is_paused=is_paused)
+        coordinator.all.pause("work", is_paused=is_paused)
         assert _held(log, *log.nodes.values()) == {5}
         assert leader.readers == readers
-    await home.ack("work", *home.take("work"))
+    await coordinator.ack("work", *coordinator.take("work"))
     assert _held(log, *log.nodes.values()) == {1}
 
 
 @pytest.mark.parametrize("how", ["deleted", "changed"])
-def test_a_subscription_lets_go_on_every_replica(how: str) -> None:
+def test_hold_is_released_on_every_replica(how: str) -> None:
     log = SharedLog({JOBS: "b"})
-    home, leader, _ = log.nodes.values()
+    coordinator, leader, _ = log.nodes.values()
     leader.engine.topic_put("jobs", {"retention": {"count": 1}})
-    home.subscribe("work", "jobs", hold_retention=True)
-    log.talk()
+    coordinator.subscribe("work", "jobs", hold_retention=True)
+    log.replicate()
     leader.publish("jobs", *"01234")
     assert _held(log, *log.nodes.values()) == {5}
     if how == "deleted":
-        home.all.delete("work")
+        coordinator.all.delete("work")
     else:
-        home.subscribe("work", "jobs")
+        coordinator.subscribe("work", "jobs")
     assert _held(log, *log.nodes.values()) == {1}
 
 
-async def test_one_that_begins_to_hold_tells_how_far_it_came() -> None:
+async def test_enabling_a_hold_rewrites_progress() -> None:
     log = SharedLog({JOBS: "b"})
-    home, leader, _ = log.nodes.values()
-    home.subscribe("work", "jobs")
+    coordinator, leader, _ = log.nodes.values()
+    coordinator.subscribe("work", "jobs")
     leader.publish("jobs", *"01234")
-    log.talk()
-    await home.ack("work", *home.take("work")[:2])
-    log.talk()
-    home.subscribe("work", "jobs", hold_retention=True)
-    log.talk()
+    log.replicate()
+    await coordinator.ack("work", *coordinator.take("work")[:2])
+    log.replicate()
+    coordinator.subscribe("work", "jobs", hold_retention=True)
+    log.replicate()
     leader.engine.topic_put("jobs", {"retention": {"count": 1}})
     assert _held(log, *log.nodes.values()) == {3}
 
 
-def test_a_replica_that_starts_takes_nothing_until_it_knows_who_holds() -> None:
+def test_restarted_replica_suspends_retention_until_holds_are_known() -> None:
     log = SharedLog({JOBS: "b"})
-    home, leader, _ = log.nodes.values()
-    home.subscribe("work", "jobs", hold_retention=True)
+    coordinator, leader, _ = log.nodes.values()
+    coordinator.subscribe("work", "jobs", hold_retention=True)
     leader.publish("jobs", *"01234")
-    home.publish("free", *"01234")
-    log.talk()
+    coordinator.publish("free", *"01234")
+    log.replicate()
     leader.engine.topic_put("jobs", {"retention": {"count": 1}})
-    home.engine.topic_put("free", {"retention": {"count": 1}})
-    log.talk()
-    other = log.start_again("c")
-    log.agree({JOBS: "b"})
-    # What it has of subscriptions is committed, as it has yet to hear.
-    log.talk("ac")
+    coordinator.engine.topic_put("free", {"retention": {"count": 1}})
+    log.replicate()
+    other = log.restart("c")
+    log.assign({JOBS: "b"})
+    # The replica has the subscription records but does not know that they are committed.
+    log.replicate("ac")
     assert other.kept("jobs") == 5
-    log.talk()
+    log.replicate()
     assert (other.kept("jobs"), other.kept("free")) == (5, 1)
 
 
-def test_a_replica_that_comes_back_waits_for_what_was_made_meanwhile() -> None:
+def test_returning_replica_waits_for_new_holds() -> None:
     log = SharedLog({JOBS: "b"})
-    home, leader, _ = log.nodes.values()
+    coordinator, leader, _ = log.nodes.values()
     leader.engine.topic_put("jobs", {"retention": {"count": 1}})
-    log.talk()
-    home.subscribe("early", "jobs", hold_retention=True)
-    log.talk("ac", "bc")
+    log.replicate()
+    coordinator.subscribe("early", "jobs", hold_retention=True)
+    log.replicate("ac", "bc")
     leader.publish("jobs", *"01234")
-    log.talk("ac", "bc")
-    other = log.start_again("c")
-    log.agree({JOBS: "b"})
-    # It hears of the messages first.
-    log.talk("ac")
+    log.replicate("ac", "bc")
+    other = log.restart("c")
+    log.assign({JOBS: "b"})
+    # It replicates the messages first.
+    log.replicate("ac")
     assert other.kept("jobs") == 5
-    log.talk()
+    log.replicate()
     assert other.kept("jobs") == 5
 
 
 @pytest.mark.parametrize("is_there", [True, False])
-def test_a_home_that_was_knows_who_holds_by_what_is_committed(is_there: bool) -> None:
+def test_former_owner_derives_holds_from_committed_records(is_there: bool) -> None:
     log = SharedLog({JOBS: "b"})
-    home, leader, heir = log.nodes.values()
+    coordinator, leader, successor = log.nodes.values()
     leader.engine.topic_put("jobs", {"retention": {"count": 1}})
-    log.talk()
-    home.subscribe("work", "jobs", hold_retention=True)
+    log.replicate()
+    coordinator.subscribe("work", "jobs", hold_retention=True)
     if is_there:
-        log.talk()
-    home.give_up()
-    log.agree({JOBS: "b"}, home="c")
-    log.talk()
-    heir.load()
+        log.replicate()
+    coordinator.give_up()
+    log.assign({JOBS: "b"}, coordinator="c")
+    log.replicate()
+    successor.load()
     leader.publish("jobs", *"01234")
     assert _held(log, *log.nodes.values()) == {5 if is_there else 1}
 
 
-def test_what_is_committed_while_a_node_leads_for_a_moment_it_learns_after_that() -> None:
+def test_commits_during_brief_leadership_are_applied_later() -> None:
     log = SharedLog({JOBS: "b"})
-    home, leader, other = log.nodes.values()
+    coordinator, leader, other = log.nodes.values()
     leader.engine.topic_put("jobs", {"retention": {"count": 1}})
-    home.subscribe("work", "jobs", hold_retention=True)
-    log.talk()
+    coordinator.subscribe("work", "jobs", hold_retention=True)
+    log.replicate()
     leader.publish("jobs", *"01234")
     assert _held(log, *log.nodes.values()) == {5}
-    home.all.delete("work")
-    # The others hear of that, and not that it is committed.
-    home.turn()
-    runs = home.replicas.feed(2, 1 << 20)
+    coordinator.all.delete("work")
+    # The record is replicated, but its commit is not.
+    coordinator.turn()
+    runs = coordinator.replicas.feed(2, 1 << 20)
     assert runs is not None
-    other.hear(0, runs)
+    other.receive(0, runs)
     other.turn()
-    home.give_up()
-    log.agree({JOBS: "b"}, home="c")
-    log.talk()
-    # It has loaded nothing when the next one is the home.
+    coordinator.give_up()
+    log.assign({JOBS: "b"}, coordinator="c")
+    log.replicate()
+    # Leadership moves on before the node has loaded anything.
     other.give_up()
-    log.agree({JOBS: "b"})
-    log.talk()
-    home.load()
+    log.assign({JOBS: "b"})
+    log.replicate()
+    coordinator.load()
     assert _held(log, *log.nodes.values()) == {1}
 
 
 @pytest.mark.parametrize("is_there", [True, False])
-async def test_an_ack_in_the_tick_in_which_another_node_becomes_the_home(is_there: bool) -> None:
+async def test_ack_concurrent_with_an_owner_change(is_there: bool) -> None:
     log = SharedLog({})
-    home, _, heir = log.nodes.values()
-    home.subscribe("work", "jobs")
-    home.publish("jobs", "done", "open")
-    log.talk()
-    judging = asyncio.ensure_future(home.ack("work", home.take("work")[0]))
-    # It is judged, and not written yet.
+    coordinator, _, successor = log.nodes.values()
+    coordinator.subscribe("work", "jobs")
+    coordinator.publish("jobs", "done", "open")
+    log.replicate()
+    acking = asyncio.ensure_future(coordinator.ack("work", coordinator.take("work")[0]))
+    # The ack is applied but not yet written.
     await asyncio.sleep(0)
-    home.give_up()
+    coordinator.give_up()
     if is_there:
-        log.talk()
-    log.agree({}, home="c")
-    log.talk()
-    await judging
-    # What no other node has was cut: whoever waits for its answer is turned away.
-    assert (home.replicas.void_mark() is None) == is_there
-    heir.load()
+        log.replicate()
+    log.assign({}, coordinator="c")
+    log.replicate()
+    await acking
+    # An unreplicated ack is truncated, and its request fails.
+    assert (coordinator.replicas.void_mark() is None) == is_there
+    successor.load()
     log.now_ns += 60 * 10**9
-    assert heir.texts("work") == (["open"] if is_there else ["done", "open"])
+    assert successor.texts("work") == (["open"] if is_there else ["done", "open"])
 
 
-async def test_an_ack_that_cannot_be_written_is_not_answered_ok() -> None:
+async def test_ack_fails_if_it_cannot_be_written() -> None:
     log = SharedLog({})
-    home = log.nodes["a"]
-    home.subscribe("work", "jobs")
-    home.publish("jobs", "one")
-    log.talk()
-    judging = asyncio.ensure_future(home.ack("work", *home.take("work")))
+    coordinator = log.nodes["a"]
+    coordinator.subscribe("work", "jobs")
+    coordinator.publish("jobs", "one")
+    log.replicate()
+    acking = asyncio.ensure_future(coordinator.ack("work", *coordinator.take("work")))
     await asyncio.sleep(0)
-    log.agree({}, home="c", warns=False)
+    log.assign({}, coordinator="c", warns=False)
     with pytest.raises(Unavailable):
-        await judging
+        await acking
 
 
 @pytest.mark.parametrize("is_held", [False, True])
-async def test_a_log_that_ends_anywhere_has_no_subscription_that_begins_anew(
-    *, is_held: bool
-) -> None:
+async def test_truncation_never_leaves_a_subscription_without_progress(*, is_held: bool) -> None:
     log = SharedLog({})
-    home = log.nodes["a"]
-    home.publish("one", "x", "y")
-    log.talk()
-    before = len(home.disk)
-    home.subscribe("new", "*", start="latest", hold_retention=is_held)
-    home.subscribe("used", "*", hold_retention=is_held)
-    log.talk()
-    home.subscribe("used", "*", "other", hold_retention=is_held)
-    await home.ack("used", *home.take("used"))
-    log.talk()
-    after = len(home.disk)
-    home.all.delete("used")
-    log.talk()
-    whole = home.disk
+    coordinator = log.nodes["a"]
+    coordinator.publish("one", "x", "y")
+    log.replicate()
+    before = len(coordinator.disk)
+    coordinator.subscribe("new", "*", start="latest", hold_retention=is_held)
+    coordinator.subscribe("used", "*", hold_retention=is_held)
+    log.replicate()
+    coordinator.subscribe("used", "*", "other", hold_retention=is_held)
+    await coordinator.ack("used", *coordinator.take("used"))
+    log.replicate()
+    after = len(coordinator.disk)
+    coordinator.all.delete("used")
+    log.replicate()
+    whole = coordinator.disk
     envelopes, taken = decode_envelopes(whole[before:])
     assert taken == len(whole) - before
-    head = (taken - sum(len(envelope[-1]) for envelope in envelopes)) // len(envelopes)
-    ends = list(accumulate((head + len(envelope[-1]) for envelope in envelopes), initial=before))
+    owner = (taken - sum(len(envelope[-1]) for envelope in envelopes)) // len(envelopes)
+    ends = list(accumulate((owner + len(envelope[-1]) for envelope in envelopes), initial=before))
     found = set[str]()
     for end in ends:
         for name in NAMES:
             log.nodes[name].disk = whole[:end]
-            log.start_again(name)
-        log.agree({})
-        log.talk()
+            log.restart(name)
+        log.assign({})
+        log.replicate()
         again = log.nodes["a"]
         again.load()
         found |= {live.name for live in again.all}

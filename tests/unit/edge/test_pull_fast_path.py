@@ -16,7 +16,7 @@ from sprawl.edge.interfaces import ColdRequest, Connection
 from sprawl.edge.pull_fast_path import PullFastPath
 from sprawl.errors import SprawlError, Unavailable
 from tests.models.plain_node import PlainConnection, PlainRequest, PlainWatcher, spawn
-from tests.unit.delivery.test_delivery import Desk
+from tests.unit.delivery.test_delivery import DeliveryHarness
 
 WAIT_S: Final = 60
 
@@ -29,7 +29,7 @@ class Harness:
     """
 
     def __init__(self, **settings: Any) -> None:
-        self.desk = Desk()
+        self.desk = DeliveryHarness()
         self.desk.put("work", order="none", **settings)
         self.rejected: list[SprawlError] = []
         self.fallbacks: list[Connection] = []

@@ -17,7 +17,7 @@ from sprawl.edge.subscription_socket import SubscriptionSocket
 from sprawl.edge.websocket import WebSocket
 from sprawl.limits import SLOTS_COUNT
 from tests.models.plain_node import PlainConnection, PlainRequest, PlainWatcher, spawn
-from tests.unit.delivery.test_delivery import Desk
+from tests.unit.delivery.test_delivery import DeliveryHarness
 
 WAIT_S: Final = 60
 
@@ -26,7 +26,7 @@ class Session:
     """A consumer of the subscription ``work``. Its acks wait for commit sequence ``mark``."""
 
     def __init__(self) -> None:
-        self.desk = Desk()
+        self.desk = DeliveryHarness()
         self.desk.put("work", order="none")
         self.mark = 0
         self.disk = PlainWatcher()

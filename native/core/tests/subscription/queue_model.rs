@@ -96,7 +96,7 @@ impl Message {
 }
 
 struct Model {
-    desk: Desk,
+    harness: Harness,
     messages: Vec<Message>,
     partitions: u32,
     /// Expected counters since the last failover.
@@ -111,12 +111,12 @@ struct Model {
 
 impl Model {
     fn new(in_flight_max: usize, held_max: usize, attempts_max: u16, has_failovers: bool) -> Self {
-        let mut desk = Desk::with_held(in_flight_max, held_max, true, false);
-        desk.policy.attempts_max = attempts_max;
-        desk.log.put_topic(TOPIC, &Config::default(), desk.now_ns).unwrap();
-        desk.subscription = subscription(&desk.log, &desk.policy);
+        let mut harness = Harness::with_held(in_flight_max, held_max, true, false);
+        harness.policy.attempts_max = attempts_max;
+        harness.log.put_topic(TOPIC, &Config::default(), harness.now_ns).unwrap();
+        harness.subscription = subscription(&harness.log, &harness.policy);
         Self {
-            desk,
+            harness,
             messages: vec![],
             partitions: 1,
             counts: Counts::default(),
@@ -140,14 +140,14 @@ impl Model {
     }
 
     fn is_deliverable(&self, at: usize) -> bool {
-        let (message, now_ns) = (&self.messages[at], self.desk.now_ns);
+        let (message, now_ns) = (&self.messages[at], self.harness.now_ns);
         let first = self.same_key(at).find(|other| other.is_open(now_ns));
         matches!(message.state, State::AvailableAt(ns) if ns <= now_ns)
             && first.is_some_and(|first| first.place == message.place)
     }
 
     fn publish(&mut self, key: Option<u8>, ttl_s: Option<u32>) {
-        let Desk { log, now_ns, .. } = &mut self.desk;
+        let Harness { log, now_ns, .. } = &mut self.harness;
         let topic = log.topic(TOPIC).unwrap();
         let record = NewRecord { key: key.as_ref().map(std::slice::from_ref), ttl_s, ..NewRecord::default() };
         let stored = log.publish(topic, &record, &Options::default(), *now_ns).unwrap();
@@ -169,19 +169,19 @@ impl Model {
             form: Form::Ndjson,
             consumer: 1,
         };
-        let (desk, mut out) = (&mut self.desk, Vec::new());
-        let delivered = desk.subscription.pull(
-            &mut desk.log,
-            &mut desk.clock,
-            &mut desk.encoded,
-            &desk.keys,
+        let (harness, mut out) = (&mut self.harness, Vec::new());
+        let delivered = harness.subscription.pull(
+            &mut harness.log,
+            &mut harness.clock,
+            &mut harness.encoded,
+            &harness.keys,
             &ask,
-            desk.now_ns,
+            harness.now_ns,
             &mut out,
         );
         for line in String::from_utf8(out).unwrap().lines() {
             let ack_id = &line.split_once("\"ack_id\":\"").unwrap().1.as_bytes()[..ACK_ID_LEN];
-            let id = self.desk.keys.open(ack_id).unwrap();
+            let id = self.harness.keys.open(ack_id).unwrap();
             let at = self
                 .messages
                 .iter()
@@ -189,7 +189,7 @@ impl Model {
                 .unwrap();
             assert!(self.is_deliverable(at), "delivered too early: {:?}", self.messages[at]);
             let Message { state, history, .. } = &mut self.messages[at];
-            *state = State::LeasedUntil(self.desk.now_ns + LEASE);
+            *state = State::LeasedUntil(self.harness.now_ns + LEASE);
             self.counts.delivered += 1;
             self.deliveries += 1;
             history.attempts += 1;
@@ -203,7 +203,7 @@ impl Model {
             "suspects are not isolated"
         );
         if delivered.more
-            || self.desk.policy.in_flight_max.min(self.desk.policy.held_max) < self.messages.len() + 1
+            || self.harness.policy.in_flight_max.min(self.harness.policy.held_max) < self.messages.len() + 1
         {
             return;
         }
@@ -212,9 +212,10 @@ impl Model {
                 self.count(is_on_trial) > 0 && self.same_key(at).any(|it| it.history.is_suspect);
             assert!(awaits_trial, "not delivered: {:?}", self.messages[at]);
         }
-        let rows: Vec<_> = self.desk.subscription.partition_stats(&self.desk.log, 0, usize::MAX).collect();
+        let rows: Vec<_> =
+            self.harness.subscription.partition_stats(&self.harness.log, 0, usize::MAX).collect();
         let unsettled =
-            self.count(|it| it.is_open(self.desk.now_ns))..=self.count(|it| it.state != State::Settled);
+            self.count(|it| it.is_open(self.harness.now_ns))..=self.count(|it| it.state != State::Settled);
         assert!(unsettled
             .contains(&rows.iter().map(|row| row.in_flight + row.waiting + row.held + row.dead).sum()));
     }
@@ -222,7 +223,7 @@ impl Model {
     fn respond(&mut self, which: usize, action: AckAction) {
         let which = which % self.count(Message::is_leased).max(1) as usize;
         let Some(message) = self.messages.iter_mut().filter(|it| it.is_leased()).nth(which) else { return };
-        let Desk { subscription, keys, policy, now_ns, .. } = &mut self.desk;
+        let Harness { subscription, keys, policy, now_ns, .. } = &mut self.harness;
         assert_eq!(subscription.acknowledge(keys, &message.history.ack_id, action, *now_ns), Ok(()));
         match action {
             AckAction::Ack => {
@@ -243,11 +244,11 @@ impl Model {
     }
 
     fn wait(&mut self, seconds: i64) {
-        self.desk.now_ns += seconds * SECOND;
-        let (now_ns, attempts_max) = (self.desk.now_ns, self.desk.policy.attempts_max);
-        self.desk.subscription.expire(now_ns);
+        self.harness.now_ns += seconds * SECOND;
+        let (now_ns, attempts_max) = (self.harness.now_ns, self.harness.policy.attempts_max);
+        self.harness.subscription.expire(now_ns);
         if !self.has_failovers {
-            self.desk.log.expire(now_ns);
+            self.harness.log.expire(now_ns);
         }
         let dead = self.dead();
         let is_late = |it: &Message| matches!(it.state, State::LeasedUntil(ns) if ns <= now_ns);
@@ -269,7 +270,7 @@ impl Model {
     }
 
     fn dead(&mut self) -> Vec<Place> {
-        self.desk
+        self.harness
             .subscription
             .dead(usize::MAX)
             .iter()
@@ -282,7 +283,7 @@ impl Model {
         for message in &mut self.messages {
             assert_eq!(message.state == State::Dead, dead.contains(&message.place), "{message:?}");
             if message.state == State::Dead {
-                self.desk.subscription.settle_dead(message.place.0, message.place.1, message.place.2);
+                self.harness.subscription.settle_dead(message.place.0, message.place.1, message.place.2);
                 message.state = State::Settled;
                 self.dead_letters += 1;
             }
@@ -291,12 +292,12 @@ impl Model {
 
     fn fail_over(&mut self) {
         self.store_dead_letters();
-        let mut next = subscription(&self.desk.log, &self.desk.policy);
-        for (_, (topic_id, partition), state, leases) in self.desk.subscription.snapshot() {
+        let mut next = subscription(&self.harness.log, &self.harness.policy);
+        for (_, (topic_id, partition), state, leases) in self.harness.subscription.snapshot() {
             let progress = Progress::inherit(&state, &leases.unwrap_or_default()).unwrap();
-            next.restore(&self.desk.log, topic_id, partition, progress);
+            next.restore(&self.harness.log, topic_id, partition, progress);
         }
-        (self.desk.subscription, self.counts) = (next, Counts::default());
+        (self.harness.subscription, self.counts) = (next, Counts::default());
         for Message { history, .. } in &mut self.messages {
             (history.is_inherited, history.is_suspect, history.is_refunded) = (true, false, false);
         }
@@ -308,16 +309,16 @@ impl Model {
             Step::Grow(more) => {
                 self.partitions += more;
                 let config = Config { partitions: self.partitions, ..Config::default() };
-                self.desk.log.put_topic(TOPIC, &config, self.desk.now_ns).unwrap();
-                self.desk.adopt();
+                self.harness.log.put_topic(TOPIC, &config, self.harness.now_ns).unwrap();
+                self.harness.adopt();
             }
             Step::Pull(messages_max) => self.pull(messages_max),
             Step::Respond(which, action) => self.respond(which, action),
             Step::Wait(seconds) => self.wait(seconds),
             Step::StoreDeadLetters => self.store_dead_letters(),
             Step::Seek(start) => {
-                self.desk.subscription.seek(&mut self.desk.log, start).unwrap();
-                self.lost_before = self.desk.subscription.totals().lost;
+                self.harness.subscription.seek(&mut self.harness.log, start).unwrap();
+                self.lost_before = self.harness.subscription.totals().lost;
                 for message in &mut self.messages {
                     message.state =
                         if start == Start::Earliest { State::AvailableAt(0) } else { State::Settled };
@@ -331,11 +332,11 @@ impl Model {
     }
 
     fn lost(&self) -> u64 {
-        self.desk.subscription.totals().lost - self.lost_before
+        self.harness.subscription.totals().lost - self.lost_before
     }
 
     fn check_counters(&self) {
-        let Desk { subscription, log, now_ns, .. } = &self.desk;
+        let Harness { subscription, log, now_ns, .. } = &self.harness;
         let compared = |counts: Counts| (counts.delivered, counts.acked, counts.nacked, counts.expired);
         assert_eq!(compared(subscription.counts()), compared(self.counts));
         assert_eq!(subscription.totals().dead, self.dead_letters);
@@ -353,11 +354,12 @@ impl Model {
             self.apply(Step::Pull(1_000));
             self.apply(Step::Respond(0, AckAction::Ack));
         }
-        let now_ns = self.desk.now_ns;
+        let now_ns = self.harness.now_ns;
         assert_eq!(self.count(|it| it.is_open(now_ns)), 0);
-        assert_eq!(self.desk.subscription.backlog(&self.desk.log, 0, usize::MAX), 0);
+        assert_eq!(self.harness.subscription.backlog(&self.harness.log, 0, usize::MAX), 0);
         assert!(
-            !self.desk.subscription.has_suspects() && self.desk.subscription.fenced_topics().count() == 0
+            !self.harness.subscription.has_suspects()
+                && self.harness.subscription.fenced_topics().count() == 0
         );
         let abandoned =
             self.count(|it| it.is_expired(now_ns) && it.history.attempts > 0 && !it.history.is_inherited);

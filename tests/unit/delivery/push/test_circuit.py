@@ -1,4 +1,4 @@
-"""An endpoint that fails is left alone for longer and longer, until one success."""
+"""The circuit breaker backs off exponentially until a request succeeds."""
 
 from random import Random
 
@@ -9,7 +9,7 @@ from sprawl.delivery.push.circuit import Circuit
 from sprawl.limits import PUSH_FAILURES_MAX, PUSH_PAUSE_S_MAX, PUSH_PAUSE_S_MIN
 
 
-def test_it_opens_after_so_many_failures_in_a_row() -> None:
+def test_opens_after_consecutive_failures() -> None:
     circuit = Circuit(Random(1))
     for _ in range(2):
         for _ in range(PUSH_FAILURES_MAX - 1):
@@ -22,13 +22,13 @@ def test_it_opens_after_so_many_failures_in_a_row() -> None:
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_each_failure_of_a_try_doubles_its_pause_up_to_a_bound(seed: int) -> None:
+def test_failed_probe_doubles_the_pause_up_to_the_limit(seed: int) -> None:
     circuit, now_ns, pauses = Circuit(Random(seed)), 0, []
     for _ in range(PUSH_FAILURES_MAX - 1):
         circuit.fail("", now_ns)
     for _ in range(100):
         circuit.fail("", now_ns)
-        # Those that were under way change nothing.
+        # Failures of requests that were already in flight are ignored.
         circuit.fail("", now_ns)
         pauses.append(circuit.wait_s(now_ns))
         now_ns += int(pauses[-1] * SECOND_NS) + 1
@@ -41,7 +41,7 @@ def test_each_failure_of_a_try_doubles_its_pause_up_to_a_bound(seed: int) -> Non
     assert circuit.is_closed and not circuit.failures and not circuit.cause
 
 
-def test_an_endpoint_that_says_when_is_left_alone_until_then() -> None:
+def test_retry_after_opens_the_circuit() -> None:
     circuit = Circuit(Random(1))
     circuit.fail("answered 429", 0, retry_after_s=30)
     circuit.fail("answered 429", 0, retry_after_s=10)

@@ -1,4 +1,4 @@
-"""All who push to one origin share what it said: one of them tries, and the others have their turn after that."""
+"""Subscriptions with the same origin share a circuit and take turns probing it."""
 
 import asyncio
 from random import Random
@@ -27,7 +27,7 @@ def _failed(time: _Time) -> Origin:
     return origin
 
 
-def test_while_it_is_left_alone_nobody_tries() -> None:
+def test_open_circuit_blocks_requests() -> None:
     origin = _failed(_Time())
     with origin.trying() as may_try:
         assert not may_try
@@ -35,7 +35,7 @@ def test_while_it_is_left_alone_nobody_tries() -> None:
     assert wait_s is not None and wait_s > 0
 
 
-def test_one_message_of_all_tries_it() -> None:
+def test_only_one_probe_at_a_time() -> None:
     time = _Time()
     origin = _failed(time)
     time.pass_pause()
@@ -48,7 +48,7 @@ def test_one_message_of_all_tries_it() -> None:
         assert may_try, "the one before has ended"
 
 
-def test_who_waits_longest_is_next_and_who_failed_is_last() -> None:
+def test_waiters_probe_in_fifo_order() -> None:
     time = _Time()
     origin = _failed(time)
     turns = [asyncio.Event() for _ in range(3)]
@@ -66,7 +66,7 @@ def test_who_waits_longest_is_next_and_who_failed_is_last() -> None:
     assert tried == [0, 1, 2, 0, 1, 2, 0]
 
 
-def test_who_leaves_the_line_wakes_the_next() -> None:
+def test_leaving_the_queue_wakes_the_next_waiter() -> None:
     time = _Time()
     origin = _failed(time)
     turns = [asyncio.Event() for _ in range(3)]
@@ -77,7 +77,7 @@ def test_who_leaves_the_line_wakes_the_next() -> None:
     assert [turn.is_set() for turn in turns] == [False, True, False]
 
 
-def test_a_success_wakes_all() -> None:
+def test_success_wakes_all_waiters() -> None:
     origin = _failed(_Time())
     turns = [asyncio.Event() for _ in range(3)]
     for turn in turns:

@@ -1,4 +1,4 @@
-"""What an endpoint is sent: the payload as it is, signed as standardwebhooks.com says, with CloudEvents headers."""
+"""Webhook requests: raw payload, Standard Webhooks signature and CloudEvents headers."""
 
 from base64 import b64encode
 from pathlib import Path
@@ -33,7 +33,7 @@ def _request(message: dict[str, Any], **push: Any) -> tuple[str, dict[str, str],
     head, _, body = request.partition(b"\r\n\r\n")
     first, *lines = head.decode("ascii").split("\r\n")
     headers = dict(line.split(": ", 1) for line in lines)
-    assert len(headers) == len(lines), "no header is there twice"
+    assert len(headers) == len(lines), "duplicate header"
     return first, headers, body
 
 
@@ -44,13 +44,13 @@ def _secret(folder: Path, text: str, mode: int = 0o600) -> str:
     return path.name
 
 
-def test_the_signature_is_that_of_the_standard(tmp_path: Path) -> None:
+def test_signature_matches_the_standard_test_vector(tmp_path: Path) -> None:
     secrets = read_secrets(str(tmp_path), _secret(tmp_path, f"{SECRET}\n"))
     body = b'{"test": 2432232314}'
     assert sign(secrets, "msg_p5jXN8AQM9LWM0D4loKWxJek", 1_614_265_330, body) == SIGNATURE
 
 
-def test_while_a_secret_replaces_another_both_sign(tmp_path: Path) -> None:
+def test_both_secrets_sign_during_rotation(tmp_path: Path) -> None:
     new = f"whsec_{b64encode(b'n' * 32).decode()}"
     secrets = read_secrets(str(tmp_path), _secret(tmp_path, f"{new}\n{SECRET}\n"))
     body = b'{"test": 2432232314}'
@@ -69,9 +69,7 @@ def test_while_a_secret_replaces_another_both_sign(tmp_path: Path) -> None:
         (SECRET, 0o644),
     ],
 )
-def test_a_secret_that_is_none_is_refused_and_not_shown(
-    tmp_path: Path, text: str, mode: int
-) -> None:
+def test_invalid_secret_is_rejected_without_leaking(tmp_path: Path, text: str, mode: int) -> None:
     with pytest.raises(InvalidRequest) as refused:
         read_secrets(str(tmp_path), _secret(tmp_path, text, mode))
     assert refused.value.location == "/push/secret_ref"
@@ -79,7 +77,7 @@ def test_a_secret_that_is_none_is_refused_and_not_shown(
 
 
 @pytest.mark.parametrize("name", ["", "..", "../hook", ".hidden", "a/b", "a\0b", "none"])
-def test_a_secret_is_a_file_of_its_folder(tmp_path: Path, name: str) -> None:
+def test_secret_must_be_a_file_in_the_secrets_directory(tmp_path: Path, name: str) -> None:
     (tmp_path / "inner").mkdir()
     _secret(tmp_path, SECRET)
     for folder in (str(tmp_path / "inner"), ""):
@@ -87,7 +85,7 @@ def test_a_secret_is_a_file_of_its_folder(tmp_path: Path, name: str) -> None:
             read_secrets(folder, name)
 
 
-def test_a_message_is_an_event_in_binary_mode() -> None:
+def test_message_is_a_binary_mode_cloud_event() -> None:
     first, headers, body = _request({"content_type": "text/plain", "key": 'a "b" 100%/ü'})
     assert (first, body) == ("POST /hook HTTP/1.1", b"x")
     assert headers == {
@@ -108,7 +106,7 @@ def test_a_message_is_an_event_in_binary_mode() -> None:
     }
 
 
-def test_what_its_publisher_said_of_it_goes_with_it() -> None:
+def test_publisher_headers_are_forwarded() -> None:
     published = {
         "ce-id": "order-1",
         "CE-Type": "order.created",
@@ -128,7 +126,7 @@ def test_what_its_publisher_said_of_it_goes_with_it() -> None:
     assert not any("no header" in name for name in headers)
 
 
-def test_headers_of_the_subscription_go_with_each_unless_they_are_the_nodes() -> None:
+def test_custom_headers_are_sent_unless_reserved() -> None:
     own = (("Authorization", "Bearer x"),)
     check_headers(own)
     assert _request({}, headers=own)[1]["authorization"] == "Bearer x"

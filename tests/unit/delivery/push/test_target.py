@@ -1,4 +1,4 @@
-"""Where one may push to: what the standard library calls global, and less."""
+"""Push targets are limited to a subset of the addresses that ``ipaddress`` considers global."""
 
 from ipaddress import IPv4Address, IPv6Address, IPv6Network, ip_address
 
@@ -27,7 +27,7 @@ def _is_refused(url: str, *addresses: str, allowed: tuple[str, ...] = ()) -> boo
         *("::ffff:127.0.0.1", "::ffff:a9fe:a9fe", "64:ff9b::10.0.0.1", "2002:7f00:1::", "::7f00:1"),
     ],
 )
-def test_an_address_that_is_not_public_is_refused_beside_one_that_is(address: str) -> None:
+def test_one_non_public_address_rejects_the_host(address: str) -> None:
     assert _is_refused("https://example.com/", address)
     assert _is_refused("https://example.com/", "93.184.215.14", address)
     assert _is_refused("https://example.com/", address, "93.184.215.14")
@@ -35,16 +35,16 @@ def test_an_address_that_is_not_public_is_refused_beside_one_that_is(address: st
 
 
 @given(st.one_of(st.ip_addresses(v=4), st.ip_addresses(v=6)))
-def test_what_the_standard_library_does_not_call_global_is_refused(
+def test_non_global_addresses_are_rejected(
     address: IPv4Address | IPv6Address,
 ) -> None:
     is_public = address.is_global and not address.is_multicast and not address.is_reserved
-    # Behind this network lie the addresses of IPv4.
+    # This NAT64 prefix embeds IPv4 addresses.
     if not is_public and address not in IPv6Network("64:ff9b::/96"):
         assert _is_refused("https://example.com/", str(address))
 
 
-def test_public_addresses_are_reached_by_https_on_its_ports_only() -> None:
+def test_public_hosts_require_https_and_standard_ports() -> None:
     for address in ("93.184.215.14", "2606:2800:21f:cb07:6820:80da:af6b:8b2c", "64:ff9b::808:808"):
         assert not _is_refused("https://example.com/hook", address)
         assert not _is_refused("https://example.com:8443/hook", address)
@@ -52,7 +52,7 @@ def test_public_addresses_are_reached_by_https_on_its_ports_only() -> None:
         assert _is_refused("https://example.com:6379/hook", address)
 
 
-def test_what_the_operator_names_may_be_private_and_plain() -> None:
+def test_allowlist_permits_private_addresses_and_http() -> None:
     allowed = ("10.1.0.0/16", "127.0.0.1", "Hooks.internal")
     assert not _is_refused("http://any.name:8080/", "10.1.255.1", "127.0.0.1", allowed=allowed)
     assert not _is_refused("http://hooks.INTERNAL/", "192.168.0.1", allowed=allowed)
@@ -86,13 +86,13 @@ def test_what_the_operator_names_may_be_private_and_plain() -> None:
         ),
     ],
 )
-def test_what_is_no_plain_url_is_refused(url: str) -> None:
+def test_malformed_urls_are_rejected(url: str) -> None:
     with pytest.raises(InvalidRequest) as refused:
         read_target(url)
     assert refused.value.location == "/push/url"
 
 
-def test_a_target_says_what_the_host_is_asked_for() -> None:
+def test_url_is_parsed_into_authority_and_path() -> None:
     target = read_target("https://Example.com:8443?a=b")
     assert (target.host, target.port, target.path) == ("example.com", 8443, "/?a=b")
     assert target.authority == "Example.com:8443"

@@ -1,4 +1,4 @@
-"""Nodes of a shared log that serve subscriptions in parts and ask each other; time passes only while the test lets them run."""
+"""An in-process cluster with sharded subscriptions, shard RPC and a virtual clock."""
 
 import asyncio
 import json
@@ -18,39 +18,39 @@ Message = dict[str, Any]
 
 _STEP_NS: Final = SECOND_NS // 100
 _STEPS_MAX: Final = 1_000
-# Turns of the loop in a step: a question and its answer take a few.
+# Event loop iterations per step, enough for a request and its response.
 _TURNS: Final = 12
 _T = TypeVar("_T")
 
 
 class Host:
-    """The links and the edge of a node."""
+    """Stands in for a node's links and HTTP server."""
 
-    def __init__(self, node: Node, log: "PartedLog") -> None:
+    def __init__(self, node: Node, log: "ShardedLog") -> None:
         self.node_id = node.name
         self._node = node
         self._log = log
         self.letters: list[int] = []
-        """Offsets of the dead letters that it has stored."""
+        """Offsets of the stored dead letters."""
         node.all.edge = self
-        self.answer = node.succession.connect(self)
+        self.handle = node.succession.connect(self)
 
     def led(self) -> Mapping[str | None, Slots]:
         return self._log.led
 
     async def call(self, node_id: str, body: bytes, timeout_s: float) -> bytes:
-        log, question = self._log, decode_request(body)[1]
+        log, request = self._log, decode_request(body)[1]
         if not log.are_linked(self.node_id, node_id):
             raise ConnectionFailed(f"there is no link to node {node_id}")
-        log.asked.append((node_id, question))
-        # It goes on there, whatever becomes of who has asked.
-        answering = asyncio.ensure_future(log.hosts[node_id].answer(body))
-        log.answering.append(answering)
-        answer = await asyncio.shield(answering)
-        if log.loses is type(question):
+        log.requests.append((node_id, request))
+        # The remote handler keeps running if the caller is cancelled.
+        handlers = asyncio.ensure_future(log.hosts[node_id].handle(body))
+        log.handlers.append(handlers)
+        response = await asyncio.shield(handlers)
+        if log.loses is type(request):
             log.loses = None
             raise ConnectionFailed("the link broke", code="connection_lost")
-        return answer
+        return response
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
         self._log.tasks.append(asyncio.ensure_future(work))
@@ -68,78 +68,80 @@ class Host:
             live.native.settle_dead(topic_id, partition, offset)
 
 
-class PartedLog(SharedLog):
-    """Unless ``in_parts`` a member is of a version that knows none, until the test says otherwise."""
+class ShardedLog(SharedLog):
+    """Three nodes with shards. Without ``in_parts``, one member is too old to support them."""
 
     def __init__(self, leads: Mapping[int, str], *, in_parts: bool = True) -> None:
         self.led: dict[str | None, Slots] = {}
         self._unled: set[str] = set()
         super().__init__(leads, in_slots=False)
-        self.apart: set[str] = set()
-        """Pairs without a link, as "bc"."""
-        self.asked: list[tuple[str, Request]] = []
+        self.partitioned: set[str] = set()
+        """Partitioned node pairs, such as "bc"."""
+        self.requests: list[tuple[str, Request]] = []
         self.loses: type[Request] | None = None
-        """The next answer to such a question is lost."""
+        """The next response to a request of this type is dropped."""
         self.tasks: list[asyncio.Task[None]] = []
-        self.answering: list[asyncio.Task[bytes]] = []
+        self.handlers: list[asyncio.Task[bytes]] = []
         self.hosts = {name: Host(node, self) for name, node in self.nodes.items()}
         self.nodes["a"].succession.older_than_parts = lambda: () if in_parts else ("c",)
 
     async def start(self) -> None:
-        """Returns once each node serves what it leads."""
+        """Start all nodes and wait until they serve their slots."""
         for name, node in self.nodes.items():
             self.hosts[name].spawn(node.succession.run())
         assert await self.done(self.nodes["a"].succession.begin_if_unused())
-        await self.rest()
+        await self.settle()
 
     async def stop(self) -> None:
-        """Ends all tasks; raises what one has ended with, as that ends a node."""
-        for task in (*self.tasks, *self.answering):
+        """Cancel all tasks and re-raise any failure, which would have stopped a real node."""
+        for task in (*self.tasks, *self.handlers):
             task.cancel()
-        await asyncio.gather(*self.answering, return_exceptions=True)
+        await asyncio.gather(*self.handlers, return_exceptions=True)
         for end in await asyncio.gather(*self.tasks, return_exceptions=True):
             if isinstance(end, Exception):
                 raise end
 
     def time(self) -> float:
-        """What the clock of the loop is to say."""
+        """Return the virtual event loop time."""
         return (self.now_ns - START_NS) / SECOND_NS
 
-    # --- What happens to the nodes. ---
+    # Faults and leader changes
 
-    def agree(self, leads: Mapping[int, str], *, home: str = "a", warns: bool = True) -> None:
-        super().agree(leads, home=home, warns=warns)
+    def assign(
+        self, leads: Mapping[int, str], *, coordinator: str = "a", warns: bool = True
+    ) -> None:
+        super().assign(leads, coordinator=coordinator, warns=warns)
         self.led = {name: slots_of(node.led) for name, node in self.nodes.items()}
-        self.leads = {slot: leads.get(slot, home) for slot in range(SLOTS_COUNT)}
+        self.leads = {slot: leads.get(slot, coordinator) for slot in range(SLOTS_COUNT)}
         self._unled = set(NAMES)
 
     def are_linked(self, one: str, other: str) -> bool:
-        return not {one + other, other + one} & self.apart
+        return not {one + other, other + one} & self.partitioned
 
     def cut_off(self, name: str) -> None:
-        """Nobody hears of a node any more."""
-        self.apart |= {name + other for other in NAMES if other != name}
+        """Partition a node from all others."""
+        self.partitioned |= {name + other for other in NAMES if other != name}
 
     async def fail_over(self, name: str, to: str) -> None:
-        """A node ends, and another one leads its slots."""
+        """Isolate a node and move its slots to another."""
         self.cut_off(name)
-        self.agree({slot: to if one == name else one for slot, one in self.leads.items()})
-        await self.rest()
+        self.assign({slot: to if one == name else one for slot, one in self.leads.items()})
+        await self.settle()
 
     async def move(self, slot: int, to: str) -> None:
-        """Who has a slot gives it up, and the others get what it wrote."""
-        giver = self.nodes[self.leads[slot]]
-        giver.succession.lead(giver.led - {slot})
-        self.talk(*self.apart)
-        self.agree(self.leads | {slot: to})
-        await self.rest()
+        """Transfer a slot gracefully, replicating the old leader's final writes."""
+        old_leader = self.nodes[self.leads[slot]]
+        old_leader.succession.lead(old_leader.led - {slot})
+        self.replicate(*self.partitioned)
+        self.assign(self.leads | {slot: to})
+        await self.settle()
 
-    # --- Time. ---
+    # Time
 
     async def step(self) -> None:
-        """A hundredth of a second."""
+        """Run the nodes for 10 ms."""
         self.now_ns += _STEP_NS
-        self.talk(*self.apart)
+        self.replicate(*self.partitioned)
         for name, node in self.nodes.items():
             if name in self._unled and not node.replicas.unsettled():
                 self._unled.remove(name)
@@ -149,8 +151,8 @@ class PartedLog(SharedLog):
         for _ in range(_TURNS):
             await asyncio.sleep(0)
 
-    async def rest(self, seconds: float = 0) -> None:
-        """So much time goes by at once; then the nodes do what there is to do."""
+    async def settle(self, seconds: float = 0) -> None:
+        """Advance the clock, then let the nodes finish pending work."""
         self.now_ns += int(seconds * SECOND_NS)
         for _ in range(6):
             await self.step()
@@ -160,60 +162,60 @@ class PartedLog(SharedLog):
             if is_so():
                 return
             await self.step()
-        raise AssertionError("it does not come about")
+        raise AssertionError("the condition was never met")
 
     async def done(self, work: Awaitable[_T]) -> _T:
-        """What it gives, while the nodes run."""
+        """Run the nodes until ``work`` completes, and return its result."""
         future = asyncio.ensure_future(work)
         await self.until(future.done)
         return future.result()
 
-    # --- What clients do with the subscription `work`. ---
+    # Client operations on the subscription `work`
 
     @property
-    def head(self) -> Node:
-        (head,) = (node for node in self.nodes.values() if node.all.serves("work"))
-        return head
+    def owner(self) -> Node:
+        (owner,) = (node for node in self.nodes.values() if node.all.serves("work"))
+        return owner
 
     async def subscribe(self, *topics: str, **settings: Any) -> None:
-        self.head.subscribe("work", *topics, **settings)
-        await self.rest()
+        self.owner.subscribe("work", *topics, **settings)
+        await self.settle()
 
     async def pull(self, messages_max: int = 100, *, wait_s: float = 0) -> list[Message]:
-        """What a new consumer gets, in the order of the payloads."""
-        live, ask = self.head.all.ask("work", "json", messages_max=messages_max, bytes_max=1 << 20)
+        """Pull as a new consumer and return the messages sorted by payload."""
+        live, ask = self.owner.all.ask("work", "json", messages_max=messages_max, bytes_max=1 << 20)
         return messages_of(await self.done(live.pull(ask, wait_s)))
 
     async def waiting(self) -> "asyncio.Task[PulledBatch | None]":
-        """A consumer that has found nothing, and waits for an hour."""
-        live, ask = self.head.all.ask("work", "json", messages_max=100, bytes_max=1 << 20)
+        """Start a long poll and return its task once it is waiting."""
+        live, ask = self.owner.all.ask("work", "json", messages_max=100, bytes_max=1 << 20)
         task = asyncio.ensure_future(live.pull(ask, 3_600))
         await self.until(lambda: live.consumers_count)
         return task
 
-    async def judge(
+    async def apply_ack(
         self, verb: Verb, *messages: Message, seconds: float | None = None
     ) -> list[str]:
         ids = [message["ack_id"] for message in messages]
-        return await self.done(self.head.all.acks.apply("work", verb, ids, seconds))
+        return await self.done(self.owner.all.acks.apply("work", verb, ids, seconds))
 
     async def ack(self, *messages: Message) -> None:
-        assert await self.judge("ack", *messages) == ["ok"] * len(messages)
+        assert await self.apply_ack("ack", *messages) == ["ok"] * len(messages)
 
     def found(self, name: str = "a") -> dict[bytes, bytes]:
-        """The committed records of subscriptions that a node has."""
+        """Return a node's committed subscription records."""
         records = self.nodes[name].replicas.unsealed_subscriptions()
         assert records is not None
         return {key: value for key, value in records if value is not None}
 
     def records(self) -> dict[int, SlotRecords]:
-        """The same by their slots."""
+        """Return the committed records grouped by slot."""
         return by_slot(self.found())[0]
 
 
-def messages_of(given: PulledBatch | None) -> list[Message]:
-    messages = [] if given is None else json.loads(b"[" + given.data + b"]")
-    assert given is None or given.messages == len(messages)
+def messages_of(delivered: PulledBatch | None) -> list[Message]:
+    messages = [] if delivered is None else json.loads(b"[" + delivered.data + b"]")
+    assert delivered is None or delivered.messages == len(messages)
     return sorted(messages, key=lambda message: message["payload"])
 
 

@@ -1,4 +1,4 @@
-"""What an answer means for its message."""
+"""Mapping of webhook responses to ack actions."""
 
 import pytest
 
@@ -14,7 +14,7 @@ def test_only_2xx_is_an_ack() -> None:
     assert acked == list(range(200, 300))
 
 
-def test_what_was_not_tried_costs_no_attempt() -> None:
+def test_deferral_statuses_cost_no_attempt() -> None:
     deferred = [
         status for status in range(200, 600) if classify_response(status, "", 0).verb == "defer"
     ]
@@ -22,7 +22,7 @@ def test_what_was_not_tried_costs_no_attempt() -> None:
     assert [s for s in range(200, 600) if classify_response(s, "", 0).is_unwanted] == [410]
 
 
-def test_a_redirect_says_why_it_failed() -> None:
+def test_redirect_reports_its_cause() -> None:
     assert classify_response(307, "", 0).cause == "answered 307, and redirects are not followed"
 
 

@@ -1,4 +1,4 @@
-"""A line to an endpoint: kept while it can be, opened again when its other side has gone."""
+"""Reuse and reconnection of webhook connections."""
 
 import pytest
 
@@ -15,7 +15,7 @@ def _request(text: str) -> bytes:
 
 
 @pytest.mark.parametrize("last_word", [b"", answer(408)])
-async def test_what_ended_while_it_was_idle_is_opened_again(last_word: bytes) -> None:
+async def test_closed_idle_connection_is_reopened(last_word: bytes) -> None:
     with Receiver(lambda _: OK if receiver.texts != ["1", "2"] else last_word) as receiver:
         line = ReusableConnection(Connector(("127.0.0.1",)), read_target(receiver.url()))
         for text in ("1", "2"):
@@ -24,7 +24,7 @@ async def test_what_ended_while_it_was_idle_is_opened_again(last_word: bytes) ->
         line.close()
 
 
-async def test_a_new_connection_that_ends_is_a_failure_after_which_it_may_have_come() -> None:
+async def test_closed_new_connection_has_an_unknown_outcome() -> None:
     with Receiver(lambda _: b"") as receiver:
         line = ReusableConnection(Connector(("127.0.0.1",)), read_target(receiver.url()))
         with pytest.raises(ConnectionFailed) as failed:
@@ -32,7 +32,7 @@ async def test_a_new_connection_that_ends_is_a_failure_after_which_it_may_have_c
         assert failed.value.outcome == "unknown" and receiver.texts == ["1"]
 
 
-async def test_answers_before_the_final_one_and_behind_it_are_none() -> None:
+async def test_interim_and_extra_responses_are_ignored() -> None:
     replies = b"HTTP/1.1 103 Early Hints\r\nRetry-After: 1\r\n\r\n" + answer(503) + OK
     with Receiver(lambda _: replies) as receiver:
         line = ReusableConnection(Connector(("127.0.0.1",)), read_target(receiver.url()))

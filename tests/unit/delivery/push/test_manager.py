@@ -1,0 +1,395 @@
+"""Push subscriptions over a real log, delivering to local HTTP servers."""
+
+import asyncio
+import socket
+import time
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager
+from pathlib import Path
+from random import Random
+from typing import Any
+
+import pytest
+
+from sprawl.clock import SECOND_NS
+from sprawl.delivery.config import PushConfig
+from sprawl.delivery.push import circuit, connector, endpoint, target
+from sprawl.delivery.push.connector import Connector, Resolve, resolve
+from sprawl.delivery.push.manager import PushManager
+from sprawl.errors import Conflict, InvalidRequest
+from sprawl.limits import PUSH_FAILURES_MAX, PUSH_LANES_MAX
+from sprawl.node.tasks import Tasks
+from tests.receiver import OK, Authority, Received, Receiver, answer
+from tests.unit.delivery.test_delivery import DeliveryHarness
+
+WAIT_S = 60
+
+
+class PushHarness(DeliveryHarness):
+    """A harness with push delivery and a real clock."""
+
+    def __init__(self, allowed: Sequence[str], resolve: Resolve) -> None:
+        super().__init__()
+        self.failures: list[Exception] = []
+        self.tasks = Tasks(self.failures.append)
+        self.pushing = PushManager(
+            self.all,
+            Connector(allowed, resolve=resolve),
+            spawn=self.tasks.start,
+            now_ns=time.time_ns,
+            rng=Random(1),
+        )
+
+    async def push(
+        self, url: str, *, name: str = "work", replaces: bool = False, **config: Any
+    ) -> None:
+        """Create a subscription that pushes to the URL."""
+        push = PushConfig(url=url)
+        await self.pushing.check(name, push)
+        self.put(
+            name, replaces=replaces, **{"push": push, "retry": (0,), "lease_s": WAIT_S} | config
+        )
+        self.pushing.follow(name)
+
+    def delete(self, name: str) -> None:
+        self.all.delete(name)
+        self.pushing.follow(name)
+
+    async def tick(self) -> None:
+        while True:
+            self.now_ns = time.time_ns()
+            self.all.tick()
+            await asyncio.sleep(0.01)
+
+    async def until(self, is_so: Callable[[], object]) -> None:
+        async with asyncio.timeout(WAIT_S):
+            while not is_so():
+                assert not self.failures, self.failures
+                await asyncio.sleep(0.01)
+
+    @property
+    def backlog(self) -> int:
+        return self.all.table.get("work").native.backlog(0, 100)
+
+    @property
+    def dead(self) -> int:
+        return len(self.all.table.get("work").native.dead(100))
+
+    @property
+    def failures_count(self) -> int:
+        """The endpoint's consecutive failures."""
+        failures = self.standing("failures")
+        assert isinstance(failures, int)
+        return failures
+
+    def standing(self, member: str) -> object:
+        standing = self.pushing.standing("work")
+        assert standing is not None
+        return standing[member]
+
+
+@asynccontextmanager
+async def _harness(*allowed: str, resolve: Resolve = resolve) -> AsyncIterator[PushHarness]:
+    harness = PushHarness(allowed or ("127.0.0.1",), resolve)
+    harness.now_ns = time.time_ns()
+    harness.tasks.start("tick", harness.tick())
+    yield harness
+    await harness.tasks.stop()
+    assert not harness.failures
+
+
+@pytest.fixture(autouse=True)
+def _times(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Shorten backoff, and keep connections alive even on a slow machine."""
+    monkeypatch.setattr(circuit, "PUSH_PAUSE_S_MIN", 0.01)
+    monkeypatch.setattr(endpoint, "PUSH_IDLE_S", 10 * WAIT_S)
+    monkeypatch.setattr(connector, "PUSH_CONNECTION_S", 10 * WAIT_S)
+
+
+async def test_2xx_acks_and_reuses_the_connection() -> None:
+    with Receiver(lambda _: OK) as receiver:
+        async with _harness() as harness:
+            await harness.push(receiver.url())
+            texts = [f"{number}" for number in range(2 * PUSH_LANES_MAX)]
+            for text in texts:
+                harness.publish("jobs", {"payload": text})
+                await harness.until(lambda: not harness.backlog)
+            assert receiver.texts == texts
+            assert {request.path for request in receiver.requests} == {"/hook?x=1"}
+            assert len(receiver.connections) <= PUSH_LANES_MAX
+            assert harness.pushing.counters()["push_delivered"] == len(texts)
+
+
+async def test_retry_preserves_key_order() -> None:
+    def respond(request: Received) -> bytes:
+        return (
+            OK if request.text != "a1" or request.headers["sprawl-attempt"] == "3" else answer(500)
+        )
+
+    with Receiver(respond) as receiver:
+        async with _harness() as harness:
+            await harness.push(receiver.url())
+            harness.publish(
+                "jobs", *({"key": text[0], "payload": text} for text in ("a1", "a2", "b1"))
+            )
+            await harness.until(lambda: not harness.backlog)
+            assert [text for text in receiver.texts if text[0] == "a"] == ["a1", "a1", "a1", "a2"]
+            ids = {r.headers["webhook-id"] for r in receiver.requests if r.text == "a1"}
+            assert len(ids) == 1, "all attempts are one event"
+
+
+@pytest.mark.parametrize(
+    "reply",
+    [
+        answer(400),
+        answer(500),
+        answer(302, Location="http://127.0.0.1:1/elsewhere"),
+        b"HTTP/1.1 200 OK\r\nContent-Le",
+        b"no HTTP at all\r\n\r\n",
+        b"",
+    ],
+)
+async def test_message_is_dead_after_max_attempts(reply: bytes) -> None:
+    with Receiver(lambda _: reply) as receiver:
+        async with _harness() as harness:
+            await harness.push(receiver.url(), max_attempts=2)
+            harness.publish("jobs", {"payload": "1"})
+            await harness.until(lambda: harness.dead)
+            assert receiver.texts == ["1", "1"]
+            (reason,) = harness.all.table.get("work").reasons.values()
+            assert reason and reason == harness.standing("cause")
+
+
+async def test_response_timeout_is_a_failure() -> None:
+    with Receiver(lambda _: None) as receiver:
+        async with _harness() as harness:
+            await harness.push(receiver.url(), max_attempts=1, lease_s=0.2)
+            harness.publish("jobs", {"payload": "1"})
+            await harness.until(lambda: harness.dead)
+            assert harness.standing("cause") == "no response within 0.2 s"
+
+
+async def test_status_counts_despite_a_truncated_or_endless_body() -> None:
+    endless = b"HTTP/1.1 200 OK\r\nContent-Length: 9999999\r\n\r\n" + b"x" * 200_000
+    cut = b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nx"
+
+    def respond(request: Received) -> bytes:
+        return endless if request.text == "1" else cut
+
+    with Receiver(respond) as receiver:
+        # The connection closes after these responses.
+        async with _harness() as harness:
+            await harness.push(receiver.url(), max_attempts=1)
+            harness.publish("jobs", {"payload": "1"}, {"payload": "2"})
+            await harness.until(lambda: not harness.backlog)
+            assert sorted(receiver.texts) == ["1", "2"] and not harness.dead
+
+
+async def test_unreachable_endpoint_costs_no_attempts() -> None:
+    # Reserve a port without listening on it.
+    with socket.socket() as away:
+        away.bind(("127.0.0.1", 0))
+        async with _harness() as harness:
+            await harness.push(f"http://127.0.0.1:{away.getsockname()[1]}/", max_attempts=1)
+            harness.publish("jobs", {"payload": "1"})
+            await harness.until(lambda: harness.failures_count >= PUSH_FAILURES_MAX + 3)
+            assert not harness.dead and harness.pushing.gauges()["push_circuits_open"] == 1
+            with Receiver(lambda _: OK) as receiver:
+                await harness.push(receiver.url(), replaces=True)
+                await harness.until(lambda: not harness.backlog)
+                assert receiver.texts == ["1"] and harness.standing("circuit") == "closed"
+
+
+async def test_failing_endpoint_gets_one_probe_at_a_time() -> None:
+    with Receiver(lambda _: answer(503)) as receiver:
+        async with _harness() as harness:
+            await harness.push(receiver.url(), order="none", max_attempts=1)
+            harness.publish("jobs", *({"payload": f"{number}"} for number in range(100)))
+            await harness.until(lambda: harness.failures_count >= PUSH_FAILURES_MAX + 5)
+            # Requests in flight when the circuit opened are not counted as failures.
+            assert len(receiver.requests) <= harness.failures_count + PUSH_LANES_MAX
+            receiver.respond = lambda _: OK
+            await harness.until(lambda: not harness.backlog)
+            assert set(receiver.texts) == {f"{number}" for number in range(100)}
+            assert not harness.dead
+
+
+async def test_retry_after_is_honoured() -> None:
+    with Receiver(lambda _: answer(429, Retry_After="3600")) as receiver:
+        async with _harness() as harness:
+            await harness.push(receiver.url(), order="none")
+            harness.publish("jobs", {"payload": "1"})
+            await harness.until(lambda: harness.standing("circuit") == "open")
+            wait_s = harness.standing("next_try_s")
+            assert isinstance(wait_s, float) and 3_000 < wait_s <= 3_600
+            # Reconfiguring the subscription retries immediately.
+            receiver.respond = lambda _: OK
+            await harness.push(receiver.url(), order="none", lease_s=30, replaces=True)
+            await harness.until(lambda: not harness.backlog)
+
+
+async def test_retry_after_applies_to_the_whole_origin() -> None:
+    came_ns: list[int] = []
+
+    def respond(request: Received) -> bytes:
+        came_ns.append(time.time_ns())
+        return answer(429, Retry_After="1") if len(came_ns) == 1 else OK
+
+    with Receiver(respond) as receiver:
+        async with _harness() as harness:
+            await harness.push(receiver.url())
+            # This subscription is idle when the circuit opens.
+            await harness.push(f"{receiver.url()}&y=2", name="other", topics=("more",))
+            harness.publish("jobs", {"payload": "1"})
+            await harness.until(lambda: harness.standing("circuit") == "open")
+            harness.publish("more", {"payload": "2"})
+            await harness.until(lambda: len(came_ns) == 3)
+            assert min(came_ns[1:]) - came_ns[0] >= SECOND_NS
+            await harness.until(lambda: not harness.backlog)
+            assert sorted(receiver.texts) == ["1", "1", "2"]
+
+
+async def test_subscriptions_share_one_probe() -> None:
+    with Receiver(lambda _: answer(500)) as receiver:
+        async with _harness() as harness:
+            names = [f"s{number}" for number in range(5)]
+            for name in ("work", *names):
+                await harness.push(receiver.url(), name=name, max_attempts=1_000)
+            harness.publish("jobs", {"payload": "1"})
+            await harness.until(lambda: harness.failures_count >= PUSH_FAILURES_MAX + 10)
+            # Every request after the circuit opened counts as a failure.
+            assert len(receiver.requests) <= harness.failures_count + len(names) + 1
+            assert harness.pushing.gauges() == {"push_endpoints": 6, "push_circuits_open": 1}
+            tried = {request.headers["sprawl-subscription"] for request in receiver.requests}
+            assert tried == {"work", *names}
+            for name in ("work", *names):
+                harness.delete(name)
+            await harness.until(lambda: not harness.pushing.gauges()["push_endpoints"])
+            assert not harness.pushing.gauges()["push_circuits_open"], "the origin was released"
+
+
+async def test_410_pauses_the_subscription() -> None:
+    with Receiver(lambda _: answer(410)) as receiver:
+        async with _harness() as harness:
+            await harness.push(receiver.url(), max_attempts=1)
+            harness.publish("jobs", {"payload": "1"})
+            await harness.until(lambda: harness.all.table.get("work").is_paused)
+            receiver.respond = lambda _: OK
+            harness.all.pause("work", is_paused=False)
+            await harness.until(lambda: not harness.backlog)
+            assert not harness.dead
+
+
+async def test_dns_rebinding_is_rejected(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    addresses = ["93.184.215.14"]
+
+    async def rebinding(host: str, port: int) -> Sequence[str]:
+        return addresses
+
+    with Receiver(lambda _: OK) as receiver:
+        async with _harness("10.0.0.1", resolve=rebinding) as harness:
+            monkeypatch.setattr(target, "PORTS", (receiver.port,))
+            await harness.push(f"https://example.com:{receiver.port}/", max_attempts=1)
+            addresses[0] = "127.0.0.1"
+            harness.publish("jobs", {"payload": "1"})
+            await harness.until(lambda: harness.standing("circuit") != "closed")
+            assert "loopback" in str(harness.standing("cause"))
+            assert not receiver.connections and not harness.dead
+
+
+async def test_tls_uses_the_checked_address_and_the_url_host(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    authority = Authority(tmp_path)
+    monkeypatch.setenv("SSL_CERT_FILE", str(authority.path))
+    asked: list[str] = []
+
+    async def once(host: str, port: int) -> Sequence[str]:
+        asked.append(host)
+        return ["127.0.0.1"]
+
+    # Only this resolver knows the name, so any second lookup would fail.
+    with Receiver(lambda _: OK, authority.serve("hook.test")) as receiver:
+        async with _harness("127.0.0.0/8", resolve=once) as harness:
+            await harness.push(receiver.url("hook.test"))
+            asked.clear()
+            harness.publish("jobs", {"payload": "1"})
+            await harness.until(lambda: not harness.backlog)
+            assert asked == ["hook.test"]
+            assert receiver.connections == ["hook.test"]
+            assert receiver.requests[0].headers["host"] == f"hook.test:{receiver.port}"
+
+
+async def test_certificate_for_another_host_is_rejected(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    authority = Authority(tmp_path)
+    monkeypatch.setenv("SSL_CERT_FILE", str(authority.path))
+
+    async def here(host: str, port: int) -> Sequence[str]:
+        return ["127.0.0.1"]
+
+    with Receiver(lambda _: OK, authority.serve("other.test")) as receiver:
+        async with _harness("127.0.0.1", resolve=here) as harness:
+            await harness.push(receiver.url("hook.test"), max_attempts=1)
+            harness.publish("jobs", {"payload": "1"})
+            await harness.until(lambda: harness.standing("circuit") != "closed")
+            assert "certificate" in str(harness.standing("cause")).lower()
+            assert not receiver.requests and not harness.dead
+
+
+async def test_concurrency_is_limited_by_the_worker_count() -> None:
+    with Receiver(lambda _: None) as receiver:
+        async with _harness() as harness:
+            await harness.push(receiver.url(), order="none")
+            harness.publish("jobs", *({"payload": f"{number}"} for number in range(100)))
+            await harness.until(lambda: len(receiver.requests) == PUSH_LANES_MAX)
+            assert len(set(receiver.texts)) == PUSH_LANES_MAX
+
+
+async def test_drain_waits_for_in_flight_requests() -> None:
+    with Receiver(lambda _: None) as receiver:
+        async with _harness() as harness:
+            await harness.push(receiver.url(), order="none")
+            harness.publish("jobs", {"payload": "1"}, {"payload": "2"})
+            await harness.until(lambda: len(receiver.requests) == 2)
+            harness.all.table.drain()
+            drained = asyncio.ensure_future(harness.pushing.drain())
+            harness.publish("jobs", {"payload": "3"})
+            receiver.release(OK)
+            await asyncio.wait_for(drained, WAIT_S)
+            assert harness.backlog == 1 and sorted(receiver.texts) == ["1", "2"]
+
+
+async def test_push_can_be_removed_and_restored() -> None:
+    with Receiver(lambda _: OK) as receiver:
+        async with _harness() as harness:
+            await harness.push(receiver.url())
+            with pytest.raises(Conflict):
+                harness.all.ask("work", "json", messages_max=1, bytes_max=1)
+            harness.delete("work")
+            await harness.push(receiver.url())
+            harness.publish("jobs", {"payload": "1"})
+            await harness.until(lambda: not harness.backlog)
+            # Without push, the subscription can be pulled.
+            harness.put("work", replaces=True)
+            harness.pushing.follow("work")
+            await harness.until(lambda: harness.pushing.standing("work") is None)
+            harness.publish("jobs", {"payload": "2"})
+            assert await harness.texts("work") == ["2"]
+            assert receiver.texts == ["1"]
+
+
+async def test_forbidden_url_creates_no_subscription() -> None:
+    async with _harness("10.0.0.1") as harness:
+        for url in (
+            "https://127.0.0.1/",
+            "https://localhost/",
+            "https://2130706433/",
+            "https://0x7f.1/",
+        ):
+            with pytest.raises(InvalidRequest, match="loopback"):
+                await harness.push(url)
+        assert "work" not in harness.all
