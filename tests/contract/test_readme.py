@@ -103,11 +103,11 @@ def starts(place: Place, command: str) -> None:
     assert node.interrupted().status == 0
 
 
-BY_MAKE_RUN = "test_make_run_becomes_a_node_whose_closing_commands_work"
+BY_MAKE_RUN = "test_make_run_starts_node_and_suggests_working_commands"
 BY_ITSELF = "runs this test"
 BY_WHEEL = "scripts/wheel.sh installs the wheel and runs scripts/smoke.sh"
 BY_TIERS = "test_a_message_passes_all_three_tiers"
-BY_PAIR = "test_a_second_node_joins_and_answers_everything"
+BY_PAIR = "test_second_node_joins_and_serves_all_requests"
 BY_IMAGE = "scripts/image.sh builds and runs the image"
 
 COMMANDS: dict[str, Check | str] = {

@@ -1,4 +1,4 @@
-"""Fixtures of the client's tests: a misbehaving node, and a client that soon tries again."""
+"""Client test fixtures: a fault-injecting server and a client with short retry delays."""
 
 import random
 from collections.abc import AsyncIterator
@@ -18,13 +18,13 @@ async def node() -> AsyncIterator[FlakyServer]:
 
 @pytest.fixture
 def failure() -> object:
-    """What the node will do wrong, where a test is not parametrized with it."""
+    """Provide the default fault for tests that do not parametrize it."""
     return None
 
 
 @pytest.fixture
 async def client(node: FlakyServer, failure: object) -> AsyncIterator[Client]:
-    """It gives up an answer after a second only where none will come: a busy machine takes longer."""
+    """Yield a client. It uses a 1 s timeout only for faults that never produce a response."""
     wait_s = 1 if failure == "hang" else 60
     async with Client(
         node.url, timeout_s=120, answer_timeout_s=wait_s, rng=random.Random(1)

@@ -1,7 +1,7 @@
-"""The subscription ``q`` of the misbehaving node: one queue, whose leases end when a test says so.
+"""The fake server's subscription ``q``, whose leases expire when the test requests it.
 
-Its messages are numbered payloads of the topic ``jobs``. ``script`` holds, by verb, what becomes of the next
-requests, as the node's own does.
+Its messages are numbered payloads on the topic ``jobs``. ``script`` lists the faults for upcoming
+requests by verb, in the same form as ``FlakyServer.script``.
 """
 
 import asyncio
@@ -16,7 +16,7 @@ CONFIG = {
 
 
 class FlakyQueue:
-    """``said``: each request that settles or extends, as (verb, offsets, other members)."""
+    """A fake queue. ``said`` records each settle or extend request as (verb, offsets, fields)."""
 
     def __init__(self, topic_id: str) -> None:
         self.config: dict[str, Any] | None = None
@@ -32,27 +32,27 @@ class FlakyQueue:
         self._news = asyncio.Condition()
 
     async def add(self, count: int) -> None:
-        """Publishes messages."""
+        """Publish messages."""
         self._ready.extend(range(self._count, self._count + count))
         self._count += count
         await self._tell()
 
     async def end_leases(self, *, gives_again: bool) -> None:
-        """Everything in flight is ready again, or with somebody else."""
+        """Expire all leases, making their messages ready or leased to another consumer."""
         if gives_again:
             self._ready.extend(self._in_flight.values())
         self._in_flight.clear()
         await self._tell()
 
     async def until(self, is_so: Callable[[], bool]) -> None:
-        """Returns once a request has made it so."""
+        """Wait until a request makes the condition true."""
         async with self._news:
             await self._news.wait_for(is_so)
 
     async def work(
         self, method: str, verb: str, members: dict[str, Any], is_gone: Callable[[], bool]
     ) -> dict[str, Any] | None:
-        """The answer; None when there is no such subscription."""
+        """Handle a request. Return None if the subscription does not exist."""
         if method == "PUT":
             self.config = CONFIG | members
         if self.config is None:

@@ -1,8 +1,7 @@
-"""A small node that misbehaves on command: the other end of the client's tests.
+"""A fake node with scripted faults for client tests.
 
-It speaks HTTP/1.1 over asyncio streams, keeps topics in lists, knows producers' sequences and
-idempotency keys, and follows a script: the next answers can be replaced by a status, by a broken
-connection before or after storing, or by silence. It decodes batches with the real codec.
+It serves HTTP/1.1 over asyncio streams, stores topics in lists, tracks producer sequences and
+idempotency keys, and decodes batches with the real codec.
 """
 
 import asyncio
@@ -26,7 +25,7 @@ QUEUE = "/v1/subscriptions/q"
 
 @dataclass
 class Asked:
-    """One request as it arrived."""
+    """A received request."""
 
     method: str
     path: str
@@ -38,7 +37,7 @@ class Asked:
 
 @dataclass
 class Answer:
-    """One answer; ``after`` is what happens instead of sending it."""
+    """A response. ``after`` names a fault to inject instead of sending it."""
 
     status: int = 200
     body: bytes = b"{}"
@@ -46,17 +45,17 @@ class Answer:
 
 
 def problem(status: int, code: str, **members: object) -> Answer:
-    """A problem answer as a node writes it."""
+    """Build a problem response in the node's format."""
     body = {"status": status, "code": code, "detail": f"told to answer {code}", **members}
     return Answer(status, json.dumps(body).encode(), {"Content-Type": "application/problem+json"})
 
 
 class FlakyServer:
-    """Topics, producers and the script.
+    """A fake node whose ``script`` lists the faults for upcoming publishes and reads.
 
-    ``script`` holds, for the next publishes and reads: an ``Answer`` to send instead of working;
-    ``"drop"`` (close before working); ``"drop-after"`` (work, then close without the answer);
-    ``"mute"`` (work, and go on without the answer); ``"hang"`` (work never, answer never); ``None`` (behave).
+    An entry is a response to send without processing the request, ``"drop"`` (close before
+    processing), ``"drop-after"`` (process, then close), ``"mute"`` (process without responding),
+    ``"hang"`` (never process or respond), or ``None`` (no fault).
     """
 
     def __init__(self) -> None:
@@ -66,8 +65,8 @@ class FlakyServer:
         self.script: deque[Answer | str | None] = deque()
         self.queue = FlakyQueue(TOPIC_ID_TEXT)
         self.low = 0
-        # What is lost: partition, first offset, offset after, reason. Pages that pass it say so.
-        # Batches hold two records: even offsets.
+        # Lost ranges as (partition, start offset, exclusive end offset, reason), reported by the
+        # pages that cross them. Offsets must be even because each batch holds two records.
         self.gaps: list[tuple[int, int, int, str]] = []
         self.connections_count = 0
         self.url = ""
@@ -79,7 +78,7 @@ class FlakyServer:
 
     @asynccontextmanager
     async def serve(self) -> AsyncIterator["FlakyServer"]:
-        """Listens on a port of the system's choice until the block ends."""
+        """Listen on an ephemeral port for the duration of the block."""
         server = await asyncio.start_server(self._connected, "127.0.0.1", 0)
         host, port = server.sockets[0].getsockname()[:2]
         self.url = f"http://{host}:{port}"
@@ -92,11 +91,11 @@ class FlakyServer:
             await server.wait_closed()
 
     def values(self, topic: str, partition: int = 0) -> list[bytes]:
-        """What is stored."""
+        """Return the stored values."""
         return [value for _, value in self.logs.get((topic, partition), [])]
 
     def append(self, topic: str, *values: bytes, partition: int = 0) -> None:
-        """Stores values as if somebody had published them."""
+        """Store values as if they had been published."""
         self.logs.setdefault((topic, partition), []).extend((None, value) for value in values)
         self._more.set()
 
@@ -108,7 +107,7 @@ class FlakyServer:
             while await self._one(reader, writer, number):
                 pass
         except (ConnectionError, asyncio.IncompleteReadError):
-            pass  # the client went away, as it may
+            pass  # the client disconnected
         finally:
             self._writers.discard(writer)
             writer.close()
@@ -189,7 +188,7 @@ class FlakyServer:
         )
 
     def _store_alias(self, body: dict[str, Any]) -> Answer:
-        """``POST /publish``, as the original's contract has it."""
+        """Handle the legacy ``POST /publish`` route."""
         if body["id"] not in self._keys:
             log = self.logs.setdefault((body["topic"], 0), [])
             self._keys[body["id"]] = (0, len(log))
@@ -279,7 +278,7 @@ def _is_lost(gaps: list[tuple[int, int, int, str]], number: int, offset: int) ->
 def _passed(
     gaps: list[tuple[int, int, int, str]], begun: dict[int, int], reached: dict[int, int]
 ) -> list[tuple[int, int, int, str]]:
-    """The gaps, or their rest, between where a page began and where it ends."""
+    """Return the gaps, or their remainders, between the start and end of a page."""
     return [
         (n, max(first, begun[n]), end, why)
         for n, first, end, why in gaps
@@ -293,7 +292,7 @@ def _batches(
     left: int,
     gaps: list[tuple[int, int, int, str]],
 ) -> Answer:
-    """Batches of two records, whole ones only, as a log would hold them."""
+    """Encode whole batches of two records, as the log would store them."""
     ((number, log),) = logs.items()
     begun = dict(starts)
     at = starts[number] // 2 * 2 if starts[number] < len(log) else len(log)

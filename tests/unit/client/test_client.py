@@ -10,7 +10,7 @@ from sprawl.client.routing import partition_of
 from tests.unit.client.flaky_server import Answer, FlakyServer, problem
 
 
-async def test_publish_answers_where_the_message_lies(node: FlakyServer, client: Client) -> None:
+async def test_publish_returns_message_position(node: FlakyServer, client: Client) -> None:
     receipt = await client.publish("t", b"one")
     assert (receipt.topic, receipt.partition, receipt.offset) == ("t", 0, 0)
     assert receipt.id == "aaaaaaaaaaaao-0-0"
@@ -32,7 +32,7 @@ async def test_publish_answers_where_the_message_lies(node: FlakyServer, client:
     ],
     ids=["drop", "drop-after", "hang", "503", "429", "504", "proxy"],
 )
-async def test_a_failed_publish_is_repeated_and_stored_once(
+async def test_failed_publish_is_retried_and_stored_once(
     node: FlakyServer, client: Client, failure: Answer | str
 ) -> None:
     node.script.append(failure)
@@ -55,7 +55,7 @@ async def test_a_failed_publish_is_repeated_and_stored_once(
         ("not_available", 501, errors.NotAvailable),
     ],
 )
-async def test_a_refusal_is_raised_at_once_with_its_problem(
+async def test_rejection_raises_immediately_with_problem_details(
     node: FlakyServer, client: Client, code: str, status: int, kind: type[errors.SprawlError]
 ) -> None:
     node.script.append(problem(status, code, location="/x", current=41))
@@ -67,9 +67,7 @@ async def test_a_refusal_is_raised_at_once_with_its_problem(
     assert len(node.asked) == 1
 
 
-async def test_an_unknown_code_keeps_its_name_in_the_problem(
-    node: FlakyServer, client: Client
-) -> None:
+async def test_unknown_error_code_is_preserved(node: FlakyServer, client: Client) -> None:
     node.script.append(problem(409, "newer_than_this_client"))
     with pytest.raises(errors.Conflict) as caught:
         await client.publish("t", b"one")
@@ -77,7 +75,7 @@ async def test_an_unknown_code_keeps_its_name_in_the_problem(
 
 
 @pytest.mark.parametrize(("status", "code"), [(503, "busy"), (429, "too_many_requests")])
-async def test_retry_after_is_waited_for(
+async def test_retry_after_is_honoured(
     node: FlakyServer, client: Client, status: int, code: str
 ) -> None:
     answer = problem(status, code)
@@ -90,7 +88,7 @@ async def test_retry_after_is_waited_for(
     assert loop.time() - before_s > 0.99
 
 
-async def test_the_other_node_takes_over(node: FlakyServer) -> None:
+async def test_client_fails_over_to_another_node(node: FlakyServer) -> None:
     async with FlakyServer().serve() as gone:
         dead = gone.url
     async with Client([dead, node.url]) as client:
@@ -99,7 +97,7 @@ async def test_the_other_node_takes_over(node: FlakyServer) -> None:
     assert node.values("t") == [b"one", b"two"]
 
 
-async def test_a_call_ends_at_its_deadline(node: FlakyServer) -> None:
+async def test_call_times_out_at_deadline(node: FlakyServer) -> None:
     node.script.extend(["hang"] * 50)
     async with Client(node.url, timeout_s=0.3, answer_timeout_s=0.1) as client:
         with pytest.raises(errors.Timeout) as caught:
@@ -107,7 +105,7 @@ async def test_a_call_ends_at_its_deadline(node: FlakyServer) -> None:
     assert caught.value.outcome == "unknown"
 
 
-async def test_no_node_is_connection_failed_and_certainly_not_stored() -> None:
+async def test_unreachable_node_raises_connection_failed_and_not_stored() -> None:
     async with FlakyServer().serve() as gone:
         dead = gone.url
     async with Client(dead, tries_max=2) as client:
@@ -116,7 +114,7 @@ async def test_no_node_is_connection_failed_and_certainly_not_stored() -> None:
     assert (caught.value.code, caught.value.outcome) == ("connection_failed", "none")
 
 
-async def test_what_headers_cannot_carry_travels_as_a_batch(
+async def test_metadata_unsuitable_for_http_headers_is_sent_in_a_batch(
     node: FlakyServer, client: Client
 ) -> None:
     receipt = await client.publish("t", b"\x00", key=b"\xff\x00", headers={"Upper": "Grüße"})
@@ -131,15 +129,13 @@ async def test_what_headers_cannot_carry_travels_as_a_batch(
     assert len(node.logs["t", 0]) == 2
 
 
-async def test_a_key_that_is_no_text_still_chooses_the_partition(
-    node: FlakyServer, client: Client
-) -> None:
+async def test_binary_key_selects_partition(node: FlakyServer, client: Client) -> None:
     node.partitions["t"] = 8
     receipts = [await client.publish("t", b"x", key=b"\xff%d" % n) for n in range(20)]
     assert [r.partition for r in receipts] == [partition_of(b"\xff%d" % n, 8) for n in range(20)]
 
 
-async def test_cancelled_publishes_leave_room_for_others(node: FlakyServer, client: Client) -> None:
+async def test_cancelled_publishes_release_capacity(node: FlakyServer, client: Client) -> None:
     calls = [asyncio.ensure_future(client.publish("t", b"%d" % n)) for n in range(600)]
     await asyncio.sleep(0)
     await asyncio.sleep(0)
@@ -149,7 +145,7 @@ async def test_cancelled_publishes_leave_room_for_others(node: FlakyServer, clie
     assert len(set(node.values("t"))) >= 200
 
 
-async def test_a_plain_message_travels_as_it_is(node: FlakyServer, client: Client) -> None:
+async def test_plain_message_is_sent_raw(node: FlakyServer, client: Client) -> None:
     await client.publish(
         "t", "{}", key="k", headers={"a": "1"}, content_type="application/json", ttl_s=5,
         durability="disk", partition=0, if_match=7, idempotency_key="mine",
@@ -190,7 +186,7 @@ async def test_a_batch_has_a_receipt_for_each_message_in_order(
         assert node.values("t", receipt.partition)[receipt.offset] == b"%d" % n
 
 
-async def test_a_failed_batch_says_what_became_of_each(node: FlakyServer, client: Client) -> None:
+async def test_failed_batch_reports_each_outcome(node: FlakyServer, client: Client) -> None:
     node.script.append(problem(422, "durability_unavailable"))
     with pytest.raises(errors.InvalidRequest) as caught:
         await client.publish_batch("t", [b"a", b"b"], durability="quorum")
@@ -199,7 +195,7 @@ async def test_a_failed_batch_says_what_became_of_each(node: FlakyServer, client
     assert [result.code for result in results] == ["durability_unavailable"] * 2
 
 
-async def test_an_answer_that_is_no_http_is_a_bad_answer() -> None:
+async def test_non_http_response_raises_bad_answer() -> None:
     async def talk(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readuntil(b"\r\n\r\n")
         writer.write(b"SSH-2.0-OpenSSH_9.2\r\n")
@@ -212,7 +208,7 @@ async def test_an_answer_that_is_no_http_is_a_bad_answer() -> None:
             await client.publish("t", b"one")
 
 
-async def test_a_closed_client_says_so(node: FlakyServer) -> None:
+async def test_closed_client_raises(node: FlakyServer) -> None:
     client = Client(node.url)
     await client.close()
     with pytest.raises(errors.Closed):
@@ -220,12 +216,12 @@ async def test_a_closed_client_says_so(node: FlakyServer) -> None:
 
 
 @pytest.mark.parametrize("url", ["", "ftp://x", "http://", "http://h:99999", "http://h/?q=1"])
-def test_what_is_no_url_is_refused(url: str) -> None:
+def test_invalid_url_is_rejected(url: str) -> None:
     with pytest.raises(errors.InvalidRequest):
         Client(url)
 
 
-async def test_what_an_earlier_try_may_have_stored_is_never_called_refused(
+async def test_possibly_stored_publish_is_never_reported_as_rejected(
     node: FlakyServer,
 ) -> None:
     node.script.extend(["drop-after", *(problem(503, "no_leader") for _ in range(9))])
@@ -239,7 +235,7 @@ async def test_what_an_earlier_try_may_have_stored_is_never_called_refused(
     assert node.values("t") == [b"one"]
 
 
-async def test_many_nodes_are_no_reason_to_give_up_sooner(node: FlakyServer) -> None:
+async def test_more_nodes_do_not_shorten_retries(node: FlakyServer) -> None:
     async with FlakyServer().serve() as other, FlakyServer().serve() as third:
         for one in (node, other, third):
             one.script.extend(problem(503, "no_leader") for _ in range(2))

@@ -1,4 +1,4 @@
-"""What a gap parts: messages before it, messages behind it, and the cursors of both."""
+"""Splitting a page's messages and cursors at a gap."""
 
 import pytest
 
@@ -24,7 +24,7 @@ def nexts(text: str) -> list[int]:
     return list(places_of(text).values())
 
 
-def test_a_gap_of_a_pattern_leaves_topics_whole_that_cannot_have_it() -> None:
+def test_pattern_gap_does_not_split_unaffected_topics() -> None:
     page = messages(A, 0, 3, 8, 9) + messages(B, 10, 11)
     found = parted(page, [LOST], cursor(a=10, b=12), begun=cursor(a=0, b=10))
     assert found.messages == messages(A, 0, 3) + messages(B, 10, 11)
@@ -33,7 +33,7 @@ def test_a_gap_of_a_pattern_leaves_topics_whole_that_cannot_have_it() -> None:
     assert found.lost == [LOST]
 
 
-def test_a_gap_of_a_pattern_that_may_be_of_two_topics_loses_nothing_of_either() -> None:
+def test_ambiguous_pattern_gap_loses_no_messages() -> None:
     page = messages(A, 0, 3, 8, 9) + messages(B, 3, 4, 5)
     found = parted(page, [LOST], cursor(a=10, b=6), begun="")
     assert found.messages == messages(A, 0, 3) + messages(B, 3)
@@ -42,7 +42,7 @@ def test_a_gap_of_a_pattern_that_may_be_of_two_topics_loses_nothing_of_either() 
     assert found.lost == [LOST]
 
 
-def test_the_header_names_gaps_as_the_node_writes_them() -> None:
+def test_gap_header_is_parsed() -> None:
     assert gaps_of("0;4-8;damaged, 3;9-11;lost_tail") == [LOST, Gap(3, 9, 11, "lost_tail")]
     with pytest.raises(ValueError, match="unpack"):
         gaps_of("0;4-8")

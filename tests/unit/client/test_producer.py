@@ -1,4 +1,4 @@
-"""The batching producer: order, single storage, bounds."""
+"""The batching producer: ordering, deduplication and buffer limits."""
 
 import asyncio
 import random
@@ -13,9 +13,7 @@ from tests.unit.client.flaky_server import FlakyServer, problem
 MANY = [b"%d" % n for n in range(2_000)]
 
 
-async def test_messages_travel_in_few_requests_and_keep_their_order(
-    node: FlakyServer, client: Client
-) -> None:
+async def test_messages_are_batched_in_order(node: FlakyServer, client: Client) -> None:
     async with client.producer() as producer:
         deliveries = [producer.publish_nowait("t", value) for value in MANY]
     assert node.values("t") == MANY
@@ -25,7 +23,7 @@ async def test_messages_travel_in_few_requests_and_keep_their_order(
 
 
 @pytest.mark.parametrize("seed", range(6))
-async def test_each_message_is_stored_once_and_in_order_whatever_fails(
+async def test_messages_are_stored_once_and_in_order_under_faults(
     node: FlakyServer, client: Client, seed: int
 ) -> None:
     failures = ["drop", "drop-after", problem(503, "busy"), None, problem(500, "internal_error")]
@@ -36,7 +34,7 @@ async def test_each_message_is_stored_once_and_in_order_whatever_fails(
     assert [delivery.result().offset for delivery in deliveries] == list(range(len(MANY)))
 
 
-async def test_what_may_be_stored_behind_a_refused_batch_is_not_sent_as_new(
+async def test_possibly_stored_batch_after_rejection_is_not_resent_as_new(
     node: FlakyServer, client: Client
 ) -> None:
     node.script.extend([None, "mute", "drop-after", problem(413, "too_large")])
@@ -50,7 +48,7 @@ async def test_what_may_be_stored_behind_a_refused_batch_is_not_sent_as_new(
     assert {error.outcome for error in failed} == {"unknown"}
 
 
-async def test_a_refused_batch_fails_alone(node: FlakyServer, client: Client) -> None:
+async def test_rejected_batch_does_not_fail_others(node: FlakyServer, client: Client) -> None:
     node.script.extend([None, problem(403, "forbidden")])
     async with client.producer(max_batch_bytes=2_000) as producer:
         deliveries = [producer.publish_nowait("t", value) for value in MANY]
@@ -75,12 +73,12 @@ async def test_messages_that_failed_together_have_short_tracebacks(
             await delivery
         frames.append([entry.name for entry in caught.traceback])
     assert len({tuple(names) for names in frames}) == 1
-    # Where the error was made is there, too.
+    # The traceback still includes the origin of the error.
     assert frames[0][-1] not in {"__await__", "result"}
     await producer.close()
 
 
-async def test_a_node_that_forgot_the_producer_is_given_a_new_one(
+async def test_producer_reinitializes_when_node_loses_its_state(
     node: FlakyServer, client: Client
 ) -> None:
     async with client.producer() as producer:
@@ -103,7 +101,9 @@ async def test_keys_choose_the_partition_and_keep_their_order(
         assert stored == MANY[n::50]
 
 
-async def test_without_keys_whole_batches_go_round(node: FlakyServer, client: Client) -> None:
+async def test_keyless_batches_are_distributed_round_robin(
+    node: FlakyServer, client: Client
+) -> None:
     node.partitions["t"] = 3
     async with client.producer(max_batch_bytes=1_000) as producer:
         for value in MANY:
@@ -114,7 +114,7 @@ async def test_without_keys_whole_batches_go_round(node: FlakyServer, client: Cl
 
 
 @pytest.mark.parametrize("on_full", ["block", "raise"])
-async def test_at_its_bound_the_producer_refuses(client: Client, on_full: str) -> None:
+async def test_full_buffer_rejects_messages(client: Client, on_full: str) -> None:
     async with client.producer(max_in_flight=2, on_full=on_full) as producer:  # type: ignore[arg-type]
         producer.publish_nowait("t", b"1")
         producer.publish_nowait("t", b"2")
@@ -122,9 +122,7 @@ async def test_at_its_bound_the_producer_refuses(client: Client, on_full: str) -
             producer.publish_nowait("t", b"3")
 
 
-async def test_at_its_bound_the_producer_may_drop_and_counts(
-    node: FlakyServer, client: Client
-) -> None:
+async def test_full_buffer_can_drop_and_count_messages(node: FlakyServer, client: Client) -> None:
     async with client.producer(max_in_flight=2, on_full="drop") as producer:
         deliveries = [producer.publish_nowait("t", value) for value in MANY[:5]]
     assert producer.dropped_count == 3
@@ -132,7 +130,7 @@ async def test_at_its_bound_the_producer_may_drop_and_counts(
     assert node.values("t") == MANY[:2]
 
 
-async def test_publish_waits_for_room(node: FlakyServer, client: Client) -> None:
+async def test_publish_waits_for_buffer_space(node: FlakyServer, client: Client) -> None:
     async with client.producer(max_in_flight=10) as producer:
         for value in MANY[:200]:
             await producer.publish("t", value)
@@ -163,7 +161,7 @@ async def test_callbacks_are_called_from_the_loop(client: Client) -> None:
             producer.publish_nowait("t", b"b").result()
 
 
-async def test_a_message_that_can_never_be_stored_is_refused_at_the_call(client: Client) -> None:
+async def test_invalid_message_is_rejected_immediately(client: Client) -> None:
     async with client.producer() as producer:
         with pytest.raises(TypeError):
             producer.publish_nowait("t", 5)  # type: ignore[arg-type]
@@ -177,7 +175,7 @@ async def test_a_message_that_can_never_be_stored_is_refused_at_the_call(client:
             producer.publish_nowait("t", b"x", idempotency_key="")
 
 
-async def test_leaving_by_an_error_gives_up_what_is_unanswered(
+async def test_exit_with_exception_abandons_unacknowledged_messages(
     node: FlakyServer, client: Client
 ) -> None:
     node.script.append("hang")

@@ -11,7 +11,7 @@ from tests.unit.client.flaky_server import FlakyServer, problem
 VALUES = [b"%d" % n for n in range(25)]
 
 
-async def test_a_read_without_following_ends_at_the_end(node: FlakyServer, client: Client) -> None:
+async def test_read_without_follow_stops_at_log_end(node: FlakyServer, client: Client) -> None:
     node.partitions["t"] = 1
     node.append("t", *VALUES)
     read = [message async for message in client.read("t", follow=False)]
@@ -32,7 +32,7 @@ async def test_several_partitions_are_read_as_json(node: FlakyServer, client: Cl
 
 
 @pytest.mark.parametrize("partitions", [1, 2])
-async def test_a_cursor_goes_on_after_the_last_message_taken(
+async def test_cursor_resumes_after_last_consumed_message(
     node: FlakyServer, client: Client, partitions: int
 ) -> None:
     node.partitions["t"] = partitions
@@ -85,7 +85,7 @@ LOST = [(0, 4, 8, "damaged"), (0, 12, 14, "lost_tail")]
 
 
 async def until_gap(reader: Reader) -> tuple[list[bytes], errors.LogDamaged]:
-    """What a reader gives before it says that something is missing."""
+    """Collect the messages that a reader yields before it reports a gap."""
     read: list[bytes] = []
     while True:
         try:
@@ -95,7 +95,7 @@ async def until_gap(reader: Reader) -> tuple[list[bytes], errors.LogDamaged]:
 
 
 @pytest.mark.parametrize("partitions", [1, 2])
-async def test_what_a_node_has_lost_is_named_behind_what_came_before_it(
+async def test_gap_is_reported_after_preceding_messages(
     node: FlakyServer, client: Client, partitions: int
 ) -> None:
     node.partitions["t"] = partitions
@@ -112,7 +112,7 @@ async def test_what_a_node_has_lost_is_named_behind_what_came_before_it(
 
 
 @pytest.mark.parametrize("partitions", [1, 2])
-async def test_a_gap_is_passed_by_skipping_and_by_no_cursor_of_a_reader(
+async def test_only_explicit_skip_passes_a_gap(
     node: FlakyServer, client: Client, partitions: int
 ) -> None:
     node.partitions["t"] = partitions
@@ -130,7 +130,7 @@ async def test_a_gap_is_passed_by_skipping_and_by_no_cursor_of_a_reader(
     assert skipping.gaps_count == 2
 
 
-async def test_a_gap_at_the_end_of_a_topic_is_named(node: FlakyServer, client: Client) -> None:
+async def test_gap_at_end_of_topic_is_reported(node: FlakyServer, client: Client) -> None:
     node.partitions["t"] = 1
     node.append("t", *VALUES[:8])
     node.gaps = [(0, 4, 8, "damaged")]
@@ -139,7 +139,7 @@ async def test_a_gap_at_the_end_of_a_topic_is_named(node: FlakyServer, client: C
     assert read == VALUES[:4], "the limit ends it before the gap"
 
 
-async def test_a_gap_holds_back_no_other_partition(node: FlakyServer, client: Client) -> None:
+async def test_gap_does_not_block_other_partitions(node: FlakyServer, client: Client) -> None:
     node.partitions["t"] = 2
     node.append("t", *VALUES[:10], partition=0)
     node.append("t", *VALUES[10:], partition=1)
@@ -155,7 +155,7 @@ async def test_an_unknown_topic_is_not_found(client: Client) -> None:
         await anext(client.read("none"))
 
 
-async def test_pages_give_the_same_messages(node: FlakyServer, client: Client) -> None:
+async def test_pages_return_the_same_messages(node: FlakyServer, client: Client) -> None:
     node.partitions["t"] = 1
     node.append("t", *VALUES)
     pages = [page async for page in client.read("t", follow=False, limit=11).pages()]

@@ -1,4 +1,4 @@
-"""Consuming a subscription: verdicts, leases, the end."""
+"""Consuming a subscription: acks, nacks, leases and shutdown."""
 
 import asyncio
 
@@ -18,7 +18,7 @@ async def queue(node: FlakyServer) -> FlakyQueue:
     return node.queue
 
 
-async def test_messages_are_taken_a_page_ahead(queue: FlakyQueue, client: Client) -> None:
+async def test_one_page_is_prefetched(queue: FlakyQueue, client: Client) -> None:
     await queue.add(5)
     async with client.subscription("q", prefetch=2) as jobs:
         first = await anext(jobs)
@@ -29,7 +29,9 @@ async def test_messages_are_taken_a_page_ahead(queue: FlakyQueue, client: Client
         assert [message.text for message in rest] == ["1", "2", "3", "4"]
 
 
-async def test_acks_of_one_turn_are_one_request(queue: FlakyQueue, client: Client) -> None:
+async def test_acks_in_one_loop_iteration_share_a_request(
+    queue: FlakyQueue, client: Client
+) -> None:
     await queue.add(20)
     async with client.subscription("q") as jobs:
         messages = await jobs.fetch(20)
@@ -61,7 +63,7 @@ async def test_many_tasks_share_a_subscription(
     assert max(len(offsets) for _, offsets, _ in queue.said) == 3
 
 
-async def test_a_block_settles_by_how_it_ends(queue: FlakyQueue, client: Client) -> None:
+async def test_context_manager_settles_by_outcome(queue: FlakyQueue, client: Client) -> None:
     await queue.add(4)
     async with client.subscription("q") as jobs:
         done, failed, settled, stopped = await jobs.fetch(4)
@@ -87,7 +89,7 @@ async def test_a_block_settles_by_how_it_ends(queue: FlakyQueue, client: Client)
     "failure", ["drop", "drop-after", "hang", problem(503, "busy"), Answer(502, b"a proxy's page")],
     ids=["drop", "drop-after", "hang", "503", "proxy"],
 )  # fmt: skip
-async def test_an_ack_without_an_answer_is_repeated(
+async def test_ack_without_response_is_retried(
     queue: FlakyQueue, client: Client, failure: Answer | str
 ) -> None:
     await queue.add(1)
@@ -100,10 +102,10 @@ async def test_an_ack_without_an_answer_is_repeated(
 
 
 @pytest.mark.parametrize("verb", ["ack", "nack", "term"])
-async def test_a_repeated_verdict_claims_no_effect_that_it_may_not_have_had(
+async def test_retried_settlement_does_not_claim_uncertain_success(
     queue: FlakyQueue, client: Client, verb: str
 ) -> None:
-    """The first try never came to the node, and before the next one somebody else had the message."""
+    """The first attempt is lost, and another consumer leases the message before the retry."""
     await queue.add(1)
     async with client.subscription("q") as jobs:
         (message,) = await jobs.fetch(1)
@@ -113,7 +115,7 @@ async def test_a_repeated_verdict_claims_no_effect_that_it_may_not_have_had(
     assert queue.done == []
 
 
-async def test_a_repeated_extension_of_a_lease_that_is_over_has_no_effect(
+async def test_retried_extension_of_expired_lease_has_no_effect(
     queue: FlakyQueue, client: Client
 ) -> None:
     await queue.add(1)
@@ -124,7 +126,7 @@ async def test_a_repeated_extension_of_a_lease_that_is_over_has_no_effect(
         assert await message.extend(5) is False
 
 
-async def test_a_verdict_after_the_lease_has_no_effect(queue: FlakyQueue, client: Client) -> None:
+async def test_settling_after_lease_expiry_has_no_effect(queue: FlakyQueue, client: Client) -> None:
     await queue.add(2)
     async with client.subscription("q") as jobs:
         first, second = await jobs.fetch(2)
@@ -134,9 +136,7 @@ async def test_a_verdict_after_the_lease_has_no_effect(queue: FlakyQueue, client
     assert queue.done == []
 
 
-async def test_an_ack_id_that_the_node_does_not_know_is_an_error(
-    queue: FlakyQueue, client: Client
-) -> None:
+async def test_unknown_ack_id_raises(queue: FlakyQueue, client: Client) -> None:
     await queue.add(1)
     async with client.subscription("q") as jobs:
         (message,) = await jobs.fetch(1)
@@ -155,13 +155,13 @@ async def test_leases_are_extended_while_their_messages_are_held(
         messages = await jobs.fetch(3)
         await queue.until(lambda: ("extend", [0, 1, 2], {"lease_s": 0.1}) in queue.said)
         await messages.pop().ack()
-        messages.pop()  # forgotten: it comes again by itself
+        messages.pop()  # unreferenced, so its lease is left to expire
         begun = len(queue.said) + 1
         await queue.until(lambda: len(queue.said) > begun + 2)
         assert {(verb, *offsets) for verb, offsets, _ in queue.said[begun:]} == {("extend", 0)}
 
 
-async def test_a_handler_that_hangs_loses_its_message(
+async def test_hung_handler_loses_its_lease(
     queue: FlakyQueue, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await queue.add(1)
@@ -175,10 +175,10 @@ async def test_a_handler_that_hangs_loses_its_message(
         assert (again.text, again.attempt) == (hanging.text, 2)
 
 
-async def test_what_is_given_again_while_it_is_held_is_handled_once(
+async def test_redelivery_of_held_message_is_handled_once(
     queue: FlakyQueue, client: Client
 ) -> None:
-    """As after a restart of the node, which has forgotten who had what."""
+    """Simulate a node that lost its leases in a restart."""
     await queue.add(4)
     async with client.subscription("q", prefetch=4) as jobs:
         begun = await anext(jobs)
@@ -192,7 +192,7 @@ async def test_what_is_given_again_while_it_is_held_is_handled_once(
     assert queue.done == [0, 1, 2, 3, 4]
 
 
-async def test_what_somebody_else_has_by_now_is_not_handed_out(
+async def test_message_leased_to_another_consumer_is_not_yielded(
     queue: FlakyQueue, client: Client
 ) -> None:
     assert queue.config is not None
@@ -207,7 +207,7 @@ async def test_what_somebody_else_has_by_now_is_not_handed_out(
         assert (await anext(jobs)).text == "3"
 
 
-async def test_a_drain_gives_back_what_nobody_has_begun(queue: FlakyQueue, client: Client) -> None:
+async def test_drain_releases_unstarted_messages(queue: FlakyQueue, client: Client) -> None:
     await queue.add(3)
     async with client.subscription("q") as jobs:
         begun = await anext(jobs)
@@ -221,7 +221,7 @@ async def test_a_drain_gives_back_what_nobody_has_begun(queue: FlakyQueue, clien
 
 
 @pytest.mark.parametrize("is_failure", [False, True])
-async def test_the_end_gives_back_what_was_begun(
+async def test_close_releases_started_messages(
     queue: FlakyQueue, client: Client, is_failure: bool
 ) -> None:
     await queue.add(2)
@@ -238,7 +238,7 @@ async def test_the_end_gives_back_what_was_begun(
     "failure", ["drop", "hang", problem(503, "draining"), Answer(body=b'{"messages":[]}')],
     ids=["drop", "hang", "503", "idle"],
 )  # fmt: skip
-async def test_iteration_outlives_silence_and_restarts(
+async def test_iteration_survives_timeouts_and_restarts(
     queue: FlakyQueue, client: Client, failure: Answer | str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(bounds, "FOLLOW_WAIT_S", 0.2)
@@ -250,7 +250,7 @@ async def test_iteration_outlives_silence_and_restarts(
         assert (await taking).text == "0"
 
 
-async def test_a_subscription_is_made_with_topics_and_found_without(
+async def test_subscription_is_created_with_topics_and_looked_up_without(
     node: FlakyServer, client: Client
 ) -> None:
     with pytest.raises(errors.NotFound):
@@ -270,11 +270,11 @@ async def test_a_subscription_is_made_with_topics_and_found_without(
             await waiting
 
 
-def test_details_have_all_that_a_node_tells() -> None:
+def test_details_include_every_response_field() -> None:
     assert set(SubscriptionDetails.__struct_fields__) == set(responses.Subscription.__annotations__)
 
 
-async def test_a_fetch_waits_longer_than_one_request_may(
+async def test_fetch_can_wait_longer_than_request_timeout(
     queue: FlakyQueue, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(bounds, "FOLLOW_WAIT_S", 0.0)
@@ -289,9 +289,7 @@ async def test_a_fetch_waits_longer_than_one_request_may(
     assert queue.said[0] == ("nack", [0], {"untried": True})
 
 
-async def test_without_explicit_acks_nothing_is_taken_ahead(
-    queue: FlakyQueue, client: Client
-) -> None:
+async def test_no_prefetch_without_explicit_acks(queue: FlakyQueue, client: Client) -> None:
     assert queue.config is not None
     queue.config["ack"] = "auto"
     await queue.add(3)
@@ -302,7 +300,7 @@ async def test_without_explicit_acks_nothing_is_taken_ahead(
     assert (queue.pulled, queue.said) == ([1, 1, 1], [])
 
 
-async def test_a_deletion_whose_answer_was_lost_is_one(queue: FlakyQueue, client: Client) -> None:
+async def test_delete_succeeds_after_lost_response(queue: FlakyQueue, client: Client) -> None:
     queue.script[""].append("drop-after")
     await client.subscriptions().delete("q")
     with pytest.raises(errors.NotFound):

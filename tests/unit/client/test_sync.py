@@ -1,4 +1,4 @@
-"""The client without a loop does what the asyncio one does."""
+"""The synchronous client behaves like the asyncio client."""
 
 import asyncio
 import threading
@@ -15,7 +15,7 @@ MANY = [b"%d" % n for n in range(3_000)]
 
 @pytest.fixture
 def node() -> Iterator[FlakyServer]:
-    """The misbehaving node, on a loop in a thread of its own."""
+    """Run the fake server on an event loop in a separate thread."""
     server = FlakyServer()
     ready, end = threading.Event(), asyncio.Event()
     loop = asyncio.new_event_loop()
@@ -91,7 +91,7 @@ def test_messages_that_failed_together_have_short_tracebacks(node: FlakyServer) 
     assert len(frames) == 1
 
 
-def test_at_the_bound_it_may_raise_or_drop(node: FlakyServer) -> None:
+def test_full_buffer_can_raise_or_drop(node: FlakyServer) -> None:
     node.script.append("hang")
     with Client(node.url) as client:
         dropping = client.producer(max_in_flight=1, on_full="drop", linger_ms=60_000)
@@ -121,7 +121,7 @@ def test_errors_and_topics(node: FlakyServer) -> None:
 
 
 def test_threads_share_a_subscription(node: FlakyServer) -> None:
-    asyncio.run(node.queue.add(60))  # before anybody waits for them
+    asyncio.run(node.queue.add(60))  # before any consumer is waiting
     with Client(node.url) as client:
         client.subscriptions().put("q", topics=["jobs"])
         assert client.subscriptions().get("q").config.topics == ["jobs"]
@@ -148,7 +148,7 @@ def test_threads_share_a_subscription(node: FlakyServer) -> None:
     assert len(handled) == len(set(handled)) == sum(counts) >= 20
 
 
-def test_verdicts_are_answered(node: FlakyServer) -> None:
+def test_settlements_return_results(node: FlakyServer) -> None:
     asyncio.run(node.queue.add(4))
     with Client(node.url) as client, client.subscription("q", topics=["jobs"]) as jobs:
         done, failed, dead, begun = jobs.fetch(4)

@@ -1,4 +1,4 @@
-"""What ``deploy/`` has for Compose and Kubernetes: valid by their schemas, and true in itself."""
+"""The Compose and Kubernetes files in ``deploy/`` are schema-valid and consistent."""
 
 import json
 import subprocess
@@ -32,26 +32,26 @@ def schema(name: str) -> dict[str, Any]:
 
 
 def one(kind: str, name: str = "sprawl") -> dict[str, Any]:
-    """The resource of this kind and name."""
+    """Return the resource with this kind and name."""
     (found,) = [r for r in RESOURCES if (r["kind"], r["metadata"]["name"]) == (kind, name)]
     return found
 
 
 def settings_of(environment: dict[str, str]) -> Settings:
-    """What a node makes of the variables; it has nothing to complain of."""
+    """Parse the variables as node settings and check that there are no warnings."""
     loaded = load(parse_flags([]), environment)
     assert loaded.warnings == ()
     return loaded.settings
 
 
-def test_the_compose_file_is_one() -> None:
+def test_compose_file_matches_schema() -> None:
     jsonschema_rs.validate(schema("compose"), COMPOSE.document)
     with pytest.raises(jsonschema_rs.ValidationError):
         jsonschema_rs.validate(schema("compose"), COMPOSE.document | {"service": {}})
 
 
 @pytest.mark.parametrize("number", [1, 2, 3])
-def test_the_compose_file_has_the_nodes_and_ports_that_people_know(number: int) -> None:
+def test_compose_file_has_expected_nodes_and_ports(number: int) -> None:
     service = COMPOSE.services[f"sprawl{number}"]
     assert service["ports"][:2] == [f"{18_079 + number}:8080", f"{17_945 + number}:7946"]
     settings = settings_of(COMPOSE.environment(f"sprawl{number}"))
@@ -60,7 +60,7 @@ def test_the_compose_file_has_the_nodes_and_ports_that_people_know(number: int) 
     assert not settings.has_cloud
 
 
-def test_the_compose_file_turns_to_minio_when_asked() -> None:
+def test_compose_file_can_enable_minio() -> None:
     asked = {"SPRAWL_STORAGE_CLOUD_ENABLED": "true", "MINIO_ROOT_PASSWORD": "other"}
     settings = settings_of(COMPOSE.environment("sprawl1", asked))
     assert settings.has_cloud
@@ -70,9 +70,7 @@ def test_the_compose_file_turns_to_minio_when_asked() -> None:
 
 
 @pytest.mark.parametrize("is_old", [False, True])
-def test_the_compose_file_makes_a_secret_for_the_group_of_its_nodes(
-    tmp_path: Path, is_old: bool
-) -> None:
+def test_compose_file_creates_group_readable_secret(tmp_path: Path, is_old: bool) -> None:
     service, secret = COMPOSE.services["secret"], tmp_path / "cluster"
     assert service["user"] == "0:10001" and "USER 10001:10001" in (ROOT / "Dockerfile").read_text()
     if is_old:
@@ -88,7 +86,7 @@ def test_the_compose_file_makes_a_secret_for_the_group_of_its_nodes(
 @pytest.mark.parametrize(
     "resource", RESOURCES, ids=lambda r: f"{r['kind']}-{r['metadata']['name']}"
 )
-def test_each_kubernetes_resource_is_one(resource: dict[str, Any]) -> None:
+def test_kubernetes_resources_match_schema(resource: dict[str, Any]) -> None:
     known = schema("kubernetes")
     validator = jsonschema_rs.validator_for(
         {"$defs": known["$defs"], "$ref": f"#/$defs/{resource['kind']}"}
@@ -97,7 +95,7 @@ def test_each_kubernetes_resource_is_one(resource: dict[str, Any]) -> None:
     assert not validator.is_valid(resource | {"specs": {}})
 
 
-def test_the_services_lead_to_the_pods() -> None:
+def test_services_select_the_pods() -> None:
     stateful = one("StatefulSet")["spec"]
     template = stateful["template"]
     (container,) = template["spec"]["containers"]
@@ -121,7 +119,7 @@ def test_the_services_lead_to_the_pods() -> None:
     ]
 
 
-def test_the_pods_find_each_other() -> None:
+def test_pods_discover_each_other() -> None:
     stateful = one("StatefulSet")
     (container,) = stateful["spec"]["template"]["spec"]["containers"]
     known = {"metadata.name": "sprawl-0", "status.podIP": "10.1.2.3"}
@@ -142,7 +140,7 @@ def test_the_pods_find_each_other() -> None:
     mounts = {mount["name"]: mount["mountPath"] for mount in container["volumeMounts"]}
     (volume,) = stateful["spec"]["template"]["spec"]["volumes"]
     (item,) = volume["secret"]["items"]
-    # The nodes read it by their group, and nobody else does.
+    # The nodes read it through their group. Other users have no access.
     assert volume["secret"]["defaultMode"] == 0o440
     pod = stateful["spec"]["template"]["spec"]["securityContext"]
     assert pod["fsGroup"] == pod["runAsGroup"]

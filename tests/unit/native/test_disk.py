@@ -1,4 +1,4 @@
-"""The disk tier's values against their slow twin, and what a scan says of damaged ones."""
+"""Disk tier encoding compared with the reference model, and scans of corrupt data."""
 
 import itertools
 import struct
@@ -21,8 +21,8 @@ FIRST = 1 << 40
 NAMES = [b"a", b"orders", b"orders.eu", b"t" * 249]
 
 
-# Kind, topic, partition, sizes of the values (-1: null), leap of offsets and of sequences, time since
-# the one before, lifetimes of its records in turn (0: none), their idempotency key, the producer's id.
+# Kind, topic, partition, value sizes (-1: null), offset and sequence gaps, time since the previous
+# entry, record TTLs in rotation (0: none), idempotency key, producer id.
 batches = st.tuples(
     st.sampled_from([1, 2, 3, 2**64 - 1]),
     st.integers(0, 2),
@@ -45,7 +45,7 @@ def log_of(
     now_ns: int,
     large: tuple[int, int],
 ) -> bytes:
-    """Envelopes as a node appends them: few partitions and slots, ascending numbers and times."""
+    """Build log entries with few partitions and slots, and ascending numbers and timestamps."""
     out = b""
     ends: dict[tuple[int, int], int] = {}
     sequences: dict[int, int] = {}
@@ -75,36 +75,36 @@ def log_of(
 
 
 def logs(max_size: int = 30) -> st.SearchStrategy[bytes]:
-    """Logs of some envelopes, one of which may be larger than two values."""
+    """Generate logs in which one entry may be larger than two stored values."""
     plan = st.lists(batches, min_size=1, max_size=max_size)
     large = st.tuples(st.integers(0, max_size), st.integers(0, 150_000))
     return st.builds(log_of, plan, st.integers(-5, 2**50), large)
 
 
 def parted(data: st.DataObject, log: bytes) -> list[bytes]:
-    """The log as several parts, some of them empty."""
+    """Split the log into parts, some of them empty."""
     cuts = sorted(data.draw(st.lists(st.integers(0, len(log)), max_size=4)))
     return [log[a:b] for a, b in itertools.pairwise([0, *cuts, len(log)])]
 
 
 def plain(pairs: Sequence[tuple[bytes, object]]) -> Pairs:
-    """Keys and values as bytes."""
+    """Convert keys and values to bytes."""
     return [(key, bytes(memoryview(value))) for key, value in pairs]  # type: ignore[arg-type]
 
 
 def section(pairs: Pairs, number: int) -> Pairs:
-    """The values of one section, in the order of their keys."""
+    """Return one section's values in key order."""
     return [(key, value) for key, value in pairs if key[8] == number]
 
 
 def place(pairs: Pairs, key: bytes) -> int:
-    """Index of the greatest key <= the wanted one, or 0."""
+    """Return the index of the greatest key at or below the target, or 0."""
     return max(0, bisect_right([k for k, _ in pairs], key) - 1)
 
 
 @settings(max_examples=40)
 @given(logs(), st.data())
-def test_the_log_is_cut_as_the_twin_cuts_it(log: bytes, data: st.DataObject) -> None:
+def test_log_fragments_match_model(log: bytes, data: st.DataObject) -> None:
     pairs = plain(_native.cut_log(FIRST, parted(data, log)))
     assert pairs == model.cut(FIRST, log)
     assert b"".join(value[16:] for _, value in pairs) == log
@@ -116,9 +116,7 @@ def test_the_log_is_cut_as_the_twin_cuts_it(log: bytes, data: st.DataObject) -> 
 
 @settings(max_examples=40)
 @given(logs(), st.data(), st.booleans())
-def test_a_window_is_what_the_twin_makes_of_it(
-    log: bytes, data: st.DataObject, verify: bool
-) -> None:
+def test_window_matches_model(log: bytes, data: st.DataObject, verify: bool) -> None:
     header, pairs = _native.build_window(FIRST, parted(data, log), verify)
     expected = model.build(FIRST, log)
     assert plain(pairs) == expected
@@ -182,7 +180,7 @@ def test_batches_are_found_by_offset_time_and_sequence(
     assert _native.last_sequences(section(pairs, 2)[0][1]) == sorted(slots.values())
 
 
-def test_lookups_go_on_over_the_borders_of_values() -> None:
+def test_lookups_cross_value_boundaries() -> None:
     count = 2 * 1637 + 5
     log = b"".join(
         envelope_model.seal(
@@ -199,7 +197,7 @@ def test_lookups_go_on_over_the_borders_of_values() -> None:
     for _, value in one:
         entries, is_more = _native.find_entries(value, 6, 0, 0, 1 << 40)
         found += [entry[0] for entry in entries]
-        # The value may end with the partition: only looking into the next one tells.
+        # The value may end with this partition, so the next value must be checked.
         assert is_more
     assert found == list(range(count // 2))
     two = section(pairs, 2)
@@ -212,7 +210,7 @@ def test_lookups_go_on_over_the_borders_of_values() -> None:
 
 @settings(max_examples=40)
 @given(logs(), st.data())
-def test_a_flipped_bit_of_an_index_value_is_found(log: bytes, data: st.DataObject) -> None:
+def test_bit_flip_in_index_is_detected(log: bytes, data: st.DataObject) -> None:
     _, made = _native.build_window(FIRST, [log], False)
     key, value = data.draw(st.sampled_from(plain(made)))
     bad = bytearray(value)
@@ -226,13 +224,13 @@ def test_a_flipped_bit_of_an_index_value_is_found(log: bytes, data: st.DataObjec
 
 
 def scan(pairs: Pairs, first: int = FIRST) -> list[tuple[str, int, int, str, object]]:
-    """All events of a scan."""
+    """Return all events of a scan."""
     scanner = _native.LogScan(first)
     return [*itertools.chain(*(scanner.feed(k, v) for k, v in pairs)), *scanner.finish()]
 
 
 def whole(events: list[tuple[str, int, int, str, object]]) -> list[tuple[int, int]]:
-    """The verified ranges, joined."""
+    """Return the merged verified ranges."""
     out: list[tuple[int, int]] = []
     for what, start, end, *_ in events:
         if what == "whole":
@@ -242,7 +240,7 @@ def whole(events: list[tuple[str, int, int, str, object]]) -> list[tuple[int, in
 
 
 def tiles(events: list[tuple[str, int, int, str, object]], end: int) -> None:
-    """Whole, damaged and torn ranges follow each other from the first position to the end."""
+    """Check that intact, corrupt and torn ranges cover the log contiguously."""
     at = FIRST
     for what, start, stop, *_ in events:
         if what in ("whole", "damaged", "torn"):
@@ -252,7 +250,7 @@ def tiles(events: list[tuple[str, int, int, str, object]], end: int) -> None:
 
 
 @given(st.lists(logs(12), min_size=1, max_size=4))
-def test_a_whole_log_is_scanned_whole(ticks: list[bytes]) -> None:
+def test_intact_log_is_fully_verified(ticks: list[bytes]) -> None:
     pairs, lsn = [], FIRST
     for tick in ticks:
         pairs += plain(_native.cut_log(lsn, [tick]))
@@ -264,7 +262,7 @@ def test_a_whole_log_is_scanned_whole(ticks: list[bytes]) -> None:
 
 @settings(max_examples=40)
 @given(logs(), st.data())
-def test_a_flipped_bit_costs_one_envelope(log: bytes, data: st.DataObject) -> None:
+def test_bit_flip_loses_one_entry(log: bytes, data: st.DataObject) -> None:
     at = data.draw(st.integers(0, len(log) - 1))
     bad = bytearray(log)
     bad[at] ^= 1 << data.draw(st.integers(0, 7))
@@ -278,14 +276,16 @@ def test_a_flipped_bit_costs_one_envelope(log: bytes, data: st.DataObject) -> No
     assert whole(events) == [part for part in parts if part[0] < part[1]]
     lost = [event for event in events if event[0] in ("damaged", "torn")]
     assert [event[1:3] for event in lost] == [(hit.lsn, hit.lsn + hit.length)]
-    if at - (hit.lsn - FIRST) not in range(20, 76):  # the bytes that it says its offsets with
+    if at - (hit.lsn - FIRST) not in range(20, 76):  # the bytes that encode its offsets
         e = hit.envelope
         assert lost[0][4] == (e.topic_id, e.partition, hit.base, e.records_count)
 
 
 @settings(max_examples=40)
 @given(logs(), st.data())
-def test_a_lost_or_refused_value_costs_what_it_touches(log: bytes, data: st.DataObject) -> None:
+def test_missing_or_invalid_value_loses_only_overlapping_entries(
+    log: bytes, data: st.DataObject
+) -> None:
     pairs = model.cut(FIRST, log)
     index = data.draw(st.integers(0, len(pairs) - 1))
     start = FIRST + index * 65504
@@ -306,7 +306,7 @@ def test_a_lost_or_refused_value_costs_what_it_touches(log: bytes, data: st.Data
 
 @settings(max_examples=40)
 @given(logs(), st.data())
-def test_a_cut_log_ends_torn(log: bytes, data: st.DataObject) -> None:
+def test_truncated_log_has_torn_tail(log: bytes, data: st.DataObject) -> None:
     at = data.draw(st.integers(1, len(log)))
     pairs = []
     for key, value in model.cut(FIRST, log):
@@ -327,7 +327,7 @@ def test_a_cut_log_ends_torn(log: bytes, data: st.DataObject) -> None:
 
 @settings(max_examples=40)
 @given(logs(), st.data())
-def test_a_wrong_beginning_is_told_and_costs_nothing(log: bytes, data: st.DataObject) -> None:
+def test_wrong_entry_start_is_reported_without_loss(log: bytes, data: st.DataObject) -> None:
     pairs = model.cut(FIRST, log)
     index = data.draw(st.integers(0, len(pairs) - 1))
     key, value = pairs[index]
@@ -338,12 +338,12 @@ def test_a_wrong_beginning_is_told_and_costs_nothing(log: bytes, data: st.DataOb
     assert any(what == "value" for what, *_ in events) == (pairs[index] != (key, value))
 
 
-def test_an_envelope_inside_a_payload_is_never_taken_for_one() -> None:
+def test_entry_embedded_in_payload_is_not_parsed() -> None:
     forged = envelope_model.seal(envelope_model.Envelope(1, 1, 1, 0, 1, 666, 1, 0, 1), EMPTY)
     payload = forged * 400
     outer = envelope_model.Envelope(1, 1, 1, 0, 1, 5, 1, 0, 1)
     log = envelope_model.seal(outer, _native.encode_batch([(None, payload, None, 0)]))
-    # The whole head is gone, so that no length leads on: only the next value's beginning does.
+    # Without the header there is no length to follow, so the scan resumes in the next value.
     bad = bytes(80) + log[80:]
     good = envelope_model.seal(envelope_model.Envelope(1, 1, 1, 0, 2, 5, 1, 0, 1), EMPTY)
     first = [(key, value[:16] + bad) for key, value in model.cut(FIRST, log)]
@@ -353,7 +353,7 @@ def test_an_envelope_inside_a_payload_is_never_taken_for_one() -> None:
     assert next(event[:3] for event in events) == ("damaged", FIRST, FIRST + len(log))
 
 
-def test_damage_is_left_out_of_a_window() -> None:
+def test_window_excludes_corrupt_ranges() -> None:
     parts = [
         envelope_model.seal(envelope_model.Envelope(1, 1, 1, 0, n, 5, n, 0, 1), base + EMPTY[8:])
         for n, base in enumerate(n.to_bytes(8, "big") for n in range(3))
@@ -372,7 +372,7 @@ def test_damage_is_left_out_of_a_window() -> None:
     assert _native.bloom_place(5, 0, 0) is None
 
 
-def test_what_does_not_ascend_or_is_not_whole_is_not_written() -> None:
+def test_unordered_or_incomplete_entries_are_rejected() -> None:
     def one(base: int, sequence: int, kind: int = 1) -> bytes:
         fields = envelope_model.Envelope(kind, 1, 1, 0, sequence, 5, 0, 0, 1)
         return envelope_model.seal(fields, base.to_bytes(8, "big") + EMPTY[8:])
@@ -391,20 +391,20 @@ def test_what_does_not_ascend_or_is_not_whole_is_not_written() -> None:
             _native.cut_log(FIRST, [log])
     bad = bytearray(one(1, 1))
     bad[-1] ^= 1
-    # What the ring has is taken as it is.
+    # Data from the ring buffer is trusted.
     _native.seal_window(FIRST, [bytes(bad)], b"")
     with pytest.raises(LogDamaged, match="checksum"):
         _native.build_window(FIRST, [bytes(bad)], True)
 
 
-def test_only_read_only_buffers_are_taken() -> None:
+def test_only_read_only_buffers_are_accepted() -> None:
     with pytest.raises(BufferError, match="read-only"):
         _native.cut_log(0, [bytearray(100)])  # type: ignore[list-item]
     pairs = _native.cut_log(0, [memoryview(envelope_model.seal(OUTER, EMPTY))])
     assert _native.check_log_value(memoryview(pairs[0][0]), pairs[0][1]) == 0
 
 
-def test_damage_has_a_code_of_its_own() -> None:
+def test_corruption_has_distinct_error_code() -> None:
     with pytest.raises(SprawlError) as refused:
         _native.window_header(b"")
     assert refused.value.code == "log_damaged"
@@ -416,7 +416,7 @@ OUTER = envelope_model.Envelope(1, 1, 1, 0, 1, 5, 1, 0, 1)
 
 @settings(max_examples=40)
 @given(logs(), st.data())
-def test_the_ring_names_the_batches_with_keys_and_each_is_found(
+def test_ring_lists_keyed_batches_and_each_can_be_looked_up(
     log: bytes, data: st.DataObject
 ) -> None:
     items = model.stored(FIRST, log)

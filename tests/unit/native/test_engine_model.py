@@ -1,4 +1,4 @@
-"""The compiled engine over HTTP bytes against a dict of lists, and its memory tier against the plain ring."""
+"""Compare the native engine and its memory tier with Python reference models."""
 
 import json
 import struct
@@ -41,7 +41,7 @@ def get(topic: str, query: str) -> bytes:
 
 
 def answers(data: bytes) -> list[tuple[int, Any]]:
-    """Status and JSON body of each answer."""
+    """Return the status and JSON body of each response."""
     found = []
     while data:
         head, _, rest = data.partition(b"\r\n\r\n")
@@ -69,7 +69,7 @@ operations = st.lists(
 
 @settings(max_examples=60, deadline=None)
 @given(operations, st.integers(1, 200), st.booleans())
-def test_the_engine_agrees_with_lists(
+def test_engine_matches_list_model(
     steps: list[tuple[Any, ...]], piece: int, is_pipelined: bool
 ) -> None:
     native = engine()
@@ -87,7 +87,7 @@ def test_the_engine_agrees_with_lists(
         for at in range(0, len(data), piece):
             reply = connection.receive(data[at : at + piece], NOW)
             if isinstance(reply, tuple):
-                # Answers with the next request begun behind them.
+                # Respond while the next pipelined request is incomplete.
                 assert reply[1:] == (BEGUN, None, 0)
                 reply = reply[0]
             replies += reply or b""
@@ -117,7 +117,7 @@ def test_the_engine_agrees_with_lists(
                 end = len(model.get(topic, []))
                 expected.append((200, list(range(end, end + len(values)))))
                 if values:
-                    # A publish that stores nothing makes nothing.
+                    # A publish that stores nothing does not create the topic.
                     model.setdefault(topic, []).extend(values)
             case ("read", topic, offset, limit):
                 requests.append(get(topic, f"from=offset:{offset}&limit={limit}"))
@@ -159,7 +159,7 @@ def test_the_engine_agrees_with_lists(
 
 @settings(max_examples=60, deadline=None)
 @given(st.lists(st.tuples(topics, st.integers(0, 6000), st.booleans()), min_size=20, max_size=250))
-def test_the_memory_tier_agrees_with_the_plain_ring(
+def test_memory_tier_matches_ring_model(
     appends: list[tuple[str, int, bool]],
 ) -> None:
     native = engine(memory_bytes_max=1 << 16, chunk_bytes=1 << 13)
@@ -208,7 +208,7 @@ def test_the_memory_tier_agrees_with_the_plain_ring(
 
 
 def varint(number: int) -> bytes:
-    """Zigzag varint of a record's field."""
+    """Encode a record field as a zigzag varint."""
     rest, out = (number << 1) ^ (number >> 63), bytearray()
     while rest > 0x7F:
         out.append(rest & 0x7F | 0x80)
@@ -218,7 +218,7 @@ def varint(number: int) -> bytes:
 
 
 def crc32c(data: bytes) -> int:
-    """Castagnoli, bit by bit over a table."""
+    """Compute CRC-32C (Castagnoli)."""
     value = 0xFFFFFFFF
     for byte in data:
         value = CRC_TABLE[(value ^ byte) & 0xFF] ^ value >> 8
@@ -235,7 +235,7 @@ CRC_TABLE = [table_entry(byte) for byte in range(256)]
 
 
 def record_batch(value: bytes, timestamp_ms: int) -> bytes:
-    """A RecordBatch v2 of one record without key and headers: as long as the engine's own."""
+    """Encode a one-record RecordBatch v2 without key or headers, the same size as the engine's."""
     fields = b"\0" + varint(0) + varint(0) + varint(-1) + varint(len(value)) + value + varint(0)
     records = varint(len(fields)) + fields
     checked = struct.pack(">hiqqqhii", 0, 0, timestamp_ms, timestamp_ms, -1, -1, -1, 1)

@@ -1,4 +1,4 @@
-"""What the engine says of topics: readable messages only, and room again for forgotten topics."""
+"""Engine topic statistics count only readable messages, and removed topics free capacity."""
 
 from typing import Any
 
@@ -40,7 +40,7 @@ def listed(native: _native.Engine) -> dict[str, tuple[int, int | None, int | Non
     return {t["name"]: (t["records"], t["oldest_ns"], t["newest_ns"]) for t in page}
 
 
-def test_messages_that_are_over_are_in_no_figure() -> None:
+def test_stats_exclude_expired_messages() -> None:
     native = engine()
     native.topic_put("b", {"ttl_s": 3})
     publish(native, "a", NOW)
@@ -49,7 +49,7 @@ def test_messages_that_are_over_are_in_no_figure() -> None:
     publish(native, "b", NOW + SECOND)
     native.end_tick(NOW + SECOND)
     assert stats(native) == 3
-    # A later publish tells the engine the time; no sweep came by.
+    # A later publish advances the engine's clock without running a sweep.
     publish(native, "c", NOW + 4 * SECOND)
     native.end_tick(NOW + 4 * SECOND)
     later = NOW + 4 * SECOND
@@ -63,7 +63,7 @@ def test_messages_that_are_over_are_in_no_figure() -> None:
     assert stats(native) == sum(count for count, _, _ in listed(native).values()) == 1
 
 
-def test_a_reader_goes_over_what_expired_without_a_gap() -> None:
+def test_reader_skips_expired_messages_without_gap() -> None:
     native = engine()
     publish(native, "a", NOW, ',"ttl_s":1')
     native.end_tick(NOW)
@@ -77,7 +77,7 @@ def test_a_reader_goes_over_what_expired_without_a_gap() -> None:
     assert given is not None and b'"offset":1' in given and b"gap" not in given
 
 
-def test_a_pattern_reads_the_partition_that_it_names_of_later_topics_too() -> None:
+def test_pattern_partition_filter_applies_to_new_topics() -> None:
     native = engine()
     reader = native.reader("*", b"partition=1", "ndjson", None, NOW)
     native.topic_put("wide", {"partitions": 3})
@@ -87,7 +87,7 @@ def test_a_pattern_reads_the_partition_that_it_names_of_later_topics_too() -> No
     assert native.reader("*", b"partition=1", "ndjson", reader.cursor, NOW).cursor == reader.cursor
 
 
-def test_readers_of_a_forgotten_topic_see_nothing_of_its_successor() -> None:
+def test_readers_of_removed_topic_do_not_see_its_replacement() -> None:
     native = engine()
     publish(native, "old", NOW)
     native.end_tick(NOW)
@@ -109,7 +109,7 @@ def test_readers_of_a_forgotten_topic_see_nothing_of_its_successor() -> None:
     assert given is not None and given.count(b'"topic":"new"') == 2
 
 
-def test_topics_max_bounds_topics_that_are_there_and_not_all_that_ever_were() -> None:
+def test_topics_max_counts_only_existing_topics() -> None:
     native = engine()
     now_ns = NOW
     for at in range(3 * TOPICS_MAX):
@@ -124,7 +124,7 @@ def test_topics_max_bounds_topics_that_are_there_and_not_all_that_ever_were() ->
     assert len(listed(native)) == TOPICS_MAX
 
 
-def test_pages_go_on_in_the_order_of_creation_after_a_start() -> None:
+def test_topic_pages_keep_creation_order_after_restart() -> None:
     native = engine(topics_max=10)
     # All within one tick.
     names = ["t1", "t2", "t3", "t4", "t5"]
@@ -136,7 +136,7 @@ def test_pages_go_on_in_the_order_of_creation_after_a_start() -> None:
     assert [topic["name"] for topic in page] == names[:2]
     ids = [topic_id_parse(topic["topic_id"]) for topic in all_topics(native)]
     restarted = engine(topics_max=10)
-    # A start takes them up by their ids.
+    # Startup loads the topics in id order.
     for key, state in sorted(native.topic_states([found for found in ids if found is not None])):
         restarted.restore_topic(key, state)
     assert [topic["name"] for topic in all_topics(restarted)] == names

@@ -1,4 +1,4 @@
-"""Placement of the compiled ring against its twin, and its two promises."""
+"""The native hash ring matches its model, moves few slots and ignores member order."""
 
 from collections import Counter
 
@@ -17,7 +17,7 @@ members = st.lists(weights, min_size=1, max_size=7).map(
 
 @settings(max_examples=12, deadline=None)
 @given(members, st.integers(1, 4), st.sampled_from([0, 1, 100, 333, 2000]))
-def test_the_placement_is_the_twins(members: list[tuple[str, int]], replicas: int, e: int) -> None:
+def test_placement_matches_model(members: list[tuple[str, int]], replicas: int, e: int) -> None:
     placed = HashRing(members).placement(replicas, epsilon_permille=e)
     assert placed == model.placement(members, replicas, e)
     load = Counter(member for held in placed for member in held)
@@ -29,7 +29,7 @@ def test_the_placement_is_the_twins(members: list[tuple[str, int]], replicas: in
 
 @settings(max_examples=20, deadline=None)
 @given(st.integers(3, 12), st.integers(0, 2**32), st.integers(1, 3))
-def test_a_member_more_or_less_moves_at_most_one_and_a_half_of_its_share(
+def test_membership_change_moves_at_most_one_and_a_half_fair_shares(
     count: int, seed: int, replicas: int
 ) -> None:
     many = [(f"{seed}-{index}", 128) for index in range(count + 1)]
@@ -40,7 +40,7 @@ def test_a_member_more_or_less_moves_at_most_one_and_a_half_of_its_share(
     assert 0 < sum(len(set(new) - set(old)) for old, new in pairs) <= bound
 
 
-def test_the_order_of_members_plays_no_part() -> None:
+def test_member_order_does_not_matter() -> None:
     members = [("c", 64), ("a", 128), ("b", 256), ("d", 128)]
     placed = HashRing(members).placement(3, epsilon_permille=100)
     other = HashRing(members[::-1]).placement(3, epsilon_permille=100)
@@ -56,6 +56,6 @@ def test_the_order_of_members_plays_no_part() -> None:
         ([("a" * 129, 1)], "129 bytes, not 1 to 128"),
     ],
 )
-def test_members_out_of_bounds_are_refused(members: list[tuple[str, int]], message: str) -> None:
+def test_invalid_member_lists_are_rejected(members: list[tuple[str, int]], message: str) -> None:
     with pytest.raises(ValueError, match=message):
         HashRing(members)

@@ -1,4 +1,4 @@
-"""The compiled route cache against its unbounded twin, on random operations."""
+"""Compare the native route cache with an unbounded model under random operations."""
 
 import xxhash
 from hypothesis import settings
@@ -8,7 +8,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 from sprawl._native import RouteCache
 from tests.models import route as model
 
-# Lengths on both sides of what lies inside an entry (47 bytes), and more names than one set holds.
+# Lengths on both sides of the 47-byte inline limit, and more names than fit in one set.
 NAMES = [bytes([97 + index % 26]) * length for length in (1, 46, 47, 48, 249) for index in range(8)]
 names = st.sampled_from(NAMES)
 epochs = st.integers(1, 3)
@@ -16,12 +16,12 @@ topics = st.integers(0, 9)
 
 
 def hash_of(name: bytes) -> int:
-    """Collides on purpose: four sets' worth of names share few values."""
+    """Hash four sets' worth of names to a few values to force collisions."""
     return xxhash.xxh3_64_intdigest(name) & 0x1_0000_0001
 
 
 class Routes(RuleBasedStateMachine):
-    """Whatever is answered is what was put last; the counters count."""
+    """Checks that a hit returns the latest value and that the counters are accurate."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -67,7 +67,7 @@ TestRoutes = Routes.TestCase
 TestRoutes.settings = settings(max_examples=60, stateful_step_count=80, deadline=None)
 
 
-def test_nothing_is_forgotten_while_there_is_room() -> None:
+def test_nothing_is_evicted_below_capacity() -> None:
     cache = RouteCache()
     for topic in range(500):
         name = b"t%d" % topic

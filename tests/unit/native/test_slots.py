@@ -1,4 +1,4 @@
-"""The compiled slot table against its twin, on random tables."""
+"""Compare the native slot table with its reference model on random tables."""
 
 import struct
 from random import Random
@@ -32,7 +32,7 @@ def tables(draw: st.DrawFn) -> model.SlotTable:
 
 @settings(max_examples=25, deadline=None)
 @given(tables())
-def test_a_table_and_its_bytes_say_what_the_twin_says(twin: model.SlotTable) -> None:
+def test_table_and_encoding_match_model(twin: model.SlotTable) -> None:
     table = SlotTable(twin.members, twin.slots, twin.table_epoch)
     assert table.encode() == twin.encode()
     again = SlotTable.decode(twin.encode())
@@ -49,7 +49,7 @@ def test_a_table_and_its_bytes_say_what_the_twin_says(twin: model.SlotTable) -> 
 
 @settings(max_examples=25, deadline=None)
 @given(tables())
-def test_equal_slots_are_one_group_in_order_of_their_first(twin: model.SlotTable) -> None:
+def test_equal_slots_are_grouped_in_order_of_first_occurrence(twin: model.SlotTable) -> None:
     entries = {repr(entry): entry for entry in twin.slots}.values()
     assert SlotTable.decode(twin.encode()).groups() == [
         (entry, [slot for slot, other in enumerate(twin.slots) if other == entry])
@@ -59,7 +59,7 @@ def test_equal_slots_are_one_group_in_order_of_their_first(twin: model.SlotTable
 
 @settings(max_examples=25, deadline=None)
 @given(tables(), st.data())
-def test_damaged_bytes_are_refused(twin: model.SlotTable, data: st.DataObject) -> None:
+def test_corrupt_bytes_are_rejected(twin: model.SlotTable, data: st.DataObject) -> None:
     encoded = bytearray(twin.encode())
     at = data.draw(st.integers(0, len(encoded) - 1))
     with pytest.raises(ValueError, match="slot table"):
@@ -69,21 +69,21 @@ def test_damaged_bytes_are_refused(twin: model.SlotTable, data: st.DataObject) -
         SlotTable.decode(bytes(encoded))
 
 
-def test_a_cluster_of_one_leads_every_slot() -> None:
+def test_single_node_leads_every_slot() -> None:
     table = SlotTable.single("n1", 3)
     assert table.entries() == [(0, 3, [0], 1)] * model.SLOTS_COUNT
     assert (table.members, table.table_epoch) == (["n1"], 3)
     assert (table.member("n1"), table.member("n2")) == (0, None)
 
 
-def test_a_right_checksum_does_not_excuse_a_broken_invariant() -> None:
+def test_invalid_table_with_valid_checksum_is_rejected() -> None:
     body = bytearray(SlotTable.single("n1", 3).encode()[:-8])
-    struct.pack_into("<H", body, 16 + 3 + 4, 1)  # slot 0 is led by a member that is not there
+    struct.pack_into("<H", body, 16 + 3 + 4, 1)  # give slot 0 a nonexistent leader
     with pytest.raises(ValueError, match="slot 0 is led by 1, which is not one of its replicas"):
         SlotTable.decode(bytes(body) + struct.pack("<Q", xxhash.xxh3_64_intdigest(bytes(body))))
 
 
-def test_a_slot_above_the_last_is_an_index_error() -> None:
+def test_out_of_range_slot_raises_index_error() -> None:
     table = SlotTable.single("n1", 3)
     for lookup in (table.leader, table.leader_id, table.epoch):
         with pytest.raises(IndexError, match="slot 4096 is not below slots_count 4096"):

@@ -1,4 +1,4 @@
-"""The compiled pattern trie against its twin, on random operations."""
+"""Compare the native pattern trie with its reference model under random operations."""
 
 import pytest
 from hypothesis import example, given, settings
@@ -20,7 +20,7 @@ anything = st.text("ab.*>$ é\0", max_size=12)
 
 
 class Patterns(RuleBasedStateMachine):
-    """The trie and the list of patterns agree after every step, and no node is left over."""
+    """Checks after each step that the trie matches the pattern list and leaks no nodes."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -61,12 +61,12 @@ TestPatterns.settings = settings(max_examples=60, stateful_step_count=40, deadli
 @example("a.>", "a")
 @example(">", "$sys.topics")
 @example("a\n", "a\n")
-def test_the_grammar_and_its_meaning_are_the_twins(pattern: str, topic: str) -> None:
+def test_pattern_syntax_and_matching_agree_with_model(pattern: str, topic: str) -> None:
     assert valid_pattern(pattern) == model.valid_pattern(pattern)
     assert pattern_matches(pattern, topic) == model.pattern_matches(pattern, topic)
 
 
-def test_a_bad_pattern_adds_nothing_of_its_batch() -> None:
+def test_invalid_pattern_rejects_whole_batch() -> None:
     trie = TopicTrie()
     with pytest.raises(ValueError, match=r'"a\.\." is not a topic pattern'):
         trie.insert([("a", 1), ("a..", 1)])

@@ -1,4 +1,4 @@
-"""The budgets' arithmetic: what passes, what fails, and what is no figure."""
+"""Evaluation of performance budgets as passed, failed or unmeasured."""
 
 import importlib.util
 import json
@@ -13,7 +13,7 @@ ROOT = Path(__file__).resolve().parents[3]
 
 
 def load(path: str) -> ModuleType:
-    """Imports a program of the checkout by its path (perf is no installed package)."""
+    """Import a script by path, because ``perf`` is not an installed package."""
     spec = importlib.util.spec_from_file_location(f"checkout_{Path(path).stem}", ROOT / path)
     assert spec is not None
     assert spec.loader is not None
@@ -27,7 +27,7 @@ compare = load("perf/compare.py")
 
 
 def entry(value: float, spread: float = 1.1, rounds: int = 3) -> dict[str, Any]:
-    """A system's entry: ``rounds`` samples whose median is ``value``, the last ``spread`` times the first."""
+    """Build ``rounds`` samples with median ``value``, the last ``spread`` times the first."""
     figures = [value, *[value] * (rounds - 2), value * spread][:rounds]
     return {
         "median": {"value": value, "p99_us": value},
@@ -45,13 +45,13 @@ RATIO = compare.Budget(row="r", against="nats", at_least=0.9, aim=1.2)
 @pytest.mark.parametrize(
     ("node", "word"), [(89.9, "MISS"), (90.0, "ok"), (119.0, "ok"), (120.0, "aim"), (500.0, "aim")]
 )
-def test_a_ratio_is_held_against_its_bound_and_its_aim(node: float, word: str) -> None:
+def test_ratio_is_compared_with_bound_and_target(node: float, word: str) -> None:
     verdict = compare.judge(RATIO, result(sprawl=entry(node), nats=entry(100.0)), 1.5)
     assert (verdict.word, verdict.figure) == (word, node / 100)
 
 
 @pytest.mark.parametrize(("node", "word"), [(130.0, "aim"), (200.0, "ok"), (201.0, "MISS")])
-def test_at_most_passes_below(node: float, word: str) -> None:
+def test_upper_bound_passes_lower_values(node: float, word: str) -> None:
     budget = compare.Budget(row="r", against="nats", metric="p99_us", at_most=2.0, aim=1.3)
     assert compare.judge(budget, result(sprawl=entry(node), nats=entry(100.0)), 1.5).word == word
 
@@ -62,7 +62,7 @@ def test_an_absolute_bound_needs_no_peer_and_ignores_spread() -> None:
     assert compare.judge(budget, result(sprawl=entry(401.0)), 1.5).word == "MISS"
 
 
-def test_a_wide_spread_of_the_peer_does_not_count() -> None:
+def test_noisy_peer_result_is_not_counted() -> None:
     for spread in (1.51, -1.0):
         found = compare.judge(RATIO, result(sprawl=entry(200.0), nats=entry(100.0, spread)), 1.5)
         assert found.word == "repeat"
@@ -70,7 +70,7 @@ def test_a_wide_spread_of_the_peer_does_not_count() -> None:
     assert compare.judge(RATIO, wide_node, 1.5).word == "aim"
 
 
-def test_the_spread_is_that_of_the_budgets_own_metric() -> None:
+def test_spread_is_computed_from_budget_metric() -> None:
     budget = compare.Budget(row="r", against="nats", metric="p99_us", at_most=2.0)
     peer = entry(100.0)
     peer["samples"][0]["p99_us"] = 300.0
@@ -83,7 +83,7 @@ def test_fewer_than_three_rounds_do_not_count() -> None:
     assert found.word == "repeat"
 
 
-def test_a_missing_peer_node_or_result_is_unmeasured_and_says_why() -> None:
+def test_missing_peer_node_or_result_is_unmeasured_with_reason() -> None:
     assert compare.judge(RATIO, None, 1.5).word == "unmeasured"
     missing = {"note": "nats: not here", "samples": []}
     found = compare.judge(RATIO, result(sprawl=entry(1.0), nats=missing), 1.5)
@@ -91,7 +91,7 @@ def test_a_missing_peer_node_or_result_is_unmeasured_and_says_why() -> None:
     assert compare.judge(RATIO, result(nats=entry(1.0)), 1.5).word == "unmeasured"
 
 
-def test_the_newest_result_of_a_row_counts() -> None:
+def test_newest_result_of_a_row_is_used() -> None:
     results = [result("2026-01-02T05"), result("2026-01-02T11"), result("2025-12-31")]
     assert compare.newest(results)["r"]["date"] == "2026-01-02T11"
 
@@ -108,12 +108,12 @@ def test_the_newest_result_of_a_row_counts() -> None:
         "",
     ],
 )
-def test_a_budget_that_cannot_be_checked_is_refused(text: str) -> None:
+def test_invalid_budget_is_rejected(text: str) -> None:
     with pytest.raises(compare.BadBudget):
         compare.read_budgets("peer_spread_max = 1.5\n" + text)
 
 
-def test_the_exit_code_follows_the_verdicts(
+def test_exit_code_reflects_results(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     budgets = tmp_path / "budgets.toml"
@@ -123,7 +123,7 @@ def test_the_exit_code_follows_the_verdicts(
     arguments = ["compare.py", "--budgets", str(budgets), "--results", str(tmp_path)]
     monkeypatch.setattr(sys, "argv", arguments)
     assert compare.main() == 1
-    (tmp_path / "fuzz-2026-01-01.json").write_text("[]")  # another table: passed over
+    (tmp_path / "fuzz-2026-01-01.json").write_text("[]")  # unrelated result file, ignored
     (tmp_path / "2026-01-01-r.json").write_text(
         json.dumps(result(sprawl=entry(1.0), nats=entry(1.0)))
     )

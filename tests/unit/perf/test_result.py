@@ -1,4 +1,4 @@
-"""From samples to a row's document: medians, ratios, and what has no figure."""
+"""Summarizing benchmark samples as medians, ratios and notes on missing measurements."""
 
 from pathlib import Path
 
@@ -7,7 +7,7 @@ import pytest
 ROOT = Path(__file__).resolve().parents[3]
 
 
-def test_a_document_has_medians_ratios_and_notes_instead_of_figures(
+def test_document_has_medians_ratios_and_notes_for_missing_values(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.syspath_prepend(str(ROOT))

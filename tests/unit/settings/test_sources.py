@@ -1,4 +1,4 @@
-"""Flags, environment and file: every spelling, every precedence, every refusal."""
+"""Settings from flags, environment and file: syntax, precedence and errors."""
 
 import pytest
 
@@ -32,7 +32,7 @@ def refusal(*argv: str, file: bytes = b"", **environment: str) -> SettingsError:
         ["-bindPort=1", "-bindPort=7950"],
     ],
 )
-def test_every_go_spelling_of_a_flag_is_taken(argv: list[str]) -> None:
+def test_every_go_flag_spelling_is_accepted(argv: list[str]) -> None:
     assert loaded(*argv).settings.bind_port == 7950
 
 
@@ -48,7 +48,7 @@ def test_a_false_boolean(text: str, form: str) -> None:
     assert loaded(*form.format(text).split()).settings.auto_create_topics is False
 
 
-def test_a_bare_boolean_is_true_and_takes_no_other_flag() -> None:
+def test_bare_boolean_is_true_and_does_not_consume_next_flag() -> None:
     settings = loaded("-insecure", "-bindPort=7950").settings
     assert (settings.insecure, settings.bind_port) == (True, 7950)
 
@@ -78,7 +78,7 @@ def test_every_variable_of_a_setting_sets_it(row: object) -> None:
         assert read.is_given(row.name)
 
 
-def test_flag_goes_before_environment_before_file_before_default() -> None:
+def test_precedence_is_flag_environment_file_default() -> None:
     file = b"bindPort = 3\nhttpPort = 3\nhealthPort = 3\n"
     read = loaded(
         "-bindPort=1", "-settings=f.toml", file=file, SPRAWL_BIND_PORT="2", SPRAWL_HTTP_PORT="2"
@@ -95,14 +95,14 @@ def test_the_first_variable_of_a_setting_wins() -> None:
     assert read.bind_addr == "10.0.0.1"
 
 
-def test_an_empty_value_is_not_given() -> None:
+def test_empty_value_is_unset() -> None:
     read = loaded("-seeds=", "-bindPort=", SPRAWL_BIND_PORT="7950", SPRAWL_NODE_ID="").settings
     assert read.bind_port == 7950
     assert not read.is_given("seeds")
     assert not read.is_given("node_id")
 
 
-def test_a_settings_file_takes_names_as_flags_do() -> None:
+def test_settings_file_accepts_flag_names() -> None:
     file = b'bind_port = 1\n"http-port" = 2\nseeds = ["a:1", "b:2"]\ninsecure = true\n'
     read = loaded(SPRAWL_SETTINGS_FILE="f.toml", file=file).settings
     assert (read.bind_port, read.http_port, read.seeds) == (1, 2, ("a:1", "b:2"))
@@ -122,11 +122,11 @@ def test_a_settings_file_takes_names_as_flags_do() -> None:
         (b"\xff", "settings file f.toml: "),
     ],
 )
-def test_a_bad_settings_file_is_refused(file: bytes, part: str) -> None:
+def test_invalid_settings_file_is_rejected(file: bytes, part: str) -> None:
     assert part in refusal("-settings=f.toml", file=file).detail
 
 
-def test_a_settings_file_that_is_not_there_is_refused() -> None:
+def test_missing_settings_file_is_rejected() -> None:
     with pytest.raises(SettingsError, match=r"/no/such\.toml: No such file"):
         load(parse_flags(["-settings=/no/such.toml"]), {})
 
@@ -155,25 +155,25 @@ def test_a_settings_file_that_is_not_there_is_refused() -> None:
         (["-dataDir=a\x1bb"], "-dataDir: 'a\\x1bb' contains a non-printable character"),
     ],
 )
-def test_a_bad_flag_is_refused_by_one_line(argv: list[str], detail: str) -> None:
+def test_invalid_flag_gives_one_line_error(argv: list[str], detail: str) -> None:
     assert refusal(*argv).detail.startswith(detail)
 
 
-def test_a_secret_is_never_in_a_refusal() -> None:
+def test_errors_never_contain_secrets() -> None:
     assert "hunter2" not in refusal("-s3SecretKey=hunter2\x1b").detail
 
 
-def test_up_must_be_above_down() -> None:
+def test_scale_up_threshold_must_exceed_scale_down() -> None:
     detail = refusal(SPRAWL_CPU_SCALE_UP_THRESHOLD="10").detail
     assert detail.startswith("SPRAWL_CPU_SCALE_UP_THRESHOLD: cpu_scale_up_threshold 10 must be")
 
 
 @pytest.mark.parametrize("flag", ["-h", "-help", "--help", "--h"])
-def test_help_is_asked_for(flag: str) -> None:
+def test_help_flags_are_recognized(flag: str) -> None:
     assert parse_flags(["-bindPort=1", flag]).asks_help
 
 
-def test_unknown_variables_of_ours_get_one_warning_each() -> None:
+def test_unknown_sprawl_variables_get_one_warning_each() -> None:
     warnings = loaded(SPRAWL_NOD_ID="a", SPRAWL_XYZZY="b", OTHER="c").warnings
     assert warnings == (
         "unknown variable SPRAWL_NOD_ID has no effect; did you mean SPRAWL_NODE_ID?",
@@ -191,7 +191,7 @@ def test_unknown_variables_of_ours_get_one_warning_each() -> None:
         "SPRAWL_PORT_8080_TCP_ADDR",
     ],
 )
-def test_what_kubernetes_injects_gets_no_warning(variable: str) -> None:
+def test_kubernetes_injected_variables_get_no_warning(variable: str) -> None:
     assert loaded(**{variable: "tcp://10.0.0.1:8080"}).warnings == ()
 
 
@@ -208,7 +208,7 @@ def test_a_variable_without_effect_gets_one_notice(variable: str) -> None:
     assert read.warnings == ()
 
 
-def test_a_setting_that_has_no_effect_yet_says_so_when_it_was_changed() -> None:
+def test_changing_unimplemented_setting_gives_notice() -> None:
     assert loaded("-clusterRefreshInterval=30").notices == ()
     assert loaded("-clusterRefreshInterval=60").notices == (
         "-clusterRefreshInterval has no effect: slot table changes are pushed immediately",

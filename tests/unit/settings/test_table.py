@@ -1,4 +1,4 @@
-"""The table of settings: whole, consistent, and what is derived from it."""
+"""The settings table is complete and consistent, as is the output derived from it."""
 
 import re
 
@@ -40,31 +40,31 @@ def settings(*argv: str, **environment: str) -> Settings:
 
 
 @pytest.mark.parametrize("flag", ORIGINAL_FLAGS.split())
-def test_every_flag_that_was_promised_is_there(flag: str) -> None:
+def test_every_public_flag_exists(flag: str) -> None:
     assert flag in {row.flag for row in TABLE.values()}
 
 
 @pytest.mark.parametrize("variable", ORIGINAL_VARIABLES.split())
-def test_every_variable_that_was_promised_is_there(variable: str) -> None:
+def test_every_public_variable_exists(variable: str) -> None:
     known = {name for row in TABLE.values() for name in row.variables}
     assert (variable in known) != (variable in IGNORED)
 
 
-def test_no_spelling_and_no_variable_means_two_settings() -> None:
+def test_flag_spellings_and_variables_are_unique() -> None:
     spellings = [s for row in TABLE.values() for s in row.spellings]
     variables = [v for row in TABLE.values() for v in row.variables]
     assert len(spellings) == len(set(spellings))
     assert len(variables) == len(set(variables))
 
 
-def test_every_default_is_what_its_own_text_means() -> None:
+def test_every_default_round_trips_through_text() -> None:
     for row in TABLE.values():
         if row.default not in ("", ()):
             text = row.show(row.default).strip('"')
             assert row.parse(text, row.key) == row.default
 
 
-def test_the_directory_follows_the_cluster_port_the_base_or_the_path() -> None:
+def test_directory_is_derived_from_cluster_port_base_or_path() -> None:
     assert settings("-bindPort=7950").directory == "./data/7950"
     assert settings(SPRAWL_DATA_DIR="/data/").directory == "/data/disk"
     assert settings("-diskStoragePath=/x", SPRAWL_DATA_DIR="/data").directory == "/x"
@@ -82,7 +82,7 @@ def test_the_directory_follows_the_cluster_port_the_base_or_the_path() -> None:
         ({"SPRAWL_STORAGE_TYPE": "s3"}, "s3"),
     ],
 )
-def test_the_storage_type_is_the_one_asked_for(environment: dict[str, str], asked: str) -> None:
+def test_storage_type_follows_settings(environment: dict[str, str], asked: str) -> None:
     assert settings(**environment).storage_type_asked == asked
 
 
@@ -95,14 +95,14 @@ def test_print_config_shows_everything_and_masks_secrets() -> None:
     assert "bindPort = 7946  # default" in lines
 
 
-def test_what_print_config_shows_can_be_read_back() -> None:
+def test_print_config_output_round_trips() -> None:
     asked = settings("-bindPort=7950", "-seeds=a:1,b:2", "-drainTimeout=1500ms", '-dataDir=a"b')
     text = "\n".join(config_lines(asked)).encode()
     again = load(parse_flags(["-settings=f"]), {}, lambda _: text).settings
     assert changes(asked, again) == [(TABLE["settings"], '""', '"f"')]
 
 
-def test_effective_settings_are_those_that_differ_with_their_origin() -> None:
+def test_effective_settings_list_non_defaults_with_source() -> None:
     lines = effective_lines(settings("-bindPort=7946", "-httpPort=8087", MINIO_SECRET_KEY="x"))
     assert lines == [
         "httpPort=8087 (flag -httpPort)",
@@ -110,7 +110,7 @@ def test_effective_settings_are_those_that_differ_with_their_origin() -> None:
     ]
 
 
-def test_the_help_names_every_flag_and_variable() -> None:
+def test_help_lists_every_flag_and_variable() -> None:
     text = "\n".join(help_lines())
     for row in TABLE.values():
         for word in (*([f"-{row.flag}"] if row.flag else []), *row.variables):

@@ -1,4 +1,4 @@
-"""The batch codec against its slow twin, and what it refuses."""
+"""The batch codec matches its reference model and rejects invalid input."""
 
 import pytest
 from hypothesis import given
@@ -26,12 +26,12 @@ Given = tuple[bytes | None, bytes | None, list[tuple[bytes, bytes]] | None, int]
 
 
 def plain(record: model.Record) -> Given:
-    """What ``encode_batch`` takes for a record."""
+    """Convert a record to the input format of ``encode_batch``."""
     return record.key, record.value, record.stored_headers() or None, record.timestamp_ms
 
 
 def flat(decoded: list[tuple[int, model.Record]]) -> list[tuple[object, ...]]:
-    """What ``decode_batches`` gives for the twin's records."""
+    """Convert model records to the output format of ``decode_batches``."""
     return [
         (n, r.timestamp_ms, r.key, r.value, r.headers, r.ttl_s, r.idempotency_key, r.content_type)
         for n, r in decoded
@@ -39,7 +39,7 @@ def flat(decoded: list[tuple[int, model.Record]]) -> list[tuple[object, ...]]:
 
 
 def code_of(data: bytes) -> str:
-    """The code with which both the verifier and the decoder refuse ``data``."""
+    """Return the error code with which both the verifier and the decoder reject ``data``."""
     with pytest.raises(SprawlError) as verified:
         _native.verify_batches(data)
     with pytest.raises(SprawlError) as decoded:
@@ -49,13 +49,13 @@ def code_of(data: bytes) -> str:
 
 
 @given(batches)
-def test_encoding_gives_the_bytes_of_the_twin(given_records: list[model.Record]) -> None:
+def test_encoding_matches_model(given_records: list[model.Record]) -> None:
     data = _native.encode_batch([plain(record) for record in given_records], 0, (5, 6, 7))
     assert data == model.encode(given_records, producer=(5, 6, 7))
 
 
 @given(batches, batches, st.integers(0, 2**62), st.sampled_from([0, 1]))
-def test_decoding_reads_what_the_twin_wrote(
+def test_decoder_reads_model_output(
     first: list[model.Record], second: list[model.Record], base: int, codec: int
 ) -> None:
     data = model.encode(first, base, codec=codec) + model.encode(second, 3)
@@ -68,7 +68,7 @@ def test_decoding_reads_what_the_twin_wrote(
 
 @pytest.mark.parametrize("codec", range(5))
 @given(batches)
-def test_every_codec_reads_back(codec: int, given_records: list[model.Record]) -> None:
+def test_every_codec_round_trips(codec: int, given_records: list[model.Record]) -> None:
     data = _native.encode_batch([plain(record) for record in given_records], codec)
     assert _native.decode_batches(data) == flat(list(enumerate(given_records)))
 
@@ -86,24 +86,26 @@ def test_a_flipped_bit_never_verifies(
 
 
 @given(batches, st.data())
-def test_a_cut_batch_is_refused(given_records: list[model.Record], data: st.DataObject) -> None:
+def test_truncated_batch_is_rejected(
+    given_records: list[model.Record], data: st.DataObject
+) -> None:
     good = model.encode(given_records)
     assert code_of(good[: data.draw(st.integers(1, len(good) - 1))]) == "invalid_batch"
 
 
 @given(st.binary(max_size=200))
-def test_foreign_bytes_are_refused(data: bytes) -> None:
+def test_non_batch_bytes_are_rejected(data: bytes) -> None:
     if data:
         assert code_of(data) in {"invalid_batch", "too_large"}
 
 
-def test_an_unknown_codec_is_named() -> None:
+def test_unknown_codec_is_reported() -> None:
     with pytest.raises(SprawlError, match="codec 5") as refused:
         _native.encode_batch([(None, b"x", None, 0)], 5)
     assert refused.value.code == "unsupported_media_type"
 
 
-def test_an_empty_batch_is_refused() -> None:
+def test_empty_batch_is_rejected() -> None:
     with pytest.raises(SprawlError, match="0 records"):
         _native.encode_batch([])
 
@@ -120,13 +122,13 @@ def test_an_empty_batch_is_refused() -> None:
         ((None, b"", [(b"n", b"v" * limits.RECORD_HEADERS_BYTES_MAX)], 0), "too_large"),
     ],
 )
-def test_a_record_outside_its_bounds_is_refused(record: Given, code: str) -> None:
+def test_record_exceeding_limits_is_rejected(record: Given, code: str) -> None:
     with pytest.raises(SprawlError) as refused:
         _native.encode_batch([record])
     assert refused.value.code == code
 
 
 @pytest.mark.parametrize("record", [(None, b""), (None, "text", None, 0), [None, b"", None, 0]])
-def test_a_record_of_another_shape_is_a_type_error(record: object) -> None:
+def test_malformed_record_raises_type_error(record: object) -> None:
     with pytest.raises(TypeError):
         _native.encode_batch([record])  # type: ignore[list-item]

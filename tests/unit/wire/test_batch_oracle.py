@@ -1,4 +1,4 @@
-"""RecordBatch v2 belongs to Kafka: aiokafka's codec, with its own compressors, is the oracle."""
+"""Check RecordBatch v2 compatibility against aiokafka's codec and compressors."""
 
 import pytest
 from aiokafka.record.default_records import (  # type: ignore[import-untyped]
@@ -17,7 +17,7 @@ Given = tuple[bytes | None, bytes | None, list[tuple[bytes, bytes]] | None, int]
 
 names = st.text(st.characters(min_codepoint=0x20, codec="utf-8"), min_size=1, max_size=9)
 headers = st.lists(st.tuples(names.map(str.encode), st.binary(max_size=90)), max_size=4)
-# Words repeat, so that every codec has something to do.
+# Repeated words make the data compressible with every codec.
 values = st.binary(max_size=300) | st.lists(st.sampled_from([b"alpha ", b"beta "])).map(b"".join)
 records = st.tuples(
     st.none() | st.binary(max_size=90), st.none() | values, headers, st.integers(0, 2**53)
@@ -34,7 +34,7 @@ def written(
     codec: int,
     producer: tuple[int, int, int],
 ) -> bytes:
-    """The batch that aiokafka writes."""
+    """Encode a batch with aiokafka."""
     builder = kind(
         magic=2,
         compression_type=codec,
@@ -51,7 +51,7 @@ def written(
 
 
 def read(kind: type[DefaultRecordBatch], data: bytes) -> list[tuple[object, ...]]:
-    """What aiokafka reads from a batch whose checksum it has verified."""
+    """Verify a batch's checksum and decode it with aiokafka."""
     batch = kind(data)
     assert batch.validate_crc()
     return [
@@ -61,7 +61,7 @@ def read(kind: type[DefaultRecordBatch], data: bytes) -> list[tuple[object, ...]
 
 
 def expected(given_records: list[Given]) -> list[tuple[object, ...]]:
-    """The same records in that shape."""
+    """Convert records to the format that ``read`` returns."""
     return [(n, ms, key, value, own or []) for n, (key, value, own, ms) in enumerate(given_records)]
 
 
@@ -103,7 +103,7 @@ def test_the_oracle_reads_what_we_write(
 
 @pytest.mark.parametrize("codec", [1, 2, 3, 4], ids=CODECS.get)
 def test_the_oracle_reads_a_large_compressed_batch(codec: int) -> None:
-    # Several xerial blocks, lz4 blocks and zstd blocks; words of varying order keep the ratio sane.
+    # Span several xerial, lz4 and zstd blocks. Varying the word order limits the compression ratio.
     given_records: list[Given] = [
         (None, b" ".join(b"%d" % (n * k % 9973) for k in range(40)), None, n) for n in range(5000)
     ]

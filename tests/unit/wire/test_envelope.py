@@ -1,4 +1,4 @@
-"""The log's envelope against its slow twin, and what it refuses."""
+"""The log entry codec matches its reference model and rejects invalid input."""
 
 import dataclasses
 
@@ -27,7 +27,7 @@ envelopes = st.builds(
 
 
 def outcome(data: bytes) -> object:
-    """What ``decode_envelopes`` gives, or the code with which it refuses."""
+    """Return the result of ``decode_envelopes``, or its error code."""
     try:
         return _native.decode_envelopes(data)
     except SprawlError as refused:
@@ -35,14 +35,14 @@ def outcome(data: bytes) -> object:
 
 
 @given(envelopes, st.binary(max_size=600))
-def test_sealing_gives_the_bytes_of_the_twin(envelope: model.Envelope, batch: bytes) -> None:
+def test_encoding_matches_model(envelope: model.Envelope, batch: bytes) -> None:
     sealed = _native.encode_envelope(batch, **dataclasses.asdict(envelope))
     assert sealed == model.seal(envelope, batch)
     assert model.check(sealed) == (envelope, batch)
 
 
 @given(st.lists(st.tuples(envelopes, st.binary(max_size=90)), max_size=4), st.data())
-def test_whole_envelopes_are_read_and_a_cut_one_is_left(
+def test_decoding_stops_before_truncated_entry(
     written: list[tuple[model.Envelope, bytes]], data: st.DataObject
 ) -> None:
     parts = [model.seal(envelope, batch) for envelope, batch in written]
@@ -54,17 +54,17 @@ def test_whole_envelopes_are_read_and_a_cut_one_is_left(
 
 
 @given(envelopes, st.binary(max_size=90), st.data())
-def test_a_flipped_bit_is_never_a_whole_envelope(
+def test_entry_with_flipped_bit_never_decodes(
     envelope: model.Envelope, batch: bytes, data: st.DataObject
 ) -> None:
     bad = bytearray(model.seal(envelope, batch))
     bad[data.draw(st.integers(0, len(bad) - 1))] ^= 1 << data.draw(st.integers(0, 7))
-    # A longer length only looks incomplete; everything else is refused.
+    # An increased length looks like an incomplete entry. Any other change is rejected.
     assert outcome(bytes(bad)) in ("invalid_batch", ([], 0))
 
 
 @pytest.mark.parametrize(("name", "value"), [("kind", 0), ("slot", 4096)])
-def test_a_kind_or_slot_that_is_none_is_not_written(name: str, value: int) -> None:
+def test_invalid_kind_or_slot_is_rejected(name: str, value: int) -> None:
     fields = {"kind": 1, "slot": 0, "epoch": 0, "partition": 0, "sequence": 0, "topic_id": 0}
     fields |= {"append_ns": 0, "records_count": 1, name: value}
     with pytest.raises(SprawlError, match=name):

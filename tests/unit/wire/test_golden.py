@@ -1,4 +1,4 @@
-"""The fixed formats: what is written today is what the golden files say, byte for byte."""
+"""Stable formats match the golden files byte for byte."""
 
 import json
 from pathlib import Path
@@ -17,16 +17,16 @@ GOLDEN = Path(make.__file__).resolve().parent
 
 
 def load(name: str) -> Any:
-    """A golden file as it stands."""
+    """Load a golden file."""
     return json.loads((GOLDEN / name).read_text(encoding="utf-8"))
 
 
 @pytest.mark.parametrize("name", make.DOCUMENTS)
-def test_the_twins_still_write_the_golden_file(name: str) -> None:
+def test_models_reproduce_golden_file(name: str) -> None:
     assert make.text_of(make.DOCUMENTS[name]()) == (GOLDEN / name).read_text(encoding="utf-8")
 
 
-def test_slots_keys_and_ids_are_fixed() -> None:
+def test_slots_keys_and_ids_are_stable() -> None:
     golden = load("ids.json")
     assert [[n, p, _native.slot_of(n, p)] for n, p, _ in golden["slots"]] == golden["slots"]
     for key, partitions, partition in golden["keys"]:
@@ -40,7 +40,7 @@ def test_slots_keys_and_ids_are_fixed() -> None:
 
 
 @pytest.mark.parametrize("name", make.BATCHES)
-def test_batches_and_envelopes_are_fixed(name: str) -> None:
+def test_batch_and_envelope_formats_are_stable(name: str) -> None:
     golden = load("log.json")[name]
     sealed, batch = bytes.fromhex(golden["sealed"]), bytes.fromhex(golden["batch"])
     assert _native.encode_envelope(batch, **golden["envelope"]) == sealed
@@ -51,11 +51,11 @@ def test_batches_and_envelopes_are_fixed(name: str) -> None:
         for record in make.BATCHES[name]
     ]
     written = _native.encode_batch(records, 0, (1 << 62, 3, 9))
-    # The leader's stamp (base offset, epoch) is all that differs.
+    # Only the fields that the leader assigns (base offset and epoch) differ.
     assert written[8:12] + written[16:] == batch[8:12] + batch[16:]
 
 
-def test_values_of_the_disk_tier_are_fixed() -> None:
+def test_disk_tier_format_is_stable() -> None:
     golden = load("disk.json")
     source = golden["source"]
     log = bytes.fromhex(source["before"]) + b"x" * source["x"] + bytes.fromhex(source["after"])
@@ -74,7 +74,7 @@ def test_values_of_the_disk_tier_are_fixed() -> None:
     assert events[-1][2] == source["first_lsn"] + len(log)
 
 
-def test_a_thin_piece_and_the_state_of_its_window_have_fixed_forms() -> None:
+def test_sparse_fragment_and_window_state_formats_are_stable() -> None:
     golden = load("disk.json")
     source, first = golden["source"], golden["source"]["first_lsn"]
     log = bytes.fromhex(source["before"]) + b"x" * source["x"] + bytes.fromhex(source["after"])
@@ -90,12 +90,12 @@ def test_a_thin_piece_and_the_state_of_its_window_have_fixed_forms() -> None:
     assert scan.feed(*thin) + scan.finish() == [("thin", first, end, "", None)]
 
 
-def test_positions_that_were_cleaned_are_told_in_a_fixed_form() -> None:
+def test_cleaned_range_format_is_stable() -> None:
     ((key, value),) = load("disk.json")["cleaned"]
     first = load("disk.json")["source"]["first_lsn"]
     item = bytes.fromhex(key), bytes.fromhex(value)
     assert cleaned_item(first, first + 70_000) == item
     scan = _native.LogScan(first)
-    # The next value, or the end, tells how far they really go.
+    # The next value, or the log end, determines where the range ends.
     assert scan.feed(*item) == []
     assert scan.finish() == [("cleaned", first, first + 70_000, "", None)]

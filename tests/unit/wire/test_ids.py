@@ -1,4 +1,4 @@
-"""Ids, slots, names and cursors against their slow twins."""
+"""Compare ids, slots, names and cursors with their reference models."""
 
 import pytest
 from hypothesis import given
@@ -17,36 +17,36 @@ cursors = st.dictionaries(places, st.tuples(st.integers(0, 2**32 - 1), u64), max
 
 
 @given(st.text(max_size=300), st.integers(0, 2**32 - 1))
-def test_a_slot_is_that_of_the_twin(name: str, partition: int) -> None:
+def test_slot_matches_model(name: str, partition: int) -> None:
     assert _native.slot_of(name, partition) == model.slot_of(name, partition)
 
 
 @given(st.binary(max_size=600), st.integers(1, 2**32 - 1))
-def test_a_partition_of_a_key_is_that_of_the_twin(key: bytes, partitions: int) -> None:
+def test_key_partition_matches_model(key: bytes, partitions: int) -> None:
     assert _native.partition_of_key(key, partitions) == model.partition_of_key(key, partitions)
 
 
-def test_a_topic_has_a_partition() -> None:
+def test_partition_count_must_be_positive() -> None:
     with pytest.raises(SprawlError, match="partitions 0"):
         _native.partition_of_key(b"", 0)
 
 
 @given(u64)
-def test_a_topic_id_is_that_of_the_twin(topic_id: int) -> None:
+def test_topic_id_matches_model(topic_id: int) -> None:
     text = model.topic_id_text(topic_id)
     assert _native.topic_id_text(topic_id) == text
     assert _native.topic_id_parse(text) == topic_id
 
 
 @given(u64, st.integers(0, 2**16 - 1), st.integers(0, 2**63 - 1), st.booleans())
-def test_a_message_id_reads_back(topic: int, partition: int, number: int, delayed: bool) -> None:
+def test_message_id_round_trips(topic: int, partition: int, number: int, delayed: bool) -> None:
     text = _native.message_id(topic, partition, number, delayed)
     assert text == f"{model.topic_id_text(topic)}-{partition}-{'d' * delayed}{number}"
     assert _native.message_id_parse(text) == (topic, partition, number, delayed)
 
 
 @pytest.mark.parametrize("text", ["", "aaaaaaaaaaaaa-0-", "aaaaaaaaaaaaa-0-01", "x" * 100, "é" * 9])
-def test_a_foreign_message_id_is_refused(text: str) -> None:
+def test_invalid_message_id_is_rejected(text: str) -> None:
     with pytest.raises(SprawlError) as refused:
         _native.message_id_parse(text)
     assert refused.value.code == "invalid_parameter"
@@ -57,7 +57,7 @@ def test_a_foreign_message_id_is_refused(text: str) -> None:
     | st.text(st.sampled_from("a."), min_size=240, max_size=260)
     | st.integers(245, 253).map(lambda length: "a" * length)
 )
-def test_a_topic_name_is_taken_when_the_twin_takes_it(name: str) -> None:
+def test_topic_name_validation_matches_model(name: str) -> None:
     if model.is_topic(name):
         _native.check_topic(name)
         return
@@ -67,14 +67,14 @@ def test_a_topic_name_is_taken_when_the_twin_takes_it(name: str) -> None:
 
 
 @given(cursors)
-def test_a_cursor_is_that_of_the_twin(entries: list[tuple[int, int, int, int]]) -> None:
+def test_cursor_matches_model(entries: list[tuple[int, int, int, int]]) -> None:
     text = model.cursor_encode(entries)
     assert _native.cursor_encode(entries) == text
     assert _native.cursor_decode(text) == sorted(entries) == model.cursor_decode(text)
 
 
 @given(cursors, st.data())
-def test_a_changed_cursor_is_refused(
+def test_modified_cursor_is_rejected(
     entries: list[tuple[int, int, int, int]], data: st.DataObject
 ) -> None:
     text = model.cursor_encode(entries)
@@ -86,7 +86,7 @@ def test_a_changed_cursor_is_refused(
         assert refused.value.code == "invalid_cursor"
 
 
-def test_a_cursor_over_too_much_is_refused() -> None:
+def test_oversized_cursor_is_rejected() -> None:
     with pytest.raises(SprawlError) as refused:
         _native.cursor_encode(
             [(1, partition, 0, 0) for partition in range(READ_PARTITIONS_MAX + 1)]
