@@ -1,4 +1,4 @@
-"""Subscriptions that a real node pushes to real endpoints: signed, once it may, over kills and stops."""
+"""Push delivery to real endpoints: signatures, allowed targets, crashes and shutdown."""
 
 import hmac
 import time
@@ -34,7 +34,7 @@ def _is_done(node: NodeProcess) -> bool:
 
 
 def _is_signed(request: Received, secret: bytes) -> bool:
-    """As its receiver finds out, by the text of the standard."""
+    """Verify the signature as a receiver would, following the specification."""
     headers = request.headers
     assert abs(time.time() - int(headers["webhook-timestamp"])) < 10 * WAIT_S
     signed = f"{headers['webhook-id']}.{headers['webhook-timestamp']}.".encode() + request.body
@@ -43,9 +43,7 @@ def _is_signed(request: Received, secret: bytes) -> bool:
     return version == "v1" and hmac.compare_digest(b64decode(signature), expected)
 
 
-def test_a_message_comes_as_it_was_published_with_who_it_is_of(
-    start: Start, tmp_path: Path
-) -> None:
+def test_push_preserves_message_and_identifies_source(start: Start, tmp_path: Path) -> None:
     authority, secret = Authority(tmp_path), tmp_path / "hook"
     secret.write_text(f"whsec_{b64encode(SECRET).decode()}\n")
     secret.chmod(0o600)
@@ -89,14 +87,14 @@ def test_a_message_comes_as_it_was_published_with_who_it_is_of(
     assert b64encode(SECRET).decode() not in text and "whsec_" not in text
 
 
-def test_what_was_not_answered_comes_again_after_a_kill_and_only_that(start: Start) -> None:
+def test_only_unacknowledged_pushes_are_redelivered_after_crash(start: Start) -> None:
     node = start(**ALLOWED)
     with Receiver(lambda request: None if request.text == "2" else OK) as receiver:
         assert _put(node, receiver.url()).status_code == 201
         publish_lines(node, "jobs", [{"payload": "1"}, {"payload": "2"}])
         until("one is on its way", lambda: _details(node)["backlog"] == 1)
         until("it has come", lambda: sorted(receiver.texts) == ["1", "2"])
-        # Answered once it is on disk, and so is what was settled before it.
+        # The response implies that this write and all earlier acks are on disk.
         publish_lines(node, "other", [{"payload": "x"}])
         node.kill()
         receiver.respond = lambda _: OK
@@ -108,7 +106,7 @@ def test_what_was_not_answered_comes_again_after_a_kill_and_only_that(start: Sta
         assert receiver.texts[-1] == "3"
 
 
-def test_what_was_dropped_is_told_once_in_the_log(start: Start) -> None:
+def test_dropped_messages_are_logged_once(start: Start) -> None:
     node = start(**ALLOWED)
     publish_lines(node, "jobs", [{"payload": f"{number}"} for number in range(5)])
     with Receiver(lambda _: OK) as receiver:
@@ -121,7 +119,7 @@ def test_what_was_dropped_is_told_once_in_the_log(start: Start) -> None:
     assert all(part in line for part in ("work", "dropped")), line
 
 
-def test_a_topic_that_the_original_adds_waits_for_no_endpoint_of_before(start: Start) -> None:
+def test_adding_topic_by_legacy_route_does_not_wait_for_pending_push(start: Start) -> None:
     node = start(**ALLOWED)
     with Receiver(lambda _: answer(503, **{"Retry-After": "3600"})) as receiver:
         assert _put(node, receiver.url()).status_code == 201
@@ -135,7 +133,7 @@ def test_a_topic_that_the_original_adds_waits_for_no_endpoint_of_before(start: S
         assert sorted(receiver.texts) == ["1", "1", "2"]
 
 
-def test_what_is_on_its_way_is_settled_before_the_node_stops(start: Start) -> None:
+def test_shutdown_settles_in_flight_pushes(start: Start) -> None:
     node = start(**ALLOWED, SPRAWL_DRAIN_TIMEOUT_S=f"{WAIT_S}")
     with Receiver(lambda _: None) as receiver, ThreadPoolExecutor(1) as pool:
         assert _put(node, receiver.url()).status_code == 201
@@ -148,7 +146,7 @@ def test_what_is_on_its_way_is_settled_before_the_node_stops(start: Start) -> No
         assert _is_done(node) and receiver.texts == ["1"]
 
 
-def test_an_endpoint_that_fails_gets_dead_letters_that_say_why(start: Start) -> None:
+def test_failing_endpoint_produces_dead_letters_with_reason(start: Start) -> None:
     node = start(**ALLOWED)
     with Receiver(lambda _: answer(307, Location="http://127.0.0.1/")) as receiver:
         assert _put(node, receiver.url(), max_attempts=2).status_code == 201
@@ -175,7 +173,7 @@ def test_an_endpoint_that_fails_gets_dead_letters_that_say_why(start: Start) -> 
         ("gopher://93.184.215.14/", "scheme"),
     ],
 )
-def test_where_it_may_not_push_to_is_a_problem_and_changes_nothing(
+def test_forbidden_push_target_is_rejected_without_changes(
     own_http: httpx.Client, url: str, why: str
 ) -> None:
     path = "/v1/subscriptions/work"
@@ -206,7 +204,7 @@ def test_where_it_may_not_push_to_is_a_problem_and_changes_nothing(
         ({"push": {"url": "https://x/"}, "lease_s": 301}, "/lease_s"),
     ],
 )
-def test_what_a_push_cannot_be_is_pointed_at(
+def test_invalid_push_config_error_identifies_field(
     http: httpx.Client, members: dict[str, Any], location: str
 ) -> None:
     refused = http.put("/v1/subscriptions/never", json={"topics": ["jobs"], **members})

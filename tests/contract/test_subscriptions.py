@@ -1,4 +1,4 @@
-"""Subscriptions as their consumers see them, on a real node: order, leases, restarts, dead letters."""
+"""Subscriptions on a real node: ordering, leases, restarts and dead letters."""
 
 import asyncio
 import json
@@ -39,7 +39,7 @@ def _subscribe(node: NodeProcess, name: str, **config: object) -> None:
 
 
 def _publish(node: NodeProcess, *messages: tuple[str, str]) -> None:
-    """Messages of (key, text); an empty key is none."""
+    """Publish (key, text) pairs. An empty key means no key."""
     lines = [{"payload": text} | ({"key": key} if key else {}) for key, text in messages]
     publish_lines(node, "jobs", lines)
 
@@ -76,7 +76,7 @@ def _standing(node: NodeProcess, name: str) -> dict[str, Any]:
     return partition
 
 
-def test_messages_of_a_key_come_one_after_another_and_others_go_past(start: Start) -> None:
+def test_same_key_is_delivered_serially_without_blocking_other_keys(start: Start) -> None:
     node = start()
     _subscribe(node, "work")
     _publish(node, ("a", "a1"), ("a", "a2"), ("b", "b1"), ("a", "a3"), ("b", "b2"))
@@ -87,14 +87,14 @@ def test_messages_of_a_key_come_one_after_another_and_others_go_past(start: Star
     assert _texts(second) == ["a2"]
     assert _say(node, "ack", "work", first[1:] + second) == ["ok", "ok"]
     assert _texts(_pull(node, "work")) == ["a3", "b2"]
-    # Without an order all come at once, and each subscription has its own place.
+    # Unordered delivery sends all messages at once. Each subscription has its own position.
     _subscribe(node, "free", order="none")
     assert _texts(_pull(node, "free", max=4)) == ["a1", "a2", "b1", "a3"]
     assert _texts(_pull(node, "free")) == ["b2"]
 
 
-async def test_a_key_that_nobody_can_handle_holds_up_no_other(start: Start) -> None:
-    """However many of its messages wait. When somebody can, they come in their order, from disk where they lie there."""
+async def test_blocked_key_does_not_block_other_keys(start: Start) -> None:
+    """This holds for any backlog size. Once unblocked, the key resumes in order, even from disk."""
     node = await asyncio.to_thread(start, **START)
     _subscribe(node, "work")
     step = SUBSCRIPTION_HELD_MAX // 8
@@ -111,7 +111,7 @@ async def test_a_key_that_nobody_can_handle_holds_up_no_other(start: Start) -> N
     assert _call(node, "PUT", "work?replace=true", settled_by_node).status_code == 200
     url = node.url.replace("http", "ws") + "/v1/subscriptions/work:pull"
     async with websockets.connect(url) as socket:
-        # More than are remembered one by one of a key that has so many.
+        # Exceed the number of messages tracked individually for one key.
         count = step // 2 + 10
         await socket.send(json.dumps({"credit": {"messages": count}}))
         for number in range(count):
@@ -119,7 +119,7 @@ async def test_a_key_that_nobody_can_handle_holds_up_no_other(start: Start) -> N
             assert int(message["payload"]) == number
 
 
-def test_what_is_not_acknowledged_comes_again_with_its_attempt(start: Start) -> None:
+def test_unacknowledged_message_is_redelivered_with_attempt_count(start: Start) -> None:
     node = start()
     _subscribe(node, "work", retry=[0.1], lease_s=0.2)
     _publish(node, ("a", "a1"))
@@ -137,7 +137,7 @@ def test_what_is_not_acknowledged_comes_again_with_its_attempt(start: Start) -> 
     assert _standing(node, "work")["cursor"] == 1
 
 
-def test_what_was_given_back_waits_its_time_over_a_kill_and_a_change(start: Start) -> None:
+def test_nack_delay_survives_crash_and_config_update(start: Start) -> None:
     node = start()
     _subscribe(node, "work", order="none")
     _publish(node, ("", "soon"), ("", "late"), ("", "by the schedule"))
@@ -158,7 +158,7 @@ def test_what_was_given_back_waits_its_time_over_a_kill_and_a_change(start: Star
     assert _standing(node, "work")["waiting"] == 2
 
 
-def test_what_nobody_has_tried_costs_no_attempt(start: Start) -> None:
+def test_releasing_unprocessed_message_costs_no_attempt(start: Start) -> None:
     node = start()
     _subscribe(node, "work", max_attempts=1)
     _publish(node, ("a", "a1"))
@@ -166,18 +166,18 @@ def test_what_nobody_has_tried_costs_no_attempt(start: Start) -> None:
     assert _say(node, "nack", "work", [first], untried=True) == ["ok"]
     (second,) = _pull(node, "work")
     assert second["attempt"] == 1
-    # Said again, as after a broken connection, it takes nothing from who has the message now.
+    # A retry, as after a disconnect, does not revoke the current consumer's lease.
     assert _say(node, "nack", "work", [first], untried=True) == ["stale"]
     assert _say(node, "ack", "work", [second]) == ["ok"]
 
 
-def test_a_last_attempt_lasts_through_a_kill_until_its_lease_is_over(start: Start) -> None:
+def test_final_attempt_lease_survives_crash(start: Start) -> None:
     node = start()
     _subscribe(node, "work", max_attempts=1, order="none")
     put(node, "work.dead")
     _publish(node, ("", "done"), ("", "left"))
     done, left = _pull(node, "work", lease_s=WAIT_S)
-    # An extension is written down within a second, and so is what was given.
+    # Extensions and deliveries are persisted within a second.
     assert _say(node, "extend", "work", [done, left], lease_s=2 * WAIT_S) == ["ok", "ok"]
     _publish(node, ("", "other"))
     (other,) = _pull(node, "work")
@@ -192,7 +192,7 @@ def test_a_last_attempt_lasts_through_a_kill_until_its_lease_is_over(start: Star
     until("it is dead", lambda: _texts(ask(node, path)["messages"]) == ["left"])
 
 
-def test_a_subscription_to_everything_has_no_dead_letters_of_its_own(start: Start) -> None:
+def test_catch_all_subscription_excludes_its_own_dead_letters(start: Start) -> None:
     node = start()
     _subscribe(node, "all", topics=[">"])
     _subscribe(node, "named", topics=[">", "named.dead"])
@@ -210,7 +210,7 @@ def test_a_subscription_to_everything_has_no_dead_letters_of_its_own(start: Star
     }
 
 
-def test_an_ack_id_works_for_its_own_subscription_and_only_as_it_was_given(start: Start) -> None:
+def test_foreign_or_modified_ack_id_is_rejected(start: Start) -> None:
     node = start()
     _subscribe(node, "work")
     _subscribe(node, "other")
@@ -227,7 +227,7 @@ def test_an_ack_id_works_for_its_own_subscription_and_only_as_it_was_given(start
     assert _say(node, "ack", "work", [message] * 10_000)[:2] == ["ok", "stale"]
 
 
-def test_acknowledged_is_acknowledged_after_a_kill(start: Start) -> None:
+def test_acks_survive_crash(start: Start) -> None:
     node = start()
     _subscribe(node, "work", order="none")
     _publish(node, *(("", f"{number}") for number in range(50)))
@@ -238,7 +238,7 @@ def test_acknowledged_is_acknowledged_after_a_kill(start: Start) -> None:
     for _ in range(2):
         node.kill()
         node.start()
-    # A lease outlives the process that gave it.
+    # The lease survives the restart.
     assert set(_say(node, "ack", "work", late)) == {"ok"}
     assert set(_say(node, "ack", "work", done)) == {"stale"}
     node.kill()
@@ -247,8 +247,8 @@ def test_acknowledged_is_acknowledged_after_a_kill(start: Start) -> None:
 
 
 @pytest.mark.parametrize("accept", ["*/*", "application/json, text/plain"])
-def test_a_pull_acknowledges_as_an_ack_does(start: Start, accept: str) -> None:
-    """Answered without the application, and by it."""
+def test_acks_in_pull_behave_like_ack_requests(start: Start, accept: str) -> None:
+    """Cover both the fast path and the slow path."""
     node = start()
     _subscribe(node, "work", order="none")
     _publish(node, *(("", f"{number}") for number in range(4)))
@@ -273,7 +273,7 @@ def test_a_pull_acknowledges_as_an_ack_does(start: Start, accept: str) -> None:
 
 
 @pytest.mark.parametrize("accept", ["text/event-stream", "application/x-ndjson"])
-def test_a_stream_takes_no_acks(start: Start, accept: str) -> None:
+def test_stream_request_rejects_acks(start: Start, accept: str) -> None:
     node = start()
     _subscribe(node, "work")
     url = f"{node.url}/v1/subscriptions/work:pull"
@@ -281,14 +281,14 @@ def test_a_stream_takes_no_acks(start: Start, accept: str) -> None:
     assert (refused.status_code, refused.json()["location"]) == (400, "/ack_ids")
 
 
-def test_a_message_that_nobody_can_handle_becomes_a_dead_letter(start: Start) -> None:
+def test_failing_message_is_dead_lettered(start: Start) -> None:
     node = start()
     _subscribe(node, "work", max_attempts=2, retry=[0])
     publish_lines(node, "jobs", [{"key": "a", "base64": "/w==", "headers": {"of": "mine"}}])
     _publish(node, ("a", "next"))
     for _ in range(2):
         assert _say(node, "nack", "work", _pull(node, "work", wait_s=WAIT_S)) == ["ok"]
-    # Its key goes on once it is stored.
+    # The key is unblocked once the dead letter is stored.
     (after,) = _pull(node, "work", wait_s=WAIT_S)
     assert after["payload"] == "next" and _say(node, "term", "work", [after]) == ["ok"]
     path = "/v1/topics/work.dead/messages"
@@ -302,7 +302,7 @@ def test_a_message_that_nobody_can_handle_becomes_a_dead_letter(start: Start) ->
     until("nothing is open", lambda: _standing(node, "work")["cursor"] == 2)
 
 
-def test_a_letter_is_stored_without_headers_that_have_no_room_and_only_once(start: Start) -> None:
+def test_dead_letter_drops_excess_headers_and_is_stored_once(start: Start) -> None:
     node = start()
     _subscribe(
         node, "work", topics=["jobs", "work.dead"], max_attempts=1, order="none", lease_s=3_600
@@ -312,7 +312,7 @@ def test_a_letter_is_stored_without_headers_that_have_no_room_and_only_once(star
     _publish(node, ("", "few"))
     first = _pull(node, "work")
     assert _say(node, "nack", "work", first) == ["ok", "ok"]
-    # It has its own dead letters to do as well; given up again, they stay where they are.
+    # The subscription also consumes its own dead letters. If they fail again, they are not copied.
     letters: list[dict[str, Any]] = []
     while len(letters) < 2:
         letters += _pull(node, "work", wait_s=WAIT_S)
@@ -323,7 +323,7 @@ def test_a_letter_is_stored_without_headers_that_have_no_room_and_only_once(star
     assert len(ask(node, "/v1/topics/work.dead/messages")["messages"]) == 2
 
 
-def test_a_dead_letter_is_stored_after_a_kill_though_nobody_pulls(start: Start) -> None:
+def test_dead_letter_is_stored_after_crash_without_pull(start: Start) -> None:
     node = start()
     _subscribe(node, "work")
     put(node, "work.dead")
@@ -337,7 +337,7 @@ def test_a_dead_letter_is_stored_after_a_kill_though_nobody_pulls(start: Start) 
 
 
 @pytest.mark.parametrize("start_at", ["latest", "earliest"])
-def test_a_seek_takes_no_dead_letters_away(start: Start, start_at: str) -> None:
+def test_seek_preserves_dead_letters(start: Start, start_at: str) -> None:
     node = start()
     _subscribe(node, "work", lease_s=60)
     _publish(node, ("", "a"), ("", "b"), ("", "c"))
@@ -349,7 +349,7 @@ def test_a_seek_takes_no_dead_letters_away(start: Start, start_at: str) -> None:
     assert letters[0]["headers"]["dead-letter-reason"] == "bad"
 
 
-def test_a_dead_letter_finds_room_for_why_it_is_one(start: Start) -> None:
+def test_dead_letter_always_includes_reason(start: Start) -> None:
     node = start()
     _subscribe(node, "work")
     full = {f"own-{number}": "" for number in range(RECORD_HEADERS_COUNT_MAX)}
@@ -364,7 +364,7 @@ def test_a_dead_letter_finds_room_for_why_it_is_one(start: Start) -> None:
 
 
 @pytest.mark.parametrize("is_cold", [False, True])
-def test_a_consumer_waits_for_what_comes_and_reads_what_left_memory(
+def test_consumer_waits_for_new_messages_and_reads_evicted_ones(
     start: Start, is_cold: bool
 ) -> None:
     node = start()
@@ -376,7 +376,7 @@ def test_a_consumer_waits_for_what_comes_and_reads_what_left_memory(
         assert given == [f"{number}" for number in range(500)]
         return
     with httpx.Client(timeout=WAIT_S) as client:
-        # The answer begins when something is published to a topic that nobody knew before.
+        # The response starts when a message is published to a new topic.
         pull = client.build_request(
             "POST", f"{node.url}/v1/subscriptions/work:pull", json={"wait_s": WAIT_S}
         )
@@ -388,7 +388,7 @@ def test_a_consumer_waits_for_what_comes_and_reads_what_left_memory(
     assert (message["topic"], message["payload"]) == ("later.new", "hello")
 
 
-def test_what_lies_on_disk_comes_though_there_is_always_something_newer(start: Start) -> None:
+def test_new_messages_do_not_starve_disk_backlog(start: Start) -> None:
     node = start()
     publish_lines(node, "cold", [{"payload": "cold"}])
     to_disk(node, "cold")
@@ -401,10 +401,10 @@ def test_what_lies_on_disk_comes_though_there_is_always_something_newer(start: S
     until("the cold one is given", is_cold_one_given)
 
 
-def test_a_start_in_time_outlives_a_restart(start: Start) -> None:
+def test_start_time_survives_restart(start: Start) -> None:
     node = start()
     _publish(node, ("", "old"))
-    # Times have milliseconds.
+    # Timestamps have millisecond resolution.
     time.sleep(0.01)
     _publish(node, ("", "new"))
     (_, new) = ask(node, "/v1/topics/jobs/messages")["messages"]
@@ -416,7 +416,7 @@ def test_a_start_in_time_outlives_a_restart(start: Start) -> None:
 
 
 @pytest.mark.parametrize("accept", ["application/json", "application/x-ndjson"])
-def test_who_hangs_up_while_it_waits_is_given_nothing(start: Start, accept: str) -> None:
+def test_disconnected_long_poll_leases_nothing(start: Start, accept: str) -> None:
     node = start()
     _subscribe(node, "work", lease_s=3_600)
     with socket.create_connection(("127.0.0.1", node.port)) as waiting:
@@ -429,7 +429,7 @@ def test_who_hangs_up_while_it_waits_is_given_nothing(start: Start, accept: str)
     assert _texts(_pull(node, "work")) == ["a1"]
 
 
-def test_a_subscription_outlives_its_windows_and_a_deleted_one_does_not(start: Start) -> None:
+def test_subscription_and_its_deletion_survive_window_removal(start: Start) -> None:
     node = start()
     put(node, "jobs", retention={"age_s": 1})
     _subscribe(node, "kept")
@@ -450,7 +450,7 @@ def test_a_subscription_outlives_its_windows_and_a_deleted_one_does_not(start: S
     assert _texts(_pull(node, "kept", wait_s=WAIT_S)) == ["a2"]
 
 
-def test_another_configuration_of_the_same_name_is_refused(start: Start) -> None:
+def test_conflicting_config_for_same_name_is_rejected(start: Start) -> None:
     node = start()
     _subscribe(node, "work")
     config = {"topics": ["jobs"], "from": "earliest", "hold_retention": False}
@@ -475,7 +475,7 @@ def test_another_configuration_of_the_same_name_is_refused(start: Start) -> None
     assert _call(node, "POST", "none:pull", {}).status_code == 404
 
 
-def test_a_change_that_is_refused_changes_nothing(start: Start) -> None:
+def test_rejected_update_changes_nothing(start: Start) -> None:
     node = start()
     _subscribe(node, "work")
     _publish(node, ("a", "a1"))
@@ -494,13 +494,13 @@ def test_a_stream_ends_with_its_subscription(start: Start, accept: str) -> None:
         httpx.Client(timeout=WAIT_S) as client,
         client.stream("GET", url, headers={"Accept": accept}) as answer,
     ):
-        # The first heartbeat is there, and nothing follows it.
+        # The first heartbeat has arrived, and nothing follows it.
         assert _call(node, "DELETE", "work").status_code == 204
         assert len(answer.read().splitlines()) <= 2
 
 
 @pytest.mark.parametrize("accept", ["text/event-stream", "application/x-ndjson"])
-def test_a_stream_gives_as_much_as_is_not_settled(start: Start, accept: str) -> None:
+def test_stream_limits_unsettled_messages(start: Start, accept: str) -> None:
     node = start()
     _subscribe(node, "work")
     _publish(node, *(("", f"{number}") for number in range(5)))
@@ -522,7 +522,7 @@ def test_a_stream_gives_as_much_as_is_not_settled(start: Start, accept: str) -> 
     assert _call(node, "GET", "work:pull").status_code == 406
 
 
-async def test_a_websocket_gives_for_credit_and_settles(start: Start) -> None:
+async def test_websocket_delivers_by_credit_and_accepts_acks(start: Start) -> None:
     node = start()
     _subscribe(node, "work")
     _publish(node, *(("", f"{number}") for number in range(5)))
@@ -551,7 +551,7 @@ async def test_a_websocket_gives_for_credit_and_settles(start: Start) -> None:
     assert node.stop() == 0
 
 
-def test_a_pull_for_no_sensible_number_of_messages_takes_none(start: Start) -> None:
+def test_pull_with_invalid_count_leases_nothing(start: Start) -> None:
     node = start()
     _subscribe(node, "work")
     _publish(node, ("", "one"))
@@ -569,7 +569,7 @@ def test_a_pull_for_no_sensible_number_of_messages_takes_none(start: Start) -> N
     assert _standing(node, "work")["in_flight"] == 0
 
 
-async def test_credit_that_makes_no_sense_is_refused_and_changes_nothing(start: Start) -> None:
+async def test_invalid_credit_is_rejected_without_effect(start: Start) -> None:
     node = start()
     _subscribe(node, "work")
     _publish(node, *(("", f"{number}") for number in range(5)))
@@ -584,7 +584,7 @@ async def test_credit_that_makes_no_sense_is_refused_and_changes_nothing(start: 
         for bad in ("-1", "9007199254740992", "1.5", "1e400", '"1"', "true", "null"):
             await socket.send('{"credit":{"messages":9,"bytes":' + bad + "}}")
             assert (await hear())["problem"]["code"] in ("invalid_member", "bad_json"), bad
-        # Nothing of them was granted: the next answer is what one more message is.
+        # The invalid requests granted no credit, so the next frame responds to the next request.
         await socket.send('{"credit":{"messages":1}}')
         assert (await hear())["payload"] == "1"
         await socket.send('{"ack":{"ack_ids":["x"]}}')
@@ -593,7 +593,7 @@ async def test_credit_that_makes_no_sense_is_refused_and_changes_nothing(start: 
 
 
 @pytest.mark.parametrize("accept", ["text/event-stream", "application/x-ndjson"])
-def test_whoever_asks_for_the_head_of_a_stream_takes_nothing(start: Start, accept: str) -> None:
+def test_head_request_on_stream_leases_nothing(start: Start, accept: str) -> None:
     node = start()
     _subscribe(node, "work", ack="none")
     _publish(node, ("", "one"))
@@ -605,7 +605,7 @@ def test_whoever_asks_for_the_head_of_a_stream_takes_nothing(start: Start, accep
 
 
 @pytest.mark.parametrize("accept", ["text/event-stream", "application/x-ndjson"])
-def test_a_stream_that_stalls_is_told_why_it_ends(start: Start, accept: str) -> None:
+def test_stalled_stream_receives_close_reason(start: Start, accept: str) -> None:
     node = start()
     _subscribe(node, "work", on_full="disconnect", max_in_flight=1, lease_s=0.5)
     _publish(node, ("", "one"))
@@ -618,7 +618,7 @@ def test_a_stream_that_stalls_is_told_why_it_ends(start: Start, accept: str) -> 
     assert metric(node, "sprawl_subscription_disconnects_total") == 1
 
 
-def test_a_stream_that_reads_nothing_is_cut(start: Start) -> None:
+def test_unread_stream_is_disconnected(start: Start) -> None:
     node = start()
     _subscribe(node, "work", on_full="disconnect", max_in_flight=8, lease_s=0.5, order="none")
     for _ in range(8):
@@ -633,12 +633,12 @@ def test_a_stream_that_reads_nothing_is_cut(start: Start) -> None:
         last = b""
         while data := stalled.recv(1 << 20):
             last = (last + data)[-1_000:]
-    # So a node that forwards it knows that there is no more.
+    # This lets a proxying node detect the end of the stream.
     assert b'"code":"consumer_stalled"' in last and last.endswith(b"\r\n0\r\n\r\n")
     assert len(_pull(node, "work", max_bytes=1 << 24, wait_s=WAIT_S)) > 0
 
 
-async def test_a_websocket_that_stalls_is_told_why_it_ends(start: Start) -> None:
+async def test_stalled_websocket_receives_close_reason(start: Start) -> None:
     node = start()
     _subscribe(node, "work", on_full="disconnect", max_in_flight=1, lease_s=0.5)
     _publish(node, ("", "one"))
@@ -652,7 +652,7 @@ async def test_a_websocket_that_stalls_is_told_why_it_ends(start: Start) -> None
     assert closed.value.rcvd.code == 1013 and "stalled" in closed.value.rcvd.reason
 
 
-def test_what_was_dropped_is_told_on_every_form(start: Start) -> None:
+def test_dropped_messages_are_reported_in_every_format(start: Start) -> None:
     node = start()
     _publish(node, *(("", f"{number}") for number in range(5)))
     gap = {"partition": 0, "from": 0, "to": 3, "reason": "dropped"}
@@ -679,7 +679,7 @@ def test_what_was_dropped_is_told_on_every_form(start: Start) -> None:
     )
 
 
-async def test_a_websocket_is_told_what_was_dropped(start: Start) -> None:
+async def test_websocket_reports_dropped_messages(start: Start) -> None:
     node = start()
     _publish(node, *(("", f"{number}") for number in range(5)))
     _subscribe(node, "work", on_full="drop_oldest", max_in_flight=2)
@@ -692,7 +692,7 @@ async def test_a_websocket_is_told_what_was_dropped(start: Start) -> None:
     assert _texts(told[1:]) == ["3", "4"]
 
 
-def test_what_retention_took_is_counted_and_told(start: Start) -> None:
+def test_retention_drops_are_counted_and_reported(start: Start) -> None:
     node = start()
     put(node, "jobs", retention={"count": 2})
     _subscribe(node, "work")
@@ -706,7 +706,7 @@ def test_what_retention_took_is_counted_and_told(start: Start) -> None:
     assert ask(node, "/v1/subscriptions/work")["lost"] == 3
 
 
-def test_settled_messages_take_no_place_from_others_after_a_kill(start: Start) -> None:
+def test_settled_messages_use_no_capacity_after_crash(start: Start) -> None:
     node = start()
     _subscribe(node, "work", on_full="drop_oldest", max_in_flight=2)
     _publish(node, ("", "open"))
@@ -719,12 +719,12 @@ def test_settled_messages_take_no_place_from_others_after_a_kill(start: Start) -
     assert _texts(_pull(node, "work", wait_s=WAIT_S)) == ["open"]
 
 
-def test_offsets_that_a_crash_took_are_no_backlog_and_push_nothing_out(start: Start) -> None:
+def test_offsets_lost_in_crash_are_not_backlog_and_displace_nothing(start: Start) -> None:
     node = start()
     put(node, "jobs", durability="memory")
     _subscribe(node, "work", on_full="drop_oldest", max_in_flight=3)
     _publish(node, ("", "one"), ("", "two"))
-    # Answered once it is synced, and with it what came before.
+    # The response implies that this write and all earlier ones are synced.
     publish_lines(node, "others", [{"payload": "x"}])
     node.kill()
     node.start()
@@ -747,7 +747,7 @@ async def test_a_websocket_without_credit_ends_with_its_subscription(start: Star
             await asyncio.wait_for(socket.recv(), WAIT_S)
 
 
-def test_without_explicit_acks_the_node_settles(start: Start) -> None:
+def test_node_acknowledges_automatically_without_explicit_acks(start: Start) -> None:
     node = start()
     _publish(node, ("a", "a1"), ("a", "a2"))
     for mode in ("auto", "none"):
@@ -761,7 +761,7 @@ def test_without_explicit_acks_the_node_settles(start: Start) -> None:
     assert _pull(node, "none") == [], "what was settled before it left is given once"
 
 
-def test_a_subscription_can_be_paused_moved_and_changed(start: Start) -> None:
+def test_pause_seek_and_update(start: Start) -> None:
     node = start()
     _subscribe(node, "work", order="none")
     _publish(node, *(("a", f"{number}") for number in range(5)))
@@ -772,7 +772,7 @@ def test_a_subscription_can_be_paused_moved_and_changed(start: Start) -> None:
     assert _call(node, "POST", "work:resume").status_code == 200
     first = _pull(node, "work", max=3)
     assert _say(node, "ack", "work", first[:2]) == ["ok", "ok"]
-    # Another configuration goes on where this one was.
+    # An update keeps the position.
     changed = {"topics": ["jobs"], "from": "earliest", "order": "key"}
     assert _call(node, "PUT", "work?replace=maybe", changed).json()["code"] == "invalid_parameter"
     assert _call(node, "PUT", "work?replace=true", changed).status_code == 200
@@ -783,7 +783,7 @@ def test_a_subscription_can_be_paused_moved_and_changed(start: Start) -> None:
     assert third["payload"] == "3"
     assert _call(node, "POST", "work:seek", {"from": "offset:1"}).status_code == 200
     assert _texts(_pull(node, "work")) == ["1"]
-    # What was given before the move is over: where it was given again, and where it will be.
+    # A seek invalidates earlier leases, whether or not their messages were redelivered yet.
     assert _say(node, "ack", "work", [first[1], third]) == ["stale", "stale"]
     node.kill()
     node.start()
@@ -793,7 +793,7 @@ def test_a_subscription_can_be_paused_moved_and_changed(start: Start) -> None:
     assert _standing(node, "work")["cursor"] == 1
 
 
-def test_a_subscription_goes_on_where_a_read_was_and_only_there(start: Start) -> None:
+def test_seek_to_read_cursor_moves_only_its_partitions(start: Start) -> None:
     node = start()
     publish_lines(node, "other", [{"payload": "o0"}])
     _publish(node, *(("", f"{number}") for number in range(4)))
@@ -803,12 +803,12 @@ def test_a_subscription_goes_on_where_a_read_was_and_only_there(start: Start) ->
     assert _call(node, "POST", "work:seek", {"from": f"cursor:{cursor}"}).status_code == 200
     node.kill()
     node.start()
-    # What was given in a partition that went elsewhere is over; in the others it is still somebody's.
+    # Leases are invalidated only in the partitions that moved.
     assert _say(node, "ack", "work", [before["jobs"], before["other"]]) == ["stale", "ok"]
     assert _texts(_pull(node, "work")) == ["2", "3"]
     offsets = [{"topic": "jobs", "offset": 3}, {"topic": "other", "partition": 0, "offset": 0}]
     assert _call(node, "POST", "work:seek", {"offsets": offsets}).status_code == 200
-    # One partition comes from disk after the other.
+    # Partitions are loaded from disk one at a time.
     both = _pull(node, "work", wait_s=WAIT_S) + _pull(node, "work", wait_s=WAIT_S)
     assert sorted(_texts(both)) == ["3", "o0"]
     for wrong, code in (
@@ -820,7 +820,7 @@ def test_a_subscription_goes_on_where_a_read_was_and_only_there(start: Start) ->
     ):
         refused = _call(node, "POST", "work:seek", wrong)
         assert refused.json()["code"] == code and _pull(node, "work") == [], refused.text
-    # One that is new begins there, too; a cursor of another topic is none of its.
+    # A new subscription can start at the cursor too, but not at another topic's cursor.
     _subscribe(node, "new", **{"from": f"cursor:{cursor}"})
     assert _texts(_pull(node, "new")) == ["2", "3"]
     stranger = _call(node, "PUT", "no", {"topics": ["other"], "from": f"cursor:{cursor}"})
@@ -828,7 +828,7 @@ def test_a_subscription_goes_on_where_a_read_was_and_only_there(start: Start) ->
     assert _call(node, "GET", "no").status_code == 404
 
 
-def test_a_subscription_of_the_original_can_be_pulled_and_outlives_a_kill(start: Start) -> None:
+def test_legacy_subscription_can_be_pulled_and_survives_crash(start: Start) -> None:
     node = start()
     made = httpx.post(f"{node.url}/subscribe", json={"topic": "jobs", "id": "mine"}, timeout=WAIT_S)
     assert made.json()["pull"] == "/v1/subscriptions/mine:pull"
@@ -839,7 +839,7 @@ def test_a_subscription_of_the_original_can_be_pulled_and_outlives_a_kill(start:
     more = httpx.post(f"{node.url}/subscribe", json={"topic": "more", "id": "mine"}, timeout=WAIT_S)
     assert more.json()["topics"] == ["jobs", "more"]
     assert _texts(_pull(node, "mine")) == ["a1"]
-    # Topics that are added begin with what comes next, as the first ones did.
+    # Added topics start at the log end, as the initial ones did.
     publish_lines(node, "old", [{"payload": "before"}])
     assert post(node, "/subscribe", {"topic": "old", "id": "mine"}).status_code == 200
     node.kill()
@@ -850,7 +850,7 @@ def test_a_subscription_of_the_original_can_be_pulled_and_outlives_a_kill(start:
     assert _call(node, "GET", "mine").status_code == 404
 
 
-def test_the_originals_routes_leave_a_work_queue_what_it_is(start: Start) -> None:
+def test_legacy_routes_preserve_work_queue_config(start: Start) -> None:
     node = start()
     _subscribe(node, "work", lease_s=5)
     before = ask(node, "/v1/subscriptions/work")["config"]
@@ -859,14 +859,14 @@ def test_the_originals_routes_leave_a_work_queue_what_it_is(start: Start) -> Non
     assert after == before | {"topics": ["jobs", "more"]}
     assert post(node, "/unsubscribe", {"id": "work"}).status_code == 403
     assert ask(node, "/v1/subscriptions/work")["config"] == after
-    # What a pattern brings is told by the name of its topic.
+    # Messages matched by a pattern are reported under their topic name.
     assert post(node, "/subscribe", {"topic": "orders.*"}).status_code == 200
     publish_lines(node, "orders.new", [{"payload": "x"}])
     line = b"Received message on topic orders.new: id="
     until("it is told", lambda: line in node.log.read_bytes())
 
 
-def test_a_subscription_says_how_it_stands(start: Start) -> None:
+def test_subscription_reports_stats(start: Start) -> None:
     node = start()
     _subscribe(node, "work", topics=["jobs", "more.*"])
     _publish(node, ("a", "a1"), ("a", "a2"), ("", "b"), ("", "c"))
@@ -888,7 +888,7 @@ def test_a_subscription_says_how_it_stands(start: Start) -> None:
     until("it is summed up", lambda: metric(node, "sprawl_subscription_backlog") == 3)
     node.kill()
     node.start()
-    # What waited for its key is known once somebody has looked.
+    # Messages blocked on a key are counted only after a pull has scanned them.
     shown = ask(node, "/v1/subscriptions/work")
     assert (shown["backlog"], shown["estimated"]) == (2, ["backlog", "backlog_bytes"])
     assert _texts(_pull(node, "work")) == ["a1"]
