@@ -4,7 +4,7 @@ __version__: str
 
 
 def __getattr__(name: str) -> str:
-    # Reading the distribution's metadata takes a third of the node's start, so only who asks pays.
+    # Loaded lazily: reading the package metadata would take a third of the node's startup time.
     if name != "__version__":
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     from importlib.metadata import version

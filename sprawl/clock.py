@@ -1,8 +1,8 @@
-"""Clocks as parameters, and the two spellings of time that leave the node.
+"""Injectable clocks and time formatting.
 
-In: nothing. Out: integer nanoseconds. Invariant: nothing below the composition root and the
-commands reads the operating system's clock itself; it is given a ``Clock``. Sources: RFC 3339;
-Go's ``time.Duration`` text form, which the original's answers and settings use.
+Only the composition root and the CLI read the system clock directly; other code receives a
+``Clock``. Timestamps use RFC 3339. Durations use Go's ``time.Duration`` format, as the legacy API
+and its settings do.
 """
 
 import sys
@@ -21,23 +21,22 @@ _UNITS_NS: Final = {
 
 
 class Clock(Protocol):
-    """The clocks of a machine, in integer nanoseconds."""
+    """A source of time, in integer nanoseconds."""
 
     def now_ns(self) -> int:
-        """Wall clock since the Unix epoch; may step."""
+        """Return wall-clock time since the Unix epoch, which may jump."""
 
     def monotonic_ns(self) -> int:
-        """Elapsed time from an arbitrary start; never goes back, and stands still in a sleep."""
+        """Return monotonic time from an arbitrary origin, excluding system suspend."""
 
     def slept_ns(self) -> int:
-        """How long the machine has slept, from an arbitrary start."""
+        """Return the time spent in system suspend, from an arbitrary origin."""
 
 
-# Goes on while the machine sleeps.
 if sys.platform == "darwin":
-    _SLEEPLESS: Final = time.CLOCK_MONOTONIC_RAW
+    _CLOCK_INCLUDING_SUSPEND: Final = time.CLOCK_MONOTONIC_RAW
 else:
-    _SLEEPLESS: Final = time.CLOCK_BOOTTIME
+    _CLOCK_INCLUDING_SUSPEND: Final = time.CLOCK_BOOTTIME
 
 
 class SystemClock:
@@ -47,42 +46,42 @@ class SystemClock:
     monotonic_ns = staticmethod(time.monotonic_ns)
 
     def slept_ns(self) -> int:
-        """How long the machine has slept; a pause between the two readings makes it less, never more."""
-        return time.clock_gettime_ns(_SLEEPLESS) - time.monotonic_ns()
+        """Return the time spent suspended. A delay between the two reads can only lower it."""
+        return time.clock_gettime_ns(_CLOCK_INCLUDING_SUSPEND) - time.monotonic_ns()
 
 
 class ManualClock:
-    """A clock that moves only when it is told to."""
+    """A clock that the caller advances explicitly."""
 
     def __init__(self, now_ns: int = 0) -> None:
         self._now_ns = now_ns
         self._elapsed_ns = 0
 
     def now_ns(self) -> int:
-        """Wall clock, in nanoseconds."""
+        """Return the simulated wall-clock time."""
         return self._now_ns
 
     def monotonic_ns(self) -> int:
-        """Elapsed time, in nanoseconds."""
+        """Return the simulated monotonic time."""
         return self._elapsed_ns
 
     def slept_ns(self) -> int:
-        """It never sleeps."""
+        """Return 0, because suspend is not simulated."""
         return 0
 
     def advance(self, elapsed_ns: int) -> None:
-        """Moves both clocks forward by ``elapsed_ns`` ≥ 0."""
-        assert elapsed_ns >= 0, "a clock never goes back"
+        """Advance both the wall clock and the monotonic clock."""
+        assert elapsed_ns >= 0, "elapsed_ns must not be negative"
         self._now_ns += elapsed_ns
         self._elapsed_ns += elapsed_ns
 
     def step(self, step_ns: int) -> None:
-        """Moves the wall clock alone, as an administrator or NTP does; may be negative."""
+        """Step only the wall clock, forward or backward, as NTP or an administrator would."""
         self._now_ns += step_ns
 
 
 def rfc3339(unix_ns: int) -> str:
-    """``2026-01-02T03:04:05.678901234Z``: UTC, without trailing zeros of the fraction."""
+    """Format a timestamp in UTC without trailing zeros, such as ``2026-01-02T03:04:05.678Z``."""
     seconds, fraction = divmod(unix_ns, SECOND_NS)
     head = datetime.fromtimestamp(seconds, UTC).strftime("%Y-%m-%dT%H:%M:%S")
     tail = f".{fraction:09d}".rstrip("0") if fraction else ""
@@ -90,7 +89,7 @@ def rfc3339(unix_ns: int) -> str:
 
 
 def go_duration(elapsed_ns: int) -> str:
-    """``3h21m15.2s``, as Go writes it; below a second ``1.5ms``, ``2µs``, ``7ns``; zero ``0s``."""
+    """Format a duration as Go does: ``3h21m15.2s``, ``1.5ms``, ``2µs``, ``7ns`` or ``0s``."""
     if elapsed_ns < 0:
         return "-" + go_duration(-elapsed_ns)
     if elapsed_ns == 0:

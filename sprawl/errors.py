@@ -1,9 +1,8 @@
-"""Errors as records: one registry of codes, one tree of exceptions.
+"""Error codes and the exception hierarchy rooted at ``SprawlError``.
 
-In: nothing. Out: ``REGISTRY`` (code → record) and the classes rooted at ``SprawlError``.
-Invariants: a code never changes its meaning; codes that compiled code can answer equal
-``native/core/src/problem.rs`` (a test parses that file). Cores raise these and know no HTTP; the
-edges write ``problem`` out. Source: RFC 9457.
+A code never changes its meaning. Codes that Rust can also return must match
+``native/core/src/problem.rs``, which a test checks. Core modules raise these exceptions without
+depending on HTTP; the edge serializes them as RFC 9457 problem details.
 """
 
 from collections.abc import Mapping
@@ -16,11 +15,11 @@ Outcome = Literal["none", "unknown"]
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """What is fixed about one code.
+    """The fixed properties of an error code.
 
-    ``status`` is the HTTP status it is answered with (0: it never leaves the process that raised
-    it). ``retryable``: the same request may succeed later. ``outcome``: ``none`` means certainly
-    not stored, ``unknown`` that it may have been.
+    ``status`` is the HTTP status, or 0 if the error is never sent in a response. ``retryable``
+    means that the same request may succeed later. ``outcome`` is ``none`` if nothing was stored, or
+    ``unknown`` if the write may have succeeded.
     """
 
     code: str
@@ -31,7 +30,7 @@ class Record:
 
 
 _RECORDS: Final = (
-    # Answered by compiled code, too.
+    # Returned by both Rust and Python.
     Record("bad_request", 400, False, "Malformed HTTP request"),
     Record("bad_json", 400, False, "Malformed JSON"),
     Record("invalid_member", 400, False, "Invalid member"),
@@ -69,7 +68,7 @@ _RECORDS: Final = (
     Record("no_quorum", 503, True, "No quorum"),
     Record("leader_lost", 504, True, "Leader lost", "unknown"),
     Record("storage_full", 507, True, "Storage full"),
-    # Answered by the cold paths only.
+    # Returned by Python handlers only.
     Record("missing_field", 400, False, "Missing field"),
     Record("invalid_config", 400, False, "Invalid configuration"),
     Record("unauthenticated", 401, False, "Not authenticated"),
@@ -96,14 +95,14 @@ _RECORDS: Final = (
     Record("consumer_stalled", 503, True, "Consumer stalled"),
     Record("internal_error", 500, True, "Internal error", "unknown"),
     Record("publish_timeout", 504, True, "Request timed out", "unknown"),
-    # Met by the client library; nothing was answered.
+    # Raised by the client library when there is no usable response.
     Record("connection_failed", 0, True, "Connection failed"),
     Record("connection_lost", 0, True, "Connection lost", "unknown"),
     Record("timeout", 0, True, "Timed out", "unknown"),
     Record("bad_answer", 0, False, "Answer not understood", "unknown"),
     Record("queue_full", 0, True, "Producer queue full"),
     Record("closed", 0, False, "Closed"),
-    # Met before the node serves; shown on the command line.
+    # Startup and fatal errors, printed on the command line.
     Record("invalid_setting", 0, False, "Invalid setting"),
     Record("unknown_setting", 0, False, "Unknown setting"),
     Record("port_in_use", 0, True, "Port in use"),
@@ -111,10 +110,10 @@ _RECORDS: Final = (
     Record("directory_unreadable", 0, False, "Data directory unreadable"),
     Record("cannot_join", 0, False, "Cannot join the cluster"),
     Record("task_failed", 0, False, "Background task failed"),
-    # Met below the edges, by the disk tier.
+    # Internal to the disk tier.
     Record("disk_failed", 0, False, "Disk failed", "unknown"),
     Record("log_damaged", 0, False, "Log damaged"),
-    # Met below the edges, by the cloud tier and the worker process.
+    # Internal to the cloud tier and the worker process.
     Record("object_not_found", 0, False, "Object not found"),
     Record("object_exists", 0, False, "Object exists"),
     Record("object_damaged", 0, True, "Object damaged"),
@@ -122,22 +121,21 @@ _RECORDS: Final = (
     Record("store_unreachable", 0, True, "Object store unreachable", "unknown"),
     Record("worker_lost", 0, True, "Worker process lost", "unknown"),
     Record("model_damaged", 0, True, "Model damaged"),
-    # Met below the edges, between nodes.
+    # Internal to peer connections.
     Record("link_refused", 0, True, "Link refused"),
     Record("link_broken", 0, True, "Link broken", "unknown"),
 )
 
 REGISTRY: Final[Mapping[str, Record]] = MappingProxyType({r.code: r for r in _RECORDS})
-"""Every code, in the order of their statuses by group."""
+"""Maps each error code to its properties."""
 
 
 class SprawlError(Exception):
-    """The root of every error this package raises on purpose.
+    """Base class of all Sprawl exceptions.
 
-    ``detail`` is one sentence for people: the thing, the bound, the value, what to do. ``location``
-    is a JSON pointer to the member at fault, or empty. ``retry_after_s`` is set when the answer
-    should carry ``Retry-After``; ``members`` are further problem members (for example the current
-    offset of a failed expectation).
+    ``detail`` is a human-readable explanation. ``location`` is a JSON pointer to the invalid field,
+    or empty. ``retry_after_s`` is the value of the ``Retry-After`` header, if any. ``members``
+    holds extra problem fields, such as the current offset after a failed precondition.
     """
 
     default_code: ClassVar[str] = "internal_error"
@@ -158,7 +156,7 @@ class SprawlError(Exception):
         self.retry_after_s: Final = retry_after_s
         self.members: Final[Mapping[str, object]] = members or {}
         self.may_be_done = False
-        """Whether an earlier try of the same request had no answer: it may have been done then, whatever this one says."""
+        """True if an earlier attempt got no response, so the request may have been applied."""
 
     @property
     def code(self) -> str:
@@ -167,12 +165,12 @@ class SprawlError(Exception):
 
     @property
     def status(self) -> int:
-        """The HTTP status, 0 for an error that is never an answer."""
+        """The HTTP status, or 0 if the error is never sent in a response."""
         return self.record.status
 
     @property
     def title(self) -> str:
-        """A short summary that does not change from case to case."""
+        """A short summary that is the same for every error with this code."""
         return self.record.title
 
     @property
@@ -182,12 +180,12 @@ class SprawlError(Exception):
 
     @property
     def outcome(self) -> Outcome:
-        """``none``: certainly not stored; ``unknown``: it may have been."""
+        """``none`` if nothing was stored, or ``unknown`` if the write may have succeeded."""
         return "unknown" if self.may_be_done else self.record.outcome
 
     @property
     def problem(self) -> dict[str, object]:
-        """The members of the RFC 9457 answer, in the order they are written."""
+        """The RFC 9457 response body, with fields in serialization order."""
         members: dict[str, object] = {
             "type": f"urn:sprawl:problem:{self.code}",
             "title": self.title,
@@ -205,7 +203,7 @@ class SprawlError(Exception):
         return members
 
     def __reduce__(self) -> tuple[object, ...]:
-        """Keeps code, location and members when the error crosses a process border."""
+        """Preserve all fields when the exception is pickled."""
         return (
             _rebuild,
             (
@@ -221,167 +219,167 @@ class SprawlError(Exception):
 
 
 class InvalidRequest(SprawlError):
-    """The request can never succeed as it is (400, 405, 406, 411, 415, 416, 422, 431)."""
+    """The request is invalid and should not be retried (400, 405, 406, 411, 415, 416, 422, 431)."""
 
     default_code = "bad_request"
 
 
 class NotAllowed(SprawlError):
-    """The caller is not known or may not do this (401, 403)."""
+    """The caller is not authenticated or not authorized (401, 403)."""
 
     default_code = "forbidden"
 
 
 class NotFound(SprawlError):
-    """The named thing does not exist (404)."""
+    """The resource does not exist (404)."""
 
     default_code = "not_found"
 
 
 class Conflict(SprawlError):
-    """The request contradicts what is there (409)."""
+    """The request conflicts with the current state (409)."""
 
     default_code = "topic_conflict"
 
 
 class Expired(SprawlError):
-    """The thing existed and is gone by age or retention (410)."""
+    """The data has expired or was deleted by retention (410)."""
 
     default_code = "offset_expired"
 
 
 class PreconditionFailed(SprawlError):
-    """``If-Match`` or ``If-None-Match`` did not hold (412)."""
+    """An ``If-Match`` or ``If-None-Match`` precondition failed (412)."""
 
     default_code = "expectation_failed"
 
 
 class TooLarge(SprawlError):
-    """Something is above its bound (413)."""
+    """A size limit was exceeded (413)."""
 
     default_code = "too_large"
 
 
 class RateLimited(SprawlError):
-    """A quota or a table is at its bound (429)."""
+    """A rate limit, quota or table limit was reached (429)."""
 
     default_code = "too_many_requests"
 
 
 class NotAvailable(SprawlError):
-    """This version does not have it yet (501)."""
+    """The feature is not implemented in this version (501)."""
 
     default_code = "not_available"
 
 
 class Unavailable(SprawlError):
-    """The node cannot serve now; certainly not stored (503)."""
+    """The node is temporarily unavailable; nothing was stored (503)."""
 
     default_code = "unavailable"
 
 
 class StorageFull(SprawlError):
-    """A tier is full of what may not be dropped (507)."""
+    """A storage tier is full and no data can be evicted (507)."""
 
     default_code = "storage_full"
 
 
 class DiskFull(StorageFull):
-    """The file system or the map has no room; reads go on, nothing of the write was stored."""
+    """The file system or LMDB map is full. The write was not stored; reads still work."""
 
 
 class DiskFailed(SprawlError):
-    """A read, write or sync failed: what of it reached the disk is unknown, so the node stops."""
+    """A read, write or fsync failed. The node stops because the state on disk is unknown."""
 
     default_code = "disk_failed"
 
 
 class LogDamaged(SprawlError):
-    """Bytes of the log are missing or not what was written; ``members`` name the positions."""
+    """Log data is missing or corrupt; ``members`` holds the affected positions."""
 
     default_code = "log_damaged"
 
 
 class ObjectNotFound(SprawlError):
-    """The object store has no object of this key."""
+    """The key does not exist in the object store."""
 
     default_code = "object_not_found"
 
 
 class ObjectExists(SprawlError):
-    """An object of this key was there before, and the caller asked to make a new one."""
+    """A create-only write failed because the key already exists."""
 
     default_code = "object_exists"
 
 
 class ObjectDamaged(SprawlError):
-    """What the object store holds or gave is not what was stored."""
+    """An object is corrupt, either in the object store or as received."""
 
     default_code = "object_damaged"
 
 
 class StoreRefused(SprawlError):
-    """The object store says no: keys, rights, clocks, names. A person has to change something."""
+    """The object store rejected the request; check credentials, permissions, clock and names."""
 
     default_code = "store_refused"
 
 
 class StoreUnreachable(SprawlError):
-    """The object store gave no sound answer in time; a write may have happened."""
+    """The object store sent no valid response in time; a write may have succeeded."""
 
     default_code = "store_unreachable"
 
 
 class WorkerLost(SprawlError):
-    """The worker process ended before it answered; what it was asked may have happened."""
+    """The worker process exited before responding; the request may have been executed."""
 
     default_code = "worker_lost"
 
 
 class ModelDamaged(SprawlError):
-    """A model file is not one of ours, or does not fit the values that there are; it can be trained again."""
+    """A model file is invalid or incompatible with the current samples and needs retraining."""
 
     default_code = "model_damaged"
 
 
 class LinkRefused(SprawlError):
-    """A node does not let another in; ``members["reason"]`` says why in one word."""
+    """A peer connection was rejected; ``members["reason"]`` holds the reason code."""
 
     default_code = "link_refused"
 
 
 class LinkBroken(SprawlError):
-    """What came over a link is not what a peer of ours writes; the connection is over."""
+    """A peer violated the protocol, and the connection was closed."""
 
     default_code = "link_broken"
 
 
 class InternalError(SprawlError):
-    """A defect of this program (500)."""
+    """An unexpected error that indicates a bug in Sprawl (500)."""
 
     default_code = "internal_error"
 
 
 class ConnectionFailed(SprawlError):
-    """The client could not reach a node, or lost it."""
+    """The client could not connect to a node, or lost the connection."""
 
     default_code = "connection_failed"
 
 
 class Timeout(SprawlError):
-    """No answer in time; it may have been stored (408 is answered before anything is)."""
+    """The request timed out. A write may have succeeded, unless the status is 408."""
 
     default_code = "timeout"
 
 
 class BadAnswer(SprawlError):
-    """A node answered something that is not this protocol."""
+    """The response is malformed or violates the protocol."""
 
     default_code = "bad_answer"
 
 
 class QueueFull(SprawlError):
-    """A bounded queue of the client is full; nothing was sent."""
+    """A client-side queue is full; nothing was sent."""
 
     default_code = "queue_full"
 
@@ -393,19 +391,19 @@ class Closed(SprawlError):
 
 
 class SettingsError(SprawlError):
-    """A flag, variable or file member is refused; the process ends with status 2."""
+    """A flag, environment variable or config file field is invalid (exit status 2)."""
 
     default_code = "invalid_setting"
 
 
 class StartError(SprawlError):
-    """The node cannot have what it needs to start; the process ends with status 1."""
+    """The node failed to start (exit status 1)."""
 
     default_code = "port_in_use"
 
 
 class TaskFailed(SprawlError):
-    """A background task ended with an error, so the node stops."""
+    """A background task failed, which stops the node."""
 
     default_code = "task_failed"
 
@@ -464,7 +462,7 @@ _BY_CODE: Final[Mapping[str, type[SprawlError]]] = {
 
 
 def class_of(code: str) -> type[SprawlError]:
-    """The class that carries ``code``; KeyError when the code is not registered."""
+    """Return the exception class for ``code``. Raises KeyError for an unknown code."""
     record = REGISTRY[code]
     return _BY_CODE.get(code) or _BY_STATUS[record.status]
 
@@ -477,7 +475,7 @@ def error_for(
     retry_after_s: int | None = None,
     members: Mapping[str, object] | None = None,
 ) -> SprawlError:
-    """The error for ``code`` as an instance of its class; KeyError when it is not registered."""
+    """Create the exception for ``code``. Raises KeyError for an unknown code."""
     kind = class_of(code)
     return kind(detail, code=code, location=location, retry_after_s=retry_after_s, members=members)
 

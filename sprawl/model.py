@@ -1,8 +1,4 @@
-"""Small values that several rooms speak of.
-
-In: nothing. Out: functions over plain values. Invariant: nothing here reads a clock, a file or
-randomness; the caller gives the bytes.
-"""
+"""Basic types and pure functions shared by several subsystems."""
 
 from collections.abc import Iterable
 from enum import IntEnum
@@ -16,20 +12,23 @@ Level = Literal["memory", "disk", "quorum", "quorum-disk"]
 LEVELS: Final[tuple[Level, ...]] = get_args(Level)
 
 HOME_SLOT: Final = 0
-"""Its leader, the home, does what is about no single slot."""
+"""The leader of this slot is the coordinator, which runs cluster-wide tasks."""
 
 IN_SLOTS_KEY: Final = b"u\0\0"
-"""Key of the record of ``$sys.subscriptions``, in that slot, behind which all others lie in their slots."""
+"""Key of a migration marker in ``$sys.subscriptions``, written to the coordinator's slot.
+
+After the marker, each subscription's records are stored in that subscription's own slot.
+"""
 
 IN_PARTS_KEY: Final = b"v\0\0"
-"""The same of the record from which on subscriptions have their progress with their partitions."""
+"""Key of the migration marker after which subscription progress is stored per partition."""
 
 SHORT_ID_CHARS: Final = 8
 _STARTS_COUNT_MAX: Final = 1_000_000
 
 
 def node_id_of(random_bytes: bytes) -> str:
-    """A node id (the text of a version 4 UUID) made of 16 random bytes."""
+    """Format 16 random bytes as a node ID, which is a version 4 UUID."""
     assert len(random_bytes) == 16, "a UUID has 16 bytes"
     marked = bytearray(random_bytes)
     marked[6] = marked[6] & 0x0F | 0x40
@@ -39,31 +38,32 @@ def node_id_of(random_bytes: bytes) -> str:
 
 
 def first_start(now_ns: int) -> int:
-    """The number of a new data directory's first start; those that follow count on from it.
+    """Return the initial start number for a new data directory; each restart increments it.
 
-    No directory that the same node had before has it, and no other one but of the same millisecond. ``start_of`` gives what people are told.
+    The number encodes the creation time, so it is unique unless two directories are created in the
+    same millisecond. ``start_of`` extracts the start count shown to users.
     """
     return now_ns // 1_000_000 * _STARTS_COUNT_MAX + 1
 
 
 def first_start_after(number: int) -> int:
-    """The lowest first start of a directory that is later than the one of this start."""
+    """Return the lowest initial start number for a directory newer than that of ``number``."""
     return (number // _STARTS_COUNT_MAX + 1) * _STARTS_COUNT_MAX + 1
 
 
 def is_of_one_directory(number: int, other: int) -> bool:
-    """Whether two starts are of the same data directory."""
+    """Return True if two start numbers belong to the same data directory."""
     return number // _STARTS_COUNT_MAX == other // _STARTS_COUNT_MAX
 
 
 Slots = int
-"""A set of slots, a bit each."""
+"""A bitmap with one bit per slot."""
 
 ALL_SLOTS: Final[Slots] = (1 << SLOTS_COUNT) - 1
 
 
 def slots_of(slots: Iterable[int]) -> Slots:
-    """These as a set."""
+    """Convert slot numbers to a bitmap."""
     bits = bytearray(SLOTS_COUNT // 8)
     for slot in slots:
         bits[slot >> 3] |= 1 << (slot & 7)
@@ -71,12 +71,15 @@ def slots_of(slots: Iterable[int]) -> Slots:
 
 
 def slot_bits(slots: Slots) -> bytes:
-    """A set as it is stored and sent."""
+    """Serialize a slot bitmap for storage or transmission."""
     return slots.to_bytes(SLOTS_COUNT // 8, "little")
 
 
 class Share(NamedTuple):
-    """The slots of which a holder has every message, a bit each, by the table of an epoch; whether it may shed the others."""
+    """The slots whose full history a storage node retains, as of a slot table epoch.
+
+    ``slots`` is a bitmap. ``may_shed`` allows the node to prune the data of all other slots.
+    """
 
     table_epoch: int
     slots: int
@@ -84,21 +87,21 @@ class Share(NamedTuple):
 
 
 class Absence(IntEnum):
-    """Why a node does not give what another one has shed; the numbers are on the wire."""
+    """Why a peer cannot serve a fetch of pruned data. The values are part of the wire format."""
 
     LACKING = 0
-    """It has shed that, too, or never had it."""
+    """The peer also pruned the data, or never had it."""
     GONE = 1
-    """It has given that up."""
+    """The peer has deleted the data permanently."""
     MOVED = 2
-    """The cloud has it."""
+    """The data was moved to the cloud tier."""
 
 
 def start_of(number: int) -> int:
-    """Which start of its data directory that is, from 1."""
+    """Extract the data directory's start count, beginning at 1, from a start number."""
     return number % _STARTS_COUNT_MAX
 
 
 def short_id(node_id: str) -> str:
-    """The first 8 characters, as log lines and people name a node."""
+    """Return the abbreviated node ID used in logs and other output."""
     return node_id[:SHORT_ID_CHARS]

@@ -1,34 +1,30 @@
-"""Figures of the cloud tier as counters and gauges.
-
-In: ``CloudStats``. Out: values under the names of ``registry``. Invariant: each is a number that
-the tier has counted itself.
-"""
+"""Map cloud tier statistics to the counter and gauge names in ``registry``."""
 
 from typing import Protocol
 
 
-class Figures(Protocol):
-    """What is read of the tier's figures; sizes in bytes."""
+class CloudTierStats(Protocol):
+    """The fields of ``CloudStats`` that are exported as metrics."""
 
     @property
     def is_degraded(self) -> bool:
-        """Whether the last step failed."""
+        """Whether the last cloud tier operation failed."""
 
     @property
     def segments_count(self) -> int:
-        """Segments that are named."""
+        """Number of segments in the manifest."""
 
     @property
     def stored_bytes(self) -> int:
-        """Bytes of their files."""
+        """Total size of the segment objects."""
 
     @property
     def moved_windows(self) -> int:
-        """Windows that went there since the start."""
+        """Windows moved to the cloud tier since startup."""
 
     @property
     def uploaded_bytes(self) -> int:
-        """Bytes of objects put."""
+        """Bytes uploaded to the object store."""
 
     @property
     def waiting_windows(self) -> int:
@@ -36,7 +32,7 @@ class Figures(Protocol):
 
     @property
     def lag_s(self) -> float:
-        """Age of the oldest of them."""
+        """Age of the oldest window awaiting upload."""
 
     @property
     def reads(self) -> int:
@@ -44,15 +40,15 @@ class Figures(Protocol):
 
     @property
     def requests(self) -> int:
-        """Requests for them."""
+        """Read requests sent to the object store."""
 
     @property
     def fetched_bytes(self) -> int:
-        """Bytes that came."""
+        """Bytes downloaded from the object store."""
 
     @property
     def kept_reads(self) -> int:
-        """Row groups and footers found in memory."""
+        """Cache hits for row groups and footers."""
 
     @property
     def failed_reads(self) -> int:
@@ -60,29 +56,29 @@ class Figures(Protocol):
 
     @property
     def damaged_count(self) -> int:
-        """Ranges that reads found damaged."""
+        """Corrupt ranges detected by reads."""
 
 
-def cloud_counters(held: Figures) -> dict[str, int]:
-    """Counters since the start."""
+def cloud_counters(stats: CloudTierStats) -> dict[str, int]:
+    """Return the cloud tier's counters by metric name."""
     return {
-        "cloud_windows_moved": held.moved_windows,
-        "cloud_uploaded_bytes": held.uploaded_bytes,
-        "cloud_reads": held.reads,
-        "cloud_requests": held.requests,
-        "cloud_fetched_bytes": held.fetched_bytes,
-        "cloud_kept_reads": held.kept_reads,
-        "cloud_failed_reads": held.failed_reads,
-        "cloud_damaged_ranges": held.damaged_count,
+        "cloud_windows_moved": stats.moved_windows,
+        "cloud_uploaded_bytes": stats.uploaded_bytes,
+        "cloud_reads": stats.reads,
+        "cloud_requests": stats.requests,
+        "cloud_fetched_bytes": stats.fetched_bytes,
+        "cloud_kept_reads": stats.kept_reads,
+        "cloud_failed_reads": stats.failed_reads,
+        "cloud_damaged_ranges": stats.damaged_count,
     }
 
 
-def cloud_gauges(held: Figures) -> dict[str, int]:
-    """Gauges of now."""
+def cloud_gauges(stats: CloudTierStats) -> dict[str, int]:
+    """Return the cloud tier's gauges by metric name."""
     return {
-        "cloud_degraded": int(held.is_degraded),
-        "cloud_segments": held.segments_count,
-        "cloud_stored_bytes": held.stored_bytes,
-        "cloud_waiting_windows": held.waiting_windows,
-        "cloud_lag_seconds": int(held.lag_s),
+        "cloud_degraded": int(stats.is_degraded),
+        "cloud_segments": stats.segments_count,
+        "cloud_stored_bytes": stats.stored_bytes,
+        "cloud_waiting_windows": stats.waiting_windows,
+        "cloud_lag_seconds": int(stats.lag_s),
     }

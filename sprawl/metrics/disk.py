@@ -1,8 +1,4 @@
-"""Figures of the disk tier as counters and gauges.
-
-In: ``DiskStats``. Out: values under the names of ``registry``. Invariant: each is a number that
-the tier has counted itself.
-"""
+"""Map disk tier statistics to the counter and gauge names in ``registry``."""
 
 from collections.abc import Sequence
 from typing import Final, Protocol
@@ -10,8 +6,8 @@ from typing import Final, Protocol
 _SECOND_NS: Final = 1_000_000_000
 
 
-class Figures(Protocol):
-    """What is read of the tier's figures."""
+class DiskTierStats(Protocol):
+    """The fields of ``DiskStats`` that are exported as metrics."""
 
     @property
     def state(self) -> str:
@@ -23,7 +19,7 @@ class Figures(Protocol):
 
     @property
     def bytes_max(self) -> int:
-        """Their bound."""
+        """Size limit of the disk tier."""
 
     @property
     def windows_count(self) -> int:
@@ -35,15 +31,15 @@ class Figures(Protocol):
 
     @property
     def commits(self) -> int:
-        """Commits since the start."""
+        """Commits since startup."""
 
     @property
     def commit_bytes(self) -> int:
-        """Log bytes in them."""
+        """Log bytes committed since startup."""
 
     @property
     def commit_full(self) -> int:
-        """Attempts that found no room."""
+        """Commits that failed because the disk was full."""
 
     @property
     def scrubbed_bytes(self) -> int:
@@ -51,60 +47,60 @@ class Figures(Protocol):
 
     @property
     def damaged(self) -> Sequence[object]:
-        """Damaged ranges that are listed."""
+        """The recorded corrupt ranges."""
 
     @property
     def damaged_count(self) -> int:
-        """Damaged ranges found."""
+        """Number of corrupt ranges detected."""
 
     @property
     def rebuilt_count(self) -> int:
-        """Index blocks that were built again."""
+        """Index blocks rebuilt from the log."""
 
     @property
     def dropped_windows(self) -> int:
-        """Windows that were cut away."""
+        """Windows deleted from the log."""
 
     @property
     def cleaned_windows(self) -> int:
-        """Windows of which little was needed, and that hold only that now."""
+        """Windows compacted down to their live data."""
 
     @property
     def shed_bytes(self) -> int:
-        """Log bytes that only other nodes have."""
+        """Log bytes pruned locally and retained by other nodes."""
 
     @property
     def lacking_slots(self) -> int:
-        """Slots of its share of which it lacks something."""
+        """Slots assigned to this node whose local history is incomplete."""
 
     @property
     def borrowed_bytes(self) -> int:
-        """Shed bytes that it has got from others."""
+        """Bytes of pruned data fetched from peers."""
 
 
-def disk_counters(held: Figures) -> dict[str, int]:
-    """Counters since the start."""
+def disk_counters(stats: DiskTierStats) -> dict[str, int]:
+    """Return the disk tier's counters by metric name."""
     return {
-        "disk_commits": held.commits,
-        "disk_commit_bytes": held.commit_bytes,
-        "disk_full": held.commit_full,
-        "disk_windows_dropped": held.dropped_windows,
-        "disk_windows_cleaned": held.cleaned_windows,
-        "disk_scrubbed_bytes": held.scrubbed_bytes,
-        "disk_damaged_ranges": held.damaged_count,
-        "disk_indexes_rebuilt": held.rebuilt_count,
-        "disk_borrowed_bytes": held.borrowed_bytes,
+        "disk_commits": stats.commits,
+        "disk_commit_bytes": stats.commit_bytes,
+        "disk_full": stats.commit_full,
+        "disk_windows_dropped": stats.dropped_windows,
+        "disk_windows_cleaned": stats.cleaned_windows,
+        "disk_scrubbed_bytes": stats.scrubbed_bytes,
+        "disk_damaged_ranges": stats.damaged_count,
+        "disk_indexes_rebuilt": stats.rebuilt_count,
+        "disk_borrowed_bytes": stats.borrowed_bytes,
     }
 
 
-def disk_gauges(held: Figures) -> dict[str, int]:
-    """Gauges of now."""
+def disk_gauges(stats: DiskTierStats) -> dict[str, int]:
+    """Return the disk tier's gauges by metric name."""
     return {
-        "disk_windows": held.windows_count,
-        "disk_used_bytes": held.used_bytes,
-        "disk_shed_bytes": held.shed_bytes,
-        "disk_lacking_slots": held.lacking_slots,
-        "disk_bytes_max": held.bytes_max,
-        "disk_refuses": int(held.state in ("refusing", "full")),
-        "disk_oldest_reader_seconds": held.oldest_reader_age_ns // _SECOND_NS,
+        "disk_windows": stats.windows_count,
+        "disk_used_bytes": stats.used_bytes,
+        "disk_shed_bytes": stats.shed_bytes,
+        "disk_lacking_slots": stats.lacking_slots,
+        "disk_bytes_max": stats.bytes_max,
+        "disk_refuses": int(stats.state in ("refusing", "full")),
+        "disk_oldest_reader_seconds": stats.oldest_reader_age_ns // _SECOND_NS,
     }

@@ -1,8 +1,7 @@
-"""Prometheus text 0.0.4 and OpenMetrics 1.0.0, from the families of ``registry``.
+"""Serialize metric families as Prometheus text 0.0.4 or OpenMetrics 1.0.0.
 
-In: families. Out: bytes and their content type. Invariants: HELP, TYPE and UNIT once per family,
-its samples together; OpenMetrics ends in ``# EOF``; label values are escaped. Source: the
-OpenMetrics specification; the parser of prometheus_client is the oracle in the tests.
+HELP, TYPE and UNIT appear once per family, followed by all of its samples. Tests validate the
+output with the prometheus_client parser.
 """
 
 from collections.abc import Iterable, Iterator
@@ -15,13 +14,13 @@ OPENMETRICS_TYPE: Final = "application/openmetrics-text; version=1.0.0; charset=
 
 
 def openmetrics(families: Iterable[Family]) -> bytes:
-    """The families as OpenMetrics text."""
+    """Serialize the families as OpenMetrics text."""
     lines = [line for family in families for line in _openmetrics_family(family)]
     return "\n".join([*lines, "# EOF\n"]).encode()
 
 
 def prometheus(families: Iterable[Family]) -> bytes:
-    """The families as Prometheus text, where a counter's type line carries its full name."""
+    """Serialize the families as Prometheus text, whose TYPE lines include the name suffix."""
     lines = [line for family in families for line in _prometheus_family(family)]
     return "\n".join([*lines, ""]).encode()
 

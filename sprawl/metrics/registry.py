@@ -1,9 +1,7 @@
-"""The one table of metrics, and what is read into it.
+"""Define all metrics and populate them from engine statistics and a system sample.
 
-In: ``stats()`` of the engine (counters, gauges, histograms with log2 bounds) and a sample of the
-machine. Out: ``families(...)``, in a fixed order, for the expositions; figures of a histogram.
-Invariants: a name appears once; a counter or gauge of the engine that the table does not name is
-exported under its own name, so that nothing measured is hidden.
+Each name appears once, in a fixed order. Engine counters and gauges that are missing from these
+tables are still exported, with help text derived from their names.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -15,16 +13,19 @@ from msgspec import Struct
 Kind = Literal["counter", "gauge", "histogram", "info"]
 
 STAGES: Final = ("receive", "tick", "deliver", "commit")
-"""The stages that have a latency histogram: one read of a socket (parse, append, answer), the end
-of a tick (seal, wake), one turn of writing to a reader, one commit to disk."""
+"""Stages that have a latency histogram.
+
+``receive`` is one socket read (parse, append, respond), ``tick`` the end of a tick (seal batches,
+wake readers), ``deliver`` one round of writes to a reader, and ``commit`` one disk commit.
+"""
 
 
 class SystemSample(Struct, frozen=True, kw_only=True):
-    """One sample of the machine and this process.
+    """A sample of system and process resource usage.
 
-    Percentages are 0–100, ratios 0–1, trends −1, 0 or 1; ``allocated_bytes`` is what the process
-    has mapped and ``resident_bytes`` what of it lies in memory. Network bytes are those of the machine,
-    traffic bytes those of our clients and of other nodes.
+    Percentages are 0–100, ratios 0–1, and trends −1, 0 or 1. ``allocated_bytes`` is virtual memory
+    and ``resident_bytes`` is RSS. Network bytes cover the whole host; traffic bytes cover only this
+    node's client and peer connections.
     """
 
     cpu_percent: float
@@ -45,7 +46,7 @@ class SystemSample(Struct, frozen=True, kw_only=True):
 
 
 class Metric(Struct, frozen=True):
-    """One metric family: its name without the suffix that its kind adds."""
+    """A metric definition. ``name`` excludes type suffixes such as ``_total``."""
 
     name: str
     kind: Kind
@@ -55,7 +56,7 @@ class Metric(Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class Sample:
-    """One value: the suffix behind the family's name, labels, and the value."""
+    """A labeled value. ``suffix`` is appended to the family name."""
 
     suffix: str
     labels: tuple[tuple[str, str], ...]
@@ -63,7 +64,7 @@ class Sample:
 
 
 class Family(Struct, frozen=True):
-    """A metric with its values of now."""
+    """A metric and its current samples."""
 
     metric: Metric
     samples: tuple[Sample, ...]
@@ -74,122 +75,122 @@ COUNTERS: Final[Mapping[str, tuple[str, str]]] = {
     "messages_delivered": ("messages written to readers", ""),
     "message_bytes": ("payload bytes appended to the log", "bytes"),
     "batches": ("batches appended to the log", ""),
-    "duplicates": ("publishes answered with an earlier receipt", ""),
-    "evicted_messages": ("messages dropped because memory was needed", ""),
+    "duplicates": ("duplicate publishes that returned the original receipt", ""),
+    "evicted_messages": ("messages evicted to free memory", ""),
     "retired_messages": ("messages dropped by retention", ""),
-    "bytes_in": ("bytes received on hot connections", ""),
-    "bytes_out": ("bytes of answers and streams", ""),
-    "publish_requests": ("publish requests answered by compiled code", ""),
-    "fetch_requests": ("read requests answered by compiled code", ""),
-    "cold_requests": ("requests handed to the application", ""),
-    "refused_requests": ("requests answered with an error", ""),
-    "limited_publishes": ("publishes refused by a rate, or for want of room for answers", ""),
-    "forwarded_requests": ("requests given to the leader of another slot", ""),
-    "forwarded_publishes": ("publish requests among those given to other leaders", ""),
-    "misrouted_requests": ("requests that came forwarded to a node that does not lead", ""),
-    "slots_in_doubt": ("slots whose new leader may lack what was answered at quorum", ""),
-    "malformed_requests": ("requests that were not HTTP and closed their connection", ""),
-    "route_cache_hits": ("routes found in the route cache", ""),
-    "route_cache_misses": ("routes computed", ""),
-    "subscription_dropped_messages": ("messages that newer ones took the place of", ""),
-    "subscription_blocked_pulls": ("pulls that stopped at the bound of a subscription", ""),
+    "bytes_in": ("bytes received on fast-path connections", ""),
+    "bytes_out": ("bytes sent in responses and streams", ""),
+    "publish_requests": ("publish requests handled on the native fast path", ""),
+    "fetch_requests": ("read requests handled on the native fast path", ""),
+    "cold_requests": ("requests passed to Python handlers", ""),
+    "refused_requests": ("requests rejected with an error response", ""),
+    "limited_publishes": ("publishes rejected by a rate limit or a full response buffer", ""),
+    "forwarded_requests": ("requests forwarded to a slot leader on another node", ""),
+    "forwarded_publishes": ("publish requests forwarded to another node", ""),
+    "misrouted_requests": ("forwarded requests received for slots this node does not lead", ""),
+    "slots_in_doubt": ("slots whose new leader may be missing quorum-acknowledged writes", ""),
+    "malformed_requests": ("malformed HTTP requests that closed the connection", ""),
+    "route_cache_hits": ("route cache hits", ""),
+    "route_cache_misses": ("route cache misses", ""),
+    "subscription_dropped_messages": ("messages dropped in favor of newer ones", ""),
+    "subscription_blocked_pulls": ("pulls blocked by a subscription limit", ""),
     "subscription_disconnects": ("consumers disconnected because they stalled", ""),
-    "subscription_deliveries": ("messages given to consumers of subscriptions, each time", ""),
+    "subscription_deliveries": ("messages delivered to consumers, including redeliveries", ""),
     "subscription_acks": ("messages acknowledged", ""),
-    "subscription_nacks": ("messages that consumers gave back", ""),
-    "subscription_expired_leases": ("leases that ended before their consumer said anything", ""),
-    "subscription_dead_letters": ("messages that subscriptions gave up", ""),
+    "subscription_nacks": ("messages negatively acknowledged", ""),
+    "subscription_expired_leases": ("leases that expired without an ack or nack", ""),
+    "subscription_dead_letters": ("messages dead-lettered by subscriptions", ""),
     "subscription_lost_messages": (
-        "messages in flight or waiting that retention or damage took",
+        "in-flight or pending messages lost to retention or corruption",
         "",
     ),
-    "disk_commits": ("commits of the disk tier, each one sync", ""),
+    "disk_commits": ("disk tier commits, one fsync each", ""),
     "disk_commit_bytes": ("log bytes made durable", "bytes"),
-    "disk_full": ("commits that found no room", ""),
-    "disk_behind": ("publishes refused because too much waits for the disk", ""),
-    "disk_without_room": ("publishes refused because the disk has no room", ""),
-    "disk_windows_dropped": ("windows of the log that were cut away", ""),
-    "disk_windows_cleaned": ("windows of the log that gave back the room of what was over", ""),
+    "disk_full": ("commits that failed because the disk was full", ""),
+    "disk_behind": ("publishes rejected because the disk write backlog was too large", ""),
+    "disk_without_room": ("publishes rejected because the disk was full", ""),
+    "disk_windows_dropped": ("log windows deleted", ""),
+    "disk_windows_cleaned": ("log windows compacted to reclaim space from expired data", ""),
     "disk_scrubbed_bytes": ("log bytes verified in the background", "bytes"),
-    "disk_damaged_ranges": ("ranges of the log found damaged", ""),
-    "disk_indexes_rebuilt": ("index blocks built again from the log", ""),
-    "disk_borrowed_bytes": ("shed bytes of the log that other nodes gave", "bytes"),
-    "cloud_windows_moved": ("windows of the log that went to the cloud", ""),
-    "cloud_uploaded_bytes": ("bytes put into the object store", "bytes"),
+    "disk_damaged_ranges": ("corrupt log ranges detected on disk", ""),
+    "disk_indexes_rebuilt": ("index blocks rebuilt from the log", ""),
+    "disk_borrowed_bytes": ("locally pruned log bytes fetched from other nodes", "bytes"),
+    "cloud_windows_moved": ("log windows moved to the cloud tier", ""),
+    "cloud_uploaded_bytes": ("bytes uploaded to the object store", "bytes"),
     "cloud_reads": ("pages read from the cloud", ""),
-    "cloud_requests": ("requests to the object store for reads", ""),
-    "cloud_fetched_bytes": ("bytes fetched for reads", "bytes"),
-    "cloud_kept_reads": ("cold reads that found all they needed in memory", ""),
-    "cloud_failed_reads": ("reads that the object store failed", ""),
-    "push_delivered": ("pushed messages that their endpoint took", ""),
+    "cloud_requests": ("read requests sent to the object store", ""),
+    "cloud_fetched_bytes": ("bytes downloaded from the object store for reads", "bytes"),
+    "cloud_kept_reads": ("cloud reads served entirely from cache", ""),
+    "cloud_failed_reads": ("cloud reads that failed with an object store error", ""),
+    "push_delivered": ("pushed messages accepted by the endpoint", ""),
     "push_failed": ("pushed messages that failed", ""),
-    "push_deferred": ("pushed messages that their endpoint did not try", ""),
-    "cloud_damaged_ranges": ("ranges in the cloud that reads found damaged", ""),
+    "push_deferred": ("pushed messages deferred by the endpoint without processing", ""),
+    "cloud_damaged_ranges": ("corrupt ranges detected by cloud reads", ""),
 }
 """Counters of the engine: name → (help, unit)."""
 
 GAUGES: Final[Mapping[str, tuple[str, str]]] = {
     "topics": ("topics", ""),
-    "messages": ("messages held", ""),
-    "memory_bytes": ("bytes taken by the memory tier", "bytes"),
-    "memory_bytes_max": ("bound of the memory tier in bytes", ""),
-    "log_bytes": ("bytes of messages held in memory", "bytes"),
-    "head_lsn": ("position behind the newest byte of the log", ""),
+    "messages": ("messages stored", ""),
+    "memory_bytes": ("bytes used by the memory tier", "bytes"),
+    "memory_bytes_max": ("size limit of the memory tier in bytes", ""),
+    "log_bytes": ("message bytes stored in memory", "bytes"),
+    "head_lsn": ("end position of the log", ""),
     "memory_tail": ("position of the oldest byte in memory", ""),
     "connections": ("open client connections", ""),
-    "buffered_bytes": ("bytes of requests received in part", "bytes"),
+    "buffered_bytes": ("bytes buffered for partially received requests", "bytes"),
     "subscriptions": ("subscriptions", ""),
-    "subscription_backlog": ("messages that subscriptions have not settled, all together", ""),
-    "subscription_in_flight": ("messages that consumers of subscriptions have", ""),
-    "subscriptions_near_loss": ("subscriptions that are behind and soon lose messages", ""),
-    "moved_messages": ("messages held on disk alone", ""),
-    "cold_messages": ("messages held in the cloud alone", ""),
+    "subscription_backlog": ("unacknowledged messages across all subscriptions", ""),
+    "subscription_in_flight": ("messages leased to consumers and awaiting an ack", ""),
+    "subscriptions_near_loss": ("lagging subscriptions at risk of losing messages", ""),
+    "moved_messages": ("messages stored only on disk", ""),
+    "cold_messages": ("messages stored only in the cloud tier", ""),
     "unsynced_messages": ("messages not on disk yet", ""),
     "unsynced_bytes": ("bytes of the log not on disk yet", "bytes"),
     "disk_windows": ("sealed windows of the log", ""),
     "disk_used_bytes": ("bytes of pages in use on disk", "bytes"),
-    "disk_shed_bytes": ("bytes of the log that only other nodes have", "bytes"),
-    "disk_lacking_slots": ("slots of this node's share of which it lacks messages", ""),
-    "disk_bytes_max": ("bound of the disk tier in bytes", ""),
-    "disk_refuses": ("whether publishes are refused for want of room on disk", ""),
-    "disk_oldest_reader_seconds": ("age of the oldest read of the disk tier", "seconds"),
-    "cloud_degraded": ("whether the last step of the cloud tier failed", ""),
+    "disk_shed_bytes": ("log bytes pruned locally and retained by other nodes", "bytes"),
+    "disk_lacking_slots": ("assigned slots whose local history is incomplete", ""),
+    "disk_bytes_max": ("size limit of the disk tier in bytes", ""),
+    "disk_refuses": ("1 if publishes are being rejected for lack of disk space", ""),
+    "disk_oldest_reader_seconds": ("age of the oldest active disk read", "seconds"),
+    "cloud_degraded": ("1 if the last cloud tier operation failed", ""),
     "cloud_segments": ("segments in the cloud", ""),
     "cloud_stored_bytes": ("bytes of segments in the cloud", "bytes"),
-    "cloud_waiting_windows": ("sealed windows that are not in the cloud", ""),
-    "cloud_lag_seconds": ("age of the oldest sealed window that is not in the cloud", "seconds"),
-    "held_answers_bytes": ("bytes of answers that wait for the disk", "bytes"),
-    "unsent_bytes": ("bytes of large answers that clients have not taken yet", "bytes"),
-    "dedup_keys": ("idempotency keys remembered", ""),
+    "cloud_waiting_windows": ("sealed log windows awaiting upload", ""),
+    "cloud_lag_seconds": ("age of the oldest sealed log window awaiting upload", "seconds"),
+    "held_answers_bytes": ("bytes of responses waiting for a commit", "bytes"),
+    "unsent_bytes": ("bytes of large responses not yet sent to clients", "bytes"),
+    "dedup_keys": ("idempotency keys tracked for deduplication", ""),
     "route_cache_size": ("entries of the route cache", ""),
     "route_cache_capacity": ("capacity of the route cache", ""),
-    "push_endpoints": ("subscriptions that are pushed", ""),
-    "push_circuits_open": ("hosts that are left alone because endpoints there failed", ""),
-    "clock_suspect": ("whether the wall clock differs too much from node time to be followed", ""),
+    "push_endpoints": ("push subscriptions", ""),
+    "push_circuits_open": ("push endpoint hosts with an open circuit breaker", ""),
+    "clock_suspect": ("1 if the wall clock is ignored because it is too far from node time", ""),
 }
 """Gauges of the engine and the ports: name → (help, unit)."""
 
 _SYSTEM: Final[tuple[tuple[str, str, str, str], ...]] = (
     # field of SystemSample, metric name, unit, help
-    ("cpu_percent", "system_cpu_percent", "percent", "CPU used, of the cgroup quota or the host"),
+    ("cpu_percent", "system_cpu_percent", "percent", "CPU usage of the cgroup quota or host"),
     (
         "memory_ratio",
         "system_memory_ratio",
         "ratio",
-        "memory used, of the cgroup limit or the host",
+        "memory usage of the cgroup limit or host",
     ),
-    ("disk_percent", "system_disk_percent", "percent", "disk space used where the data lies"),
+    ("disk_percent", "system_disk_percent", "percent", "space used on the data volume"),
     ("network_bytes_per_s", "system_network_bytes_per_second", "", "network bytes per second"),
     (
         "traffic_bytes_per_s",
         "traffic_bytes_per_second",
         "",
-        "bytes from and to clients and other nodes per second",
+        "client and peer traffic in bytes per second",
     ),
     ("message_rate", "message_rate", "", "messages received per second"),
-    ("gc_cpu_fraction", "process_gc_ratio", "ratio", "share of time spent collecting garbage"),
+    ("gc_cpu_fraction", "process_gc_ratio", "ratio", "fraction of time in garbage collection"),
     ("tasks_count", "process_tasks", "", "event loop tasks and threads"),
-    ("heap_objects", "process_heap_objects", "", "objects tracked by the garbage collector"),
+    ("heap_objects", "process_heap_objects", "", "memory blocks allocated by Python"),
     ("resident_bytes", "process_resident_memory_bytes", "bytes", "resident memory"),
     ("allocated_bytes", "process_virtual_memory_bytes", "bytes", "mapped memory"),
     ("open_files", "process_open_fds", "", "open file descriptors"),
@@ -198,13 +199,13 @@ _SYSTEM: Final[tuple[tuple[str, str, str, str], ...]] = (
 _TIMES_TO_LOSS: Final = Metric(
     "sprawl_subscription_time_to_loss_seconds",
     "gauge",
-    "time until a subscription that is behind loses messages, where that is soon",
+    "estimated time until an at-risk subscription loses messages",
     "seconds",
 )
 
-# This version has none: an alert on 0 finds every node that is open to whoever reaches it.
+# Always 0 in this version, so that operators can alert on unauthenticated nodes.
 _CLIENT_AUTHENTICATION: Final = Metric(
-    "sprawl_client_authentication_enabled", "gauge", "whether clients must prove who they are"
+    "sprawl_client_authentication_enabled", "gauge", "1 if clients must authenticate"
 )
 
 _ADJUSTMENTS: Final = Metric(
@@ -212,18 +213,18 @@ _ADJUSTMENTS: Final = Metric(
 )
 _THRESHOLDS: Final = Metric("sprawl_threshold_values", "gauge", "values of the scaling thresholds")
 _RECOMMENDATIONS: Final = Metric(
-    "sprawl_scaling_recommendations", "counter", "scaling recommendations given"
+    "sprawl_scaling_recommendations", "counter", "scaling recommendations issued"
 )
 _OSCILLATIONS: Final = Metric(
-    "sprawl_scaling_oscillations", "counter", "scaling recommendations taken back"
+    "sprawl_scaling_oscillations", "counter", "repeated recommendation withdrawals"
 )
 _ADVICE: Final = Metric(
-    "sprawl_scaling_advice", "gauge", "1 to scale up for a resource, -1 to scale down, 0 to stay"
+    "sprawl_scaling_advice", "gauge", "1 to scale a resource up, -1 to scale down, 0 for no change"
 )
 
 
 class ScalingFigures(Struct, frozen=True, kw_only=True):
-    """What the predictor advised: counts, the thresholds that count now, and -1, 0 or 1 by resource."""
+    """Scaling counters, effective thresholds, and the advice (-1, 0 or 1) for each resource."""
 
     adjustment_count: int
     recommendation_count: int
@@ -233,9 +234,9 @@ class ScalingFigures(Struct, frozen=True, kw_only=True):
 
 
 class Histogram(Struct, frozen=True):
-    """Counts by powers of two of nanoseconds; entry *i* holds durations below ``2**i``.
+    """A log2 latency histogram; bucket *i* counts durations below ``2**i`` nanoseconds.
 
-    ``sum_ns`` is None when the source does not keep it.
+    ``sum_ns`` is None if the source does not track the sum.
     """
 
     counts: tuple[int, ...]
@@ -243,13 +244,13 @@ class Histogram(Struct, frozen=True):
 
     @property
     def count(self) -> int:
-        """All observations."""
+        """The total number of observations."""
         return sum(self.counts)
 
     def quantile_ns(self, quantile: float) -> float:
-        """The duration below which that share of observations lies, 0 when there are none.
+        """Estimate a quantile, or return 0 if the histogram is empty.
 
-        Linear within a bucket, so the error is at most the bucket's width.
+        Interpolation within a bucket is linear, so the error is at most the bucket width.
         """
         total = self.count
         if total == 0:
@@ -263,7 +264,7 @@ class Histogram(Struct, frozen=True):
         raise AssertionError("the counts sum to less than their total")
 
     def mean_ns(self) -> float:
-        """The mean duration: exact with a sum, else from the middle of the buckets."""
+        """Return the mean duration, estimated from bucket midpoints if the sum is unknown."""
         total = self.count
         if total == 0:
             return 0.0
@@ -272,12 +273,12 @@ class Histogram(Struct, frozen=True):
         return sum(0.75 * (1 << i) * n for i, n in enumerate(self.counts) if i) / total
 
     def max_ns(self) -> int:
-        """The upper bound of the highest bucket that was ever hit."""
+        """Return the upper bound of the highest non-empty bucket."""
         return next((1 << i for i in range(len(self.counts) - 1, 0, -1) if self.counts[i]), 0)
 
 
 def histogram(stats: Mapping[str, object], stage: str) -> Histogram:
-    """The histogram of one stage, empty when the stage has none yet."""
+    """Return the histogram for ``stage``, which is empty before the first observation."""
     counts = _section(stats, "histograms").get(stage, ())
     assert isinstance(counts, Sequence)
     total = _section(stats, "sums_ns").get(stage)
@@ -286,14 +287,14 @@ def histogram(stats: Mapping[str, object], stage: str) -> Histogram:
 
 
 def counter(stats: Mapping[str, object], name: str) -> int:
-    """A counter of the engine; 0 before its first event."""
+    """Return an engine counter, or 0 if it is absent."""
     value = _section(stats, "counters").get(name, 0)
     assert isinstance(value, int)
     return value
 
 
 def gauge(stats: Mapping[str, object], name: str) -> int:
-    """A gauge of the engine; 0 when it has none of this name."""
+    """Return an engine gauge, or 0 if it is absent."""
     value = _section(stats, "gauges").get(name, 0)
     assert isinstance(value, int)
     return value
@@ -307,44 +308,45 @@ def families(
     scaling: ScalingFigures | None = None,
     times_to_loss_s: Mapping[str, float] | None = None,
 ) -> Iterator[Family]:
-    """Every metric with its values, in the order they are written; ``scaling`` is None without a predictor.
+    """Yield all metric families in exposition order.
 
-    ``times_to_loss_s``: of subscriptions that are near a loss, by name.
+    ``scaling`` is None if the predictor is disabled. ``times_to_loss_s`` maps the name of each
+    at-risk subscription to the estimated time until it loses messages.
     """
     labels = tuple(node.items())
-    yield Family(Metric("sprawl_node", "info", "this node"), (Sample("_info", labels, 1),))
+    yield Family(Metric("sprawl_node", "info", "node identity"), (Sample("_info", labels, 1),))
     yield _single(Metric("sprawl_uptime_seconds", "gauge", "time since start", "seconds"), uptime_s)
     yield _single(_CLIENT_AUTHENTICATION, 0)
     yield from _counters(_section(stats, "counters"))
     yield from _gauges(_section(stats, "gauges"))
-    near = (times_to_loss_s or {}).items()
+    at_risk = (times_to_loss_s or {}).items()
     yield Family(
         _TIMES_TO_LOSS,
-        tuple(Sample("", (("subscription", name),), left_s) for name, left_s in near),
+        tuple(Sample("", (("subscription", name),), left_s) for name, left_s in at_risk),
     )
     yield from _stages(stats)
     for field, name, unit, help_ in _SYSTEM:
         yield _single(Metric(f"sprawl_{name}", "gauge", help_, unit), getattr(sample, field))
-    cpu = Metric("sprawl_process_cpu_seconds", "counter", "processor time used", "seconds")
+    cpu = Metric("sprawl_process_cpu_seconds", "counter", "CPU time used", "seconds")
     yield Family(cpu, (Sample("_total", (), sample.cpu_seconds),))
     yield from _scaling(scaling)
 
 
-def _scaling(held: ScalingFigures | None) -> Iterator[Family]:
-    if held is None:
-        # Declared without samples: a series that nothing feeds would lie.
+def _scaling(snapshot: ScalingFigures | None) -> Iterator[Family]:
+    if snapshot is None:
+        # Declare the metrics without samples, because zeros would look like measurements.
         for metric in (_ADJUSTMENTS, _THRESHOLDS, _RECOMMENDATIONS, _OSCILLATIONS, _ADVICE):
             yield Family(metric, ())
         return
     for metric, count in (
-        (_ADJUSTMENTS, held.adjustment_count),
-        (_RECOMMENDATIONS, held.recommendation_count),
-        (_OSCILLATIONS, held.oscillation_count),
+        (_ADJUSTMENTS, snapshot.adjustment_count),
+        (_RECOMMENDATIONS, snapshot.recommendation_count),
+        (_OSCILLATIONS, snapshot.oscillation_count),
     ):
         yield Family(metric, (Sample("_total", (), count),))
     for metric, label, values in (
-        (_THRESHOLDS, "threshold", held.thresholds),
-        (_ADVICE, "resource", held.advice),
+        (_THRESHOLDS, "threshold", snapshot.thresholds),
+        (_ADVICE, "resource", snapshot.advice),
     ):
         samples = (Sample("", ((label, name),), value) for name, value in values.items())
         yield Family(metric, tuple(samples))
@@ -369,26 +371,26 @@ def _stages(stats: Mapping[str, object]) -> Iterator[Family]:
     for stage in STAGES:
         if stage not in _section(stats, "histograms"):
             continue
-        held = histogram(stats, stage)
+        snapshot = histogram(stats, stage)
         metric = Metric(
             f"sprawl_{stage}_seconds", "histogram", f"duration of one {stage}", "seconds"
         )
-        yield Family(metric, tuple(_buckets(held)))
+        yield Family(metric, tuple(_buckets(snapshot)))
 
 
-def _buckets(held: Histogram) -> Iterator[Sample]:
+def _buckets(snapshot: Histogram) -> Iterator[Sample]:
     seen = 0
-    # The last entry is open above, so it has no bound but +Inf.
-    for index, count in enumerate(held.counts[:-1]):
+    # The last bucket is unbounded and is reported as +Inf.
+    for index, count in enumerate(snapshot.counts[:-1]):
         seen += count
         if 10 <= index <= 34:
-            # 1 µs to 17 s: what a latency can be. Durations are whole, so the bound is inclusive.
+            # Export 1 µs to 17 s. Durations are integers, so 2**index - 1 is the inclusive bound.
             yield Sample("_bucket", (("le", repr((2**index - 1) / 1e9)),), seen)
-    yield Sample("_bucket", (("le", "+Inf"),), held.count)
-    if held.sum_ns is not None:
-        # OpenMetrics wants both or neither.
-        yield Sample("_count", (), held.count)
-        yield Sample("_sum", (), held.sum_ns / 1e9)
+    yield Sample("_bucket", (("le", "+Inf"),), snapshot.count)
+    if snapshot.sum_ns is not None:
+        # OpenMetrics requires _count and _sum to appear together.
+        yield Sample("_count", (), snapshot.count)
+        yield Sample("_sum", (), snapshot.sum_ns / 1e9)
 
 
 def _single(metric: Metric, value: float) -> Family:

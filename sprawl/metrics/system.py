@@ -1,8 +1,6 @@
-"""The load of the machine and of this process, sampled once a second.
+"""Sample system and process load once a second.
 
-In: a clock, the directory whose disk counts, and the counters of the engine. Out:
-``SystemSample``. Invariants: one sample takes well under a millisecond; figures are measured, never
-constants; rates are over the time since the sample before. Source: psutil.
+A sample takes well under a millisecond. Rates cover the interval since the previous sample.
 """
 
 import gc
@@ -18,13 +16,14 @@ from sprawl.clock import SECOND_NS, Clock
 from sprawl.metrics.capacity import Capacity
 from sprawl.metrics.registry import SystemSample
 
-# A change between two means of this many samples, in points of a percent, is a trend.
+# A trend compares two consecutive means of _TREND_SAMPLES samples each. They must differ by at
+# least _TREND_POINTS percentage points.
 _TREND_SAMPLES: Final = 30
 _TREND_POINTS: Final = 1.0
 
 
 class GcClock:
-    """How long the garbage collector ran, by its own callbacks."""
+    """A ``gc`` callback that accumulates the time spent in garbage collection."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -32,7 +31,7 @@ class GcClock:
         self.total_ns = 0
 
     def __call__(self, phase: str, _: dict[str, int]) -> None:
-        """Called by the collector at ``start`` and ``stop``."""
+        """Record the ``start`` or ``stop`` of a collection."""
         now_ns = self._clock.monotonic_ns()
         if phase == "start":
             self._since_ns = now_ns
@@ -41,7 +40,7 @@ class GcClock:
 
 
 class SystemLoad:
-    """Takes samples; ``close`` ends its part in the garbage collector."""
+    """The system load sampler. Call ``close`` to unregister its ``gc`` callback."""
 
     def __init__(
         self,
@@ -61,7 +60,7 @@ class SystemLoad:
         gc.callbacks.append(self._gc)
         self._capacity = Capacity()
         self._at_ns = clock.monotonic_ns()
-        self._messages, self._traffic_bytes = self._counted()
+        self._messages, self._traffic_bytes = self._read_counters()
         self._network_bytes = _network_bytes()
         self._gc_ns = 0
         self._cpu = Trend()
@@ -69,7 +68,7 @@ class SystemLoad:
         self.latest = self._sample(1.0)
 
     def sample(self) -> SystemSample:
-        """Measures now; rates cover the time since the last call."""
+        """Take a sample. Rates cover the interval since the previous call."""
         now_ns = self._clock.monotonic_ns()
         elapsed_s = max((now_ns - self._at_ns) / SECOND_NS, 1e-3)
         self._at_ns = now_ns
@@ -77,12 +76,12 @@ class SystemLoad:
         return self.latest
 
     def close(self) -> None:
-        """Ends the measuring of the garbage collector."""
+        """Unregister the ``gc`` callback."""
         if self._gc in gc.callbacks:
             gc.callbacks.remove(self._gc)
 
     def _sample(self, elapsed_s: float) -> SystemSample:
-        (messages, traffic_bytes), network_bytes = self._counted(), _network_bytes()
+        (messages, traffic_bytes), network_bytes = self._read_counters(), _network_bytes()
         received, moved = messages - self._messages, network_bytes - self._network_bytes
         served = traffic_bytes - self._traffic_bytes
         gc_ns = self._gc.total_ns - self._gc_ns
@@ -111,21 +110,21 @@ class SystemLoad:
             cpu_seconds=times.user + times.system,
         )
 
-    def _counted(self) -> tuple[int, int]:
-        """Messages received, and bytes from and to clients and other nodes."""
+    def _read_counters(self) -> tuple[int, int]:
+        """Return the total messages received and the total bytes of client and peer traffic."""
         counters = self._counters()
         traffic_bytes = counters.get("bytes_in", 0) + counters.get("bytes_out", 0)
         return counters.get("messages_received", 0), traffic_bytes + self._link_bytes()
 
 
 class Trend:
-    """−1, 0 or 1: whether a figure's newer half lies below, about or above its older half."""
+    """Detects a trend by comparing the newer and older halves of a sliding window."""
 
     def __init__(self) -> None:
         self._values: list[float] = []
 
     def after(self, value: float) -> int:
-        """The trend with one more value."""
+        """Add a value and return the trend: −1 falling, 0 flat or 1 rising."""
         self._values.append(value)
         del self._values[: -2 * _TREND_SAMPLES]
         half = len(self._values) // 2
@@ -139,7 +138,7 @@ class Trend:
 
 
 def _open_files() -> int:
-    """Open descriptors; Linux 6.2 and later say it in one call, else the entries are counted."""
+    """Count open file descriptors. Linux 6.2 and later report the count as the directory size."""
     try:
         own = Path("/proc/self/fd")
         return own.stat().st_size or sum(1 for _ in own.iterdir())

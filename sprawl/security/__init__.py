@@ -1,7 +1,6 @@
-"""Keys and certificates: who may speak to whom.
+"""Key derivation, TLS certificates and local address checks.
 
-In: secrets and files that people gave. Out: keys derived for one purpose each, TLS contexts. Invariant: a secret itself leaves this
-room nowhere, neither to a socket nor to a log.
+Only derived, single-purpose keys leave this package. Secrets are never sent or logged.
 """
 
 from sprawl.security.certificates import Certificates

@@ -1,8 +1,8 @@
-"""Certificates of links between nodes: each side shows one that the cluster's own authority has signed.
+"""Mutual TLS for peer connections, using certificates signed by the cluster's CA.
 
-In: a folder with ``tls.crt``, ``tls.key`` and ``ca.crt``, as Kubernetes and cert-manager write them. Out: TLS contexts, for connections
-that are accepted and for those that are opened. Invariants: nothing below TLS 1.3; no side is spoken to without a certificate; files that
-do not belong together change nothing; each connection is verified by the newest files. Source: RFC 8446.
+The directory contains ``tls.crt``, ``tls.key`` and ``ca.crt``, as written by Kubernetes and
+cert-manager. TLS 1.3 is required. Each new connection uses the most recently loaded files; if a
+reload fails, the previous ones stay in use.
 """
 
 import ssl
@@ -13,47 +13,51 @@ from sprawl.clock import SECOND_NS
 from sprawl.errors import StartError
 
 _CHAIN, _KEY, _AUTHORITY = "tls.crt", "tls.key", "ca.crt"
-# A certificate is near its end for so long, or for a fifth of its life when that is less.
-_NEAR_END_NS: Final = 7 * 86_400 * SECOND_NS
+# Warn this long before expiry, or for the last fifth of the validity period if that is shorter.
+_EXPIRY_WARNING_NS: Final = 7 * 86_400 * SECOND_NS
 
 
 class Certificates:
-    """What one node shows, and by whom it lets itself be shown something. Raises StartError.
+    """A node's reloadable TLS contexts. Raises StartError if the files are unusable.
 
-    ``accepting`` may be listened with for ever; ``dialing`` is another one after each ``renew``. The certificate
-    in the file ``chain`` expires at ``end_ns``, Unix time; 0: that cannot be read.
+    The server context, ``accepting``, stays valid across reloads. The client context, ``dialing``,
+    is replaced by ``renew``. ``end_ns`` is the Unix time at which the certificate in ``chain``
+    expires, or 0 if unknown.
     """
 
     def __init__(self, folder: Path) -> None:
         self.chain: Final = folder / _CHAIN
         self.end_ns = 0
-        self._near_end_ns = 0
+        self._warn_at_ns = 0
         self._folder: Final = folder
-        self._seen = self._look()
-        self._newest, self.dialing = self._load()
-        # Trusts nobody itself: a context forgets no authority, so each connection gets the newest one.
+        self._file_stats = self._stat_files()
+        self._server_context, self.dialing = self._load()
+        # A CA cannot be removed from an SSLContext. This context therefore trusts none, and
+        # switches each connection to the most recently loaded context.
         self.accepting: Final = _context(ssl.PROTOCOL_TLS_SERVER)
-        self.accepting.sni_callback = self._hand_on
-        # Whoever resumes a session is not verified again.
+        self.accepting.sni_callback = self._select_context
+        # Disable session resumption, which would skip certificate verification.
         self.accepting.num_tickets = 0
 
     def renew(self) -> bool:
-        """Takes up files that were replaced, for later connections; True when some were. Raises StartError."""
-        found = self._look()
-        if found == self._seen:
+        """Reload the files and return True if they changed. Raises StartError if unusable."""
+        found = self._stat_files()
+        if found == self._file_stats:
             return False
-        self._seen = found
-        self._newest, self.dialing = self._load()
+        self._file_stats = found
+        self._server_context, self.dialing = self._load()
         return True
 
     def is_near_end(self, now_ns: int) -> bool:
-        """Whether what this node shows has expired, or will within some days."""
-        return 0 < self._near_end_ns <= now_ns
+        """Return True if this node's certificate has expired or expires soon."""
+        return 0 < self._warn_at_ns <= now_ns
 
-    def _hand_on(self, connection: ssl.SSLObject, _name: str | None, _: ssl.SSLContext) -> None:
-        connection.context = self._newest
+    def _select_context(
+        self, connection: ssl.SSLObject, _name: str | None, _: ssl.SSLContext
+    ) -> None:
+        connection.context = self._server_context
 
-    def _look(self) -> tuple[tuple[int, int], ...]:
+    def _stat_files(self) -> tuple[tuple[int, int], ...]:
         try:
             states = [(self._folder / name).stat() for name in (_CHAIN, _KEY, _AUTHORITY)]
         except OSError as error:
@@ -61,38 +65,38 @@ class Certificates:
         return tuple((state.st_mtime_ns, state.st_ino) for state in states)
 
     def _load(self) -> tuple[ssl.SSLContext, ssl.SSLContext]:
-        """For accepting and for dialing; fails when somebody is half-way through replacing the files."""
+        """Load the server and client contexts. Fails if the files are only partly replaced."""
         contexts = _context(ssl.PROTOCOL_TLS_SERVER), _context(ssl.PROTOCOL_TLS_CLIENT)
         for context in contexts:
             try:
-                # A key with a passphrase is refused: nobody is there to type it.
+                # Reject an encrypted key instead of prompting for its passphrase.
                 context.load_cert_chain(self.chain, self._folder / _KEY, lambda: "")
                 context.load_verify_locations(self._folder / _AUTHORITY)
                 chain = self.chain.read_bytes()
             except OSError as error:
                 raise _unusable(error) from error
-        self._take_dates(chain)
+        self._read_expiry(chain)
         return contexts
 
-    def _take_dates(self, chain: bytes) -> None:
-        # Only who has certificates pays for it.
+    def _read_expiry(self, chain: bytes) -> None:
+        # Imported lazily so that nodes without TLS start faster.
         from cryptography import x509
 
         try:
-            shown = x509.load_pem_x509_certificate(chain)
-            end_s = int(shown.not_valid_after_utc.timestamp())
-            life_s = end_s - int(shown.not_valid_before_utc.timestamp())
+            certificate = x509.load_pem_x509_certificate(chain)
+            end_s = int(certificate.not_valid_after_utc.timestamp())
+            validity_s = end_s - int(certificate.not_valid_before_utc.timestamp())
         except ValueError:
-            # It is stricter than OpenSSL, which has taken the file.
-            self.end_ns = self._near_end_ns = 0
+            # This parser is stricter than OpenSSL, which already accepted the file.
+            self.end_ns = self._warn_at_ns = 0
             return
         self.end_ns = end_s * SECOND_NS
-        self._near_end_ns = self.end_ns - min(_NEAR_END_NS, life_s * SECOND_NS // 5)
+        self._warn_at_ns = self.end_ns - min(_EXPIRY_WARNING_NS, validity_s * SECOND_NS // 5)
 
 
 def _context(protocol: int) -> ssl.SSLContext:
     context = ssl.SSLContext(protocol)
-    # Nodes have addresses that change; who is in the cluster the authority says, and the secret.
+    # Node addresses change, so peers are authenticated by the CA and the cluster secret instead.
     context.check_hostname = False
     context.verify_mode = ssl.CERT_REQUIRED
     context.minimum_version = ssl.TLSVersion.TLSv1_3

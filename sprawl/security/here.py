@@ -1,7 +1,6 @@
-"""Which addresses are this machine's own.
+"""Detect whether a peer address belongs to this host.
 
-In: addresses as text, time. Out: whether a peer with such an address is on this host. Invariant: an address of
-another host is never taken for one of ours; the kernel drops what comes from outside with one of ours.
+This relies on the kernel dropping external packets that have a local source address.
 """
 
 import socket
@@ -17,7 +16,7 @@ _STALE_NS: Final = 5 * SECOND_NS
 
 
 def own_addresses() -> frozenset[str]:
-    """All addresses of all interfaces, as the system has them now; none where a sandbox keeps that from this process."""
+    """Return all interface addresses, or an empty set if a sandbox denies access to them."""
     families = {socket.AF_INET, socket.AF_INET6}
     try:
         interfaces = psutil.net_if_addrs()
@@ -32,7 +31,7 @@ def own_addresses() -> frozenset[str]:
 
 
 class Here:
-    """This host; its addresses are read again for one that is not among them, every five seconds at most."""
+    """A cache of this host's addresses, refreshed on a miss at most every five seconds."""
 
     def __init__(self, addresses: Callable[[], frozenset[str]] = own_addresses) -> None:
         self._read = addresses
@@ -49,7 +48,7 @@ class Here:
         return "127.0.0.1"
 
     def has(self, address: str, now_ns: int) -> bool:
-        """Whether ``address``, an IP address as a socket gives it, is this host's; not an empty one, as of a peer that has gone."""
+        """Return True if the IP address is local. A disconnected peer's empty address is not."""
         if not address:
             return False
         parsed = ip_address(address.partition("%")[0])

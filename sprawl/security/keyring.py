@@ -1,8 +1,8 @@
-"""The key ring of a cluster: several secrets while one is replaced by the next.
+"""Derive keys from the cluster secrets with HKDF (RFC 5869).
 
-In: secrets, the newest first. Out: keys for one purpose and context. Invariants: the first secret seals, all of them open, so a
-ring is rotated without downtime: add the new one at the end everywhere, then put it first everywhere, then take the old one out.
-Source: RFC 5869 (HKDF).
+The first secret protects outgoing data, and all secrets are accepted for incoming data. To rotate
+without downtime, complete each step on every node: append the new secret, move it to the front,
+then remove the old one.
 """
 
 from collections.abc import Sequence
@@ -12,21 +12,21 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 KEY_BYTES: Final = 32
-# Peers of one host speak the same format without a secret: their address is what lets them in.
+# Without a secret, local peers use the same wire format and are authorized by address.
 _NO_SECRET: Final = b"sprawl: peers of this host"
 
 
 class KeyRing:
-    """Secrets of one cluster; none: only peers of this host are let in, and ``is_secret`` is False."""
+    """The cluster secrets. With none, ``is_secret`` is False and only local peers may connect."""
 
     def __init__(self, secrets: Sequence[bytes] = ()) -> None:
         self.is_secret: Final = bool(secrets)
         self._secrets: Final = tuple(secrets) or (_NO_SECRET,)
 
     def derive(self, purpose: bytes, context: bytes = b"") -> tuple[bytes, ...]:
-        """A key of ``KEY_BYTES`` from each secret, the sealing one first.
+        """Derive a key of ``KEY_BYTES`` from each secret, starting with the primary key.
 
-        Another purpose or context gives others, and no key tells anything of the secret.
+        Keys for different purposes or contexts are independent and do not reveal the secret.
         """
         info = b"sprawl " + len(purpose).to_bytes(2) + purpose + context
         return tuple(
