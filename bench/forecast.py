@@ -34,8 +34,8 @@ import numpy as np
 
 from bench.peers.machine import describe
 from bench.peers.systems import ROOT
-from sprawl.predictor.choosing import choose, filled
 from sprawl.predictor.models import Floats
+from sprawl.predictor.selection import fill_gaps, select_forecaster
 
 ROW, TITLE, UNIT = "forecast", "error of a forecast, over that of the better simple rule", "ratio"
 RESULTS = ROOT / "perf" / "results"
@@ -160,18 +160,18 @@ Model = Callable[[Floats, Series], Said]
 
 
 def ours(known: Floats, series: Series) -> Said:
-    found = choose(known, series.steps, series.seasons)
-    middle = found.forecast(filled(known))
+    found = select_forecaster(known, series.steps, series.seasons)
+    middle = found.forecast(fill_gaps(known))
     return Said(middle, middle - found.below, middle + found.above)
 
 
 def newest(known: Floats, series: Series) -> Said:
-    return Said(np.full(series.steps, filled(known)[-1]))
+    return Said(np.full(series.steps, fill_gaps(known)[-1]))
 
 
 def season_before(known: Floats, series: Series) -> Said:
     season = series.seasons[0]
-    return Said(filled(known)[-season:][np.arange(series.steps) % season])
+    return Said(fill_gaps(known)[-season:][np.arange(series.steps) % season])
 
 
 def auto_ets(known: Floats, series: Series) -> Said:
@@ -179,7 +179,7 @@ def auto_ets(known: Floats, series: Series) -> Said:
 
     # It has no seasons above 24.
     season = series.seasons[0] if series.seasons[0] <= 24 else 1
-    said = AutoETS(season_length=season).forecast(filled(known), h=series.steps, level=[80])
+    said = AutoETS(season_length=season).forecast(fill_gaps(known), h=series.steps, level=[80])
     return Said(said["mean"], said["lo-80"], said["hi-80"])
 
 

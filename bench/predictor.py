@@ -31,10 +31,10 @@ from bench.peers.measure import check, load_command, run_load
 from bench.peers.process import Server, memory_bytes
 from bench.peers.systems import sprawl, sprawl_binary
 from sprawl.limits import PREDICTOR_MINUTES_COUNT
-from sprawl.predictor.keeping import SAMPLES, put
 from sprawl.predictor.models import Floats
 from sprawl.predictor.resources import RESOURCES
 from sprawl.predictor.samples import MINUTE, Samples
+from sprawl.predictor.storage import SAMPLES, write_atomically
 from sprawl.predictor.training import trained
 from sprawl.predictor.work import PredictorWork
 from sprawl.worker.work import Call
@@ -119,7 +119,7 @@ def node() -> Iterator[tuple[Server, int]]:
         with Server(launch, folder, 0):
             pass
         (predict,) = (folder / "data").rglob("predict")
-        put(predict / SAMPLES, history())
+        write_atomically(predict / SAMPLES, history())
         with Server(launch, folder, 0) as server:
             time.sleep(YOUNG_S)
             yield server, port

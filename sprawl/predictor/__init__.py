@@ -1,9 +1,8 @@
-"""The load predictor: it learns from the node's own load and forecasts the next hour.
+"""Forecast a node's load for the next hour, detect anomalies and recommend scaling.
 
-In: a sample of the load every second. Out: forecasts with a band, anomalies, advice. Invariants: nothing
-is invented, what was not measured is a gap; the node's own process keeps samples and decides, whatever
-needs numpy or onnxruntime runs in the worker process. Layer: below the log, above metrics and
-worker. Source: docs/design/predictor.md.
+The node process collects a sample every second and makes the decisions. Everything that needs numpy
+or onnxruntime runs in the worker process. Missing measurements are stored as gaps. See
+docs/design/predictor.md.
 """
 
 import os

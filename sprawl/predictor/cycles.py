@@ -1,8 +1,7 @@
-"""How busy each of many series will be soon: those that repeat themselves, whatever their period is.
+"""Predict the near-term peaks of periodic series with unknown periods.
 
-In: series at even steps, all of one length, NaN for gaps. Out: the peak of the next steps of each, 0 where the newest
-value says as much. Invariant: a period is believed only when it would have been clearly better than the
-newest value. Imported in the worker process only.
+The series are evenly spaced and of equal length, with NaN for gaps. A period is accepted only if it
+clearly beats the naive forecast. Imported only in the worker process.
 """
 
 from typing import Final
@@ -11,21 +10,21 @@ import numpy as np
 
 from sprawl.predictor.models import Floats
 
-# An error that is so much smaller than that of the newest value is no accident.
+# A period's error must be below this fraction of the naive forecast's error.
 _BETTER: Final = 0.6
 
 
 def peaks(series: Floats, steps: int) -> Floats:
-    """One peak for each row of ``series``, over the next ``steps`` values."""
+    """Return each row's peak over the next ``steps`` values, or 0 if the row is not periodic."""
     found = np.zeros(len(series))
     for at, whole in enumerate(series):
-        # What lies before the first value is not a gap.
+        # Leading NaNs precede the series and do not count as gaps.
         row = whole[np.isfinite(whole).argmax() :]
         length = len(row)
         half = length // 2
         if half <= steps:
             continue
-        # The newer half against what was there one step before, two steps, up to half of the series.
+        # Compare the newer half with the series at every lag up to half its length.
         earlier = np.lib.stride_tricks.sliding_window_view(row, half)[length - 2 * half : -1]
         errors = _means(np.abs(earlier - row[-half:]))[::-1]
         period = int(errors[steps:].argmin()) + steps + 1
@@ -35,7 +34,7 @@ def peaks(series: Floats, steps: int) -> Floats:
 
 
 def _means(rows: Floats) -> Floats:
-    """Of what is known in each row; infinite where that is less than half."""
+    """Return each row's mean ignoring gaps, or infinity if over half of the row is missing."""
     known = np.isfinite(rows)
     counts = known.sum(axis=1)
     sums = np.where(known, rows, 0).sum(axis=1)

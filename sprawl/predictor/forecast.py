@@ -1,7 +1,4 @@
-"""What a model says, and what is known about it.
-
-In: answers of the worker process. Out: plain values. Invariant: a step is one minute.
-"""
+"""Forecast results and model metadata. A forecast step is one minute."""
 
 from collections.abc import Mapping, Sequence
 from typing import Self
@@ -9,12 +6,12 @@ from typing import Self
 from msgspec import Struct
 
 
-class Learnt(Struct, frozen=True, kw_only=True):
-    """One model: ``points`` it was trained on, ``step_s`` seconds apart.
+class ModelInfo(Struct, frozen=True, kw_only=True):
+    """Metadata of a model trained on ``points`` samples spaced ``step_s`` seconds apart.
 
-    ``confidence`` is 0 to 1: the share of back-tested forecasts that were close, less for a short history.
-    ``error`` and ``naive_error`` are mean absolute errors of the back-test, of the model and of the newest
-    value taken for the next hour, over ``origins`` starts; 0 origins: nothing could be tried.
+    ``confidence`` is the fraction of backtest forecasts within tolerance, discounted for a short
+    history. ``error`` and ``naive_error`` are the mean absolute errors of the model and of the
+    last-value forecast over ``origins`` forecast origins. ``origins`` is 0 without a backtest.
     """
 
     model: str
@@ -27,31 +24,31 @@ class Learnt(Struct, frozen=True, kw_only=True):
     origins: int
 
     @classmethod
-    def read(cls, about: Mapping[str, str]) -> Self:
-        """From what the model carries."""
+    def read(cls, metadata: Mapping[str, str]) -> Self:
+        """Parse the metadata embedded in a model file."""
         return cls(
-            model=about["model"],
-            trained_ns=int(about["trained_ns"]),
-            step_s=int(about["step_s"]),
-            points=int(about["points"]),
-            confidence=float(about["confidence"]),
-            error=float(about["error"]),
-            naive_error=float(about["naive_error"]),
-            origins=int(about["origins"]),
+            model=metadata["model"],
+            trained_ns=int(metadata["trained_ns"]),
+            step_s=int(metadata["step_s"]),
+            points=int(metadata["points"]),
+            confidence=float(metadata["confidence"]),
+            error=float(metadata["error"]),
+            naive_error=float(metadata["naive_error"]),
+            origins=int(metadata["origins"]),
         )
 
 
 class Forecast(Struct, frozen=True, kw_only=True):
-    """The next hour of one resource, minute by minute, made at ``made_ns``."""
+    """A per-minute forecast of one resource for the hour after ``made_ns``."""
 
     resource: str
     made_ns: int
     values: Sequence[float]
     lower: Sequence[float]
     upper: Sequence[float]
-    learnt: Learnt
+    model_info: ModelInfo
 
     @property
     def peak(self) -> float:
-        """The highest value that is expected."""
+        """The highest forecast value."""
         return max(self.values)

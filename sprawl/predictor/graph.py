@@ -1,9 +1,10 @@
-"""A forecaster as an ONNX graph: the whole way from the newest values to the forecast and its band.
+"""Serialize a ``Forecaster`` as a self-contained ONNX model, and validate model files.
 
-In: a ``Forecaster``. Out: bytes of a model, and what they say of themselves. Invariants: opset and IR version are
-fixed, every constant lies inside, nothing is used that ``checked`` does not take. The onnx package would take longer to
-import than all models to train (ADR 0026); tests hold every kind of model against it. Imported in the worker process
-only. Sources: https://onnx.ai/onnx/operators, and onnx.proto for the numbers of fields.
+The opset and IR version are fixed. The protobuf is written directly because importing the onnx
+package takes longer than training all models; tests check every model kind against that package.
+Imported only in the worker process.
+
+References: https://onnx.ai/onnx/operators, and onnx.proto for field numbers.
 """
 
 import zlib
@@ -15,32 +16,32 @@ import numpy as np
 import numpy.typing as npt
 
 from sprawl.errors import ModelDamaged
-from sprawl.predictor.choosing import Forecaster
 from sprawl.predictor.models import Fitted
 from sprawl.predictor.protobuf import Value, field, fields
+from sprawl.predictor.selection import Forecaster
 
 OPSET: Final = 18
 IR_VERSION: Final = 10
 OPERATORS: Final = frozenset(
     {"Add", "Clip", "Exp", "Gather", "Log", "MatMul", "Max", "Mul", "ReduceMean", "Sub", "TopK"}
 )
-"""What our graphs are made of: a file with anything else is not ours."""
+"""The allowed operators. A model that uses any other is rejected."""
 
 INPUT: Final = "values"
 OUTPUTS: Final = ("forecast", "lower", "upper")
 
-# Numbers of fields, message by message.
-_IR_VERSION, _PRODUCER, _GRAPH, _OPSET, _ABOUT = 1, 2, 7, 8, 14
+# Field numbers of ModelProto, GraphProto, NodeProto and TensorProto, in that order.
+_IR_VERSION, _PRODUCER, _GRAPH, _OPSET, _METADATA = 1, 2, 7, 8, 14
 _NODE, _NAME, _CONSTANT, _INPUT, _OUTPUT = 1, 2, 5, 11, 12
 _NODE_INPUT, _NODE_OUTPUT, _OPERATOR, _ATTRIBUTE = 1, 2, 4, 5
 _DIMENSION, _KIND, _TENSOR_NAME, _RAW = 1, 2, 8, 9
-# Kinds of attributes and of values.
+# Attribute and tensor data types.
 _INTEGER: Final = 2
 _KINDS: Final = {"float64": 11, "int64": 7}
 
 
 class _Graph:
-    """Collects nodes and constants; every method gives the name of what it made."""
+    """A graph builder. Each method returns the name of the value it adds."""
 
     def __init__(self) -> None:
         self.nodes: list[bytes] = []
@@ -48,19 +49,19 @@ class _Graph:
 
     def constant(self, value: npt.ArrayLike, kind: npt.DTypeLike = np.float64) -> str:
         name = f"c{len(self.constants)}"
-        held = np.asarray(value, kind)
-        dimensions = b"".join(field(_DIMENSION, size) for size in held.shape)
+        tensor = np.asarray(value, kind)
+        dimensions = b"".join(field(_DIMENSION, size) for size in tensor.shape)
         self.constants.append(
             dimensions
-            + field(_KIND, _KINDS[held.dtype.name])
+            + field(_KIND, _KINDS[tensor.dtype.name])
             + field(_TENSOR_NAME, name)
-            + field(_RAW, held.astype(held.dtype.newbyteorder("<")).tobytes())
+            + field(_RAW, tensor.astype(tensor.dtype.newbyteorder("<")).tobytes())
         )
         return name
 
     def node(self, operator: str, *inputs: str, output: str = "", **attributes: int) -> str:
         name = output or f"n{len(self.nodes)}"
-        # The second output of TopK, which nobody looks at, must have a name.
+        # TopK's second output is unused but must be named.
         outputs = [name, f"{name}_places"] if operator == "TopK" else [name]
         parts = [field(_NODE_INPUT, each) for each in inputs]
         parts += [field(_NODE_OUTPUT, each) for each in outputs]
@@ -71,8 +72,10 @@ class _Graph:
         return name
 
 
-def written(forecaster: Forecaster, bounds: tuple[float, float], about: Mapping[str, str]) -> bytes:
-    """The model, its outputs held within ``bounds``; ``about`` becomes its metadata."""
+def serialize_model(
+    forecaster: Forecaster, bounds: tuple[float, float], metadata: Mapping[str, str]
+) -> bytes:
+    """Serialize an ONNX model with the given metadata and its outputs clipped to ``bounds``."""
     graph, steps = _Graph(), len(forecaster.below)
     total = _model(graph, forecaster.models[0], forecaster.length)
     for model in forecaster.models[1:]:
@@ -86,47 +89,47 @@ def written(forecaster: Forecaster, bounds: tuple[float, float], about: Mapping[
     body = [field(_NODE, node) for node in graph.nodes]
     body.append(field(_NAME, "forecast"))
     body += [field(_CONSTANT, constant) for constant in graph.constants]
-    body.append(field(_INPUT, _row(INPUT, forecaster.length)))
-    body += [field(_OUTPUT, _row(name, steps)) for name in OUTPUTS]
+    body.append(field(_INPUT, _value_info(INPUT, forecaster.length)))
+    body += [field(_OUTPUT, _value_info(name, steps)) for name in OUTPUTS]
     parts = [
         field(_IR_VERSION, IR_VERSION),
         field(_PRODUCER, "sprawl"),
         field(_GRAPH, b"".join(body)),
         field(_OPSET, field(1, "") + field(2, OPSET)),
     ]
-    parts += [_about(key, value) for key, value in about.items()]
-    return sealed(b"".join(parts))
+    parts += [_metadata_field(key, value) for key, value in metadata.items()]
+    return append_checksum(b"".join(parts))
 
 
-def sealed(body: bytes) -> bytes:
-    """A model with the checksum of all its bytes behind them, as the last of its metadata."""
-    return body + _about("crc32", f"{zlib.crc32(body):08x}")
+def append_checksum(body: bytes) -> bytes:
+    """Append the CRC32 of ``body`` as the model's last metadata entry."""
+    return body + _metadata_field("crc32", f"{zlib.crc32(body):08x}")
 
 
-def checked(data: bytes) -> Mapping[str, str]:
-    """What is written beside a model; ModelDamaged for one that we would not have written."""
-    body = data[: -len(sealed(b""))]
-    if data != sealed(body):
-        raise ModelDamaged("the model's checksum does not fit")
+def validate_model(data: bytes) -> Mapping[str, str]:
+    """Validate a model file and return its metadata. Raises ModelDamaged if it is invalid."""
+    body = data[: -len(append_checksum(b""))]
+    if data != append_checksum(body):
+        raise ModelDamaged("model checksum mismatch")
     try:
-        found = _by_number(body, {_IR_VERSION, _PRODUCER, _GRAPH, _OPSET, _ABOUT})
+        found = _by_number(body, {_IR_VERSION, _PRODUCER, _GRAPH, _OPSET, _METADATA})
         versions = [*found[_IR_VERSION], *map(_opset, found[_OPSET])]
         if versions != [IR_VERSION, OPSET]:
-            raise ModelDamaged(f"the model has IR version and opset {versions}")
+            raise ModelDamaged(f"unsupported model IR version and opset {versions}")
         for graph in found[_GRAPH]:
             _check_graph(_message(graph))
-        about = [dict(fields(_message(each))) for each in found[_ABOUT]]
-        return {_message(each[1]).decode(): _message(each[2]).decode() for each in about}
+        metadata = [dict(fields(_message(each))) for each in found[_METADATA]]
+        return {_message(each[1]).decode(): _message(each[2]).decode() for each in metadata}
     except (ValueError, KeyError, TypeError) as error:
-        raise ModelDamaged(f"this is no ONNX model of ours: {error}") from error
+        raise ModelDamaged(f"not a Sprawl ONNX model: {error}") from error
 
 
-def _about(key: str, value: str) -> bytes:
-    return field(_ABOUT, field(1, key) + field(2, value))
+def _metadata_field(key: str, value: str) -> bytes:
+    return field(_METADATA, field(1, key) + field(2, value))
 
 
 def _check_graph(data: bytes) -> None:
-    """Raises ModelDamaged for operators that ours do not have, and ValueError for data outside of the file."""
+    """Raise ModelDamaged for unsupported operators, or ValueError for external data."""
     graph = _by_number(data, {_NODE, _NAME, _CONSTANT, _INPUT, _OUTPUT})
     for constant in graph[_CONSTANT]:
         _by_number(_message(constant), {_DIMENSION, _KIND, _TENSOR_NAME, _RAW})
@@ -135,53 +138,53 @@ def _check_graph(data: bytes) -> None:
         for node in graph[_NODE]
     ]
     names = {_message(name).decode() for node in nodes for name in node[_OPERATOR]}
-    if foreign := names - OPERATORS:
-        raise ModelDamaged(f"the model has foreign operators: {', '.join(sorted(foreign))}")
+    if unsupported := names - OPERATORS:
+        raise ModelDamaged(f"unsupported model operators: {', '.join(sorted(unsupported))}")
 
 
 def _by_number(data: bytes, known: AbstractSet[int]) -> Mapping[int, list[Value]]:
-    """Every value of each field; ValueError where there are others."""
+    """Group a message's values by field number. Raises ValueError for an unknown field."""
     found: dict[int, list[Value]] = {number: [] for number in known}
     for number, value in fields(data):
         if number not in known:
-            raise ValueError(f"field {number} is none of ours")
+            raise ValueError(f"unexpected field {number}")
         found[number].append(value)
     return found
 
 
 def _opset(value: Value) -> Value:
-    """Its version; that of ONNX itself has no name."""
+    """Return the opset version for the default ONNX domain, or else the domain name."""
     named = dict(fields(_message(value)))
     return named[2] if named.get(1, b"") == b"" else named[1]
 
 
 def _message(value: Value) -> bytes:
     if isinstance(value, int):
-        raise TypeError("a number stands where a message should")
+        raise TypeError("expected a message, got an integer")
     return value
 
 
-def _row(name: str, length: int) -> bytes:
-    """What is said of an input or output: its name, and so many 64-bit floats."""
+def _value_info(name: str, length: int) -> bytes:
+    """Encode a graph input or output that is a float64 vector of ``length`` elements."""
     shape = field(1, field(1, length))
     return field(1, name) + field(2, field(1, field(1, _KINDS["float64"]) + field(2, shape)))
 
 
 def _model(graph: _Graph, model: Fitted, length: int) -> str:
-    """One model of the mean; ages become places in a window of ``length`` values."""
+    """Add one ensemble member, converting its ages to indices into ``length`` input values."""
     steps, lags = len(model.bias), len(model.weights)
-    values, offset = INPUT, model.rung.offset
+    values, offset = INPUT, model.candidate.offset
     if offset is not None:
         positive = graph.node("Max", values, graph.constant(0.0))
         values = graph.node("Log", graph.node("Add", positive, graph.constant(offset)))
-    places = length - 1 - np.arange(lags)
-    given = graph.node("Gather", values, graph.constant(places, np.int64))
+    indices = length - 1 - np.arange(lags)
+    given = graph.node("Gather", values, graph.constant(indices, np.int64))
     base = ""
     if len(model.ages):
-        places = length - 1 - model.ages
-        base = _middle(graph, values, places[:, :steps], model.rung.middle)
+        indices = length - 1 - model.ages
+        base = _middle(graph, values, indices[:, :steps], model.candidate.middle)
         given = graph.node(
-            "Sub", given, _middle(graph, values, places[:, steps:], model.rung.middle)
+            "Sub", given, _middle(graph, values, indices[:, steps:], model.candidate.middle)
         )
     found = graph.node("MatMul", given, graph.constant(model.weights))
     found = graph.node("Add", found, graph.constant(model.bias))
@@ -192,11 +195,11 @@ def _model(graph: _Graph, model: Fitted, length: int) -> str:
     return found
 
 
-def _middle(graph: _Graph, values: str, places: npt.NDArray[np.int64], middle: str) -> str:
-    """Mean or median over the rows of ``places``, of which a median has an odd number."""
-    cycles = graph.node("Gather", values, graph.constant(places, np.int64))
+def _middle(graph: _Graph, values: str, indices: npt.NDArray[np.int64], middle: str) -> str:
+    """Add a mean or median over the rows of ``indices``. A median needs an odd row count."""
+    cycles = graph.node("Gather", values, graph.constant(indices, np.int64))
     if middle == "mean":
         return graph.node("ReduceMean", cycles, graph.constant([0], np.int64), keepdims=0)
-    half = len(places) // 2
+    half = len(indices) // 2
     largest = graph.node("TopK", cycles, graph.constant([half + 1], np.int64), axis=0)
     return graph.node("Gather", largest, graph.constant(half, np.int64), axis=0)

@@ -1,9 +1,8 @@
-"""How far the log will grow ahead of what leaves it, within the next hour.
+"""Estimate the extra log space that the next hour's forecast load needs.
 
-In: the messages of each second and their bytes, forecasts. Out: ``ahead_bytes``. Invariants: a load that stays
-as it was is never ahead; nothing is expected before a message has shown what one weighs; what is copied from other
-nodes counts for nothing. Source: the room of a reservoir is the most by which what comes in is ahead of what goes out
-(Rippl 1883).
+The estimate is the peak cumulative excess of inflow over outflow, as in reservoir sizing (Rippl
+1883). It is zero for a steady load and until a message size has been observed. Data replicated from
+other nodes is not counted.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -12,36 +11,39 @@ from typing import Final
 
 from sprawl.predictor.samples import MINUTE
 
-# What a second takes away from what is known of the weight: a day is remembered, and its busy hours count most.
-_WEIGHT: Final = 1 / 86_400
-# What a batch takes in the log beside its records: an envelope and the head of a RecordBatch.
+# Per-second decay of the average message size: a traffic-weighted window of about one day.
+_DECAY: Final = 1 / 86_400
+# Per-batch overhead: the log entry header and the RecordBatch header.
 _BATCH_BYTES: Final = 64 + 61
 
 
 def appended_bytes(counters: Mapping[str, int]) -> int:
-    """What the messages that were published to this node take in its log, by the counters of its engine."""
+    """Return the log bytes used by messages published to this node, from engine counters."""
     return counters["message_bytes"] + _BATCH_BYTES * counters["batches"]
 
 
 class Growth:
-    """The log of one node; ``appended`` gives the bytes of all messages that were published to it."""
+    """A log growth estimator. ``appended`` returns the total bytes published to this node."""
 
     def __init__(self, appended: Callable[[], int]) -> None:
         self.ahead_bytes = 0.0
-        """The most by which the next hour is ahead of a steady load that brings as much as the last one."""
+        """Peak cumulative bytes by which the forecast exceeds the last hour's average rate."""
         self._appended: Final = appended
         self._seen_bytes = appended()
         self._bytes = self._messages = 0.0
 
     def add(self, messages: float) -> None:
-        """So many came in the second that has passed."""
+        """Record the number of messages received in the last second."""
         now_bytes = self._appended()
-        self._bytes += now_bytes - self._seen_bytes - _WEIGHT * self._bytes
-        self._messages += messages - _WEIGHT * self._messages
+        self._bytes += now_bytes - self._seen_bytes - _DECAY * self._bytes
+        self._messages += messages - _DECAY * self._messages
         self._seen_bytes = now_bytes
 
     def expect(self, rates: Sequence[float], usual: float) -> None:
-        """Messages a second, minute by minute from now on; ``usual`` is their mean in the last hour."""
+        """Update ``ahead_bytes`` from per-minute forecast rates and the last hour's mean rate.
+
+        Both ``rates`` and ``usual`` are in messages per second.
+        """
         ahead = max(accumulate(rate - usual for rate in rates))
-        weight = self._bytes / self._messages if self._messages else 0.0
-        self.ahead_bytes = max(ahead, 0.0) * MINUTE * weight
+        message_bytes = self._bytes / self._messages if self._messages else 0.0
+        self.ahead_bytes = max(ahead, 0.0) * MINUTE * message_bytes

@@ -1,8 +1,8 @@
-"""The predictor on the node's side: keeps samples, has models trained and asked in the worker process.
+"""Collect load samples in the node process, and delegate training and inference to the worker.
 
-In: a sample a second, questions. Out: forecasts. Invariants: nothing here computes more than a copy of a
-series; the worker process starts with the first question, or once there are minutes to learn from; a failed
-training leaves the model before in place; without a disk that writes, everything but the history works.
+The worker starts on the first request, or once there are enough per-minute samples to train on. If
+training fails, the previous model stays in use. If the disk is not writable, only persistence is
+lost.
 """
 
 import asyncio
@@ -31,29 +31,29 @@ from sprawl.limits import (
 from sprawl.metrics.registry import SystemSample
 from sprawl.predictor.advice import Advice
 from sprawl.predictor.anomalies import Anomaly, Detector
-from sprawl.predictor.forecast import Forecast, Learnt
+from sprawl.predictor.forecast import Forecast, ModelInfo
 from sprawl.predictor.growth import Growth
-from sprawl.predictor.keeping import SAMPLES, SLOTS, kept, kept_models, put
 from sprawl.predictor.resources import RESOURCES
 from sprawl.predictor.samples import MINUTE, SECOND, Samples
 from sprawl.predictor.scaling import Scaling
 from sprawl.predictor.slots import SlotForecasts
+from sprawl.predictor.storage import SAMPLES, SLOTS, read_if_exists, saved_models, write_atomically
 from sprawl.predictor.thresholds import PAIRS
 from sprawl.predictor.topics import TopicRates
 from sprawl.worker.host import BACKGROUND, URGENT, Worker
 from sprawl.worker.work import Answer
 
 WORK_MODULE: Final = "sprawl.predictor.work"
-"""What the worker process imports for it."""
+"""The module that provides the predictor's handlers in the worker process."""
 
-# Seconds after which a model of seconds is made anew for a question: it takes a millisecond.
-_YOUNG_S: Final = 5
+# Maximum age of a warm-up model, which trains on per-second samples in about a millisecond.
+_WARMUP_RETRAIN_S: Final = 5
 
 _log: Final = logging.getLogger("sprawl.predictor")
 
 
 class Predictor:
-    """The predictor of one node; ``folder`` is its own, ``now_ns`` node time."""
+    """A node's load predictor. It stores its files in ``folder``; ``now_ns`` returns node time."""
 
     def __init__(
         self,
@@ -78,28 +78,28 @@ class Predictor:
         self._worker = worker
         self._folder = folder
         self._now_ns = now_ns
-        self._learnt: dict[str, Learnt] = {}
-        self._kept_models: frozenset[str] = frozenset()
+        self._model_info: dict[str, ModelInfo] = {}
+        self._saved_models: frozenset[str] = frozenset()
         self._has_points = asyncio.Event()
         self._training = asyncio.Lock()
         self._points_count = 0
         self._failed: set[str] = set()
-        self._is_kept = True
+        self._last_save_ok = True
         self._is_restored = False
-        self._kept_ns = now_ns()
+        self._saved_ns = now_ns()
 
     @property
     def worker_pid(self) -> int | None:
-        """The worker process; None before it is needed."""
+        """The worker's process ID, or None if it is not running."""
         return self._worker.pid
 
     @property
     def trained(self) -> Mapping[str, bool]:
-        """Which resources have a model."""
-        return {name: name in self._learnt or name in self._kept_models for name in RESOURCES}
+        """Whether each resource has a model."""
+        return {name: name in self._model_info or name in self._saved_models for name in RESOURCES}
 
     def observe(self, sample: SystemSample) -> None:
-        """Takes the load of this second."""
+        """Record the current second's load."""
         values = {
             "cpu": sample.cpu_percent,
             "memory": sample.memory_ratio * 100,
@@ -108,154 +108,156 @@ class Predictor:
             "message_rate": sample.message_rate,
         }
         now_s = self._now_ns() // SECOND_NS
-        self._topics.look()
+        self._topics.poll()
         self.growth.add(sample.message_rate)
         if self.samples.add(now_s, values):
-            self._look_back(now_s)
+            self._detect_anomalies(now_s)
         self._points_count += 1
         if self._points_count == PREDICTOR_POINTS_MIN:
             self._has_points.set()
 
     async def advise(self) -> Mapping[str, Advice]:
-        """What follows from the forecasts, which are made anew once a minute; nothing before there are any.
+        """Return scaling advice, cached for a minute and empty until there are enough samples.
 
-        Unavailable when the worker process has no answer.
+        Raises Unavailable if the worker does not respond.
         """
         advisor = self.scaling.advisor
         if not self._has_points.is_set():
             return advisor.latest
         age_ns = min((self._now_ns() - a.made_ns for a in advisor.latest.values()), default=-1)
         if not 0 <= age_ns < MINUTE * SECOND_NS:
-            # Nothing is moved for a forecast that could not be made anew.
+            # Reset first, so that a stale estimate cannot trigger data moves if forecasting fails.
             self.growth.ahead_bytes = 0.0
             forecasts = {name: await self.forecast(name) for name in PAIRS}
             current = self.samples.newest()
             assert current is not None, "there is no forecast without samples"
-            advisor.look(forecasts, current, self._now_ns())
-            self._look_ahead(forecasts["message_rate"])
+            advisor.update(forecasts, current, self._now_ns())
+            self._update_growth(forecasts["message_rate"])
         return advisor.latest
 
     async def forecast(self, resource: str) -> Forecast:
-        """The next hour, from the samples up to now.
+        """Forecast the next hour of ``resource``.
 
-        Unavailable before there are three points, and when the worker process has no answer.
+        Raises Unavailable if there are fewer than three samples or the worker does not respond.
         """
         if not self._has_points.is_set():
             missing = PREDICTOR_POINTS_MIN - self._points_count
             raise Unavailable(
-                f"{self._points_count} points of {resource} are there, {PREDICTOR_POINTS_MIN} are needed",
+                f"need {PREDICTOR_POINTS_MIN} samples of {resource}, have {self._points_count}",
                 retry_after_s=missing + 1,
                 members={"points": self._points_count, "needed": PREDICTOR_POINTS_MIN},
             )
-        if self._is_too_young(resource):
+        if self._needs_training(resource):
             async with self._training:
-                # Whoever asked at the same time may have had it trained.
-                if self._is_too_young(resource):
-                    await self._learn(resource)
+                # A concurrent request may have trained the model already.
+                if self._needs_training(resource):
+                    await self._train_locked(resource)
         try:
-            return await self._ask(resource)
+            return await self._request_forecast(resource)
         except ModelDamaged as error:
-            _log.info("the model of %s is made anew: %s", resource, error.detail)
+            _log.info("Retraining the %s model: %s", resource, error.detail)
         await self.train(resource)
         try:
-            return await self._ask(resource)
+            return await self._request_forecast(resource)
         except ModelDamaged as error:
             raise Unavailable(f"{resource} cannot be forecast now: {error.detail}") from error
 
-    async def train(self, resource: str, lookback_s: int | None = None) -> Learnt:
-        """Learns from the samples, at most ``lookback_s`` back; the new model serves after return.
+    async def train(self, resource: str, lookback_s: int | None = None) -> ModelInfo:
+        """Train and activate a model, using at most the last ``lookback_s`` seconds of samples.
 
-        Conflict (``not_enough_points``) when there are too few, Unavailable when the worker process fails.
+        Raises Conflict (``not_enough_points``) with too few samples, or Unavailable if the worker
+        fails.
         """
         async with self._training:
-            return await self._learn(resource, lookback_s)
+            return await self._train_locked(resource, lookback_s)
 
     async def points(self, timeout_s: float) -> int:
-        """Waits until there are enough to train, at most so long; how many there are."""
+        """Wait up to ``timeout_s`` for enough samples to train, and return the sample count."""
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
                 await self._has_points.wait()
         return self._points_count
 
     async def run(self) -> None:
-        """Takes up what was kept, then learns and keeps on its own, until it is cancelled."""
+        """Restore the saved history, then run periodic maintenance until cancelled."""
         await self.restore()
         while True:
             await asyncio.sleep(MINUTE)
-            await self.look()
+            await self.tick()
 
-    async def look(self) -> None:
-        """What is due once a minute: keeps the samples, trains old models, renews the advice."""
+    async def tick(self) -> None:
+        """Save samples, retrain stale models and refresh the advice. Called once a minute."""
         now_ns = self._now_ns()
-        if not 0 <= now_ns - self._kept_ns < PREDICTOR_KEEP_S * SECOND_NS:
-            self._kept_ns = now_ns
-            await self.keep()
+        if not 0 <= now_ns - self._saved_ns < PREDICTOR_KEEP_S * SECOND_NS:
+            self._saved_ns = now_ns
+            await self.save()
         self._calibrate()
         if self._step_s() == MINUTE:
             for resource in RESOURCES:
                 await self._refresh(resource)
             with suppress(SprawlError):
-                # What is wrong with the models was told when they were trained.
+                # Model errors were already logged during training.
                 await self.advise()
         else:
-            # What was forecast before a gap says nothing about the time after it.
+            # A forecast made before a gap in the samples is no longer valid.
             self.growth.ahead_bytes = 0.0
 
     async def follow_thresholds(self) -> None:
-        """Takes up changes of the thresholds file, if there is one, until it is cancelled."""
+        """Watch the thresholds file, if one is configured, until cancelled."""
         await self.scaling.follow()
 
-    async def keep(self) -> None:
-        """Writes the samples; a disk that does not take them is told of once."""
+    async def save(self) -> None:
+        """Write the load history to disk. Consecutive failures are logged once."""
         try:
             for name, data in ((SAMPLES, self.samples.data()), (SLOTS, self.slots.data())):
-                await asyncio.to_thread(put, self._folder / name, data)
+                await asyncio.to_thread(write_atomically, self._folder / name, data)
         except OSError as error:
-            if self._is_kept:
-                _log.warning("the samples of the load are not kept: %s", error)
-            self._is_kept = False
+            if self._last_save_ok:
+                _log.warning("Failed to save the load history: %s", error)
+            self._last_save_ok = False
         else:
-            self._is_kept = True
+            self._last_save_ok = True
 
     async def stop(self) -> None:
-        """Keeps the samples, and ends the worker process.
+        """Save the load history and stop the worker.
 
-        Before ``restore`` has ended nothing is kept: it would replace what the life before has kept.
+        Saving is skipped until ``restore`` completes, to avoid overwriting the previous run's
+        history.
         """
         if self._is_restored:
-            await self.keep()
+            await self.save()
         await self._worker.stop()
 
-    async def _learn(self, resource: str, lookback_s: int | None = None) -> Learnt:
-        """Trains one model; one at a time, so that the worker process has room for others."""
-        answer = await self._call("predictor.train", resource, BACKGROUND, lookback_s)
-        about = msgspec.convert(answer.members, dict[str, str])
-        learnt = self._learnt[resource] = Learnt.read(about)
+    async def _train_locked(self, resource: str, lookback_s: int | None = None) -> ModelInfo:
+        """Train one model. The caller holds the training lock, which keeps worker threads free."""
+        response = await self._call("predictor.train", resource, BACKGROUND, lookback_s)
+        metadata = msgspec.convert(response.members, dict[str, str])
+        model_info = self._model_info[resource] = ModelInfo.read(metadata)
         self._failed.discard(resource)
-        _log.debug("model of %s: %s", resource, learnt)
-        return learnt
+        _log.debug("Trained the %s model: %s", resource, model_info)
+        return model_info
 
-    def _look_back(self, now_s: int) -> None:
-        """Holds the minute that has ended against what was usual."""
+    def _detect_anomalies(self, now_s: int) -> None:
+        """Check the minute that just ended for anomalies."""
         for name, detector in self._detectors.items():
             value = self.samples.series(name, MINUTE, now_s, 1)[0]
             known = None if math.isnan(value) else value
             found = detector.take(known, now_s * SECOND_NS)
             if found is not None:
-                self._tell(found, name)
+                self._report_anomaly(found, name)
         for found in self._topics.end_minute(now_s * SECOND_NS):
-            self._tell(found, f"{found.resource} of topic {found.topic}")
+            self._report_anomaly(found, f"{found.resource} of topic {found.topic}")
 
-    def _look_ahead(self, forecast: Forecast) -> None:
-        """Says how much room the next hour needs, where the forecast is sure enough to act on."""
+    def _update_growth(self, forecast: Forecast) -> None:
+        """Update the log growth estimate if the forecast's confidence is high enough."""
         now_s = self._now_ns() // SECOND_NS
         known = [v for v in self.samples.series("message_rate", MINUTE, now_s, 60) if v >= 0]
         least = self.scaling.thresholds.number("min_confidence_threshold")
-        if known and forecast.learnt.confidence >= least:
+        if known and forecast.model_info.confidence >= least:
             self.growth.expect(forecast.values, math.fsum(known) / len(known))
 
-    def _tell(self, found: Anomaly, what: str) -> None:
-        _log.warning("unusual %s: %s", what, found.reason)
+    def _report_anomaly(self, found: Anomaly, subject: str) -> None:
+        _log.warning("Anomaly in %s: %s", subject, found.reason)
         self.anomalies.append(found)
 
     def _calibrate(self) -> None:
@@ -265,71 +267,71 @@ class Predictor:
         self.scaling.calibrate(self.samples.series("network", SECOND, now_s, count))
 
     async def restore(self) -> None:
-        """Takes up what the life before has kept; of two files the one that is damaged begins anew."""
+        """Load the saved history. A corrupt file is skipped without affecting the other one."""
         with suppress(OSError):
-            # Samples are in the same folder, and say what is wrong with it.
-            self._kept_models = await asyncio.to_thread(kept_models, self._folder)
-        for name, room in ((SAMPLES, self.samples), (SLOTS, self.slots)):
+            # A problem with the directory is logged below, when the samples are read.
+            self._saved_models = await asyncio.to_thread(saved_models, self._folder)
+        for name, history in ((SAMPLES, self.samples), (SLOTS, self.slots)):
             try:
-                data = await asyncio.to_thread(kept, self._folder / name)
+                data = await asyncio.to_thread(read_if_exists, self._folder / name)
                 if data is not None:
-                    room.restore(data)
+                    history.restore(data)
             except (OSError, ValueError) as error:
-                _log.warning("the %s of the load begin anew: %s", name, error)
+                _log.warning("Ignoring the predictor's unreadable %s file: %s", name, error)
         self._is_restored = True
 
     async def _refresh(self, resource: str) -> None:
-        """Trains a model that is missing or old."""
-        learnt = self._learnt.get(resource)
+        """Train the model if it is missing or stale."""
+        model_info = self._model_info.get(resource)
         if (
-            learnt is not None
-            and learnt.step_s == MINUTE
-            and self._age_s(learnt) < PREDICTOR_RETRAIN_S
+            model_info is not None
+            and model_info.step_s == MINUTE
+            and self._age_s(model_info) < PREDICTOR_RETRAIN_S
         ):
             return
         try:
             await self.train(resource)
         except SprawlError as error:
             if resource not in self._failed and not self._worker.is_stopped:
-                _log.warning("no new model of %s: %s", resource, error.detail)
+                _log.warning("Failed to train the %s model: %s", resource, error.detail)
             self._failed.add(resource)
 
-    def _is_too_young(self, resource: str) -> bool:
-        """Whether there is no model, or one of seconds that would know more by now."""
-        learnt = self._learnt.get(resource)
-        if learnt is None:
-            return resource not in self._kept_models
-        if learnt.step_s == MINUTE:
+    def _needs_training(self, resource: str) -> bool:
+        """Return True if there is no model, or only an outdated warm-up model."""
+        model_info = self._model_info.get(resource)
+        if model_info is None:
+            return resource not in self._saved_models
+        if model_info.step_s == MINUTE:
             return False
-        return self._step_s() == MINUTE or self._age_s(learnt) >= _YOUNG_S
+        return self._step_s() == MINUTE or self._age_s(model_info) >= _WARMUP_RETRAIN_S
 
-    def _age_s(self, learnt: Learnt) -> float:
-        return abs(self._now_ns() - learnt.trained_ns) / SECOND_NS
+    def _age_s(self, model_info: ModelInfo) -> float:
+        return abs(self._now_ns() - model_info.trained_ns) / SECOND_NS
 
     def _step_s(self) -> int:
-        """Minutes once the last hour has enough of them, seconds before."""
+        """Return MINUTE if the last hour has enough per-minute samples, otherwise SECOND."""
         now_s = self._now_ns() // SECOND_NS
         last_hour = self.samples.series("cpu", MINUTE, now_s, 60)
         return MINUTE if _known_count(last_hour) >= PREDICTOR_MINUTES_MIN else SECOND
 
-    async def _ask(self, resource: str) -> Forecast:
-        answer = await self._call("predictor.forecast", resource, URGENT)
-        said = msgspec.convert(answer.members, _Said)
-        learnt = self._learnt[resource] = Learnt.read(said.about)
+    async def _request_forecast(self, resource: str) -> Forecast:
+        response = await self._call("predictor.forecast", resource, URGENT)
+        result = msgspec.convert(response.members, _ForecastResponse)
+        model_info = self._model_info[resource] = ModelInfo.read(result.metadata)
         return Forecast(
             resource=resource,
             made_ns=self._now_ns(),
-            values=said.forecast,
-            lower=said.lower,
-            upper=said.upper,
-            learnt=learnt,
+            values=result.forecast,
+            lower=result.lower,
+            upper=result.upper,
+            model_info=model_info,
         )
 
     async def _call(
         self, name: str, resource: str, urgency: int, lookback_s: int | None = None
     ) -> Answer:
         now_ns, step_s = self._now_ns(), self._step_s()
-        # The second that has begun counts: three points are there after three samples.
+        # Include the current second, so that three samples yield three points.
         end_s = now_ns // SECOND_NS + (1 if step_s == SECOND else 0)
         count = None if lookback_s is None else max(lookback_s // step_s, PREDICTOR_POINTS_MIN)
         series = self.samples.series(resource, step_s, end_s, count)
@@ -340,7 +342,7 @@ class Predictor:
             "now_ns": now_ns,
         }
         timeout_s = PREDICTOR_TRAIN_TIMEOUT_S if urgency else PREDICTOR_FORECAST_TIMEOUT_S
-        ask = partial(
+        send = partial(
             self._worker.call,
             name,
             members,
@@ -350,23 +352,24 @@ class Predictor:
         )
         try:
             try:
-                return await ask()
+                return await send()
             except WorkerLost:
-                # It may have ended to begin anew with more time, and what was asked may happen twice.
-                return await ask()
+                # The worker may have restarted at a higher priority. These requests are safe to
+                # retry.
+                return await send()
         except ModelDamaged:
             raise
         except SprawlError as error:
             if error.status:
                 raise
-            raise Unavailable(f"the predictor has no answer: {error.detail}") from error
+            raise Unavailable(f"the predictor is unavailable: {error.detail}") from error
 
 
-class _Said(msgspec.Struct, frozen=True):
+class _ForecastResponse(msgspec.Struct, frozen=True):
     forecast: list[float]
     lower: list[float]
     upper: list[float]
-    about: dict[str, str]
+    metadata: dict[str, str]
 
 
 def _known_count(series: Sequence[float]) -> int:

@@ -1,7 +1,6 @@
-"""The few bytes of Protocol Buffers that a model file is made of.
+"""A minimal Protocol Buffers codec for model files: varint and length-delimited fields only.
 
-In: numbers of fields with their values. Out: bytes, and the way back. Invariant: what does not hold together raises
-ValueError, and nothing is evaluated. Source: https://protobuf.dev/programming-guides/encoding.
+Reference: https://protobuf.dev/programming-guides/encoding.
 """
 
 from collections.abc import Iterator
@@ -11,12 +10,12 @@ Value = int | bytes
 
 _VARINT: Final = 0
 _BYTES: Final = 2
-# Bits of a number above which it is none.
+# Maximum width of a varint.
 _BITS_MAX: Final = 64
 
 
 def field(number: int, value: int | str | bytes) -> bytes:
-    """One field: an integer from 0 on, a text, or bytes, which may be a message of its own."""
+    """Encode a field holding a non-negative integer, a string, bytes or an encoded message."""
     if isinstance(value, int):
         return _varint(number << 3 | _VARINT) + _varint(value)
     data = value.encode() if isinstance(value, str) else value
@@ -24,7 +23,7 @@ def field(number: int, value: int | str | bytes) -> bytes:
 
 
 def fields(data: bytes) -> Iterator[tuple[int, Value]]:
-    """The fields of a message in their order; ValueError for what is none, or has values of other kinds."""
+    """Yield (field number, value) pairs. Raises ValueError for malformed or unsupported fields."""
     at = 0
     while at < len(data):
         key, at = _read_varint(data, at)
@@ -35,7 +34,7 @@ def fields(data: bytes) -> Iterator[tuple[int, Value]]:
             yield key >> 3, data[at : at + value]
             at += value
         else:
-            raise ValueError(f"byte {at} is no field of a model")
+            raise ValueError(f"truncated or unsupported protobuf field at byte {at}")
 
 
 def _varint(value: int) -> bytes:
@@ -56,4 +55,4 @@ def _read_varint(data: bytes, at: int) -> tuple[int, int]:
         at, shift = at + 1, shift + 7
         if byte < 0x80:
             return value, at
-    raise ValueError(f"the number before byte {at} does not end")
+    raise ValueError(f"unterminated varint before byte {at}")

@@ -1,7 +1,4 @@
-"""What is forecast, in which unit, and between which bounds it can lie.
-
-In: nothing. Out: ``RESOURCES``. Invariant: the order is that of the samples in memory and on disk.
-"""
+"""The resources that are forecast. Their order defines the sample layout in memory and on disk."""
 
 from collections.abc import Mapping
 from types import MappingProxyType
@@ -11,10 +8,10 @@ from msgspec import Struct
 
 
 class Resource(Struct, frozen=True):
-    """``highest`` is None where there is no bound; a forecast that is off by ``tolerance`` was close.
+    """A resource's unit, upper bound (``highest``, None if unbounded) and tolerances.
 
-    The tolerance of a rate is a share of its mean, that of a percentage is in points. What differs from what is
-    expected by less than ``least`` and a ``share`` of it is no anomaly, however calm the load was.
+    A forecast within ``tolerance`` counts as accurate. It is a fraction of the mean for rates, and
+    in points for percentages. Deviations below ``least + share * expected`` are never anomalies.
     """
 
     name: str
@@ -34,4 +31,4 @@ _ALL: Final = (
 )
 
 RESOURCES: Final[Mapping[str, Resource]] = MappingProxyType({row.name: row for row in _ALL})
-"""Every resource by its name."""
+"""Resources by name."""

@@ -1,7 +1,6 @@
-"""Thresholds and advice of one node: the file, the machine, and the advisor together.
+"""Configure the scaling advisor from settings, detected capacity and the thresholds file.
 
-In: settings, a file of thresholds, forecasts. Out: advice, thresholds. Invariants: a file that cannot be used
-changes nothing and is told of; it is read again when it has changed.
+The file is reloaded when it changes. An invalid file is logged and ignored.
 """
 
 import asyncio
@@ -26,7 +25,7 @@ _MEGABYTE: Final = 1_000_000
 
 
 class Scaling:
-    """``file`` is None when none was named; it is looked at every ``reload_s`` seconds."""
+    """A node's thresholds and advisor. The optional ``file`` is polled every ``reload_s``."""
 
     def __init__(
         self,
@@ -37,54 +36,57 @@ class Scaling:
         reload_s: float,
         now_ns: Callable[[], int],
     ) -> None:
-        found = detected()
+        found = detect_capacity()
         self._has_network_speed = "max_network_mb" in found
         self.thresholds: Final = Thresholds({**found, **given}, source, now_ns())
         self.advisor: Final = Advisor(self.thresholds)
         self._file = file
         self._reload_s = reload_s
         self._now_ns = now_ns
-        self._seen: tuple[int, int] | None = None
+        self._loaded_version: tuple[int, int] | None = None
 
     async def reload(self) -> None:
-        """Reads the file now. NotFound without one, InvalidRequest when it cannot be used."""
+        """Reload the file. Raises NotFound if it is missing, or InvalidRequest if invalid."""
         if self._file is None:
-            raise NotFound("there is no thresholds file: name one with SPRAWL_AI_CONFIG_FILE")
+            raise NotFound("no thresholds file is configured; set SPRAWL_AI_CONFIG_FILE")
         try:
-            self._seen, data = await asyncio.to_thread(_read, self._file)
+            self._loaded_version, data = await asyncio.to_thread(_read, self._file)
         except FileNotFoundError as error:
-            raise NotFound(f"the thresholds file {self._file} is not there") from error
+            raise NotFound(f"thresholds file {self._file} does not exist") from error
         except OSError as error:
             raise Unavailable(f"{self._file} cannot be read: {error.strerror}") from error
         try:
-            members = orjson.loads(decode_file(data))
+            fields = orjson.loads(decode_file(data))
         except (orjson.JSONDecodeError, UnicodeDecodeError) as error:
             raise InvalidRequest(f"{self._file}: {error}", code="bad_json") from error
-        if not isinstance(members, dict):
-            raise InvalidRequest(f"{self._file} holds no JSON object", code="bad_json")
-        for name in self.thresholds.take_file(members, self._now_ns()):
+        if not isinstance(fields, dict):
+            raise InvalidRequest(f"{self._file} must contain a JSON object", code="bad_json")
+        for name in self.thresholds.apply_file(fields, self._now_ns()):
             _log.warning("%s: unknown threshold %s has no effect", self._file, name[:64])
 
     async def follow(self) -> None:
-        """Reads the file whenever it has changed, until it is cancelled."""
+        """Reload the file whenever it changes, until cancelled."""
         if self._file is None:
             return
-        told = ""
+        last_error = ""
         while True:
             try:
-                if await asyncio.to_thread(_state, self._file) != self._seen or self._seen is None:
+                if (
+                    await asyncio.to_thread(_file_version, self._file) != self._loaded_version
+                    or self._loaded_version is None
+                ):
                     await self.reload()
-                    told = ""
+                    last_error = ""
             except SprawlError as error:
-                if error.detail != told:
-                    _log.warning("the thresholds stay as they are: %s", error.detail)
-                told = error.detail
+                if error.detail != last_error:
+                    _log.warning("Reload failed; keeping the current thresholds: %s", error.detail)
+                last_error = error.detail
             await asyncio.sleep(self._reload_s)
 
     def calibrate(self, network: Sequence[float]) -> None:
-        """Where the machine does not say how fast its network is: bytes/s of the last seconds.
+        """Estimate network capacity from recent bytes/s samples if the link speed is unknown.
 
-        The highest rate is taken for ``network_fallback_ratio`` of what there is.
+        The peak rate is assumed to be ``network_fallback_ratio`` of the capacity.
         """
         if self._has_network_speed:
             return
@@ -93,8 +95,8 @@ class Scaling:
         self.thresholds.detect("max_network_mb", max(highest / ratio / _MEGABYTE, 1.0))
 
 
-def detected() -> dict[str, Value]:
-    """What the machine says about itself; nothing about a network that does not tell its speed."""
+def detect_capacity() -> dict[str, Value]:
+    """Return the CPU and memory capacity, and the link speed if an interface reports one."""
     capacity = Capacity()
     found: dict[str, Value] = {
         "max_cpu_cores": math.ceil(capacity.cpu_cores()),
@@ -106,8 +108,8 @@ def detected() -> dict[str, Value]:
     return found
 
 
-def _state(path: Path) -> tuple[int, int] | None:
-    """What changes when the file does; None when it is not there."""
+def _file_version(path: Path) -> tuple[int, int] | None:
+    """Return the file's (mtime, size), or None if it is inaccessible."""
     try:
         found = path.stat()
     except OSError:
@@ -120,4 +122,4 @@ def _read(path: Path) -> tuple[tuple[int, int] | None, bytes]:
         data = file.read(SETTINGS_FILE_BYTES_MAX + 1)
     if len(data) > SETTINGS_FILE_BYTES_MAX:
         raise InvalidRequest(f"{path} exceeds settings_file_bytes_max {SETTINGS_FILE_BYTES_MAX}")
-    return _state(path), data
+    return _file_version(path), data

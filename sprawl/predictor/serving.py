@@ -1,8 +1,7 @@
-"""Model files: written whole, checked before they are run, run by one thread.
+"""Save, validate and run ONNX models.
 
-In: bytes of a model, a folder. Out: ``Served`` models. Invariants: a file is replaced by renaming, so
-the one before stays until the new one is durable; nothing is run that is too large, has another checksum
-or version, an operator that ours do not have, or data outside of itself. Imported in the worker process only.
+A model's size, checksum, versions and operators are checked before it runs, and external data is
+rejected. Inference is single-threaded. Imported only in the worker process.
 """
 
 from collections.abc import Mapping
@@ -14,16 +13,16 @@ import onnxruntime
 
 from sprawl.errors import DiskFull, ModelDamaged
 from sprawl.limits import PREDICTOR_MODEL_BYTES_MAX
-from sprawl.predictor.graph import INPUT, OUTPUTS, checked
-from sprawl.predictor.keeping import put
+from sprawl.predictor.graph import INPUT, OUTPUTS, validate_model
 from sprawl.predictor.models import Floats
+from sprawl.predictor.storage import write_atomically
 
 
 class Served:
-    """One model that runs; ``about`` is what was written beside it."""
+    """A validated model with its inference session and metadata."""
 
     def __init__(self, data: bytes) -> None:
-        self.about: Final[Mapping[str, str]] = checked(data)
+        self.metadata: Final[Mapping[str, str]] = validate_model(data)
         options = onnxruntime.SessionOptions()
         options.intra_op_num_threads = options.inter_op_num_threads = 1
         options.log_severity_level = 3
@@ -33,23 +32,23 @@ class Served:
         self.length: Final[int] = self._session.get_inputs()[0].shape[0]
 
     def forecast(self, values: Floats) -> tuple[Floats, Floats, Floats]:
-        """Forecast, lower and upper end of the band by step, from at least ``length`` values.
+        """Return the per-step forecast and its lower and upper bounds.
 
-        ModelDamaged where the model cannot say it.
+        Requires at least ``length`` values. Raises ModelDamaged if inference fails.
         """
         newest = np.ascontiguousarray(values[-self.length :], dtype=np.float64)
         try:
             middle, lower, upper = self._session.run(OUTPUTS, {INPUT: newest})
-        except Exception as error:  # errors of onnxruntime have no class in common
-            raise ModelDamaged(f"the model does not run: {error}") from error
+        except Exception as error:  # onnxruntime errors have no common base class
+            raise ModelDamaged(f"model inference failed: {error}") from error
         if not np.isfinite([middle, lower, upper]).all():
-            # There is no logarithm of a silence.
-            raise ModelDamaged("the model was not learnt from such values")
+            # For example, a log-transformed model received a zero.
+            raise ModelDamaged("the input is outside the range the model was trained on")
         return middle, lower, upper
 
 
 def load(path: Path) -> Served:
-    """The model in a file of ours; ModelDamaged for anything else."""
+    """Load a model file. Raises ModelDamaged if it is unreadable or invalid."""
     try:
         if path.stat().st_size > PREDICTOR_MODEL_BYTES_MAX:
             raise ModelDamaged(
@@ -60,14 +59,14 @@ def load(path: Path) -> Served:
         raise
     except OSError as error:
         raise ModelDamaged(f"{path} cannot be read: {error.strerror}") from error
-    except Exception as error:  # errors of onnxruntime have no class in common
+    except Exception as error:  # onnxruntime errors have no common base class
         raise ModelDamaged(f"{path} cannot be run: {error}") from error
 
 
 def save(path: Path, data: bytes) -> None:
-    """Replaces the file whole. DiskFull when there is no room or no right."""
+    """Replace a model file atomically. Raises DiskFull on any write error."""
     assert len(data) <= PREDICTOR_MODEL_BYTES_MAX
     try:
-        put(path, data)
+        write_atomically(path, data)
     except OSError as error:
         raise DiskFull(f"the model {path} cannot be written: {error.strerror}") from error

@@ -1,8 +1,7 @@
-"""When advice says to scale: the thresholds, where each value came from, and who goes before whom.
+"""Validate and merge scaling thresholds.
 
-In: settings, the members of a JSON file, the members of a request. Out: values. Invariants: a change is taken as
-a whole or not at all, and every violation is named; what was set over the API goes before the file, that before
-the environment, that before the defaults. Names are taken and shown in both casings. Reads no file.
+Precedence, highest first: API, file, environment, defaults. An update is atomic, and its error
+lists every violation. Names are accepted in both snake_case and CamelCase.
 """
 
 from collections.abc import Iterator, Mapping
@@ -17,9 +16,9 @@ Value = float | int | bool | str
 
 
 class Row(Struct, frozen=True):
-    """One threshold: its names, what is taken, and its default.
+    """A threshold's names, default and valid range.
 
-    ``high`` None: no bound above; ``is_open``: the bound below is not taken itself.
+    ``high`` is None if there is no upper bound. ``is_open`` makes the lower bound exclusive.
     """
 
     name: str
@@ -30,7 +29,7 @@ class Row(Struct, frozen=True):
     is_open: bool = False
 
     def violation(self, value: object) -> str | None:
-        """Why ``value`` cannot be taken."""
+        """Return the validation error for ``value``, or None if it is valid."""
         if isinstance(self.default, bool):
             return None if isinstance(value, bool) else f"{self.name} must be true or false"
         if isinstance(self.default, str):
@@ -70,7 +69,7 @@ _ROWS: Final = (
 )
 
 ROWS: Final[Mapping[str, Row]] = MappingProxyType({row.name: row for row in _ROWS})
-"""Every threshold that can be set, by its name."""
+"""Configurable thresholds by name."""
 
 PAIRS: Final[Mapping[str, tuple[str, str]]] = MappingProxyType(
     {
@@ -80,7 +79,7 @@ PAIRS: Final[Mapping[str, tuple[str, str]]] = MappingProxyType(
         "network": ("network_scale_up_threshold", "network_scale_down_threshold"),
     }
 )
-"""Resource → its thresholds up and down; that of the network is in percent of ``max_network_mb``."""
+"""Scale-up and scale-down threshold names. Network values are percentages of ``max_network_mb``."""
 
 _PROFILED: Final = (
     *PAIRS["cpu"], *PAIRS["memory"], *PAIRS["message_rate"],
@@ -100,37 +99,37 @@ PROFILES: Final[Mapping[str, Mapping[str, float]]] = MappingProxyType(
         ),
     }
 )
-"""What choosing a profile sets."""
+"""The threshold values that each profile sets."""
 
-_SHOWN_ONLY: Final = {
+_READ_ONLY: Final = {
     "WorkloadProfiles": "workload_profiles",
     "LastConfigSource": "last_config_source",
     "LastUpdated": "last_updated",
 }
-_NAMES: Final = {row.camel: row.name for row in _ROWS} | _SHOWN_ONLY
+_NAMES: Final = {row.camel: row.name for row in _ROWS} | _READ_ONLY
 
 
 class Thresholds:
-    """The thresholds of one node.
+    """A node's effective thresholds.
 
-    ``given`` are settings and what was detected, ``source`` where the most of them are from.
+    ``given`` holds the configured and detected values, and ``source`` names their main origin.
     """
 
     def __init__(self, given: Mapping[str, Value], source: str, now_ns: int) -> None:
-        self._given = {name: row.default for name, row in ROWS.items()} | dict(given)
+        self._base = {name: row.default for name, row in ROWS.items()} | dict(given)
         self._file: Mapping[str, Value] = {}
         self._api: Mapping[str, Value] = {}
         self.values: Mapping[str, Value] = {}
-        self._take(self._given)
+        self._apply(self._base)
         self.source = source
         self.updated_ns = now_ns
 
     def number(self, name: str) -> float:
-        """One that is a number."""
+        """Return a numeric threshold."""
         return float(self.values[name])
 
-    def shown(self, updated: str, *, both_casings: bool) -> dict[str, object]:
-        """As answers have them; ``updated`` is the time of the last change."""
+    def to_response(self, updated: str, *, both_casings: bool) -> dict[str, object]:
+        """Return the API representation. ``updated`` is the formatted time of the last change."""
         values: dict[str, object] = {
             **self.values,
             "workload_profiles": {name: dict(values) for name, values in PROFILES.items()},
@@ -139,31 +138,31 @@ class Thresholds:
         }
         if not both_casings:
             return values
-        camel = {name: shown for shown, name in _NAMES.items()}
+        camel = {name: to_response for to_response, name in _NAMES.items()}
         return {key: value for name, value in values.items() for key in (camel[name], name)}
 
     def change(self, members: Mapping[str, object], now_ns: int) -> None:
-        """Sets some over the API; InvalidRequest with every violation, and then none is set."""
+        """Apply an API update atomically. Raises InvalidRequest listing every violation."""
         api = {**self._api, **_read(members)}
-        self._take(self._given, self._file, api)
+        self._apply(self._base, self._file, api)
         self._api = api
         self.source, self.updated_ns = "api", now_ns
 
-    def take_file(self, members: Mapping[str, object], now_ns: int) -> list[str]:
-        """Replaces what the file said before; gives the names it has that nobody knows."""
+    def apply_file(self, members: Mapping[str, object], now_ns: int) -> list[str]:
+        """Replace the values from the thresholds file, and return any unknown names in it."""
         found = _read(members)
-        self._take(self._given, found, self._api)
+        self._apply(self._base, found, self._api)
         if found != self._file:
             self._file = found
             self.source, self.updated_ns = "file", now_ns
         return sorted(members.keys() - _NAMES.keys() - set(_NAMES.values()))
 
     def detect(self, name: str, value: Value) -> None:
-        """Sets what was found out about the machine; whoever set it goes before."""
-        self._given[name] = value
-        self._take(self._given, self._file, self._api)
+        """Set a detected value. Values from the file or the API take precedence."""
+        self._base[name] = value
+        self._apply(self._base, self._file, self._api)
 
-    def _take(self, *layers: Mapping[str, Value]) -> None:
+    def _apply(self, *layers: Mapping[str, Value]) -> None:
         merged = {name: value for layer in layers for name, value in layer.items()}
         if violations := [*_violations(merged)]:
             raise InvalidRequest(
@@ -173,12 +172,12 @@ class Thresholds:
 
 
 def _read(members: Mapping[str, object]) -> dict[str, Value]:
-    """What can be set of ``members``, by one casing; a profile first, so that single values go before it."""
+    """Return the writable fields by snake_case name. Explicit values override the profile's."""
     named = {_NAMES.get(name, name): value for name, value in members.items()}
     found = {name: value for name, value in named.items() if name in ROWS}
     profile = found.get("current_profile")
     values = PROFILES.get(profile, {}) if isinstance(profile, str) else {}
-    return {**values, **found}  # type: ignore[dict-item] # checked before they are taken
+    return {**values, **found}  # type: ignore[dict-item] # validated in _apply
 
 
 def _typed(row: Row, value: Value) -> Value:
@@ -186,12 +185,12 @@ def _typed(row: Row, value: Value) -> Value:
 
 
 def _violations(values: Mapping[str, object]) -> Iterator[str]:
-    is_sound = True
+    is_valid = True
     for name, row in ROWS.items():
         if problem := row.violation(values[name]):
-            is_sound = False
+            is_valid = False
             yield problem
-    if not is_sound:
+    if not is_valid:
         return
     if values["current_profile"] not in PROFILES:
         yield f"current_profile must be one of {', '.join(PROFILES)}"

@@ -1,8 +1,7 @@
-"""What is unusual about single topics.
+"""Detect anomalies in the message rates of the busiest topics, at no cost to the publish path.
 
-In: once a second, which topics got most messages; the end of each minute. Out: anomalies of their rates. Invariants: the
-busiest topics are watched, a bounded number; one that falls silent stays until another needs its place, since its
-silence may be what somebody has to know; publishes cost nothing for it.
+The number of watched topics is bounded. An idle topic stays watched until a busier one displaces
+it, because the drop in traffic may itself be an anomaly.
 """
 
 from collections import Counter
@@ -15,50 +14,53 @@ from sprawl.limits import PREDICTOR_LOOKS_MAX, PREDICTOR_TOPICS_MAX
 from sprawl.predictor.anomalies import Anomaly, Detector
 from sprawl.predictor.samples import MINUTE
 
-# A difference below so many messages a second, or half of what was expected, is never unusual.
-_LEAST: Final = 10.0
-_SHARE: Final = 0.5
-# What one minute adds to the level of a topic: an hour is remembered.
+# Ignore deviations below this many messages per second plus this fraction of the expected rate.
+_DEVIATION_MIN: Final = 10.0
+_RELATIVE_DEVIATION_MIN: Final = 0.5
+# Per-minute smoothing factor of a topic's level, for a window of about an hour.
 _WEIGHT: Final = 1 / 60
 
 
-class Busy(Protocol):
-    """What knows the newest messages."""
+class TopicActivity(Protocol):
+    """A source of recent per-topic message counts."""
 
     def busiest(
         self, since: int, looks_max: int, count_max: int, watched: Sequence[str]
     ) -> tuple[list[tuple[str, int]], int]:
-        """Watched topics that are still here, then those with most records from a log position on; where to go on."""
+        """Return per-topic record counts from log position ``since``, and the next position.
+
+        Watched topics that are still local come first, followed by the busiest others.
+        """
 
 
 class _Watched(Struct):
     detector: Detector
     level: float
-    """Messages a second, the newest hour counting most."""
+    """Moving average of messages per second."""
 
 
 class TopicRates:
     """Watches the busiest topics of one node."""
 
-    def __init__(self, log: Busy) -> None:
+    def __init__(self, log: TopicActivity) -> None:
         self._log = log
         self._since = 0
         self._counts: Counter[str] = Counter()
         self._watched: dict[str, _Watched] = {}
 
-    def look(self) -> None:
-        """Counts what came since the last look; once a second."""
+    def poll(self) -> None:
+        """Count the messages since the previous call. Called once a second."""
         found, self._since = self._log.busiest(
             self._since, PREDICTOR_LOOKS_MAX, PREDICTOR_TOPICS_MAX, list(self._watched)
         )
         counts = dict(found)
         self._counts.update(counts)
-        # One that was deleted, or has another leader, has not fallen silent.
+        # Stop watching topics that were deleted or changed leader; they are not anomalies.
         for name in self._watched.keys() - counts.keys():
             del self._watched[name], self._counts[name]
 
     def end_minute(self, at_ns: int) -> Iterator[Anomaly]:
-        """Holds the minute that has ended against what was usual for each topic."""
+        """Yield each topic's anomaly, if any, for the minute that just ended."""
         rates = {name: count / MINUTE for name, count in self._counts.items()}
         self._counts.clear()
         for name, rate in sorted(rates.items(), key=lambda found: -found[1]):
@@ -71,12 +73,14 @@ class TopicRates:
                 yield found
 
     def _watch(self, name: str, rate: float) -> bool:
-        """Gives a topic a place, that of one half as busy if need be; False where there is none."""
+        """Start watching a topic, evicting one at most half as busy. Return False if full."""
         if len(self._watched) >= PREDICTOR_TOPICS_MAX:
             least = min(self._watched, key=lambda other: self._watched[other].level)
             if 2 * self._watched[least].level > rate:
                 return False
             del self._watched[least]
-        detector = Detector("message_rate", least=_LEAST, share=_SHARE, topic=name)
+        detector = Detector(
+            "message_rate", least=_DEVIATION_MIN, share=_RELATIVE_DEVIATION_MIN, topic=name
+        )
         self._watched[name] = _Watched(detector, rate)
         return True

@@ -1,7 +1,7 @@
-"""From a series of a resource to the bytes of its model.
+"""Train an ONNX model from an evenly spaced series.
 
-In: values at even steps. Out: an ONNX model with what is known about it. Invariant: the model steps by
-minutes, whatever the series does. Imported in the worker process only.
+The model forecasts in one-minute steps at any input resolution. Imported only in the worker
+process.
 """
 
 from collections.abc import Callable, Sequence
@@ -10,10 +10,10 @@ import numpy as np
 
 from sprawl.errors import Conflict
 from sprawl.limits import PREDICTOR_POINTS_MIN, PREDICTOR_STEPS_COUNT
-from sprawl.predictor.choosing import begin, choose
-from sprawl.predictor.graph import written
+from sprawl.predictor.graph import serialize_model
 from sprawl.predictor.models import Floats
 from sprawl.predictor.resources import RESOURCES
+from sprawl.predictor.selection import select_forecaster, warmup_forecaster
 
 
 def trained(
@@ -24,13 +24,16 @@ def trained(
     now_ns: int,
     rest: Callable[[], None] = lambda: None,
 ) -> bytes:
-    """The model, with a ``rest`` after each part of the work; Conflict (``not_enough_points``) for fewer than three points."""
+    """Train and serialize a model, calling ``rest`` between units of work.
+
+    Raises Conflict (``not_enough_points``) if there are fewer than three points.
+    """
     kind = RESOURCES[resource]
-    # What lies before the first point is not a gap.
+    # Leading NaNs precede the series and do not count as gaps.
     points = np.flatnonzero(np.isfinite(series))
     if len(points) < PREDICTOR_POINTS_MIN:
         raise Conflict(
-            f"{len(points)} points of {resource} are there, {PREDICTOR_POINTS_MIN} are needed",
+            f"need {PREDICTOR_POINTS_MIN} samples of {resource}, have {len(points)}",
             code="not_enough_points",
             members={"points": len(points), "needed": PREDICTOR_POINTS_MIN},
         )
@@ -38,12 +41,12 @@ def trained(
     if step_s == 60 and len(series) > PREDICTOR_POINTS_MIN:
         mean = float(np.nanmean(series))
         tolerance = kind.tolerance * (1 if kind.highest else mean)
-        found = choose(series, PREDICTOR_STEPS_COUNT, seasons, tolerance, rest)
+        found = select_forecaster(series, PREDICTOR_STEPS_COUNT, seasons, tolerance, rest)
     else:
-        found = begin(series, PREDICTOR_STEPS_COUNT, 60 // step_s)
-    about = {
+        found = warmup_forecaster(series, PREDICTOR_STEPS_COUNT, 60 // step_s)
+    metadata = {
         "resource": resource,
-        "model": " + ".join(model.rung.name for model in found.models),
+        "model": " + ".join(model.candidate.name for model in found.models),
         "trained_ns": str(now_ns),
         "step_s": str(step_s),
         "points": str(len(points)),
@@ -52,4 +55,4 @@ def trained(
         "naive_error": repr(found.naive_error),
         "origins": str(found.origin_count),
     }
-    return written(found, (0.0, kind.highest or np.inf), about)
+    return serialize_model(found, (0.0, kind.highest or np.inf), metadata)

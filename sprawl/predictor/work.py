@@ -1,8 +1,7 @@
-"""The predictor's part of the worker process.
+"""Worker-side handlers for the ``predictor.*`` requests.
 
-In: requests ``predictor.*`` of ``predictor.py`` and ``slots.py``, with series as 32-bit floats, NaN for gaps. Out: what a
-model says, or what was learnt. Invariants: numpy and onnxruntime are imported at the first request,
-and numpy's library is held to one thread; a model that cannot be kept on disk serves all the same.
+Request bodies are float32 series. numpy and onnxruntime are imported on the first request, with
+BLAS limited to one thread. A model that cannot be saved is still served from memory.
 """
 
 import logging
@@ -27,12 +26,12 @@ if TYPE_CHECKING:
 
 _log: Final = logging.getLogger("sprawl.predictor")
 
-# Steps of a minute after which a load may repeat itself: an hour, a day, a week.
+# Candidate seasons in minutes: an hour, a day and a week.
 _SEASONS: Final = (60, 1_440, 10_080)
 
 
-class Order(msgspec.Struct, frozen=True):
-    """The members of both requests; ``step_s`` are the seconds between two values, 1 or 60."""
+class ModelRequest(msgspec.Struct, frozen=True):
+    """Parameters of a train or forecast request. ``step_s`` is the sample interval, 1 or 60."""
 
     resource: str
     folder: str
@@ -41,32 +40,32 @@ class Order(msgspec.Struct, frozen=True):
 
     @property
     def path(self) -> Path:
-        """The file of the model."""
+        """The path of the model file."""
         return Path(self.folder) / f"{self.resource}.onnx"
 
 
-class _Pace:
-    """Leaves the processor to others for most of the time, and never has it for long."""
+class _CpuThrottle:
+    """Limits CPU usage by sleeping between short bursts of work."""
 
     def __init__(self, call: Call) -> None:
         self._call = call
         self._worked_s = time.thread_time()
 
     def rest(self) -> None:
-        """Rests many times as long as this thread has worked since the last rest."""
+        """Sleep for a multiple of the CPU time this thread used since the previous call."""
         self._call.rest(PREDICTOR_REST_SHARE * (time.thread_time() - self._worked_s))
         self._worked_s = time.thread_time()
 
 
 class PredictorWork:
-    """The models that were used last."""
+    """Request handlers that share a cache of loaded models."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._served: dict[Path, Served] = {}
+        self._models: dict[Path, Served] = {}
 
     def handlers(self) -> Mapping[str, Handler]:
-        """What each name does."""
+        """Return the handlers by request name."""
         return {
             "predictor.train": self.train,
             "predictor.forecast": self.forecast,
@@ -74,93 +73,104 @@ class PredictorWork:
         }
 
     def train(self, call: Call) -> Answer:
-        """Learns from the series and keeps the model; answers what is said about it."""
-        order, series = _read(call)
+        """Train and cache a model, and return its metadata."""
+        request, series = _read(call)
         from sprawl.predictor import serving
         from sprawl.predictor.training import trained
 
         data = trained(
-            order.resource, series, order.step_s, _SEASONS, order.now_ns, _Pace(call).rest
+            request.resource,
+            series,
+            request.step_s,
+            _SEASONS,
+            request.now_ns,
+            _CpuThrottle(call).rest,
         )
-        served = serving.Served(data)
-        # One of seconds is made anew in a moment, and would take the place of one that knows days.
-        if order.step_s == MINUTE:
-            _keep(order.path, data)
+        model = serving.Served(data)
+        # Do not save warm-up models: they are cheap to retrain and could overwrite one trained on
+        # days of data.
+        if request.step_s == MINUTE:
+            _try_save(request.path, data)
         with self._lock:
-            self._served[order.path] = served
-        return Answer(served.about)
+            self._models[request.path] = model
+        return Answer(model.metadata)
 
     def forecast(self, call: Call) -> Answer:
-        """What the model says now: ``forecast``, ``lower`` and ``upper`` by step, and about it."""
-        order, series = _read(call)
+        """Return the per-step ``forecast``, ``lower`` and ``upper``, and the model's metadata."""
+        request, series = _read(call)
         import numpy as np
 
         from sprawl.predictor import serving
-        from sprawl.predictor.choosing import filled
+        from sprawl.predictor.selection import fill_gaps
 
         with self._lock:
-            served = self._served.get(order.path)
-            if served is None:
-                served = self._served[order.path] = serving.load(order.path)
-        about = served.about
-        if (about.get("resource"), about.get("step_s")) != (order.resource, str(order.step_s)):
-            raise ModelDamaged(f"{order.path} is not for steps of {order.step_s} s")
-        if len(series) < served.length or not np.isfinite(series).any():
-            raise ModelDamaged(f"{order.path} needs {served.length} values")
-        middle, lower, upper = served.forecast(filled(series))
+            model = self._models.get(request.path)
+            if model is None:
+                model = self._models[request.path] = serving.load(request.path)
+        metadata = model.metadata
+        if (metadata.get("resource"), metadata.get("step_s")) != (
+            request.resource,
+            str(request.step_s),
+        ):
+            raise ModelDamaged(
+                f"{request.path} does not match the resource or {request.step_s} s step"
+            )
+        if len(series) < model.length or not np.isfinite(series).any():
+            raise ModelDamaged(f"{request.path} needs {model.length} values")
+        middle, lower, upper = model.forecast(fill_gaps(series))
         assert len(middle) == PREDICTOR_STEPS_COUNT
         return Answer(
             {
                 "forecast": middle.tolist(),
                 "lower": lower.tolist(),
                 "upper": upper.tolist(),
-                "about": served.about,
+                "metadata": model.metadata,
             }
         )
 
 
 def _peaks(call: Call) -> Answer:
-    """The peaks of many slots at once; ``count`` series of one length are the body, below 0 for gaps."""
-    order = msgspec.convert(call.members, _PeaksOrder)
-    _hold_threads()
+    """Forecast slot peaks. The body holds ``count`` equal-length series, negative for gaps."""
+    request = msgspec.convert(call.members, _PeaksRequest)
+    _limit_blas_threads()
     import numpy as np
 
     from sprawl.predictor.cycles import peaks
 
-    series = np.frombuffer(call.body, np.float32).astype(np.float64).reshape(order.count, -1)
+    series = np.frombuffer(call.body, np.float32).astype(np.float64).reshape(request.count, -1)
     series[series < 0] = np.nan
-    return Answer({"peaks": peaks(series, order.steps).round(1).tolist()})
+    return Answer({"peaks": peaks(series, request.steps).round(1).tolist()})
 
 
-class _PeaksOrder(msgspec.Struct, frozen=True):
+class _PeaksRequest(msgspec.Struct, frozen=True):
     count: int
     steps: int
 
 
-def _hold_threads() -> None:
-    """Before numpy's library is loaded: its other threads would only wait for work."""
+def _limit_blas_threads() -> None:
+    """Avoid idle BLAS threads. Must be called before numpy is imported."""
     os.environ["OPENBLAS_NUM_THREADS"] = "1"
 
 
-def _keep(path: Path, data: bytes) -> None:
+def _try_save(path: Path, data: bytes) -> None:
     from sprawl.predictor.serving import save
 
     try:
         save(path, data)
     except StorageFull as error:
-        # It serves for as long as this process lives.
+        # The model stays available in memory until the worker exits.
         _log.warning("%s", error.detail)
 
 
-def _read(call: Call) -> "tuple[Order, Floats]":
-    order = msgspec.convert(call.members, Order)
-    assert order.resource in RESOURCES
-    _hold_threads()
+def _read(call: Call) -> "tuple[ModelRequest, Floats]":
+    request = msgspec.convert(call.members, ModelRequest)
+    assert request.resource in RESOURCES
+    _limit_blas_threads()
     import numpy as np
 
-    return order, np.frombuffer(call.body, np.float32).astype(np.float64)
+    return request, np.frombuffer(call.body, np.float32).astype(np.float64)
 
 
 def handlers() -> Mapping[str, Handler]:
-    """Called once in the worker process."""
+    """Create the handlers. Called once when the worker starts."""
     return PredictorWork().handlers()

@@ -1,9 +1,7 @@
-"""The worker process: one process beside the node for all that is heavy.
+"""A child process that runs expensive work outside the node's event loop.
 
-In: requests by name, with members and a body. Out: answers, or errors of ``sprawl.errors``; the
-worker's log lines as lines of the node. Invariants: it is a program started anew, never a fork; it
-is started at the first request and again after it ended; its end is never the node's, and it ends
-when the node does; nothing on the way is an evaluable format; the node's process imports nothing of
-what the worker does, it only names the modules. Layer: below every room that has work for it.
-Source: docs/design.md section 4.
+A request has a handler name, JSON fields and a binary body; nothing is pickled. The worker sends
+back responses, ``sprawl.errors`` exceptions and log records. It is a fresh interpreter, started on
+the first request and restarted on demand. It exits with the node, and the node survives its
+crashes. Handler modules are imported only in the worker.
 """

@@ -1,4 +1,4 @@
-"""``python -m sprawl.worker DESCRIPTOR MODULE…``: started by the node, never by hand."""
+"""Internal entry point that the node runs as ``python -m sprawl.worker DESCRIPTOR MODULE…``."""
 
 import sys
 

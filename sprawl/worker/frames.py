@@ -1,13 +1,23 @@
-"""What goes over the socket between the node and its worker process.
+"""The framing protocol between a node and its worker process.
 
-In: frames. Out: the same frames. Invariants: a body is received into one buffer of its own size; a
-length above its bound is refused before anything is reserved. Layout, little-endian::
+Lengths are checked before allocating, and each body is received into one exactly sized buffer.
+Layout, little-endian::
 
-    0 u8 version = 1 · 1 u8 kind · 2 u16 zero · 4 u32 head length · 8 u32 body length
-    12 head, JSON · body, bytes
+    0   u8   version = 1
+    1   u8   kind
+    2   u16  zero
+    4   u32  header length
+    8   u32  body length
+    12  JSON header, then the body
 
-Kinds: 1 request (id, name, urgency, left_ms, members) · 2 answer (id, members) · 3 error (id, code,
-detail, members) · 4 cancel (id) · 5 log (level, name, text) · 6 rest (id, rest_ms).
+Header fields by kind::
+
+    1 request   id, name, urgency, left_ms, members
+    2 response  id, members
+    3 error     id, code, detail, members
+    4 cancel    id
+    5 log       level, name, text
+    6 sleep     id, rest_ms
 """
 
 import mmap
@@ -29,14 +39,14 @@ Body = bytes | bytearray | memoryview
 
 
 class Kind(IntEnum):
-    """What a frame is."""
+    """The frame type."""
 
     REQUEST = 1
-    ANSWER = 2
+    RESPONSE = 2
     ERROR = 3
     CANCEL = 4
     LOG = 5
-    REST = 6
+    SLEEP = 6
 
 
 _KINDS: Final = frozenset(int(kind) for kind in Kind)
@@ -44,7 +54,7 @@ _KINDS: Final = frozenset(int(kind) for kind in Kind)
 
 @dataclass(frozen=True, slots=True)
 class Frame:
-    """A frame as it came."""
+    """A decoded frame."""
 
     kind: Kind
     head: Mapping[str, object] = field(default_factory=dict)
@@ -52,11 +62,11 @@ class Frame:
 
 
 def frame_start(kind: Kind, head: Mapping[str, object], body_bytes: int = 0) -> bytes:
-    """Everything before the body; TooLarge when a part is above its bound."""
+    """Encode a frame up to its body. Raises TooLarge if the header or body exceeds its limit."""
     data = orjson.dumps(head)
     if len(data) > WORKER_HEAD_BYTES_MAX:
         raise TooLarge(
-            f"members of {len(data)} bytes exceed worker_head_bytes_max {WORKER_HEAD_BYTES_MAX}"
+            f"header of {len(data)} bytes exceeds worker_head_bytes_max {WORKER_HEAD_BYTES_MAX}"
         )
     if body_bytes > WORKER_BODY_BYTES_MAX:
         raise TooLarge(
@@ -66,17 +76,18 @@ def frame_start(kind: Kind, head: Mapping[str, object], body_bytes: int = 0) -> 
 
 
 def large_body(byte_count: int) -> mmap.mmap:
-    """Room for a large body, whose pages are made one by one as bytes come.
+    """Allocate a large buffer whose pages are faulted in as data arrives.
 
-    A bytearray is filled with zeros first, which would hold the loop; shared pages take longer to be given back.
+    Zero-filling a bytearray would block the event loop. The mapping is private because shared pages
+    take longer to free.
     """
     return mmap.mmap(-1, byte_count, flags=mmap.MAP_PRIVATE)
 
 
 class FrameReader:
-    """Turns received bytes into frames, without input or output of its own.
+    """An incremental frame decoder that does no I/O.
 
-    Receive into ``buffer()``, then say how many bytes came with ``received``.
+    Receive into ``buffer()``, then pass the byte count to ``received``.
     """
 
     def __init__(self) -> None:
@@ -87,11 +98,11 @@ class FrameReader:
         self._head: Mapping[str, object] | None = None
 
     def buffer(self) -> memoryview:
-        """Where the next bytes belong; never empty."""
+        """Return the buffer for the next read, which is never empty."""
         return self._part[self._filled :]
 
     def received(self, byte_count: int) -> Frame | None:
-        """A frame when it is whole now; BadAnswer for what is none."""
+        """Return a frame if one is now complete. Raises BadAnswer if it is malformed."""
         self._filled += byte_count
         while self._filled == len(self._part):
             frame = self._part_done()
@@ -102,17 +113,17 @@ class FrameReader:
     def _part_done(self) -> Frame | None:
         if self._kind is None:
             version, kind, _, head_bytes, self._body_bytes = _START.unpack(self._part)
-            is_sound = head_bytes <= WORKER_HEAD_BYTES_MAX
-            is_sound &= self._body_bytes <= WORKER_BODY_BYTES_MAX
-            if version != VERSION or kind not in _KINDS or not is_sound:
-                raise BadAnswer(f"no frame of the worker begins with {bytes(self._part).hex()}")
+            is_within_limits = head_bytes <= WORKER_HEAD_BYTES_MAX
+            is_within_limits &= self._body_bytes <= WORKER_BODY_BYTES_MAX
+            if version != VERSION or kind not in _KINDS or not is_within_limits:
+                raise BadAnswer(f"invalid worker frame prefix {bytes(self._part).hex()}")
             self._kind = Kind(kind)
             self._expect(head_bytes)
             return None
         if self._head is None:
             head = orjson.loads(self._part)
             if not isinstance(head, dict):
-                raise BadAnswer("the head of a frame of the worker is no object")
+                raise BadAnswer("worker frame header is not a JSON object")
             self._head = head
             self._expect(self._body_bytes)
             return None

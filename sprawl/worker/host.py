@@ -1,10 +1,9 @@
-"""The node's side of the worker process: starts it, gives it work, survives it.
+"""Start and supervise the worker process, and send it requests.
 
-In: requests by name. Out: answers. Invariants: nothing here blocks the loop (starting and waiting
-for the process happen on a thread, bodies are written in pieces while the socket takes them); what
-waits is bounded by count and bytes; urgent requests are sent before others; a request is sent at
-most once, so one that ends the worker is not tried on the next; the worker's end fails what it was
-doing with WorkerLost and nothing else.
+Nothing here blocks the event loop: the process is spawned and reaped in a thread, and bodies are
+written in chunks. Pending requests are bounded by count and size, and urgent ones go first. A
+request is sent at most once, so one that crashes the worker is not replayed. When the worker exits,
+only in-flight requests fail, with WorkerLost.
 """
 
 import asyncio
@@ -49,16 +48,17 @@ from sprawl.limits import (
     WORKER_STUCK_S,
 )
 from sprawl.worker.frames import Body, Frame, FrameReader, Kind, frame_start
-from sprawl.worker.work import SOME, SPARE, Answer, Share
+from sprawl.worker.work import SOME, SPARE, Answer, CpuShare
 
 _log: Final = logging.getLogger("sprawl.worker")
 
 URGENT: Final = 0
-"""Cold reads: somebody waits for the answer, and some threads are kept for these."""
+"""Priority of requests that a client is waiting on, such as cloud reads. Has reserved threads."""
 BACKGROUND: Final = 1
-"""Moves, training, cleaning."""
+"""Priority of uploads, training and cleanup."""
 
-# For who has time: else each of its threads keeps to itself what it has freed, 10 MiB after a training.
+# Idle-priority workers use one malloc arena. Otherwise each thread retains its freed memory, about
+# 10 MiB after training.
 _ONE_HEAP: Final = {"MALLOC_ARENA_MAX": "1"}
 
 
@@ -70,20 +70,20 @@ class _Request:
     members: Mapping[str, object] = field(compare=False)
     body: tuple[Body, ...] = field(compare=False)
     body_bytes: int = field(compare=False)
-    end_ns: int = field(compare=False)
-    answer: "asyncio.Future[Answer]" = field(compare=False)
-    stuck: asyncio.TimerHandle | None = field(compare=False, default=None)
-    patience: asyncio.TimerHandle | None = field(compare=False, default=None)
+    deadline_ns: int = field(compare=False)
+    response: "asyncio.Future[Answer]" = field(compare=False)
+    hang_timer: asyncio.TimerHandle | None = field(compare=False, default=None)
+    starvation_timer: asyncio.TimerHandle | None = field(compare=False, default=None)
     rest_s: float = field(compare=False, default=0.0)
 
 
 class Worker:
-    """One worker process of a node; made on the loop, started by its first request.
+    """A handle to a worker process, created on the event loop and started by the first request.
 
-    ``modules`` name what it can do (``sprawl.worker.work``); they are imported there, not here.
-    ``spawn`` starts a task by name, as ``node.tasks`` does. With the share ``spare`` it is started anew with
-    ``some`` once a request had no answer for ``WORKER_PATIENCE_S``, rests left out, and with ``spare`` again
-    after ``WORKER_HURRY_S``.
+    ``modules`` names the handler modules that the worker imports (see ``sprawl.worker.work``).
+    ``spawn`` starts a named task. A ``SPARE`` worker is restarted as ``SOME`` if a request takes
+    longer than ``WORKER_PATIENCE_S``, excluding voluntary sleep. It returns to ``SPARE`` after
+    ``WORKER_HURRY_S``.
     """
 
     def __init__(
@@ -93,7 +93,7 @@ class Worker:
         spawn: Callable[[str, Coroutine[Any, Any, None]], "asyncio.Task[None]"],
         clock: Clock,
         rng: random.Random,
-        share: Share = SOME,
+        share: CpuShare = SOME,
     ) -> None:
         self.start_count = 0
         self._share = share
@@ -102,12 +102,12 @@ class Worker:
         self._clock = clock
         self._rng = rng
         self._loop = asyncio.get_running_loop()
-        self._life: asyncio.Task[None] | None = None
+        self._supervisor: asyncio.Task[None] | None = None
         self._is_needed = asyncio.Event()
         self._closing = asyncio.Event()
         self._process: subprocess.Popen[bytes] | None = None
         self._link: _Link | None = None
-        self._number = 0
+        self._last_id = 0
         self._waiting: list[_Request] = []
         self._sent: dict[int, _Request] = {}
         self._open_count = 0
@@ -115,12 +115,12 @@ class Worker:
 
     @property
     def pid(self) -> int | None:
-        """The process, None while there is none."""
+        """The process ID, or None if the worker is not running."""
         return self._process.pid if self._process else None
 
     @property
     def is_stopped(self) -> bool:
-        """Whether the node has ended it, or does: that requests fail by then is nothing to report."""
+        """Whether ``stop`` was called, after which request failures are expected."""
         return self._closing.is_set()
 
     async def call(
@@ -131,10 +131,11 @@ class Worker:
         timeout_s: float,
         urgency: int = BACKGROUND,
     ) -> Answer:
-        """What the worker answers; its errors are raised here as they were raised there.
+        """Send a request and return its response, re-raising any error from the handler.
 
-        Raises Unavailable (``busy``) when too much waits, Timeout when no answer came in time,
-        WorkerLost when it ended meanwhile, TooLarge, Closed. The parts of ``body`` must not change until then.
+        The ``body`` buffers must not change until the call returns. Raises Unavailable (``busy``)
+        if the queue is full, Timeout at the deadline, WorkerLost if the worker exits, TooLarge for
+        an oversized request, or Closed after ``stop``.
         """
         if self._closing.is_set():
             raise Closed("the worker was stopped")
@@ -142,17 +143,17 @@ class Worker:
         is_full = self._open_bytes + body_bytes > WORKER_REQUEST_BYTES_MAX and self._open_count > 0
         if self._open_count >= WORKER_REQUESTS_MAX or is_full:
             raise Unavailable(
-                f"{self._open_count} requests of {self._open_bytes} bytes wait for the worker, "
+                f"worker queue is full ({self._open_count} requests, {self._open_bytes} bytes): "
                 f"worker_requests_max is {WORKER_REQUESTS_MAX} and worker_request_bytes_max "
                 f"{WORKER_REQUEST_BYTES_MAX}",
                 code="busy",
             )
-        # Raises for what is too large before it is in the way of others.
+        # Reject an oversized request before queueing it.
         frame_start(Kind.REQUEST, members, body_bytes)
-        self._number += 1
+        self._last_id += 1
         request = _Request(
             urgency,
-            self._number,
+            self._last_id,
             name,
             members,
             body,
@@ -164,46 +165,50 @@ class Worker:
         self._open_bytes += body_bytes
         heapq.heappush(self._waiting, request)
         self._is_needed.set()
-        if self._life is None:
-            self._life = self._spawn("worker.life", self._live())
+        if self._supervisor is None:
+            self._supervisor = self._spawn("worker.life", self._supervise())
         elif self._link:
             self._link.pump()
-        request.patience = self._loop.call_later(WORKER_PATIENCE_S, self._hurry, request)
+        request.starvation_timer = self._loop.call_later(
+            WORKER_PATIENCE_S, self._boost_priority, request
+        )
         try:
             async with asyncio.timeout(timeout_s):
-                return await request.answer
+                return await request.response
         except TimeoutError:
-            raise Timeout(f"the worker gave no answer to {name} within {timeout_s:g} s") from None
+            raise Timeout(f"worker request {name} timed out after {timeout_s:g} s") from None
         finally:
-            request.patience.cancel()
-            self._leave(request)
+            request.starvation_timer.cancel()
+            self._abandon(request)
 
     async def stop(self) -> None:
-        """Ends the process; what it was doing fails with Closed."""
+        """Stop the process. Pending requests fail with Closed."""
         self._closing.set()
         self._is_needed.set()
         for request in (*self._waiting, *self._sent.values()):
             _fail(request, Closed("the worker was stopped"))
         if self._link:
             self._link.close()
-        if self._life:
-            await asyncio.wait({self._life})
+        if self._supervisor:
+            await asyncio.wait({self._supervisor})
 
-    def take(self) -> _Request | None:
-        """The next request to be sent, for the link."""
+    def next_request(self) -> _Request | None:
+        """Dequeue the next request and mark it as in flight, or return None if there is none."""
         while self._waiting:
             request = heapq.heappop(self._waiting)
-            if request.answer.done():
+            if request.response.done():
                 continue
             self._sent[request.id] = request
             left_s = self._left_s(request)
-            request.stuck = self._loop.call_later(left_s + WORKER_STUCK_S, self._is_stuck, request)
+            request.hang_timer = self._loop.call_later(
+                left_s + WORKER_STUCK_S, self._kill_if_stuck, request
+            )
             return request
         self._is_needed.clear()
         return None
 
     def request_start(self, request: _Request) -> bytes:
-        """Everything of a request before its body."""
+        """Encode a request frame up to its body."""
         head = {
             "id": request.id,
             "name": request.name,
@@ -213,121 +218,125 @@ class Worker:
         }
         return frame_start(Kind.REQUEST, head, request.body_bytes)
 
-    def took(self, frame: Frame) -> None:
-        """A frame of the worker, from the link."""
+    def handle_frame(self, frame: Frame) -> None:
+        """Process a frame received from the worker."""
         head = frame.head
         if frame.kind is Kind.LOG:
             _log_line(head)
-        elif frame.kind is Kind.REST:
+        elif frame.kind is Kind.SLEEP:
             self._sent[_integer(head, "id")].rest_s += _integer(head, "rest_ms") / 1000
-        elif frame.kind in (Kind.ANSWER, Kind.ERROR):
+        elif frame.kind in (Kind.RESPONSE, Kind.ERROR):
             request = self._sent.pop(_integer(head, "id"))
-            self._settled(request)
-            if request.answer.done():
+            self._release(request)
+            if request.response.done():
                 return
-            if frame.kind is Kind.ANSWER:
+            if frame.kind is Kind.RESPONSE:
                 members = head["members"]
                 assert isinstance(members, dict)
-                request.answer.set_result(Answer(members, frame.body))
+                request.response.set_result(Answer(members, frame.body))
             else:
-                request.answer.set_exception(_error_of(head))
+                request.response.set_exception(_error_of(head))
 
     def _left_s(self, request: _Request) -> float:
-        return max(0, request.end_ns - self._clock.monotonic_ns()) / SECOND_NS
+        return max(0, request.deadline_ns - self._clock.monotonic_ns()) / SECOND_NS
 
-    def _leave(self, request: _Request) -> None:
-        """Nobody waits for the request any more, whatever became of it."""
+    def _abandon(self, request: _Request) -> None:
+        """Cancel or dequeue a request, if still pending, once its caller stops waiting."""
         if request.id in self._sent:
-            # Its bytes are the worker's until it has answered.
+            # The request counts against the queue limits until the worker responds.
             if self._link:
                 self._link.cancel(request.id)
             return
         if request in self._waiting:
             self._waiting.remove(request)
             heapq.heapify(self._waiting)
-            self._settled(request)
-        elif not request.answer.done():
-            request.answer.cancel()
+            self._release(request)
+        elif not request.response.done():
+            request.response.cancel()
 
-    def _settled(self, request: _Request) -> None:
+    def _release(self, request: _Request) -> None:
         self._open_count -= 1
         self._open_bytes -= request.body_bytes
-        if request.stuck:
-            request.stuck.cancel()
+        if request.hang_timer:
+            request.hang_timer.cancel()
 
-    def _is_stuck(self, request: _Request) -> None:
+    def _kill_if_stuck(self, request: _Request) -> None:
         if self._process and request.id in self._sent:
-            _log.error("the worker hangs in %s and is killed", request.name)
+            _log.error("Killing the worker process: request %s is stuck", request.name)
             self._process.kill()
 
-    def _hurry(self, request: _Request) -> None:
-        """No time is spare: the next process gets some, since none can take back that it gives way."""
+    def _boost_priority(self, request: _Request) -> None:
+        """Restart a CPU-starved worker, since an unprivileged process cannot raise its priority."""
         if self._share != SPARE:
             return
         if request.rest_s:
-            # It left the processor to others by itself: for so long it has not waited.
-            request.patience = self._loop.call_later(request.rest_s, self._hurry, request)
+            # Voluntary sleep is not starvation, so extend the timer by that long.
+            request.starvation_timer = self._loop.call_later(
+                request.rest_s, self._boost_priority, request
+            )
             request.rest_s = 0.0
             return
-        _log.info("the processors are full: the worker process gets some of them for a while")
-        self._loop.call_later(WORKER_HURRY_S, self._relax)
-        self._begin_anew(SOME)
+        _log.info("Worker process is starved of CPU; temporarily raising its priority")
+        self._loop.call_later(WORKER_HURRY_S, self._restore_idle_priority)
+        self._restart(SOME)
 
-    def _relax(self) -> None:
-        """What is spare has to do again, once nobody waits for an answer."""
+    def _restore_idle_priority(self) -> None:
+        """Return the worker to idle priority once no requests are pending."""
         if self._open_count:
-            self._loop.call_later(WORKER_PATIENCE_S, self._relax)
+            self._loop.call_later(WORKER_PATIENCE_S, self._restore_idle_priority)
             return
-        _log.info("the worker process gets spare time alone again")
-        self._begin_anew(SPARE)
+        _log.info("Returning the worker process to idle priority")
+        self._restart(SPARE)
 
-    def _begin_anew(self, share: Share) -> None:
+    def _restart(self, share: CpuShare) -> None:
         self._share = share
         if self._process:
             self._process.kill()
 
-    async def _live(self) -> None:
-        """Starts the process whenever it is needed, until the worker is stopped."""
-        pause_s = WORKER_RESTART_S_MIN
+    async def _supervise(self) -> None:
+        """Start the process on demand, with backoff between restarts, until stopped."""
+        backoff_s = WORKER_RESTART_S_MIN
         while True:
             await self._is_needed.wait()
             if self._closing.is_set():
                 return
             began_ns = self._clock.monotonic_ns()
             try:
-                await self._one_life()
+                await self._run_process()
             except OSError as error:
-                _log.error("the worker cannot be started: %s", error)
+                _log.error("Failed to start the worker process: %s", error)
             if self._closing.is_set():
                 return
             if self._clock.monotonic_ns() - began_ns >= WORKER_SOUND_S * SECOND_NS:
-                pause_s = WORKER_RESTART_S_MIN
+                backoff_s = WORKER_RESTART_S_MIN
             with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self._closing.wait(), pause_s * self._rng.uniform(0.5, 1))
-            pause_s = min(2 * pause_s, WORKER_RESTART_S_MAX)
+                await asyncio.wait_for(self._closing.wait(), backoff_s * self._rng.uniform(0.5, 1))
+            backoff_s = min(2 * backoff_s, WORKER_RESTART_S_MAX)
 
-    async def _one_life(self) -> None:
-        own_end, its_end = socket.socketpair()
+    async def _run_process(self) -> None:
+        parent_socket, child_socket = socket.socketpair()
         try:
-            with its_end:
+            with child_socket:
                 share = self._share
                 command = [sys.executable, "-P", "-m", "sprawl.worker"]
-                command += [str(its_end.fileno()), *self._modules]
-                more = _ONE_HEAP if share == SPARE else {}
-                process = await asyncio.to_thread(_start, command, its_end, more, share)
+                command += [str(child_socket.fileno()), *self._modules]
+                extra_env = _ONE_HEAP if share == SPARE else {}
+                process = await asyncio.to_thread(_start, command, child_socket, extra_env, share)
         except BaseException:
-            own_end.close()
+            parent_socket.close()
             raise
         self._process = process
         self.start_count += 1
         if share != self._share:
             process.kill()
         try:
-            own_end.setblocking(False)
-            _, link = await self._loop.create_unix_connection(lambda: _Link(self), sock=own_end)
+            parent_socket.setblocking(False)
+            _, link = await self._loop.create_unix_connection(
+                lambda: _Link(self), sock=parent_socket
+            )
         except BaseException:
-            own_end.close()
-            await self._ended(process)
+            parent_socket.close()
+            await self._reap(process)
             raise
         self._link = link
         try:
@@ -337,28 +346,28 @@ class Worker:
         finally:
             self._link = None
             link.close()
-            await self._ended(process)
+            await self._reap(process)
 
-    async def _ended(self, process: "subprocess.Popen[bytes]") -> None:
+    async def _reap(self, process: "subprocess.Popen[bytes]") -> None:
         if self._closing.is_set():
-            # It ends with its socket, whatever it does, but may wait long for a processor to do so.
+            # The worker exits when its socket closes, but may wait a long time to be scheduled.
             process.kill()
-        status = await asyncio.shield(asyncio.to_thread(_end, process))
+        status = await asyncio.shield(asyncio.to_thread(_wait_or_kill, process))
         self._process = None
         self._fail_sent(process.pid, status)
 
     def _fail_sent(self, pid: int, status: int) -> None:
         how = f"signal {-status}" if status < 0 else f"status {status}"
         if not self._closing.is_set():
-            _log.warning("the worker process %d ended with %s", pid, how)
+            _log.warning("Worker process %d exited with %s", pid, how)
         for request in tuple(self._sent.values()):
-            _fail(request, WorkerLost(f"the worker ended with {how} during {request.name}"))
-            self._settled(request)
+            _fail(request, WorkerLost(f"the worker exited with {how} during {request.name}"))
+            self._release(request)
         self._sent.clear()
 
 
 class _Link(asyncio.BufferedProtocol):
-    """The socket to one process."""
+    """The connection to one worker process."""
 
     def __init__(self, worker: Worker) -> None:
         self._loop = asyncio.get_running_loop()
@@ -369,18 +378,18 @@ class _Link(asyncio.BufferedProtocol):
         self._is_paused = False
         self._has_turn = True
         self._cancels: deque[int] = deque()
-        self._rest: deque[memoryview] = deque()
+        self._chunks: deque[memoryview] = deque()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        # uvloop's transports have the methods, not the base class.
+        # uvloop transports implement the interface without inheriting from asyncio.Transport.
         transport = cast(asyncio.Transport, transport)
         transport.set_write_buffer_limits(high=WORKER_PIECE_BYTES)
         self._transport = transport
 
     def connection_lost(self, exc: Exception | None) -> None:
-        del exc  # the process's end says more
+        del exc  # the exit status is reported instead
         self._transport = None
-        self._rest.clear()
+        self._chunks.clear()
         if not self.ended.done():
             self.ended.set_result(None)
 
@@ -399,26 +408,26 @@ class _Link(asyncio.BufferedProtocol):
         try:
             frame = self._reader.received(nbytes)
             if frame is not None:
-                self._worker.took(frame)
+                self._worker.handle_frame(frame)
         except (BadAnswer, KeyError, AssertionError, orjson.JSONDecodeError) as error:
-            _log.error("the worker does not speak our frames: %r", error)
+            _log.error("Invalid frame from the worker process: %r", error)
             self.close()
 
     def pump(self) -> None:
-        """Writes what waits while the socket takes it, of a body one piece in a turn of the loop.
+        """Write queued frames while the socket is writable, one body chunk per loop iteration.
 
-        A worker that reads as fast as this writes would hold the loop until it has everything.
+        Without that limit, a fast reader would let a large body monopolize the event loop.
         """
         while self._transport and not self._is_paused and self._has_turn:
-            if self._rest:
-                self._transport.write(self._rest.popleft())
+            if self._chunks:
+                self._transport.write(self._chunks.popleft())
                 self._has_turn = False
                 self._loop.call_soon(self._next_turn)
             elif self._cancels:
                 self._transport.write(frame_start(Kind.CANCEL, {"id": self._cancels.popleft()}))
-            elif request := self._worker.take():
+            elif request := self._worker.next_request():
                 self._transport.write(self._worker.request_start(request))
-                self._rest.extend(_pieces(request.body))
+                self._chunks.extend(_split_body(request.body))
                 request.body = ()
             else:
                 return
@@ -428,18 +437,18 @@ class _Link(asyncio.BufferedProtocol):
         self.pump()
 
     def cancel(self, request_id: int) -> None:
-        """Tells the worker, between two requests, that nobody waits for one."""
+        """Queue a cancel frame, to be sent between requests."""
         self._cancels.append(request_id)
         self.pump()
 
     def close(self) -> None:
-        """Ends the connection, which ends the process."""
+        """Close the connection, which makes the worker exit."""
         if self._transport:
             self._transport.abort()
             self._transport = None
 
 
-def _pieces(body: Sequence[Body]) -> Iterator[memoryview]:
+def _split_body(body: Sequence[Body]) -> Iterator[memoryview]:
     for part in body:
         data = memoryview(part).cast("B")
         for at in range(0, len(data), WORKER_PIECE_BYTES):
@@ -447,42 +456,42 @@ def _pieces(body: Sequence[Body]) -> Iterator[memoryview]:
 
 
 def _start(
-    command: list[str], its_end: socket.socket, more: dict[str, str], share: Share
+    command: list[str], child_socket: socket.socket, extra_env: dict[str, str], share: CpuShare
 ) -> "subprocess.Popen[bytes]":
-    # The path of this process, however it came about: the worker finds what the node finds.
-    environment = os.environ | {"PYTHONPATH": os.pathsep.join(filter(None, sys.path))} | more
+    # Pass on sys.path so that the worker imports the same modules as the node.
+    environment = os.environ | {"PYTHONPATH": os.pathsep.join(filter(None, sys.path))} | extra_env
     process = subprocess.Popen(  # noqa: S603 # our own interpreter and module
         command,
         stdin=subprocess.DEVNULL,
         stdout=subprocess.DEVNULL,
-        pass_fds=(its_end.fileno(),),
-        # An interrupt at the terminal is for the node; the worker ends with its socket.
+        pass_fds=(child_socket.fileno(),),
+        # Keep Ctrl-C from reaching the worker, which exits when its socket closes.
         process_group=0,
         env=environment,
     )
-    give_way(process.pid, share)
+    lower_priority(process.pid, share)
     return process
 
 
-def give_way(pid: int, share: Share) -> None:
-    """Has a process leave the processor to this one: what is spare is taken alone, or else less than an equal share.
+def lower_priority(pid: int, share: CpuShare) -> None:
+    """Lower a process's CPU priority: SCHED_IDLE for ``SPARE`` if available, otherwise nice.
 
-    From outside, since its first work is to load its own program.
+    The parent sets this so that it also covers the worker's interpreter startup.
     """
     if share == SPARE and sys.platform == "linux":
         try:
             os.sched_setscheduler(pid, os.SCHED_IDLE, os.sched_param(0))
         except OSError as error:
-            # Some sandboxes know no such share, or refuse the call.
-            _log.info("this system gives no spare time alone (%s): niceness has to do", error)
+            # Some sandboxes do not support or allow SCHED_IDLE.
+            _log.info("SCHED_IDLE is unavailable (%s); falling back to nice", error)
         else:
             return
     ours = os.getpriority(os.PRIO_PROCESS, 0)
     os.setpriority(os.PRIO_PROCESS, pid, ours + WORKER_NICENESS)
 
 
-def _end(process: "subprocess.Popen[bytes]") -> int:
-    """Waits for the process, kills it when it takes too long, and gives its status."""
+def _wait_or_kill(process: "subprocess.Popen[bytes]") -> int:
+    """Wait for the process, kill it on timeout, and return its exit status."""
     try:
         return process.wait(WORKER_STOP_S)
     except subprocess.TimeoutExpired:
@@ -491,15 +500,15 @@ def _end(process: "subprocess.Popen[bytes]") -> int:
 
 
 def _fail(request: _Request, error: SprawlError) -> None:
-    if not request.answer.done():
-        request.answer.set_exception(error)
+    if not request.response.done():
+        request.response.set_exception(error)
 
 
 def _error_of(head: Mapping[str, object]) -> SprawlError:
     code, detail, members = str(head["code"]), str(head["detail"]), head["members"]
     assert isinstance(members, dict)
     if code not in REGISTRY:
-        return InternalError(f"the worker answered an unknown code {code}: {detail}")
+        return InternalError(f"the worker returned unknown error code {code}: {detail}")
     return error_for(code, detail, members=members)
 
 

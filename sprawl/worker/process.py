@@ -1,8 +1,7 @@
-"""The worker's side: reads requests, does them on threads, urgent ones first.
+"""The worker's main loop: read requests and run them in a thread pool, urgent ones first.
 
-In: frames from the node's socket. Out: answers, errors and log lines. Invariants: background work
-never holds all threads; a request whose deadline has passed is not begun; when the socket ends, so
-does the process, whatever its threads do; nothing is written but frames.
+Background requests never occupy all threads, and expired requests are not started. The process
+exits as soon as its socket closes. All output, including logs, is sent as frames.
 """
 
 import functools
@@ -31,7 +30,7 @@ _MS_NS: Final = 1_000_000
 
 
 def main(arguments: list[str]) -> None:
-    """Serves until the node closes its end; then ends the process at once."""
+    """Serve requests until the node closes the socket, then exit immediately."""
     descriptor, *modules = arguments
     connection = socket.socket(fileno=int(descriptor))
     sender = Sender(connection)
@@ -45,12 +44,12 @@ def main(arguments: list[str]) -> None:
     try:
         serve(connection, queue)
     finally:
-        # Threads may be in the middle of anything; whoever asked is gone.
+        # Do not wait for running handlers, because their responses cannot be delivered.
         os._exit(0)
 
 
 def serve(connection: socket.socket, queue: "Queue") -> None:
-    """Puts what comes into the queue; returns when the other end is closed."""
+    """Queue incoming requests and apply cancellations until the connection closes."""
     reader = FrameReader()
     while True:
         try:
@@ -69,14 +68,14 @@ def serve(connection: socket.socket, queue: "Queue") -> None:
 
 
 class Sender:
-    """Writes frames, one at a time, from any thread."""
+    """A thread-safe frame writer."""
 
     def __init__(self, connection: socket.socket) -> None:
         self._connection = connection
         self._lock = threading.Lock()
 
     def send(self, kind: Kind, head: Mapping[str, object], body: Body = b"") -> None:
-        """Blocks until the node took it; nothing happens when the node is gone."""
+        """Send a frame, blocking until it is written. Drop it if the node has disconnected."""
         start = frame_start(kind, head, len(body))
         with self._lock:
             try:
@@ -84,7 +83,7 @@ class Sender:
                 if body:
                     self._connection.sendall(body)
             except ConnectionError:
-                # The reading thread meets the same end and closes the process.
+                # The reader thread also sees the disconnect and exits the process.
                 return
 
 
@@ -98,66 +97,66 @@ class _Job:
 
 
 class Queue:
-    """Requests by urgency (0 first), then in order; ``work`` runs on each thread."""
+    """Requests ordered by urgency (0 first), then by arrival. Each thread runs ``work``."""
 
     def __init__(self, handlers: Mapping[str, Handler], sender: Sender, clock: Clock) -> None:
         self._handlers = handlers
         self._sender = sender
         self._clock = clock
-        self._gate = threading.Condition()
+        self._condition = threading.Condition()
         self._waiting: list[_Job] = []
         self._open: dict[int, Call] = {}
         self._background_count = 0
         self._number = 0
 
     def put(self, frame: Frame) -> None:
-        """Takes a request; the node bounds how many there are."""
-        end_ns = self._clock.monotonic_ns() + _integer(frame.head, "left_ms") * _MS_NS
+        """Enqueue a request. The node enforces the queue limits."""
+        deadline_ns = self._clock.monotonic_ns() + _integer(frame.head, "left_ms") * _MS_NS
 
         def left_s() -> float:
-            return max(0, end_ns - self._clock.monotonic_ns()) / SECOND_NS
+            return max(0, deadline_ns - self._clock.monotonic_ns()) / SECOND_NS
 
         members = frame.head["members"]
         assert isinstance(members, dict)
         request_id = _integer(frame.head, "id")
 
-        def tell_rest(rest_s: float) -> None:
-            self._sender.send(Kind.REST, {"id": request_id, "rest_ms": int(rest_s * 1000)})
+        def report_sleep(rest_s: float) -> None:
+            self._sender.send(Kind.SLEEP, {"id": request_id, "rest_ms": int(rest_s * 1000)})
 
-        call = Call(members, frame.body, left_s, tell_rest)
-        with self._gate:
+        call = Call(members, frame.body, left_s, report_sleep)
+        with self._condition:
             self._number += 1
             self._open[request_id] = call
             urgency = _integer(frame.head, "urgency")
             job = _Job(urgency, self._number, request_id, str(frame.head["name"]), call)
             heapq.heappush(self._waiting, job)
-            self._gate.notify()
+            self._condition.notify()
 
     def cancel(self, request_id: int) -> None:
-        """Nobody waits for it any more."""
-        with self._gate:
+        """Mark a request as cancelled."""
+        with self._condition:
             if call := self._open.get(request_id):
                 call.is_cancelled = True
 
     def work(self) -> None:
-        """Does one request after the other, for ever."""
+        """Execute queued requests forever."""
         while True:
             job = self._take()
             try:
-                self._do(job)
+                self._execute(job)
             finally:
-                with self._gate:
+                with self._condition:
                     del self._open[job.id]
                     if job.urgency:
                         self._background_count -= 1
-                        self._gate.notify()
-                # The body may be large, and the next request may be long in coming.
+                        self._condition.notify()
+                # Free the body, which may be large, before waiting for the next request.
                 del job
 
     def _take(self) -> _Job:
-        with self._gate:
+        with self._condition:
             while not self._may_begin():
-                self._gate.wait()
+                self._condition.wait()
             job = heapq.heappop(self._waiting)
             if job.urgency:
                 self._background_count += 1
@@ -168,25 +167,27 @@ class Queue:
             return False
         return self._waiting[0].urgency == 0 or self._background_count < WORKER_BACKGROUND_MAX
 
-    def _do(self, job: _Job) -> None:
+    def _execute(self, job: _Job) -> None:
         try:
-            answer = self._answer(job)
-            self._sender.send(Kind.ANSWER, {"id": job.id, "members": answer.members}, answer.body)
+            response = self._dispatch(job)
+            self._sender.send(
+                Kind.RESPONSE, {"id": job.id, "members": response.members}, response.body
+            )
         except SprawlError as error:
-            self._refuse(job.id, error)
-        except Exception as error:  # noqa: BLE001 # a defect in one request is answered, and seen
-            _log.exception("request %s of the worker failed", job.name)
-            self._refuse(job.id, InternalError(f"{job.name}: {type(error).__name__}"))
+            self._send_error(job.id, error)
+        except Exception as error:  # noqa: BLE001 # a handler bug must fail only its request
+            _log.exception("Worker request %s failed", job.name)
+            self._send_error(job.id, InternalError(f"{job.name}: {type(error).__name__}"))
 
-    def _answer(self, job: _Job) -> Answer:
+    def _dispatch(self, job: _Job) -> Answer:
         if job.call.left_s == 0:
-            raise Timeout(f"the worker had no time left for {job.name}")
+            raise Timeout(f"worker request {job.name} expired before it started")
         handler = self._handlers.get(job.name)
         if handler is None:
-            raise NotFound(f"the worker does nothing that is called {job.name}")
+            raise NotFound(f"the worker has no handler called {job.name}")
         return handler(job.call)
 
-    def _refuse(self, request_id: int, error: SprawlError) -> None:
+    def _send_error(self, request_id: int, error: SprawlError) -> None:
         head = {
             "id": request_id,
             "code": error.code,
@@ -197,7 +198,7 @@ class Queue:
 
 
 class _Forwarder(logging.Handler):
-    """Log lines to the node, which writes them where its own go."""
+    """Forwards log records to the node's logging system."""
 
     def __init__(self, send: Callable[[Mapping[str, object]], None]) -> None:
         super().__init__()

@@ -1,8 +1,7 @@
-"""What a room gives the worker process to do.
+"""The interface for request handlers that run in the worker process.
 
-In: a ``Call`` on a thread of the worker. Out: an ``Answer``, or an error of ``sprawl.errors``. A
-module that the node names has a function ``handlers``; it is imported in the worker process only,
-and may import what is heavy.
+A handler module exports a ``handlers`` function. Only the worker imports the module, so it may have
+heavy dependencies. A handler runs in a thread, and returns a response or raises a ``SprawlError``.
 """
 
 import time
@@ -12,42 +11,42 @@ from typing import Final, Literal, Protocol
 
 from sprawl.worker.frames import Body
 
-Share = Literal["some", "spare"]
-"""What a worker gets of a processor that the node wants as well: some of it, or only what nobody else takes."""
+CpuShare = Literal["some", "spare"]
+"""The worker's CPU priority: ``some`` is a reduced share, and ``spare`` is idle time only."""
 SOME: Final = "some"
 SPARE: Final = "spare"
 
 
 class Call:
-    """One request: ``members`` and ``body`` as the node sent them, ``left_s`` until its deadline."""
+    """A request as seen by its handler: JSON fields (``members``), a body and a deadline."""
 
     def __init__(
         self,
         members: Mapping[str, object],
         body: Body,
         left_s: Callable[[], float],
-        tell_rest: Callable[[float], None] = lambda _: None,
+        report_sleep: Callable[[float], None] = lambda _: None,
     ) -> None:
         self.members = members
         self.body = body
         self.is_cancelled = False
         self._left_s = left_s
-        self._tell_rest = tell_rest
+        self._report_sleep = report_sleep
 
     @property
     def left_s(self) -> float:
-        """Seconds that are left, 0 when the deadline has passed or nobody waits any more."""
+        """Seconds until the deadline, or 0 if the request has expired or was cancelled."""
         return 0.0 if self.is_cancelled else self._left_s()
 
     def rest(self, rest_s: float) -> None:
-        """Leaves the processor to others for so long, and tells the node that this is no waiting for one."""
-        self._tell_rest(rest_s)
+        """Sleep, and notify the node so that it does not mistake the delay for CPU starvation."""
+        self._report_sleep(rest_s)
         time.sleep(rest_s)
 
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """What goes back."""
+    """A handler's response: JSON fields (``members``) and an optional body."""
 
     members: Mapping[str, object] = field(default_factory=dict)
     body: Body = b""
@@ -57,7 +56,7 @@ Handler = Callable[[Call], Answer]
 
 
 class Handlers(Protocol):
-    """A function of a module; called once, when the worker starts."""
+    """A module's handler factory, called once when the worker starts."""
 
     def __call__(self) -> Mapping[str, Handler]:
-        """What each name does."""
+        """Return the handlers by request name."""

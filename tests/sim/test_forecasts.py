@@ -48,7 +48,7 @@ async def _run(worker: Worker | None = None) -> tuple[float, float]:
         if forecasts is not None:
             forecasts.add(_work(world.time_s))
             if world.time_s % 60 == 0:
-                await forecasts.look()
+                await forecasts.refresh()
         world.step()
         clock.advance(int(BALANCE_LOOK_S * SECOND_NS))
     return statistics.fmean(excesses), most

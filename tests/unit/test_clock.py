@@ -1,4 +1,4 @@
-"""Clocks and the spellings of time."""
+"""Clocks and time formatting."""
 
 import pytest
 from hypothesis import given
@@ -21,18 +21,18 @@ from sprawl.units import parse_nanoseconds
         (-90 * SECOND_NS, "-1m30s"),
     ],
 )
-def test_durations_are_written_as_go_writes_them(elapsed_ns: int, text: str) -> None:
+def test_durations_use_go_format(elapsed_ns: int, text: str) -> None:
     assert go_duration(elapsed_ns) == text
     assert parse_nanoseconds(text) == elapsed_ns
 
 
 @given(st.integers(min_value=-(10**15), max_value=10**15))
-def test_every_duration_reads_back(elapsed_ns: int) -> None:
+def test_durations_round_trip(elapsed_ns: int) -> None:
     assert parse_nanoseconds(go_duration(elapsed_ns)) == elapsed_ns
 
 
 @pytest.mark.parametrize("text", ["", "5", "s", "1x", "1s 2", "1m,5s", "--1s", "1.2.3s", "٣s"])
-def test_what_is_no_duration_is_refused(text: str) -> None:
+def test_invalid_duration_is_rejected(text: str) -> None:
     with pytest.raises(ValueError, match="is not a duration"):
         parse_nanoseconds(text)
 
@@ -42,7 +42,7 @@ def test_times_are_utc_without_trailing_zeros() -> None:
     assert rfc3339(1_767_225_600_500_000_000) == "2026-01-01T00:00:00.5Z"
 
 
-def test_a_step_of_the_wall_clock_leaves_elapsed_time_alone() -> None:
+def test_wall_clock_step_does_not_affect_monotonic_time() -> None:
     clock = ManualClock(100)
     clock.advance(5)
     clock.step(-50)

@@ -1,4 +1,4 @@
-"""The registry of errors: equal to the compiled one, and whole."""
+"""The error registry is complete and matches the Rust one."""
 
 import re
 from pathlib import Path
@@ -11,7 +11,7 @@ PROBLEM_RS = Path(__file__).parents[2] / "native/core/src/problem.rs"
 ROW = re.compile(r'^\s*[A-Z]\w+ "(\w+)" (\d+) (true|false) "([^"]+)";', re.MULTILINE)
 
 
-def test_codes_of_compiled_code_are_the_same_here() -> None:
+def test_rust_and_python_error_codes_match() -> None:
     rows = ROW.findall(PROBLEM_RS.read_text())
     assert len(rows) == PROBLEM_RS.read_text().count('";'), "a row of problem.rs was not read"
     for code, status, retryable, title in rows:
@@ -31,7 +31,7 @@ def test_every_code_has_a_class_and_a_problem(code: str) -> None:
 
 
 @pytest.mark.parametrize("code", errors.REGISTRY)
-def test_an_error_survives_a_process_border_as_it_is(code: str) -> None:
+def test_reduce_preserves_all_error_fields(code: str) -> None:
     error = errors.error_for(code, "the detail", "/member", retry_after_s=3)
     rebuild, arguments = error.__reduce__()
     again = rebuild(*arguments)  # type: ignore[operator, misc]
@@ -47,12 +47,12 @@ def test_classes_follow_the_status() -> None:
     assert errors.class_of("unknown_setting") is errors.SettingsError
 
 
-def test_what_may_have_been_stored_says_so() -> None:
+def test_possibly_stored_writes_have_an_unknown_outcome() -> None:
     unknown = {code for code, record in errors.REGISTRY.items() if record.outcome == "unknown"}
     assert unknown >= {"internal_error", "publish_timeout", "connection_lost", "timeout"}
     assert not unknown & {"busy", "draining", "storage_full", "too_large"}
 
 
-def test_an_unregistered_code_is_a_defect() -> None:
+def test_unregistered_code_is_rejected() -> None:
     with pytest.raises(KeyError):
         errors.error_for("no_such_code", "")

@@ -1,4 +1,4 @@
-"""Limits: the shared ones equal the compiled code's."""
+"""Limits are consistent with each other and with the Rust constants."""
 
 import re
 from pathlib import Path
@@ -9,19 +9,19 @@ LIMITS_RS = Path(__file__).parents[2] / "native/core/src/limits.rs"
 ROW = re.compile(r"^pub const (\w+): \w+ = ([0-9_* ]+);", re.MULTILINE)
 
 
-def test_shared_limits_are_the_same_in_compiled_code() -> None:
+def test_rust_and_python_limits_match() -> None:
     text = LIMITS_RS.read_text()
     rows = ROW.findall(text)
     assert len(rows) == text.count("pub const "), "a row of limits.rs was not read"
-    there = {name: _product(value) for name, value in rows}
-    assert {name: getattr(limits, name) for name in limits.SHARED} == there
+    rust_limits = {name: _product(value) for name, value in rows}
+    assert {name: getattr(limits, name) for name in limits.SHARED} == rust_limits
 
 
 def test_write_budget_resumes_below_where_it_pauses() -> None:
     assert limits.WRITE_BUFFER_BYTES_RESUME < limits.WRITE_BUFFER_BYTES_MAX
 
 
-def test_one_full_batch_fits_into_the_least_memory_tier() -> None:
+def test_largest_batch_fits_in_the_smallest_memory_tier() -> None:
     assert limits.BATCH_BYTES_MAX <= limits.MEMORY_BYTES_MIN <= limits.MEMORY_BYTES_DEFAULT
 
 

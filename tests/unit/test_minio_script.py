@@ -1,4 +1,4 @@
-"""``scripts/minio.sh``: one line where there is no server, one server per folder where there is."""
+"""``scripts/minio.sh``: locating the binary and running one server per directory."""
 
 import os
 import subprocess
@@ -16,7 +16,7 @@ def _run(*arguments: str, **variables: str) -> subprocess.CompletedProcess[str]:
         [str(SCRIPT), *arguments],
         capture_output=True,
         text=True,
-        # A narrow terminal must not hide whose process it is.
+        # A narrow terminal must not truncate the command line that identifies the process.
         env=os.environ | {"COLUMNS": "20"} | variables,
         timeout=120,
         check=False,
@@ -24,25 +24,25 @@ def _run(*arguments: str, **variables: str) -> subprocess.CompletedProcess[str]:
 
 
 @pytest.mark.parametrize("verb", ["find", "start", "build"])
-def test_a_named_program_that_is_none_ends_with_77_and_one_line(tmp_path: Path, verb: str) -> None:
+def test_invalid_minio_bin_exits_77_with_a_one_line_error(tmp_path: Path, verb: str) -> None:
     folder = [str(tmp_path)] if verb == "start" else []
-    answer = _run(verb, *folder, MINIO_BIN="/no/such/program")
-    assert answer.returncode == 77
-    assert answer.stdout == ""
-    assert answer.stderr == "no MinIO server: MINIO_BIN=/no/such/program is no program\n"
+    result = _run(verb, *folder, MINIO_BIN="/no/such/program")
+    assert result.returncode == 77
+    assert result.stdout == ""
+    assert result.stderr == "no MinIO server: MINIO_BIN=/no/such/program is no program\n"
 
 
 def test_without_go_nothing_is_built(tmp_path: Path) -> None:
     bare = {"PATH": "/usr/bin:/bin", "XDG_CACHE_HOME": str(tmp_path), "MINIO_BIN": ""}
     if _run("find", **bare).returncode == 0 or Path("/usr/bin/go").exists():
-        pytest.skip("the system has MinIO or Go where every program is")
-    answer = _run("build", **bare)
-    assert answer.returncode == 77
-    assert answer.stderr.count("\n") == 1
-    assert "install Go" in answer.stderr
+        pytest.skip("MinIO or Go is installed system-wide")
+    result = _run("build", **bare)
+    assert result.returncode == 77
+    assert result.stderr.count("\n") == 1
+    assert "install Go" in result.stderr
 
 
-def test_a_program_in_the_cache_is_found_after_the_path(tmp_path: Path) -> None:
+def test_path_takes_precedence_over_the_cached_binary(tmp_path: Path) -> None:
     pin = SCRIPT.read_text().partition("PIN=")[2].split()[0]
     cached = tmp_path / "sprawl" / f"minio-{pin}"
     cached.parent.mkdir()
@@ -64,11 +64,11 @@ def test_a_server_is_started_once_and_stopped(tmp_path: Path) -> None:
     try:
         assert first.returncode == 0, first.stderr
         assert _run("start", folder).stdout == first.stdout == _run("status", folder).stdout
-        said = dict(line.split("=", 1) for line in first.stdout.splitlines())
-        with urllib.request.urlopen(f"{said['MINIO_ENDPOINT']}/minio/health/ready") as answer:
-            assert answer.status == 200
-        process = psutil.Process(int(said["MINIO_PID"]))
-        assert said["MINIO_SECRET_KEY"] not in " ".join(process.cmdline())
+        server = dict(line.split("=", 1) for line in first.stdout.splitlines())
+        with urllib.request.urlopen(f"{server['MINIO_ENDPOINT']}/minio/health/ready") as result:
+            assert result.status == 200
+        process = psutil.Process(int(server["MINIO_PID"]))
+        assert server["MINIO_SECRET_KEY"] not in " ".join(process.cmdline())
         assert (Path(folder) / "access").stat().st_mode & 0o077 == 0
     finally:
         assert _run("stop", folder).returncode == 0

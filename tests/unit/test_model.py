@@ -1,4 +1,4 @@
-"""Node ids."""
+"""Node IDs and start numbers."""
 
 from uuid import UUID
 
@@ -17,4 +17,4 @@ def test_starts_are_numbered_from_one_and_no_two_directories_share_a_number() ->
     assert [start_of(first + more) for more in range(3)] == [1, 2, 3]
     assert later > first + 900_000
     assert is_of_one_directory(first, first + 900_000) and not is_of_one_directory(first, later)
-    assert first_start(9_000_000_000_000_000_000) < 2**63, "others are told 63 bits"
+    assert first_start(9_000_000_000_000_000_000) < 2**63, "peers receive only 63 bits"

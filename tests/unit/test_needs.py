@@ -1,4 +1,4 @@
-"""The marker ``needs``: a missing thing is skipped and named, or fails where it is required."""
+"""The ``needs`` marker skips a test whose dependency is missing, or fails it if required."""
 
 import os
 import subprocess
@@ -39,27 +39,27 @@ def _run(
     "options", [(), ("-p", "xdist.plugin", "-n", "1")], ids=["serial", "xdist"]
 )
 def test_missing_requirement_is_skipped_and_listed_in_the_summary(tmp_path, options) -> None:
-    answer = _run(tmp_path, "unicorn", "", *options)
-    assert answer.returncode == 0, answer.stdout
-    assert "not run, because …" in answer.stdout
-    assert "unicorn: no unicorn on PATH (1 test)" in answer.stdout
+    result = _run(tmp_path, "unicorn", "", *options)
+    assert result.returncode == 0, result.stdout
+    assert "not run, because …" in result.stdout
+    assert "unicorn: no unicorn on PATH (1 test)" in result.stdout
 
 
 @pytest.mark.parametrize("require", ["all", "go,unicorn"])
-def test_required_thing_that_is_missing_fails(tmp_path: Path, require: str) -> None:
-    answer = _run(tmp_path, "unicorn", require)
-    assert answer.returncode == 1, answer.stdout
-    assert "SPRAWL_REQUIRE asks for unicorn: no unicorn on PATH" in answer.stdout
+def test_missing_required_dependency_fails(tmp_path: Path, require: str) -> None:
+    result = _run(tmp_path, "unicorn", require)
+    assert result.returncode == 1, result.stdout
+    assert "SPRAWL_REQUIRE asks for unicorn: no unicorn on PATH" in result.stdout
 
 
-def test_thing_that_is_there_runs_without_a_block(tmp_path: Path) -> None:
-    answer = _run(tmp_path, "python", "all")
-    assert answer.returncode == 0, answer.stdout
-    assert "1 passed" in answer.stdout
-    assert "not run" not in answer.stdout
+def test_available_dependency_runs_without_a_skip_summary(tmp_path: Path) -> None:
+    result = _run(tmp_path, "python", "all")
+    assert result.returncode == 0, result.stdout
+    assert "1 passed" in result.stdout
+    assert "not run" not in result.stdout
 
 
-def test_name_that_nobody_can_find_ends_the_run(tmp_path: Path) -> None:
-    answer = _run(tmp_path, "dragon", "all")
-    assert answer.returncode == pytest.ExitCode.USAGE_ERROR, answer.stdout
-    assert "dragon" in answer.stderr
+def test_unknown_dependency_name_is_a_usage_error(tmp_path: Path) -> None:
+    result = _run(tmp_path, "dragon", "all")
+    assert result.returncode == pytest.ExitCode.USAGE_ERROR, result.stdout
+    assert "dragon" in result.stderr

@@ -1,4 +1,4 @@
-"""Reads the sources: what holds for the whole tree and no single test would see."""
+"""Static checks that apply to the whole source tree."""
 
 import ast
 import re
@@ -15,13 +15,13 @@ ROOT = Path(__file__).resolve().parents[2]
 MODULES = sorted((ROOT / "sprawl").rglob("*.py"))
 CYTHON = sorted((ROOT / "sprawl").rglob("*.pyx"))
 EVALUABLE = {"pickle", "cPickle", "_pickle", "marshal", "shelve", "dill", "cloudpickle"}
-# What the worker process alone imports, when it is asked for what they do.
+# Modules imported only by the worker process, on demand.
 WORKER_ONLY = {
     "sprawl.log.cloud.s3",
     "sprawl.log.cloud.s3_credentials",
     *(
         f"sprawl.predictor.{name}"
-        for name in ("choosing", "cycles", "graph", "models", "serving", "training")
+        for name in ("cycles", "graph", "models", "selection", "serving", "training")
     ),
 }
 HEAVY = {"numpy", "onnx", "onnxruntime", "pyarrow", "minio", "pandas", "scipy"}
@@ -36,7 +36,7 @@ def _name(path: Path) -> str:
 
 
 def _called(node: ast.Call) -> str:
-    """Dotted name of what is called, as written; empty for anything more complicated."""
+    """Return the source text of the callee, or an empty string if it cannot be unparsed."""
     try:
         return ast.unparse(node.func)
     except ValueError:
@@ -60,7 +60,7 @@ def test_native_module_carries_the_version_of_the_package() -> None:
     assert _native.__version__ == sprawl.__version__
 
 
-def test_floors_are_the_same_everywhere() -> None:
+def test_minimum_toolchain_versions_are_consistent() -> None:
     rust = _toml("native/Cargo.toml")["workspace"]["package"]["rust-version"]  # type: ignore[index]
     minor = str(rust).split(".")[1]
     assert f"RUST_FLOOR={minor}" in (ROOT / "scripts/lib.sh").read_text()
@@ -70,7 +70,7 @@ def test_floors_are_the_same_everywhere() -> None:
 
 
 @pytest.mark.parametrize("path", MODULES, ids=_name)
-def test_no_module_reads_an_evaluable_format(path: Path) -> None:
+def test_no_module_uses_unsafe_deserialization(path: Path) -> None:
     for node in ast.walk(ast.parse(path.read_text())):
         if isinstance(node, ast.Import | ast.ImportFrom):
             names = (
@@ -84,19 +84,19 @@ def test_no_module_reads_an_evaluable_format(path: Path) -> None:
 
 
 @pytest.mark.parametrize("path", CYTHON, ids=_name)
-def test_no_cython_module_reads_an_evaluable_format(path: Path) -> None:
+def test_no_cython_module_uses_unsafe_deserialization(path: Path) -> None:
     words = "|".join(sorted(EVALUABLE))
     pattern = rf"^\s*(?:c?import|from)\s+(?:{words})\b|\b(?:eval|exec)\s*\(|\byaml\.load\s*\("
     assert not re.findall(pattern, path.read_text(), re.MULTILINE)
 
 
 @pytest.mark.parametrize("path", MODULES, ids=_name)
-def test_every_module_says_what_it_is(path: Path) -> None:
+def test_every_module_has_a_docstring(path: Path) -> None:
     assert ast.get_docstring(ast.parse(path.read_text()))
 
 
 @pytest.mark.parametrize("path", [p for p in MODULES if p.name == "__init__.py"], ids=_name)
-def test_a_room_exports_at_most_ten_names(path: Path) -> None:
+def test_package_exports_at_most_ten_names(path: Path) -> None:
     for node in ast.parse(path.read_text()).body:
         if isinstance(node, ast.Assign) and ast.unparse(node.targets[0]) == "__all__":
             assert len(ast.literal_eval(node.value)) <= 10
@@ -109,7 +109,7 @@ def test_every_compiled_module_has_a_stub(path: Path) -> None:
 
 
 def test_starting_a_command_imports_nothing_heavy() -> None:
-    """The node's own process stays small: what is heavy belongs to the worker process alone."""
+    """Heavy dependencies are imported only in the worker, which keeps the node process small."""
     modules = [
         ".".join(path.relative_to(ROOT).with_suffix("").parts).removesuffix(".__init__")
         for path in MODULES
@@ -117,7 +117,7 @@ def test_starting_a_command_imports_nothing_heavy() -> None:
     ]
     modules = [name for name in modules if name not in WORKER_ONLY]
     program = f"import sys, importlib\nfor m in {modules!r}: importlib.import_module(m)\nprint(*sys.modules)"
-    answer = subprocess.run(
+    result = subprocess.run(
         [sys.executable, "-c", program], check=True, capture_output=True, text=True
     )
-    assert not HEAVY & set(answer.stdout.split())
+    assert not HEAVY & set(result.stdout.split())

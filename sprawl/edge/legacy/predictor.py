@@ -13,7 +13,7 @@ from sprawl.edge.formats import go_duration, json_response, rfc3339
 from sprawl.edge.legacy.bodies import invalid_body, missing, parse_fields, text_field
 from sprawl.errors import Conflict, InvalidRequest, NotAvailable, NotFound
 from sprawl.limits import PREDICTOR_POINTS_MIN, PREDICTOR_STEPS_COUNT
-from sprawl.predictor.forecast import Forecast, Learnt
+from sprawl.predictor.forecast import Forecast, ModelInfo
 from sprawl.predictor.predictor import Predictor
 from sprawl.predictor.resources import RESOURCES
 
@@ -163,7 +163,7 @@ def _status(call: Call) -> dict[str, object]:
 
 
 def _describe(forecast: Forecast) -> dict[str, object]:
-    model = forecast.learnt
+    model = forecast.model_info
     return {
         "confidence": model.confidence,
         "prediction": _rounded(forecast.values[-1]),
@@ -185,7 +185,7 @@ def _describe(forecast: Forecast) -> dict[str, object]:
     }
 
 
-def _describe_model(model: Learnt) -> dict[str, object]:
+def _describe_model(model: ModelInfo) -> dict[str, object]:
     return {
         "points": model.points,
         "model": model.model,

@@ -12,7 +12,9 @@ def get(call: Call) -> Response:
     """Return all thresholds in snake case, and outside ``/api`` in camel case as well."""
     thresholds = require_predictor(call).scaling.thresholds
     has_both = not call.url_path.startswith("/api/")
-    return json_response(thresholds.shown(rfc3339(thresholds.updated_ns), both_casings=has_both))
+    return json_response(
+        thresholds.to_response(rfc3339(thresholds.updated_ns), both_casings=has_both)
+    )
 
 
 def put(call: Call) -> Response:

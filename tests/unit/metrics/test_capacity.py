@@ -1,4 +1,4 @@
-"""CPU and memory figures follow cgroup limits, read from directory trees laid out like the kernel's."""
+"""CPU and memory metrics follow cgroup limits, tested with fake cgroup directory trees."""
 
 import psutil
 import pytest
@@ -84,13 +84,13 @@ def test_the_tightest_limit_applies_and_may_change(tree):
 
 
 @pytest.mark.parametrize("limits", [(), (6_400_000, 1 << 60), ("garbage", "garbage")])
-def test_host_figures_apply_without_an_effective_limit(tree, limits):
+def test_host_values_apply_without_an_effective_limit(tree, limits):
     tree.limit(".", *limits)
     found = tree.mount("/")
     assert (found.cpu_cores(), found.cpu_percent(1)) == (2, 30)
     assert found.memory_bytes() == psutil.virtual_memory().total
 
 
-def test_host_figures_apply_without_procfs(tmp_path):
+def test_host_values_apply_without_procfs(tmp_path):
     found = Capacity(Cgroups(tmp_path))
     assert (found.cpu_cores(), found.memory_bytes()) == (2, psutil.virtual_memory().total)

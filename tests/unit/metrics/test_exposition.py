@@ -1,4 +1,4 @@
-"""Our exposition against the parsers of prometheus_client, and the figures behind it."""
+"""Exposition formats, validated with the prometheus_client parsers, and histogram statistics."""
 
 import random
 
@@ -19,7 +19,7 @@ PROMISED = (
 )
 
 
-def held() -> list[Family]:
+def sample_families() -> list[Family]:
     engine = PlainEngine()
     engine.extra_counters = {"not_in_the_table": 3}
     engine.publish("t", b"four")
@@ -32,8 +32,8 @@ def held() -> list[Family]:
     return list(families(stats, SAMPLE, node, 12.5))
 
 
-def test_openmetrics_is_read_back_as_it_was_written() -> None:
-    text = openmetrics(held()).decode()
+def test_openmetrics_round_trips() -> None:
+    text = openmetrics(sample_families()).decode()
     assert text.endswith("\n# EOF\n")
     read = {family.name: family for family in parse_open(text)}
     assert set(PROMISED) <= set(read)
@@ -51,8 +51,8 @@ def test_openmetrics_is_read_back_as_it_was_written() -> None:
     assert read["sprawl_receive_seconds"].type == "histogram"
 
 
-def test_prometheus_text_is_read_back_as_it_was_written() -> None:
-    text = prometheus(held()).decode()
+def test_prometheus_text_round_trips() -> None:
+    text = prometheus(sample_families()).decode()
     read = {family.name: family for family in parse_text(text)}
     assert read["sprawl_messages_received"].samples[0].name == "sprawl_messages_received_total"
     assert read["sprawl_messages_received"].type == "counter"
@@ -60,13 +60,13 @@ def test_prometheus_text_is_read_back_as_it_was_written() -> None:
     assert "# EOF" not in text
 
 
-def test_a_node_without_client_authentication_says_so() -> None:
-    text = prometheus(held()).decode()
+def test_client_authentication_is_reported_as_disabled() -> None:
+    text = prometheus(sample_families()).decode()
     assert "\nsprawl_client_authentication_enabled 0\n" in text
 
 
-def test_every_family_has_its_own_name() -> None:
-    names = [family.metric.name for family in held()]
+def test_family_names_are_unique() -> None:
+    names = [family.metric.name for family in sample_families()]
     assert len(names) == len(set(names))
 
 
@@ -82,18 +82,23 @@ def test_quantile_is_within_its_bucket(quantile: float) -> None:
     counts = [0] * 40
     for duration in durations:
         counts[duration.bit_length()] += 1
-    held = Histogram(tuple(counts), sum(durations))
+    sample_families = Histogram(tuple(counts), sum(durations))
     true = durations[min(len(durations) - 1, int(quantile * len(durations)))]
-    assert true / 2 <= held.quantile_ns(quantile) <= true * 2
-    assert held.mean_ns() == sum(durations) / len(durations)
-    assert durations[-1] < held.max_ns() <= 2 * durations[-1]
+    assert true / 2 <= sample_families.quantile_ns(quantile) <= true * 2
+    assert sample_families.mean_ns() == sum(durations) / len(durations)
+    assert durations[-1] < sample_families.max_ns() <= 2 * durations[-1]
 
 
 def test_mean_without_a_sum_is_within_the_buckets_width() -> None:
-    held = Histogram((0, 0, 0, 4))
-    assert 4 <= held.mean_ns() < 8
+    sample_families = Histogram((0, 0, 0, 4))
+    assert 4 <= sample_families.mean_ns() < 8
 
 
 def test_empty_histogram_is_zero() -> None:
-    held = histogram({"histograms": {}}, "publish")
-    assert (held.count, held.quantile_ns(0.99), held.mean_ns(), held.max_ns()) == (0, 0.0, 0.0, 0)
+    sample_families = histogram({"histograms": {}}, "publish")
+    assert (
+        sample_families.count,
+        sample_families.quantile_ns(0.99),
+        sample_families.mean_ns(),
+        sample_families.max_ns(),
+    ) == (0, 0.0, 0.0, 0)

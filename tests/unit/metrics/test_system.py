@@ -1,4 +1,4 @@
-"""The load of machine and process is measured."""
+"""System and process load sampling."""
 
 import gc
 from pathlib import Path
@@ -30,7 +30,7 @@ def test_a_sample_measures_this_process(tmp_path: Path) -> None:
         load.close()
 
 
-def test_the_collectors_time_counts_until_close(tmp_path: Path) -> None:
+def test_gc_time_is_counted_until_close(tmp_path: Path) -> None:
     before = list(gc.callbacks)
     load = SystemLoad(ManualClock(), str(tmp_path), dict, lambda: 0, lambda: 0)
     assert len(gc.callbacks) == len(before) + 1
@@ -40,7 +40,7 @@ def test_the_collectors_time_counts_until_close(tmp_path: Path) -> None:
     assert gc.callbacks == before
 
 
-def test_a_trend_needs_a_change_of_a_point() -> None:
+def test_trend_requires_a_change_of_one_percentage_point() -> None:
     trend = Trend()
     assert [trend.after(value) for value in (50.0, 50.4, 50.2)] == [0, 0, 0]
     assert [trend.after(90.0) for _ in range(9)][-1] == 1

@@ -1,17 +1,17 @@
-"""Advice: hysteresis, confidence, and thresholds that move while it goes to and fro."""
+"""Scaling advice: hysteresis, confidence and oscillation damping."""
 
 import pytest
 
 from sprawl.clock import SECOND_NS
 from sprawl.predictor.advice import Advisor
-from sprawl.predictor.forecast import Forecast, Learnt
+from sprawl.predictor.forecast import Forecast, ModelInfo
 from sprawl.predictor.thresholds import Thresholds, Value
 
 MINUTE_NS = 60 * SECOND_NS
 
 
 def forecast(peak: float, confidence: float = 0.9, resource: str = "cpu") -> Forecast:
-    learnt = Learnt(
+    model_info = ModelInfo(
         model="naive",
         trained_ns=0,
         step_s=60,
@@ -23,14 +23,19 @@ def forecast(peak: float, confidence: float = 0.9, resource: str = "cpu") -> For
     )
     values = [peak - 1, peak]
     return Forecast(
-        resource=resource, made_ns=0, values=values, lower=values, upper=values, learnt=learnt
+        resource=resource,
+        made_ns=0,
+        values=values,
+        lower=values,
+        upper=values,
+        model_info=model_info,
     )
 
 
 def verdicts(advisor: Advisor, peaks: list[float], start: int = 0) -> list[str]:
     found = []
     for minute, peak in enumerate(peaks, start):
-        advisor.look({"cpu": forecast(peak)}, {"cpu": 50.0}, minute * MINUTE_NS)
+        advisor.update({"cpu": forecast(peak)}, {"cpu": 50.0}, minute * MINUTE_NS)
         found.append(advisor.latest["cpu"].verdict)
     return found
 
@@ -53,66 +58,66 @@ def test_advice_stays_until_the_forecast_is_past_the_hysteresis() -> None:
     ]
 
 
-def test_metrics_tell_an_autoscaler_what_to_do() -> None:
-    held = advisor()
-    assert held.figures(0).advice == {}
-    verdicts(held, [81])
-    figures = held.figures(0)
+def test_metrics_export_current_advice() -> None:
+    subject = advisor()
+    assert subject.figures(0).advice == {}
+    verdicts(subject, [81])
+    figures = subject.figures(0)
     assert (figures.advice, figures.recommendation_count) == ({"cpu": 1}, 1)
     assert figures.thresholds["cpu_scale_up_threshold"] == 80
     assert figures.thresholds["msg_rate_scale_down_threshold"] == 500
-    verdicts(held, [10])
-    assert held.figures(4 * MINUTE_NS).advice == {"cpu": -1}
-    # No forecast came since: what was advised says nothing about now.
-    assert held.figures(5 * MINUTE_NS).advice == {}
+    verdicts(subject, [10])
+    assert subject.figures(4 * MINUTE_NS).advice == {"cpu": -1}
+    # Advice that was not refreshed is stale.
+    assert subject.figures(5 * MINUTE_NS).advice == {}
 
 
-def test_without_confidence_nothing_is_advised() -> None:
-    held = advisor()
-    held.look({"cpu": forecast(99, 0.69)}, {"cpu": 98.0}, 0)
-    found = held.latest["cpu"]
+def test_low_confidence_suppresses_advice() -> None:
+    subject = advisor()
+    subject.update({"cpu": forecast(99, 0.69)}, {"cpu": 98.0}, 0)
+    found = subject.latest["cpu"]
     assert (found.verdict, found.reason) == ("maintain", "confidence 0.69 is below 0.7")
     assert (found.current, found.predicted) == (98.0, 99)
 
 
-def test_confidence_around_its_bound_neither_flips_advice_nor_moves_thresholds() -> None:
-    held, found = advisor(), []
+def test_borderline_confidence_does_not_flip_advice_or_move_thresholds() -> None:
+    subject, found = advisor(), []
     for minute, confidence in enumerate([0.71, 0.69, 0.71, 0.64, 0.62, 0.69] * 4):
-        held.look({"cpu": forecast(99, confidence)}, {"cpu": 98.0}, minute * MINUTE_NS)
-        found.append(held.latest["cpu"].verdict)
+        subject.update({"cpu": forecast(99, confidence)}, {"cpu": 98.0}, minute * MINUTE_NS)
+        found.append(subject.latest["cpu"].verdict)
     assert found == [*["scale_up"] * 4, "maintain", "maintain"] * 4
-    assert (held.given_count, held.oscillation_count) == (4, 0)
-    assert held.bounds("cpu") == (80, 20)
+    assert (subject.given_count, subject.oscillation_count) == (4, 0)
+    assert subject.bounds("cpu") == (80, 20)
 
 
-def test_the_network_is_held_against_what_the_machine_has() -> None:
-    held = advisor(max_network_mb=10.0)
-    assert held.bounds("network") == (8_000_000, 2_000_000)
-    held.look({"network": forecast(8e6, resource="network")}, {"network": 1.0}, 0)
-    assert held.latest["network"].verdict == "scale_up"
+def test_network_thresholds_are_relative_to_capacity() -> None:
+    subject = advisor(max_network_mb=10.0)
+    assert subject.bounds("network") == (8_000_000, 2_000_000)
+    subject.update({"network": forecast(8e6, resource="network")}, {"network": 1.0}, 0)
+    assert subject.latest["network"].verdict == "scale_up"
 
 
-def test_thresholds_that_make_advice_go_to_and_fro_move_apart_and_come_back() -> None:
-    held = advisor()
-    verdicts(held, [81, 60] * 5)
-    up, down = held.bounds("cpu")
+def test_oscillation_widens_thresholds_temporarily() -> None:
+    subject = advisor()
+    verdicts(subject, [81, 60] * 5)
+    up, down = subject.bounds("cpu")
     assert up > 81
     assert down < 20
-    assert held.oscillation_count > 0
-    assert held.adjustment_count > 0
-    assert verdicts(held, [81] * 5, 20) == ["maintain"] * 5
-    verdicts(held, [50] * 6_000, 30)
-    assert held.bounds("cpu") == (80, 20)
+    assert subject.oscillation_count > 0
+    assert subject.adjustment_count > 0
+    assert verdicts(subject, [81] * 5, 20) == ["maintain"] * 5
+    verdicts(subject, [50] * 6_000, 30)
+    assert subject.bounds("cpu") == (80, 20)
 
 
 @pytest.mark.parametrize("switch", ["enable_dynamic_adjustment", "bad_threshold_detection_enabled"])
-def test_either_adjustment_can_be_off(switch: str) -> None:
+def test_each_adjustment_can_be_disabled(switch: str) -> None:
     both, one, none = (
         advisor(),
         advisor(**{switch: False}),
         advisor(enable_dynamic_adjustment=False, bad_threshold_detection_enabled=False),
     )
-    for held in (both, one, none):
-        verdicts(held, [99, 60] * 3)
+    for subject in (both, one, none):
+        verdicts(subject, [99, 60] * 3)
     assert none.bounds("cpu") == (80, 20)
     assert 80 < one.bounds("cpu")[0] < both.bounds("cpu")[0]

@@ -1,4 +1,4 @@
-"""What is unusual, and what is not."""
+"""Anomaly detection."""
 
 import math
 import random
@@ -12,7 +12,7 @@ MINUTE_NS = 60 * SECOND_NS
 
 
 def found(values: list[float | None]) -> list[int]:
-    """The minutes at which an anomaly begins."""
+    """Return the minutes at which an anomaly starts."""
     detector = Detector("message_rate", least=10, share=0.1)
     return [m for m, value in enumerate(values) if detector.take(value, m * MINUTE_NS)]
 
@@ -26,7 +26,7 @@ def test_noise_has_at_most_one_false_alarm_in_ten_days() -> None:
     assert len(found([*noise(14_400)])) <= 1
 
 
-def test_a_spike_is_told_once_with_what_was_expected() -> None:
+def test_spike_is_reported_once_with_the_expected_value() -> None:
     detector = Detector("message_rate", least=10, share=0.1)
     for minute, value in enumerate(noise(200)):
         assert detector.take(value, minute) is None
@@ -36,27 +36,27 @@ def test_a_spike_is_told_once_with_what_was_expected() -> None:
     assert spike.expected == pytest.approx(100, abs=5)
     assert spike.deviation > 50
     assert 0.99 < spike.confidence < 1
-    assert spike.reason.startswith("900 where ")
+    assert spike.reason.startswith("observed 900, expected ")
     assert detector.take(905, 201 * MINUTE_NS) is None
 
 
-def test_a_level_that_lasts_is_the_new_usual() -> None:
+def test_sustained_level_becomes_the_baseline() -> None:
     values = [*noise(200), *(v + 400 for v in noise(200, 2)), *noise(100, 3)]
     assert found([*values]) == [200, 400]
 
 
-def test_what_comes_every_day_is_an_anomaly_on_the_first_only() -> None:
+def test_daily_pattern_is_anomalous_only_on_the_first_day() -> None:
     day = [1000.0 if 600 <= minute < 605 else 100.0 for minute in range(1_440)]
     rng = random.Random(5)
     values: list[float | None] = [v + rng.gauss(0, 5) for v in day * 4]
     assert found(values) == [600]
 
 
-def test_gaps_and_a_calm_start_are_no_anomalies() -> None:
+def test_gaps_and_a_flat_start_are_not_anomalies() -> None:
     assert found([None] * 50 + [100.0] * 20 + [None] * 500 + [104.0] * 50) == []
     assert found([0.0] * 100 + [9.0]) == []
     assert found([0.0] * 100 + [11.0]) == [100]
 
 
-def test_too_little_is_known_at_first() -> None:
+def test_no_anomalies_are_reported_during_warmup() -> None:
     assert found([100.0] * 20 + [math.pi * 1000]) == []

@@ -1,4 +1,4 @@
-"""How much room the next hour needs beside what leaves the log as usual."""
+"""Log growth estimates for the next hour."""
 
 from pathlib import Path
 
@@ -13,22 +13,22 @@ from tests.unit.log.test_copies import copied, feed, nothing
 
 
 def _growth(messages: int, message_bytes: int) -> Growth:
-    """Of a log to which so much came since it was made."""
+    """Return an estimator that has observed the given traffic."""
     appended = iter((1_000, 1_000 + messages * message_bytes))
     growth = Growth(lambda: next(appended))
     growth.add(messages)
     return growth
 
 
-def test_a_busy_half_hour_needs_what_it_brings_above_the_usual() -> None:
+def test_burst_needs_space_for_its_excess_over_the_average() -> None:
     growth = _growth(100, 250)
     growth.expect([10.0] * 30 + [90.0] * 20 + [10.0] * 10, 36.667)
-    # What leaves in the half hour before makes room for a part of it.
+    # Outflow during the preceding half hour offsets part of the burst.
     assert growth.ahead_bytes == pytest.approx((20 * 53.333 - 30 * 26.667) * 60 * 250, rel=0.001)
 
 
 @pytest.mark.parametrize("rates", [[50.0] * 60, [50.0 - at for at in range(60)]])
-def test_a_load_that_does_not_grow_needs_nothing(rates: list[float]) -> None:
+def test_load_without_growth_needs_no_extra_space(rates: list[float]) -> None:
     growth = _growth(100, 250)
     growth.expect([100.0] * 60, 50.0)
     assert growth.ahead_bytes > 0
@@ -36,14 +36,14 @@ def test_a_load_that_does_not_grow_needs_nothing(rates: list[float]) -> None:
     assert growth.ahead_bytes == 0
 
 
-def test_nothing_is_expected_before_anything_came() -> None:
+def test_estimate_is_zero_before_the_first_message() -> None:
     growth = Growth(lambda: 1_000)
     growth.add(0)
     growth.expect([100.0] * 60, 0.0)
     assert growth.ahead_bytes == 0
 
 
-async def test_a_message_weighs_what_it_takes_in_the_log_of_its_leader_alone(
+async def test_message_size_counts_only_on_the_leader(
     tmp_path: Path,
 ) -> None:
     first, second = tmp_path / "first", tmp_path / "second"

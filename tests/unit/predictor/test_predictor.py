@@ -1,4 +1,4 @@
-"""The node's side of the predictor over a real worker process, in a time of its own."""
+"""The predictor, with a real worker process and a manual clock."""
 
 import asyncio
 import math
@@ -42,7 +42,7 @@ def clock() -> ManualClock:
 
 @pytest.fixture
 async def new(tmp_path: Path, clock: ManualClock) -> AsyncIterator[New]:
-    """Makes predictors of one directory, one life after the other."""
+    """Yield a factory for predictors that share a directory, to simulate restarts."""
     made: list[Predictor] = []
 
     def make() -> Predictor:
@@ -59,7 +59,7 @@ async def new(tmp_path: Path, clock: ManualClock) -> AsyncIterator[New]:
                 tmp_path / "predict",
                 scaling,
                 TopicRates(NoTopics()),
-                # Each second brings a kilobyte.
+                # The log grows by one kilobyte per second.
                 Growth(lambda: clock.now_ns() // SECOND_NS * 1_000),
                 now_ns=clock.now_ns,
             )
@@ -71,10 +71,10 @@ async def new(tmp_path: Path, clock: ManualClock) -> AsyncIterator[New]:
         await predictor.stop()
 
 
-def live(
+def feed_samples(
     predictor: Predictor, clock: ManualClock, seconds: int, load: Callable[[int], float]
 ) -> None:
-    """So many seconds of a load in percent and in hundreds of messages."""
+    """Feed one sample per second, using the load as a percentage and as hundreds of messages."""
     for _ in range(seconds):
         clock.advance(SECOND_NS)
         value = load(clock.now_ns() // SECOND_NS)
@@ -85,9 +85,9 @@ def wave(now_s: int) -> float:
     return 50 + 30 * math.sin(2 * math.pi * now_s / 3600)
 
 
-async def test_three_samples_are_a_forecast_and_two_are_not(new: New, clock: ManualClock) -> None:
+async def test_forecast_requires_three_samples(new: New, clock: ManualClock) -> None:
     predictor = new()
-    live(predictor, clock, 2, lambda _: 10)
+    feed_samples(predictor, clock, 2, lambda _: 10)
     with pytest.raises(Unavailable) as refused:
         await predictor.forecast("cpu")
     assert refused.value.members == {"points": 2, "needed": 3}
@@ -95,22 +95,22 @@ async def test_three_samples_are_a_forecast_and_two_are_not(new: New, clock: Man
     assert await predictor.points(0) == 2
     assert await predictor.advise() == {}
     assert predictor.worker_pid is None
-    live(predictor, clock, 1, lambda _: 10)
+    feed_samples(predictor, clock, 1, lambda _: 10)
     found = await predictor.forecast("cpu")
     assert list(found.values) == [10] * 60
-    assert (found.learnt.model, found.learnt.points) == ("naive", 3)
+    assert (found.model_info.model, found.model_info.points) == ("naive", 3)
     assert predictor.trained == {
         "cpu": True, "memory": False, "disk": False, "network": False, "message_rate": False,
     }  # fmt: skip
 
 
-async def test_hours_of_a_wave_are_forecast_as_one_and_survive_a_restart(
+async def test_periodic_load_is_forecast_and_the_model_survives_a_restart(
     new: New, clock: ManualClock
 ) -> None:
     first = new()
     await first.restore()
-    live(first, clock, 5 * 3600, wave)
-    await first.look()
+    feed_samples(first, clock, 5 * 3600, wave)
+    await first.tick()
     assert all(first.trained.values())
     assert set(first.scaling.advisor.latest) == {"cpu", "memory", "message_rate", "network"}
 
@@ -125,16 +125,16 @@ async def test_hours_of_a_wave_are_forecast_as_one_and_survive_a_restart(
     second = new()
     await second.restore()
     assert all(second.trained.values())
-    live(second, clock, 3, wave)
-    learnt = (await second.forecast("cpu")).learnt
-    # The model of the life before: nothing was trained.
-    assert learnt.trained_ns < clock.now_ns() - 2 * SECOND_NS
+    feed_samples(second, clock, 3, wave)
+    model_info = (await second.forecast("cpu")).model_info
+    # The saved model was loaded without retraining.
+    assert model_info.trained_ns < clock.now_ns() - 2 * SECOND_NS
     check([*(await second.forecast("cpu")).values], 1)
 
 
-async def test_the_end_of_the_worker_costs_one_answer_at_most(new: New, clock: ManualClock) -> None:
+async def test_worker_exit_fails_at_most_one_request(new: New, clock: ManualClock) -> None:
     predictor = new()
-    live(predictor, clock, 20 * MINUTE, wave)
+    feed_samples(predictor, clock, 20 * MINUTE, wave)
     before = await predictor.forecast("cpu")
     assert predictor.worker_pid is not None
     os.kill(predictor.worker_pid, signal.SIGKILL)
@@ -143,16 +143,16 @@ async def test_the_end_of_the_worker_costs_one_answer_at_most(new: New, clock: M
     except Unavailable:
         after = await predictor.forecast("cpu")
     assert after.values == before.values
-    assert after.learnt == before.learnt
+    assert after.model_info == before.model_info
 
 
 @pytest.mark.parametrize("damage", [b"", b"nonsense", None])
-async def test_a_damaged_model_is_made_anew(
+async def test_corrupt_model_is_retrained(
     new: New, clock: ManualClock, tmp_path: Path, damage: bytes | None
 ) -> None:
     first = new()
     await first.restore()
-    live(first, clock, 20 * MINUTE, wave)
+    feed_samples(first, clock, 20 * MINUTE, wave)
     await first.forecast("cpu")
     await first.stop()
     path = tmp_path / "predict" / "cpu.onnx"
@@ -162,39 +162,39 @@ async def test_a_damaged_model_is_made_anew(
         path.write_bytes(damage)
     second = new()
     await second.restore()
-    live(second, clock, 3, wave)
+    feed_samples(second, clock, 3, wave)
     found = await second.forecast("cpu")
-    assert found.learnt.trained_ns == clock.now_ns()
+    assert found.model_info.trained_ns == clock.now_ns()
     assert path.read_bytes() != damage
 
 
-async def test_without_a_disk_that_writes_it_forecasts_all_the_same(
+async def test_forecasts_work_without_a_writable_disk(
     new: New, clock: ManualClock, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     (tmp_path / "predict").write_text("in the way")
     predictor = new()
-    live(predictor, clock, 20 * MINUTE, wave)
-    await predictor.keep()
-    await predictor.keep()
+    feed_samples(predictor, clock, 20 * MINUTE, wave)
+    await predictor.save()
+    await predictor.save()
     assert len(caplog.messages) == 1
     assert len((await predictor.forecast("cpu")).values) == 60
 
 
-async def test_a_stop_before_all_is_taken_up_leaves_what_was_kept(
+async def test_stop_before_restore_preserves_saved_history(
     new: New, clock: ManualClock, tmp_path: Path
 ) -> None:
     first = new()
     await first.restore()
-    live(first, clock, 20 * MINUTE, wave)
+    feed_samples(first, clock, 20 * MINUTE, wave)
     await first.stop()
-    kept = [(tmp_path / "predict" / name).read_bytes() for name in ("samples", "slots")]
+    saved = [(tmp_path / "predict" / name).read_bytes() for name in ("samples", "slots")]
     second = new()
-    live(second, clock, 3, wave)
+    feed_samples(second, clock, 3, wave)
     await second.stop()
-    assert [(tmp_path / "predict" / name).read_bytes() for name in ("samples", "slots")] == kept
+    assert [(tmp_path / "predict" / name).read_bytes() for name in ("samples", "slots")] == saved
 
 
-async def test_damaged_samples_begin_anew_and_slots_do_not(
+async def test_corrupt_samples_file_does_not_discard_slot_history(
     new: New, clock: ManualClock, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     first = new()
@@ -207,68 +207,64 @@ async def test_damaged_samples_begin_anew_and_slots_do_not(
     (tmp_path / "predict" / "samples").write_bytes(b"sprawl samples 1 no")
     predictor = new()
     await predictor.restore()
-    assert "the samples of the load begin anew" in caplog.text
+    assert "unreadable samples file" in caplog.text
     assert predictor.slots.data() == first.slots.data()
-    live(predictor, clock, 3, wave)
+    feed_samples(predictor, clock, 3, wave)
     assert (await predictor.forecast("disk")).values[0] == 41
 
 
 async def test_a_sudden_load_is_an_anomaly(new: New, clock: ManualClock) -> None:
     predictor = new()
     rng = random.Random(3)
-    live(predictor, clock, 60 * MINUTE, lambda _: 20 + rng.random())
+    feed_samples(predictor, clock, 60 * MINUTE, lambda _: 20 + rng.random())
     assert not predictor.anomalies
-    live(predictor, clock, 2 * MINUTE, lambda _: 90)
+    feed_samples(predictor, clock, 2 * MINUTE, lambda _: 90)
     assert [found.resource for found in predictor.anomalies] == ["cpu", "message_rate"]
 
 
-async def test_old_models_are_trained_anew_and_young_ones_are_not(
-    new: New, clock: ManualClock
-) -> None:
+async def test_only_stale_models_are_retrained(new: New, clock: ManualClock) -> None:
     predictor = new()
-    live(predictor, clock, 20 * MINUTE, wave)
-    await predictor.look()
-    first = (await predictor.forecast("cpu")).learnt
-    live(predictor, clock, 5 * MINUTE, wave)
-    await predictor.look()
-    assert (await predictor.forecast("cpu")).learnt == first
-    live(predictor, clock, 10 * MINUTE, wave)
-    await predictor.look()
-    assert (await predictor.forecast("cpu")).learnt.points > first.points
+    feed_samples(predictor, clock, 20 * MINUTE, wave)
+    await predictor.tick()
+    first = (await predictor.forecast("cpu")).model_info
+    feed_samples(predictor, clock, 5 * MINUTE, wave)
+    await predictor.tick()
+    assert (await predictor.forecast("cpu")).model_info == first
+    feed_samples(predictor, clock, 10 * MINUTE, wave)
+    await predictor.tick()
+    assert (await predictor.forecast("cpu")).model_info.points > first.points
 
 
-async def test_a_model_that_a_stop_prevents_is_not_told_of(
+async def test_training_failure_during_shutdown_is_not_logged(
     new: New, clock: ManualClock, caplog: pytest.LogCaptureFixture
 ) -> None:
     predictor = new()
-    live(predictor, clock, 20 * MINUTE, wave)
+    feed_samples(predictor, clock, 20 * MINUTE, wave)
     await predictor.stop()
-    # The node ends its tasks after this.
-    await predictor.look()
+    # The node cancels its tasks only after this.
+    await predictor.tick()
     assert not any(predictor.trained.values())
     assert "the worker was stopped" not in caplog.text
 
 
-async def test_room_is_wanted_before_a_busy_time_unless_it_is_not_sure(
+async def test_growth_is_predicted_before_a_peak_only_with_enough_confidence(
     new: New, clock: ManualClock
 ) -> None:
     predictor = new()
-    live(predictor, clock, 5 * 3600, wave)
-    # Of each hour the first half is the busy one.
-    await predictor.look()
+    feed_samples(predictor, clock, 5 * 3600, wave)
+    # The first half of each hour is busy.
+    await predictor.tick()
     assert predictor.growth.ahead_bytes > 0
     predictor.scaling.thresholds.change({"min_confidence_threshold": 1}, clock.now_ns())
-    live(predictor, clock, MINUTE, wave)
-    await predictor.look()
+    feed_samples(predictor, clock, MINUTE, wave)
+    await predictor.tick()
     assert predictor.growth.ahead_bytes == 0
 
 
-async def test_what_was_forecast_before_a_gap_makes_no_room_after_it(
-    new: New, clock: ManualClock
-) -> None:
+async def test_gap_in_samples_resets_the_growth_estimate(new: New, clock: ManualClock) -> None:
     predictor = new()
     predictor.growth.ahead_bytes = 1_000_000
-    live(predictor, clock, 3, wave)
-    # There are no minutes yet to forecast from.
-    await predictor.look()
+    feed_samples(predictor, clock, 3, wave)
+    # There are not enough per-minute samples for a forecast yet.
+    await predictor.tick()
     assert predictor.growth.ahead_bytes == 0

@@ -1,4 +1,4 @@
-"""Samples at three resolutions: folded, bounded, kept, and never invented."""
+"""Load history: downsampling, gaps and persistence."""
 
 import math
 from array import array
@@ -12,7 +12,7 @@ from sprawl.predictor import samples as samples_module
 from sprawl.predictor.resources import RESOURCES
 from sprawl.predictor.samples import MINUTE, QUARTER, SECOND, Samples
 
-START_S = 1_800_000_000  # a whole quarter of an hour
+START_S = 1_800_000_000  # aligned to 15 minutes
 
 
 def sample(value: float) -> dict[str, float]:
@@ -20,7 +20,7 @@ def sample(value: float) -> dict[str, float]:
 
 
 def run(samples: Samples, start_s: int, values: list[float | None]) -> int:
-    """One value a second, None for a second without a sample; the time behind the last."""
+    """Add one value per second, skipping None, and return the end time."""
     for second, value in enumerate(values, start_s):
         if value is not None:
             samples.add(second, sample(value))
@@ -50,11 +50,11 @@ def test_a_quarter_of_an_hour_is_the_mean_of_its_minutes() -> None:
     samples = Samples()
     now_s = run(samples, START_S, [4.0] * 450 + [8.0] * 450 + [0.0])
     (found,) = samples.series("cpu", QUARTER, now_s, 1)
-    # The minute in the middle is half of both.
+    # The middle minute averages both levels.
     assert found == pytest.approx((7 * 4 + 6 + 7 * 8) / 15)
 
 
-def test_a_step_back_of_the_clock_forgets_what_lay_ahead() -> None:
+def test_backward_clock_step_discards_later_samples() -> None:
     samples = Samples()
     now_s = run(samples, START_S, [1.0, 2.0, 3.0, 4.0])
     samples.add(START_S + 1, sample(9))
@@ -66,7 +66,7 @@ def test_a_step_back_of_the_clock_forgets_what_lay_ahead() -> None:
         st.tuples(st.integers(-5_000, 5_000), st.floats(0, 100, width=32)), min_size=1, max_size=40
     )
 )
-def test_seconds_are_those_that_came_whatever_the_clock_does(
+def test_series_matches_the_samples_under_arbitrary_clock_steps(
     steps: list[tuple[int, float]],
 ) -> None:
     samples, held, now_s = Samples(), dict[int, float](), START_S
@@ -79,7 +79,7 @@ def test_seconds_are_those_that_came_whatever_the_clock_does(
     assert known(samples.series("disk", SECOND, now_s + 1)) == expected
 
 
-def test_what_is_kept_comes_back_beside_what_came_since() -> None:
+def test_restore_merges_saved_and_recent_samples() -> None:
     before = Samples()
     now_s = run(before, START_S, [float(i % 7) for i in range(2_000)])
     after = Samples()
@@ -93,7 +93,7 @@ def test_what_is_kept_comes_back_beside_what_came_since() -> None:
         assert known(after.series("memory", step_s, now_s - 102, 30)) == old
 
 
-def test_fewer_steps_than_there_is_room_for_come_back(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_restore_accepts_a_shorter_history(monkeypatch: pytest.MonkeyPatch) -> None:
     with monkeypatch.context() as short:
         short.setitem(samples_module._COUNTS, MINUTE, 10)
         before = Samples()
@@ -105,25 +105,25 @@ def test_fewer_steps_than_there_is_room_for_come_back(monkeypatch: pytest.Monkey
     assert known(after.series("cpu", MINUTE, now_s, 10)) == held
 
 
-def test_samples_that_never_had_any_are_kept_as_such() -> None:
+def test_empty_history_round_trips() -> None:
     samples = Samples()
     samples.restore(Samples().data())
     assert samples.newest() is None
 
 
 @pytest.mark.parametrize("place", [0, 17, 25, 5_000, -1])
-def test_damaged_samples_are_refused_and_change_nothing(place: int) -> None:
+def test_corrupt_file_is_rejected_without_changing_state(place: int) -> None:
     samples = Samples()
     run(samples, START_S, [1.0] * 70)
     data = bytearray(samples.data())
     data[place] ^= 1
     fresh = Samples()
-    with pytest.raises(ValueError, match="no samples"):
+    with pytest.raises(ValueError, match="samples file is corrupt"):
         fresh.restore(bytes(data))
     assert fresh.newest() is None
 
 
 @pytest.mark.parametrize("length", [0, 10, 19, 1_000])
-def test_half_a_file_is_refused(length: int) -> None:
-    with pytest.raises(ValueError, match="no samples"):
+def test_truncated_file_is_rejected(length: int) -> None:
+    with pytest.raises(ValueError, match="samples file is corrupt"):
         Samples().restore(Samples().data()[:length])

@@ -1,4 +1,4 @@
-"""Thresholds: both casings, who goes before whom, all or nothing."""
+"""Scaling thresholds: name casing, precedence and atomic updates."""
 
 import pytest
 
@@ -11,8 +11,8 @@ def thresholds() -> Thresholds:
     return Thresholds({"cpu_scale_up_threshold": 70}, "environment", 1)
 
 
-def test_both_casings_stand_side_by_side(thresholds: Thresholds) -> None:
-    shown = thresholds.shown("T0", both_casings=True)
+def test_response_includes_both_casings(thresholds: Thresholds) -> None:
+    shown = thresholds.to_response("T0", both_casings=True)
     assert list(shown)[:4] == [
         "CPUScaleUpThreshold",
         "cpu_scale_up_threshold",
@@ -22,24 +22,24 @@ def test_both_casings_stand_side_by_side(thresholds: Thresholds) -> None:
     assert repr(shown["CPUScaleUpThreshold"]) == repr(shown["cpu_scale_up_threshold"]) == "70.0"
     assert shown["WorkloadProfiles"] == shown["workload_profiles"]
     assert (shown["LastConfigSource"], shown["last_updated"]) == ("environment", "T0")
-    snake = thresholds.shown("T0", both_casings=False)
+    snake = thresholds.to_response("T0", both_casings=False)
     assert [name for name in shown if name.islower()] == list(snake)
     assert len(snake) == len(ROWS) + 3
 
 
-def test_the_api_goes_before_the_file_and_that_before_the_environment(
+def test_precedence_is_api_then_file_then_environment(
     thresholds: Thresholds,
 ) -> None:
-    thresholds.take_file({"CPUScaleUpThreshold": 75, "mem_scale_up_threshold": 90}, 2)
+    thresholds.apply_file({"CPUScaleUpThreshold": 75, "mem_scale_up_threshold": 90}, 2)
     assert thresholds.number("cpu_scale_up_threshold") == 75
     thresholds.change({"cpu_scale_up_threshold": 85}, 3)
-    thresholds.take_file({"CPUScaleUpThreshold": 76}, 4)
+    thresholds.apply_file({"CPUScaleUpThreshold": 76}, 4)
     assert thresholds.number("cpu_scale_up_threshold") == 85
-    # The file no longer says anything about memory.
+    # The file no longer sets the memory threshold.
     assert thresholds.number("mem_scale_up_threshold") == 85
 
 
-def test_every_violation_is_named_and_nothing_is_set(thresholds: Thresholds) -> None:
+def test_invalid_update_lists_every_violation_and_changes_nothing(thresholds: Thresholds) -> None:
     before = thresholds.values
     with pytest.raises(InvalidRequest) as refused:
         thresholds.change(
@@ -66,13 +66,13 @@ def test_every_violation_is_named_and_nothing_is_set(thresholds: Thresholds) -> 
     assert (thresholds.source, thresholds.updated_ns) == ("environment", 1)
 
 
-def test_up_stays_above_down(thresholds: Thresholds) -> None:
+def test_scale_up_threshold_must_exceed_scale_down(thresholds: Thresholds) -> None:
     with pytest.raises(InvalidRequest, match="cpu_scale_up_threshold 20 must be above"):
         thresholds.change({"cpu_scale_up_threshold": 20}, 2)
     thresholds.change({"cpu_scale_up_threshold": 20, "cpu_scale_down_threshold": 19}, 2)
 
 
-def test_a_profile_sets_its_values_and_single_ones_go_before_it(thresholds: Thresholds) -> None:
+def test_explicit_values_override_the_profile(thresholds: Thresholds) -> None:
     thresholds.change({"CurrentProfile": "low-latency", "hysteresis_percent": 7}, 2)
     expected = {**PROFILES["low-latency"], "hysteresis_percent": 7}
     assert {name: thresholds.values[name] for name in expected} == expected
@@ -80,6 +80,6 @@ def test_a_profile_sets_its_values_and_single_ones_go_before_it(thresholds: Thre
         thresholds.change({"current_profile": "fast"}, 2)
 
 
-def test_a_file_names_what_nobody_knows(thresholds: Thresholds) -> None:
-    assert thresholds.take_file({"cpu": 1, "LearningRate": 0.2, "last_updated": "x"}, 2) == ["cpu"]
+def test_unknown_names_in_the_file_are_reported(thresholds: Thresholds) -> None:
+    assert thresholds.apply_file({"cpu": 1, "LearningRate": 0.2, "last_updated": "x"}, 2) == ["cpu"]
     assert thresholds.number("learning_rate") == 0.2

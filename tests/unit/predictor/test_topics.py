@@ -1,4 +1,4 @@
-"""Topics that behave unlike before."""
+"""Per-topic anomaly detection."""
 
 import random
 from collections.abc import Sequence
@@ -10,7 +10,7 @@ from sprawl.predictor.topics import TopicRates
 
 
 class Load:
-    """Rates of topics in messages a second, as a log would tell them."""
+    """A fake log with the given per-topic rates, in messages per second."""
 
     def __init__(self, rates: dict[str, float]) -> None:
         self.rates = rates
@@ -28,43 +28,43 @@ class Load:
         named = [(name, found.pop(name)) for name in watched if name in found]
         return named + sorted(found.items(), key=lambda topic: -topic[1])[:count_max], since + 1
 
-    def live(self, topics: TopicRates, minutes: int) -> list[Anomaly]:
-        """Minutes of this load, each in one look."""
-        told = []
+    def feed(self, topics: TopicRates, minutes: int) -> list[Anomaly]:
+        """Simulate ``minutes`` of load, polling once per minute."""
+        reported = []
         for _ in range(minutes):
-            topics.look()
+            topics.poll()
             self._minute += 1
-            told += topics.end_minute(self._minute * 60 * SECOND_NS)
-        return told
+            reported += topics.end_minute(self._minute * 60 * SECOND_NS)
+        return reported
 
 
-def test_a_topic_that_falls_silent_and_one_that_floods_are_told_once() -> None:
+def test_rate_drop_and_spike_are_each_reported_once() -> None:
     load = Load({"calm": 50, "orders": 200, "rare": 1})
     topics = TopicRates(load)
-    assert load.live(topics, 60) == []
+    assert load.feed(topics, 60) == []
     load.rates["orders"] = 0
     load.rates["calm"] = 900
-    found = {anomaly.topic: anomaly for anomaly in load.live(topics, 10)}
+    found = {anomaly.topic: anomaly for anomaly in load.feed(topics, 10)}
     assert found.keys() == {"calm", "orders"}
     assert found["orders"].value == 0
     assert 850 < found["calm"].value < 950
     assert {anomaly.resource for anomaly in found.values()} == {"message_rate"}
 
 
-def test_a_busier_topic_takes_the_place_of_the_least_busy_one() -> None:
+def test_busier_topic_displaces_the_least_busy_one() -> None:
     load = Load({f"t{at}": 100.0 + at for at in range(PREDICTOR_TOPICS_MAX)})
     topics = TopicRates(load)
-    load.live(topics, 60)
+    load.feed(topics, 60)
     load.rates |= {"little": 110, "much": 1000}
-    load.live(topics, 60)
+    load.feed(topics, 60)
     load.rates |= {"little": 5000, "much": 0, "t49": 0}
-    told = {anomaly.topic for anomaly in load.live(topics, 1)}
-    assert told == {"much", "t49"}, "nothing is known of `little` yet"
+    reported = {anomaly.topic for anomaly in load.feed(topics, 1)}
+    assert reported == {"much", "t49"}, "`little` has no history yet"
 
 
-def test_a_topic_that_is_deleted_or_led_elsewhere_is_no_news() -> None:
+def test_deleted_or_moved_topic_is_not_an_anomaly() -> None:
     load = Load({"stays": 50, "goes": 200})
     topics = TopicRates(load)
-    load.live(topics, 60)
+    load.feed(topics, 60)
     del load.rates["goes"]
-    assert load.live(topics, 5) == []
+    assert load.feed(topics, 5) == []

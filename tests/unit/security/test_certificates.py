@@ -1,4 +1,4 @@
-"""Authorities are believed, and not any more, while a node listens; the loop is that of nodes."""
+"""Certificate and CA rotation on a live listener, using the same event loop as a node."""
 
 import asyncio
 import socket
@@ -44,7 +44,7 @@ def certificates(folder: Path, by: Authority, *others: Authority) -> Certificate
 
 @asynccontextmanager
 async def listening(known: Certificates) -> AsyncIterator[int]:
-    """The port of a node that greets whom it lets in."""
+    """Yield the port of a server that greets each authenticated client."""
 
     async def greet(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(GREETING)
@@ -54,19 +54,19 @@ async def listening(known: Certificates) -> AsyncIterator[int]:
         yield server.sockets[0].getsockname()[1]
 
 
-async def is_let_in(port: int, known: Certificates) -> bool:
-    """Whether each of both believes the other."""
+async def can_connect(port: int, known: Certificates) -> bool:
+    """Return True if mutual authentication succeeds."""
     try:
         reader, writer = await asyncio.open_connection(HOST, port, ssl=known.dialing)
         greeting = await reader.read()
     except ssl.SSLError:
         return False
     writer.close()
-    # Whoever accepts looks at certificates last, and ends the connection.
+    # The server verifies the client last, and closes the connection on failure.
     return greeting == GREETING
 
 
-def test_an_authority_is_replaced_while_a_node_listens(
+def test_ca_is_rotated_without_restarting_the_listener(
     tmp_path: Path, old: Authority, new: Authority
 ) -> None:
     before = certificates(tmp_path / "before", old, new)
@@ -75,27 +75,27 @@ def test_an_authority_is_replaced_while_a_node_listens(
     async def replace() -> None:
         known = certificates(tmp_path / "own", old)
         async with listening(known) as port:
-            assert [await is_let_in(port, peer) for peer in (before, after)] == [True, False]
+            assert [await can_connect(port, peer) for peer in (before, after)] == [True, False]
             old.equip(tmp_path / "own", "node", new)
             assert known.renew()
-            assert [await is_let_in(port, peer) for peer in (before, after)] == [True, True]
+            assert [await can_connect(port, peer) for peer in (before, after)] == [True, True]
             new.equip(tmp_path / "own", "node")
             assert known.renew()
-            assert [await is_let_in(port, peer) for peer in (before, after)] == [False, True]
+            assert [await can_connect(port, peer) for peer in (before, after)] == [False, True]
 
     uvloop.run(replace())
 
 
-def test_who_lost_its_authority_is_not_dialed(
+def test_client_rejects_a_server_whose_ca_was_removed(
     tmp_path: Path, old: Authority, new: Authority
 ) -> None:
     async def dial() -> None:
         known = certificates(tmp_path / "own", new, old)
         async with listening(certificates(tmp_path / "peer", old, new)) as port:
-            assert await is_let_in(port, known)
+            assert await can_connect(port, known)
             new.equip(tmp_path / "own", "node")
             assert known.renew()
-            assert not await is_let_in(port, known)
+            assert not await can_connect(port, known)
 
     uvloop.run(dial())
 
@@ -120,26 +120,26 @@ def test_no_session_is_resumed(tmp_path: Path, old: Authority) -> None:
     uvloop.run(resume())
 
 
-def test_files_that_do_not_belong_together_change_nothing(
+def test_mismatched_files_leave_the_current_certificates_in_use(
     tmp_path: Path, old: Authority, new: Authority
 ) -> None:
     known, peer = certificates(tmp_path / "own", old), certificates(tmp_path / "peer", old)
     key = (tmp_path / "own/tls.key").read_bytes()
 
-    async def spoil() -> None:
+    async def mismatch_files() -> None:
         async with listening(known) as port:
             new.equip(tmp_path / "own", "node")
             (tmp_path / "own/tls.key").write_bytes(key)
             with pytest.raises(StartError, match="cannot use the cluster's certificates"):
                 known.renew()
-            assert await is_let_in(port, peer)
+            assert await can_connect(port, peer)
 
-    uvloop.run(spoil())
+    uvloop.run(mismatch_files())
 
 
-def test_the_end_of_a_certificate_is_known_some_days_before(tmp_path: Path, old: Authority) -> None:
+def test_expiry_warning_starts_days_in_advance(tmp_path: Path, old: Authority) -> None:
     def near(life: timedelta) -> timedelta:
-        """How long before its end a certificate is near it, to the hour."""
+        """Return how long before expiry the warning starts, to the hour."""
         old.life = life
         old.equip(tmp_path / "own", "node")
         assert known.renew()

@@ -1,4 +1,4 @@
-"""This host's own addresses."""
+"""Local address detection."""
 
 import socket
 
@@ -7,7 +7,7 @@ from sprawl.security import Here
 from sprawl.security.here import own_addresses
 
 
-def test_the_loopback_is_here_and_another_host_is_not() -> None:
+def test_loopback_is_local_and_another_host_is_not() -> None:
     here = Here()
     assert here.has("127.0.0.1", 0)
     assert here.has("127.9.9.9", 0)
@@ -15,7 +15,7 @@ def test_the_loopback_is_here_and_another_host_is_not() -> None:
     assert not here.has("192.0.2.1", 0)
 
 
-def test_every_address_that_a_socket_can_be_bound_to_is_here() -> None:
+def test_every_bindable_address_is_local() -> None:
     for address in own_addresses():
         if ":" not in address:
             with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as held:

@@ -1,4 +1,4 @@
-"""Work for the worker process of the tests."""
+"""Request handlers for the worker tests."""
 
 import logging
 import os
@@ -19,15 +19,15 @@ def echo(call: Call) -> Answer:
     return Answer({"got": dict(call.members), "pid": os.getpid()}, call.body)
 
 
-def refuse(call: Call) -> Answer:
+def reject(call: Call) -> Answer:
     raise ObjectNotFound("no such thing", members={"key": call.members["key"]})
 
 
 def fail(call: Call) -> Answer:
-    raise ZeroDivisionError("a defect")
+    raise ZeroDivisionError("a bug")
 
 
-def unsayable(call: Call) -> Answer:
+def unserializable(call: Call) -> Answer:
     return Answer({"what": object()})
 
 
@@ -36,7 +36,7 @@ def die(call: Call) -> Answer:
 
 
 def hold(call: Call) -> Answer:
-    """Until ``release``, or nobody waits."""
+    """Block until ``release`` is called or the request is cancelled."""
     while not _gate.acquire(timeout=0.01):
         if call.is_cancelled:
             return Answer()
@@ -73,5 +73,5 @@ def modules(call: Call) -> Answer:
 
 
 def handlers() -> Mapping[str, Handler]:
-    work = (echo, refuse, fail, unsayable, die, hold, release, hang, rest, say, mark, modules)
+    work = (echo, reject, fail, unserializable, die, hold, release, hang, rest, say, mark, modules)
     return {one.__name__: one for one in work}

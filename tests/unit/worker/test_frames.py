@@ -37,7 +37,7 @@ def _read(data: bytes, steps: list[int]) -> list[Frame]:
     ),
     st.lists(st.integers(1, 400), min_size=1, max_size=5),
 )
-def test_frames_cut_anywhere_are_the_same(
+def test_frames_decode_when_split_at_any_byte(
     sent: list[tuple[Kind, dict[str, object], bytes]], steps: list[int]
 ) -> None:
     data = b"".join(frame_start(kind, head, len(body)) + body for kind, head, body in sent)
@@ -45,13 +45,13 @@ def test_frames_cut_anywhere_are_the_same(
     assert [(f.kind, f.head, bytes(f.body)) for f in found] == sent
 
 
-def test_a_large_body_is_whole() -> None:
+def test_large_body_round_trips() -> None:
     body = bytes(range(256)) * (WORKER_PIECE_BYTES // 128)
-    (frame,) = _read(frame_start(Kind.ANSWER, {}, len(body)) + body, [100_000])
+    (frame,) = _read(frame_start(Kind.RESPONSE, {}, len(body)) + body, [100_000])
     assert bytes(frame.body) == body
 
 
-def test_the_layout() -> None:
+def test_wire_layout() -> None:
     data = frame_start(Kind.CANCEL, {"id": 7}, 5)
     assert data == struct.pack("<BBHII", 1, 4, 0, 8, 5) + b'{"id":7}'
 
@@ -66,12 +66,12 @@ def test_the_layout() -> None:
         struct.pack("<BBHII", 1, 1, 0, 2, 0) + b"[]",
     ],
 )
-def test_what_is_no_frame_is_refused(start: bytes) -> None:
+def test_malformed_frame_is_rejected(start: bytes) -> None:
     with pytest.raises(BadAnswer):
         _read(start, [100])
 
 
-def test_what_is_too_large_is_not_sent() -> None:
+def test_oversized_frame_is_not_encoded() -> None:
     with pytest.raises(TooLarge):
         frame_start(Kind.REQUEST, {"a": "x" * WORKER_HEAD_BYTES_MAX})
     with pytest.raises(TooLarge):

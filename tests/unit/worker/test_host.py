@@ -1,4 +1,4 @@
-"""The worker process seen from the node: work, faults, ends."""
+"""Worker supervision: requests, priorities, failures and shutdown."""
 
 import asyncio
 import contextlib
@@ -25,7 +25,7 @@ from sprawl.limits import (
 )
 from sprawl.worker import host
 from sprawl.worker.host import URGENT, Worker
-from sprawl.worker.work import SOME, SPARE, Share
+from sprawl.worker.work import SOME, SPARE, CpuShare
 
 JOBS = "tests.unit.worker.jobs"
 T = 120.0
@@ -38,7 +38,7 @@ async def worker() -> AsyncIterator[Worker]:
     await found.stop()
 
 
-def new_worker(*modules: str, share: Share = SOME) -> Worker:
+def new_worker(*modules: str, share: CpuShare = SOME) -> Worker:
     return Worker(
         modules or (JOBS,),
         spawn=lambda name, work: asyncio.get_running_loop().create_task(work, name=name),
@@ -48,13 +48,13 @@ def new_worker(*modules: str, share: Share = SOME) -> Worker:
     )
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="Linux alone has such a share")
-async def test_what_gets_the_spare_time_gives_way_to_all_others(
+@pytest.mark.skipif(sys.platform != "linux", reason="SCHED_IDLE is Linux-only")
+async def test_spare_worker_runs_at_idle_priority(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(host, "WORKER_PATIENCE_S", T)
     worker = new_worker(share=SPARE)
-    # On a full machine no time may be spare for the answer.
+    # On a busy machine, an idle-priority worker may never get to respond.
     asked = asyncio.create_task(worker.call("echo", {}, timeout_s=T))
     async with asyncio.timeout(T):
         while worker.pid is None or os.sched_getscheduler(worker.pid) != os.SCHED_IDLE:
@@ -63,23 +63,23 @@ async def test_what_gets_the_spare_time_gives_way_to_all_others(
     await asyncio.gather(asked, return_exceptions=True)
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="Linux alone has such a share")
-def test_a_system_that_knows_no_spare_time_gives_less_than_an_equal_share(
+@pytest.mark.skipif(sys.platform != "linux", reason="SCHED_IDLE is Linux-only")
+def test_priority_falls_back_to_nice_without_sched_idle(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    def refuse(*_: object) -> None:
+    def reject(*_: object) -> None:
         raise OSError(errno.EINVAL, "Invalid argument")
 
     given: list[int] = []
-    monkeypatch.setattr(os, "sched_setscheduler", refuse)
+    monkeypatch.setattr(os, "sched_setscheduler", reject)
     monkeypatch.setattr(os, "getpriority", lambda *_: 0)
     monkeypatch.setattr(os, "setpriority", lambda _which, _pid, niceness: given.append(niceness))
-    host.give_way(1, SPARE)
+    host.lower_priority(1, SPARE)
     assert given == [WORKER_NICENESS]
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="Linux alone has such a share")
-async def test_without_spare_time_the_next_process_gets_some(
+@pytest.mark.skipif(sys.platform != "linux", reason="SCHED_IDLE is Linux-only")
+async def test_starved_worker_restarts_at_a_higher_priority(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     worker = new_worker(share=SPARE)
@@ -93,7 +93,7 @@ async def test_without_spare_time_the_next_process_gets_some(
     await worker.stop()
 
 
-async def test_spare_time_has_to_do_again_after_a_while(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_boosted_worker_returns_to_idle_priority(monkeypatch: pytest.MonkeyPatch) -> None:
     worker = new_worker(share=SPARE)
     monkeypatch.setattr(host, "WORKER_PATIENCE_S", 0.1)
     monkeypatch.setattr(host, "WORKER_HURRY_S", 0)
@@ -105,92 +105,92 @@ async def test_spare_time_has_to_do_again_after_a_while(monkeypatch: pytest.Monk
     await worker.stop()
 
 
-async def test_a_rest_is_no_waiting_for_a_processor(worker: Worker) -> None:
+async def test_voluntary_sleep_does_not_count_as_starvation(worker: Worker) -> None:
     asked = asyncio.create_task(worker.call("rest", {}, timeout_s=T))
     async with asyncio.timeout(T):
         while not any(request.rest_s for request in worker._sent.values()):
             await asyncio.sleep(0.01)
-    # From here on the node takes it for one that gets spare time alone.
+    # Make the node treat the worker as idle-priority.
     worker._share = SPARE
     (request,) = worker._sent.values()
-    worker._hurry(request)
+    worker._boost_priority(request)
     assert worker._share == SPARE
-    worker._hurry(request)
+    worker._boost_priority(request)
     assert worker._share == SOME
     with pytest.raises(errors.WorkerLost):
         await asked
 
 
-async def test_there_is_no_process_before_the_first_request(worker: Worker) -> None:
+async def test_process_starts_on_the_first_request(worker: Worker) -> None:
     assert worker.pid is None
-    answer = await worker.call("echo", {"a": [1, None, "é"]}, b"body", timeout_s=T)
-    assert answer.members["got"] == {"a": [1, None, "é"]}
-    assert bytes(answer.body) == b"body"
-    assert answer.members["pid"] == worker.pid != os.getpid()
+    response = await worker.call("echo", {"a": [1, None, "é"]}, b"body", timeout_s=T)
+    assert response.members["got"] == {"a": [1, None, "é"]}
+    assert bytes(response.body) == b"body"
+    assert response.members["pid"] == worker.pid != os.getpid()
 
 
 @pytest.mark.parametrize("byte_count", [0, 1, 256 * 1024, 256 * 1024 + 1, 9_000_001])
-async def test_a_body_of_any_size_comes_back(worker: Worker, byte_count: int) -> None:
+async def test_body_of_any_size_round_trips(worker: Worker, byte_count: int) -> None:
     body = random.Random(7).randbytes(byte_count)
-    answer = await worker.call("echo", {}, memoryview(body), timeout_s=T)
-    assert bytes(answer.body) == body
+    response = await worker.call("echo", {}, memoryview(body), timeout_s=T)
+    assert bytes(response.body) == body
 
 
-async def test_parts_of_a_body_arrive_as_one(worker: Worker) -> None:
+async def test_body_parts_are_concatenated(worker: Worker) -> None:
     parts = [b"a", bytes(300_000), b"", memoryview(b"bc")]
-    answer = await worker.call("echo", {}, *parts, timeout_s=T)
-    assert bytes(answer.body) == b"".join(parts)
+    response = await worker.call("echo", {}, *parts, timeout_s=T)
+    assert bytes(response.body) == b"".join(parts)
 
 
-async def test_a_body_leaves_the_loop_to_others_between_its_pieces(worker: Worker) -> None:
+async def test_large_body_yields_to_the_event_loop_between_chunks(worker: Worker) -> None:
     await worker.call("echo", {}, timeout_s=T)
     link = worker._link
     assert link is not None
     call = asyncio.create_task(worker.call("echo", {}, bytes(9_000_001), timeout_s=T))
-    pieces, left = [], 0
+    chunks, left = [], 0
     while not call.done():
         await asyncio.sleep(0)
-        pieces.append(left - len(link._rest))
-        left = len(link._rest)
-        assert all(len(piece) <= WORKER_PIECE_BYTES for piece in link._rest)
-    assert max(pieces) == 1
+        chunks.append(left - len(link._chunks))
+        left = len(link._chunks)
+        assert all(len(chunk) <= WORKER_PIECE_BYTES for chunk in link._chunks)
+    assert max(chunks) == 1
 
 
-async def test_many_at_once_get_their_own_answers(worker: Worker) -> None:
+async def test_concurrent_requests_get_their_own_responses(worker: Worker) -> None:
     bodies = [os.urandom(1000 * n) for n in range(50)]
     calls = [worker.call("echo", {"n": n}, body, timeout_s=T) for n, body in enumerate(bodies)]
-    answers = await asyncio.gather(*calls)
-    assert [bytes(answer.body) for answer in answers] == bodies
+    responses = await asyncio.gather(*calls)
+    assert [bytes(response.body) for response in responses] == bodies
     assert worker.start_count == 1
 
 
-async def test_its_errors_are_raised_here(worker: Worker) -> None:
+async def test_handler_errors_are_raised_in_the_caller(worker: Worker) -> None:
     with pytest.raises(errors.ObjectNotFound, match="no such thing") as caught:
-        await worker.call("refuse", {"key": "k"}, timeout_s=T)
+        await worker.call("reject", {"key": "k"}, timeout_s=T)
     assert caught.value.members == {"key": "k"}
     with pytest.raises(errors.NotFound, match="called nothing"):
         await worker.call("nothing", {}, timeout_s=T)
 
 
-async def test_a_defect_is_answered_and_logged_and_the_worker_goes_on(
+async def test_unexpected_exception_is_returned_and_logged_without_killing_the_worker(
     worker: Worker, caplog: pytest.LogCaptureFixture
 ) -> None:
-    for name in ("fail", "unsayable"):
+    for name in ("fail", "unserializable"):
         with pytest.raises(errors.InternalError, match=name):
             await worker.call(name, {}, timeout_s=T)
-    assert "ZeroDivisionError: a defect" in caplog.text
+    assert "ZeroDivisionError: a bug" in caplog.text
     await worker.call("echo", {}, timeout_s=T)
     assert worker.start_count == 1
 
 
-async def test_its_log_lines_are_the_nodes(
+async def test_logs_are_forwarded_to_the_node(
     worker: Worker, caplog: pytest.LogCaptureFixture
 ) -> None:
     await worker.call("say", {"what": "this"}, timeout_s=T)
     assert ("sprawl.test", logging.WARNING, "said this") in caplog.record_tuples
 
 
-async def test_its_end_fails_what_it_did_and_the_next_request_starts_another(
+async def test_exit_fails_in_flight_requests_and_the_next_request_restarts_the_worker(
     worker: Worker, caplog: pytest.LogCaptureFixture
 ) -> None:
     held = asyncio.create_task(worker.call("hold", {}, timeout_s=T))
@@ -201,7 +201,7 @@ async def test_its_end_fails_what_it_did_and_the_next_request_starts_another(
     assert (caught.value.retryable, caught.value.outcome) == (True, "unknown")
     await worker.call("echo", {}, timeout_s=T)
     assert worker.start_count == 2
-    assert "ended with status 3" in caplog.text
+    assert "exited with status 3" in caplog.text
 
 
 async def test_a_killed_worker_is_replaced(worker: Worker) -> None:
@@ -214,18 +214,18 @@ async def test_a_killed_worker_is_replaced(worker: Worker) -> None:
     assert worker.start_count == 2
 
 
-async def test_an_interrupt_at_the_terminal_is_not_for_it(worker: Worker) -> None:
+async def test_terminal_interrupt_does_not_reach_the_worker(worker: Worker) -> None:
     await worker.call("echo", {}, timeout_s=T)
     assert worker.pid
     assert os.getpgid(worker.pid) == worker.pid != os.getpgid(0)
 
 
-async def test_urgent_requests_pass_background_work(worker: Worker) -> None:
+async def test_urgent_requests_overtake_background_work(worker: Worker) -> None:
     held = [
         asyncio.create_task(worker.call("hold", {}, timeout_s=T))
         for _ in range(WORKER_BACKGROUND_MAX + 3)
     ]
-    # More background work than may be done at once does not keep this one waiting.
+    # A backlog of background work does not delay an urgent request.
     await worker.call("echo", {}, timeout_s=T, urgency=URGENT)
     assert not any(task.done() for task in held)
     await worker.call("release", {}, timeout_s=T, urgency=URGENT)
@@ -233,22 +233,22 @@ async def test_urgent_requests_pass_background_work(worker: Worker) -> None:
     await asyncio.gather(*held)
 
 
-async def test_a_deadline_frees_the_caller_and_tells_the_worker(worker: Worker) -> None:
+async def test_timeout_releases_the_caller_and_cancels_the_request(worker: Worker) -> None:
     await worker.call("echo", {}, timeout_s=T)
-    with pytest.raises(errors.Timeout, match=r"no answer to hold within 0\.2 s"):
+    with pytest.raises(errors.Timeout, match=r"request hold timed out after 0\.2 s"):
         await worker.call("hold", {}, timeout_s=0.2)
-    # Its thread is free again: all of them take work.
+    # The thread was freed, so the whole pool is available again.
     held = [
         asyncio.create_task(worker.call("hold", {}, timeout_s=T))
         for _ in range(WORKER_BACKGROUND_MAX)
     ]
-    # Twice: the one that was given up may take what is released before it looks at its time.
+    # Release twice: the timed-out request may take a permit before it sees the cancellation.
     await worker.call("release", {}, timeout_s=T, urgency=URGENT)
     await worker.call("release", {}, timeout_s=T, urgency=URGENT)
     await asyncio.gather(*held)
 
 
-async def test_a_cancelled_request_is_given_up_by_the_worker(worker: Worker) -> None:
+async def test_cancellation_reaches_the_handler(worker: Worker) -> None:
     await worker.call("echo", {}, timeout_s=T)
     held = [
         asyncio.create_task(worker.call("hold", {}, timeout_s=T))
@@ -272,11 +272,11 @@ async def test_a_worker_that_hangs_is_killed(
     while worker.pid == first:
         await asyncio.sleep(0.01)
     await worker.call("echo", {}, timeout_s=T)
-    assert "hangs in hang and is killed" in caplog.text
+    assert "Killing the worker process: request hang is stuck" in caplog.text
     assert worker.start_count == 2
 
 
-async def test_too_many_requests_are_refused(worker: Worker) -> None:
+async def test_requests_over_the_queue_limit_are_rejected(worker: Worker) -> None:
     held = [
         asyncio.create_task(worker.call("hold", {}, timeout_s=T))
         for _ in range(WORKER_REQUESTS_MAX)
@@ -291,7 +291,7 @@ async def test_too_many_requests_are_refused(worker: Worker) -> None:
     await worker.call("echo", {}, timeout_s=T)
 
 
-async def test_bodies_together_are_bounded(worker: Worker, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_total_body_size_is_limited(worker: Worker, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(host, "WORKER_REQUEST_BYTES_MAX", 1000)
     held = asyncio.create_task(worker.call("hold", {}, b"x" * 900, timeout_s=T))
     await asyncio.sleep(0)
@@ -300,11 +300,11 @@ async def test_bodies_together_are_bounded(worker: Worker, monkeypatch: pytest.M
     await worker.call("echo", {}, b"x" * 100, timeout_s=T)
     await worker.call("release", {}, timeout_s=T, urgency=URGENT)
     await held
-    # One alone may be larger than all together.
+    # A single request may exceed the total limit.
     await worker.call("echo", {}, b"x" * 2000, timeout_s=T)
 
 
-async def test_a_body_above_the_bound_is_refused_before_it_is_sent(worker: Worker) -> None:
+async def test_oversized_body_is_rejected_before_sending(worker: Worker) -> None:
     class Large(bytes):
         def __len__(self) -> int:
             return WORKER_BODY_BYTES_MAX + 1
@@ -314,7 +314,7 @@ async def test_a_body_above_the_bound_is_refused_before_it_is_sent(worker: Worke
     assert worker.pid is None
 
 
-async def test_stopping_fails_what_is_open_and_ends_the_process(worker: Worker) -> None:
+async def test_stop_fails_pending_requests_and_terminates_the_process(worker: Worker) -> None:
     held = asyncio.create_task(worker.call("hold", {}, timeout_s=T))
     await worker.call("echo", {}, timeout_s=T, urgency=URGENT)
     process = psutil.Process(worker.pid)
@@ -333,17 +333,17 @@ async def test_a_worker_that_cannot_be_started_fails_requests_in_time(
     with pytest.raises((errors.WorkerLost, errors.Timeout)):
         await worker.call("echo", {}, timeout_s=T)
     await worker.stop()
-    assert "ended with status" in caplog.text
+    assert "exited with status" in caplog.text
     assert "No module named 'no'" in capfd.readouterr().err
 
 
-async def test_it_uses_uvloop_as_well(tmp_path: Path) -> None:
+async def test_worker_supports_uvloop(tmp_path: Path) -> None:
     program = """
 import asyncio, os, random, uvloop
 from sprawl.clock import SystemClock
 from sprawl.worker.host import Worker
 async def main():
-    # Development mode tells of slow steps, and on a busy machine every step may be one.
+    # Development mode logs slow callbacks, and on a busy machine any callback may be slow.
     asyncio.get_running_loop().slow_callback_duration = 60
     spawn = lambda name, work: asyncio.get_running_loop().create_task(work, name=name)
     worker = Worker(["tests.unit.worker.jobs"], spawn=spawn, clock=SystemClock(), rng=random.Random(7))
@@ -353,17 +353,17 @@ async def main():
 uvloop.run(main())
 print("done")
 """
-    answer = await asyncio.to_thread(
+    response = await asyncio.to_thread(
         subprocess.run,
         [sys.executable, "-X", "dev", "-W", "error", "-c", program],
         capture_output=True,
         text=True,
         env=os.environ | {"PYTHONPATH": os.pathsep.join(filter(None, sys.path))},
     )
-    assert (answer.stdout, answer.stderr) == ("done\n", "")
+    assert (response.stdout, response.stderr) == ("done\n", "")
 
 
-async def test_it_ends_when_the_node_is_killed() -> None:
+async def test_worker_exits_when_the_node_is_killed() -> None:
     program = """
 import asyncio, random, sys
 from sprawl.clock import SystemClock
@@ -389,14 +389,14 @@ asyncio.run(main())
     node.kill()
     node.wait()
     node.stdout.close()
-    # It may be gone, and waited for by whoever took it over, between one look and the next.
+    # The process may exit and be reaped by its new parent between two checks.
     with contextlib.suppress(psutil.NoSuchProcess):
         while process.is_running() and process.status() != psutil.STATUS_ZOMBIE:
             await asyncio.sleep(0.01)
 
 
-async def test_the_nodes_process_imports_nothing_of_the_work(worker: Worker) -> None:
-    """Both sides of a real call: minio is in the worker, not here."""
+async def test_node_does_not_import_handler_modules(worker: Worker) -> None:
+    """After a real request, minio is loaded in the worker but not in the node."""
     program = """
 import asyncio, random, sys
 import sprawl.cli.node, sprawl.node.node
@@ -420,13 +420,13 @@ async def main():
     print("minio" in there, {"minio", "pyarrow", "urllib3", "tests.unit.worker.jobs"} & set(sys.modules))
 asyncio.run(main())
 """
-    answer = await asyncio.to_thread(
+    response = await asyncio.to_thread(
         subprocess.run,
         [sys.executable, "-c", program],
         capture_output=True,
         text=True,
         env=os.environ | {"PYTHONPATH": os.pathsep.join(filter(None, sys.path))},
     )
-    kind, rest = answer.stdout.splitlines()
+    kind, rest = response.stdout.splitlines()
     assert kind in ("StoreUnreachable", "Timeout")
     assert rest == "True set()"

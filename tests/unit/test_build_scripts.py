@@ -1,4 +1,4 @@
-"""The scripts behind ``make``: what they refuse and how, and that what they derive is up to date."""
+"""Build scripts: prerequisite checks, generated files and the container build context."""
 
 import contextlib
 import os
@@ -18,7 +18,7 @@ ROOT = Path(__file__).resolve().parents[2]
 
 
 def _tools(folder: Path, **programs: str) -> str:
-    """A PATH with a few ordinary tools and the given shell programs, and nothing else."""
+    """Return a PATH containing only basic tools and the given shell scripts."""
     folder.mkdir()
     for name in ("bash", "sh", "sed", "dirname", "cat"):
         (folder / name).symlink_to(str(shutil.which(name)))
@@ -43,38 +43,38 @@ def _lib(path: str, function: str) -> subprocess.CompletedProcess[str]:
         ({"cargo": "exit 1", "rustc": "echo 'rustc 1.95.0 (f 2026-03-21)'"}, "no working rustc"),
     ],
 )
-def test_missing_or_old_rust_is_one_line_per_distribution(
-    tmp_path: Path, programs: dict[str, str], said: str
+def test_missing_or_old_rust_prints_install_instructions(
+    tmp_path: Path, programs: dict[str, str], expected: str
 ) -> None:
-    answer = _lib(_tools(tmp_path / "bin", **programs), "require_rust")
-    assert answer.returncode == 1
-    first, *others = answer.stderr.splitlines()
-    assert said in first
+    result = _lib(_tools(tmp_path / "bin", **programs), "require_rust")
+    assert result.returncode == 1
+    first, *others = result.stderr.splitlines()
+    assert expected in first
     assert [line.split(":")[0].strip() for line in others][:2] == [
         "Debian 12",
         "Debian 13, Ubuntu 25.04 and up",
     ]
 
 
-def test_rust_at_the_floor_is_taken(tmp_path: Path) -> None:
+def test_minimum_rust_version_is_accepted(tmp_path: Path) -> None:
     path = _tools(tmp_path / "bin", cargo="exit 0", rustc="echo 'rustc 1.85.0 (4d91de4e4 2025)'")
     assert _lib(path, "require_rust").returncode == 0
 
 
-def test_python_that_only_a_name_on_path_has_is_passed_over(tmp_path: Path) -> None:
+def test_broken_python_on_path_is_skipped(tmp_path: Path) -> None:
     path = _tools(tmp_path / "bin", python3_13="exit 127", python3=f'exec {sys.executable} "$@"')
-    answer = _lib(path, "find_python")
-    assert (answer.returncode, answer.stdout) == (0, "python3\n")
+    result = _lib(path, "find_python")
+    assert (result.returncode, result.stdout) == (0, "python3\n")
 
 
-def test_no_python_is_one_line_per_distribution(tmp_path: Path) -> None:
-    answer = _lib(_tools(tmp_path / "bin", python3="exit 127"), "find_python")
-    assert answer.returncode == 1
-    assert "Debian, Ubuntu:  sudo apt install python3 python3-venv" in answer.stderr
+def test_missing_python_prints_install_instructions(tmp_path: Path) -> None:
+    result = _lib(_tools(tmp_path / "bin", python3="exit 127"), "find_python")
+    assert result.returncode == 1
+    assert "Debian, Ubuntu:  sudo apt install python3 python3-venv" in result.stderr
 
 
 @pytest.mark.parametrize(("ending", "status"), [("exit 3", 3), ("kill $PPID", -15)])
-def test_rust_tests_end_with_a_set_up_that_fails_or_is_ended(
+def test_rust_tests_are_stopped_when_setup_fails_or_is_killed(
     tmp_path: Path, ending: str, status: int
 ) -> None:
     path = _tools(
@@ -89,17 +89,17 @@ def test_rust_tests_end_with_a_set_up_that_fails_or_is_ended(
     (tmp_path / "native").mkdir()
     os.mkfifo(tmp_path / "begun")
     env = {"PATH": f"{path}:{os.environ['PATH']}"}
-    answer = subprocess.run([tmp_path / "scripts/test.sh"], check=False, env=env)
+    result = subprocess.run([tmp_path / "scripts/test.sh"], check=False, env=env)
     cargo, compiler = map(int, (tmp_path / "pids").read_text().split())
     try:
-        until(lambda: not (_lives(cargo) or _lives(compiler)), 10)
+        until(lambda: not (_is_alive(cargo) or _is_alive(compiler)), 10)
     finally:
-        for pid in filter(_lives, (cargo, compiler)):
+        for pid in filter(_is_alive, (cargo, compiler)):
             os.kill(pid, signal.SIGKILL)
-    assert answer.returncode == status
+    assert result.returncode == status
 
 
-def _lives(pid: int) -> bool:
+def _is_alive(pid: int) -> bool:
     with contextlib.suppress(psutil.NoSuchProcess):
         return psutil.Process(pid).status() != psutil.STATUS_ZOMBIE
     return False
@@ -107,8 +107,8 @@ def _lives(pid: int) -> bool:
 
 def _stamp(folder: Path) -> str:
     command = [sys.executable, "-I", "-S", str(ROOT / "scripts/stamp.py"), "native"]
-    answer = subprocess.run(command, check=True, capture_output=True, text=True, cwd=folder)
-    return answer.stdout
+    result = subprocess.run(command, check=True, capture_output=True, text=True, cwd=folder)
+    return result.stdout
 
 
 def test_stamp_follows_contents_and_names_but_not_times_or_build_output(tmp_path: Path) -> None:
@@ -129,11 +129,11 @@ def test_stamp_follows_contents_and_names_but_not_times_or_build_output(tmp_path
 
 def test_reference_pages_are_up_to_date() -> None:
     command = [sys.executable, "scripts/reference.py", "--check"]
-    answer = subprocess.run(command, check=False, capture_output=True, text=True, cwd=ROOT)
-    assert answer.returncode == 0, answer.stderr
+    result = subprocess.run(command, check=False, capture_output=True, text=True, cwd=ROOT)
+    assert result.returncode == 0, result.stderr
 
 
-def test_what_the_dockerfile_copies_is_in_its_context() -> None:
+def test_dockerfile_copy_sources_are_in_the_build_context() -> None:
     steps = image_by_hand.instructions((ROOT / "Dockerfile").read_text())
     sources = [
         word
@@ -152,7 +152,7 @@ def test_build_output_is_not_in_the_image_context() -> None:
         assert image_by_hand.is_ignored(ROOT / path), path
 
 
-def test_image_ends_as_a_user_that_is_not_root() -> None:
+def test_image_runs_as_non_root() -> None:
     steps = image_by_hand.instructions((ROOT / "Dockerfile").read_text())
     users = [rest for name, rest in steps if name == "USER"]
     assert users
