@@ -50,8 +50,8 @@ def test_single_node_reports_its_load_and_no_rebalancing(http: httpx.Client, top
     (row,) = http.get("/v1/slots?load=true").json()["slots"]
     assert (row["start"], row["end"], row["leader"]) == (0, 4096, member["node_id"])
     assert row["work_per_s"] >= 0
-    told = http.post("/v1/cluster:rebalance?dry_run=true").json()
-    assert told == {"dry_run": True, "reason": "this node is alone", "moves": [], "nodes": []}
+    plan = http.post("/v1/cluster:rebalance?dry_run=true").json()
+    assert plan == {"dry_run": True, "reason": "this node is alone", "moves": [], "nodes": []}
     assert http.post("/v1/cluster:rebalance?dry_run=perhaps").json()["code"] == "invalid_parameter"
 
 
@@ -79,8 +79,8 @@ def test_fast_and_slow_path_responses_keep_order_on_one_connection(node: Running
 def test_unimplemented_routes_return_501(http: httpx.Client, endpoint: object) -> None:
     path = str(getattr(endpoint, "path", ""))
     filled = path.replace("{", "").replace("}", "")
-    answer = http.request(str(getattr(endpoint, "method", "")), filled)
-    assert (answer.status_code, answer.json()["code"]) == (501, "not_available")
+    response = http.request(str(getattr(endpoint, "method", "")), filled)
+    assert (response.status_code, response.json()["code"]) == (501, "not_available")
 
 
 def test_cross_origin_writes_are_rejected(http: httpx.Client, topic: str) -> None:
@@ -162,7 +162,7 @@ def test_rejected_websocket_handshake_gives_reason(
     node: RunningNode, name: str, query: str, origin: str | None, status: int
 ) -> None:
     url = ws_url(node, name.replace(" ", "%20"), query)
-    with pytest.raises(InvalidStatus) as refused:
+    with pytest.raises(InvalidStatus) as rejected:
         connect(url, origin=origin)  # type: ignore[arg-type]
-    assert refused.value.response.status_code == status
-    assert b'"code"' in bytes(refused.value.response.body or b"")
+    assert rejected.value.response.status_code == status
+    assert b'"code"' in bytes(rejected.value.response.body or b"")

@@ -19,7 +19,7 @@ import pytest
 from sprawl._native import decode_batches, encode_batch
 from sprawl.limits import PAYLOAD_BYTES_MAX
 from tests.contract.conftest import RunningNode
-from tests.contract.wire import Wire, exchange, json_of, next_answer, request
+from tests.contract.wire import Wire, exchange, json_of, next_response, request
 from tests.models.batch import CHECKED_FROM, Record, crc32c, encode
 
 TIME = r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z"
@@ -59,9 +59,9 @@ def publish_all(http: httpx.Client, topic: str, *messages: dict[str, Any], query
 
 
 def read(http: httpx.Client, topic: str, query: str = "") -> list[dict[str, Any]]:
-    answer = http.get(stream_of(topic) + query)
-    assert answer.status_code == 200, answer.text
-    found: list[dict[str, Any]] = answer.json()["messages"]
+    response = http.get(stream_of(topic) + query)
+    assert response.status_code == 200, response.text
+    found: list[dict[str, Any]] = response.json()["messages"]
     return found
 
 
@@ -69,16 +69,18 @@ def payloads(http: httpx.Client, topic: str, query: str = "") -> list[str]:
     return [message["payload"] for message in read(http, topic, query)]
 
 
-def assert_problem(answer: httpx.Response, status: int, code: str) -> dict[str, Any]:
+def assert_problem(response: httpx.Response, status: int, code: str) -> dict[str, Any]:
     """Check the RFC 9457 fields and Sprawl's extension fields."""
-    assert (answer.status_code, answer.headers["content-type"]) == (status, PROBLEM), answer.text
-    problem: dict[str, Any] = answer.json()
+    assert (response.status_code, response.headers["content-type"]) == (status, PROBLEM), (
+        response.text
+    )
+    problem: dict[str, Any] = response.json()
     members = ["type", "title", "status", "detail", "instance", "code", "retryable", "outcome"]
     assert [name for name in problem if name in members] == members
     assert (problem["status"], problem["code"]) == (status, code)
     assert problem["outcome"] == "none"
     assert problem["type"] == f"urn:sprawl:problem:{code}"
-    assert problem["instance"] == answer.request.url.raw_path.partition(b"?")[0].decode()
+    assert problem["instance"] == response.request.url.raw_path.partition(b"?")[0].decode()
     assert problem["request_id"]
     return problem
 
@@ -87,21 +89,21 @@ def assert_problem(answer: httpx.Response, status: int, code: str) -> dict[str, 
 
 
 def test_raw_publish_response_format(http: httpx.Client, topic: str) -> None:
-    answer = publish(http, topic, b"hello")
-    assert (answer.status_code, answer.headers["sprawl-durability"]) == (201, "disk")
-    assert answer.headers["content-type"] == "application/json"
+    response = publish(http, topic, b"hello")
+    assert (response.status_code, response.headers["sprawl-durability"]) == (201, "disk")
+    assert response.headers["content-type"] == "application/json"
     assert re.fullmatch(
         rf'\{{"id":"{ID}","topic":"{topic}","partition":0,"offset":0,"timestamp":"{TIME}",'
         r'"durability":\{"asked":"disk","reached":"disk","replicas":1,"fsynced":1\}\}',
-        answer.text,
+        response.text,
     )
 
 
 def test_receipt_reports_memory_durability(http: httpx.Client, topic: str) -> None:
-    answer = publish(http, topic, b"hello", Sprawl_Durability="memory")
-    assert (answer.status_code, answer.headers["sprawl-durability"]) == (201, "memory")
+    response = publish(http, topic, b"hello", Sprawl_Durability="memory")
+    assert (response.status_code, response.headers["sprawl-durability"]) == (201, "memory")
     promise = {"asked": "memory", "reached": "memory", "replicas": 1, "fsynced": 0}
-    assert answer.json()["durability"] == promise
+    assert response.json()["durability"] == promise
 
 
 @pytest.mark.parametrize(
@@ -238,8 +240,8 @@ def test_producer_sequence_is_enforced(http: httpx.Client, topic: str) -> None:
 
 def test_if_match_appends_only_at_expected_offset(http: httpx.Client, topic: str) -> None:
     assert publish(http, topic, b"0", If_None_Match="*").status_code == 201
-    refused = publish(http, topic, b"1", If_None_Match="*")
-    assert_problem(refused, 412, "expectation_failed")
+    rejected = publish(http, topic, b"1", If_None_Match="*")
+    assert_problem(rejected, 412, "expectation_failed")
     assert publish(http, topic, b"1", If_Match='"0"').status_code == 201
     problem = assert_problem(publish(http, topic, b"2", If_Match='"0"'), 412, "expectation_failed")
     assert "1" in problem["detail"]
@@ -260,15 +262,15 @@ def test_durability_partition_and_async_options(http: httpx.Client, topic: str) 
 
 
 def test_every_json_message_field_is_stored(http: httpx.Client, topic: str) -> None:
-    answer = publish_all(
+    response = publish_all(
         http,
         topic,
         {"payload": "t", "key": "k", "headers": {"a": "b"}, "ttl_s": 60, "idempotency_key": "i"},
         {"json": {"a": [1, None]}},
         {"base64": "/wA="},
     )
-    assert answer.status_code == 200
-    results = answer.json()["results"]
+    assert response.status_code == 200
+    results = response.json()["results"]
     assert [result["offset"] for result in results] == [0, 1, 2]
     assert list(results[0]) == ["id", "topic", "partition", "offset", "timestamp", "durability"]
     first, second, third = read(http, topic)
@@ -307,13 +309,13 @@ def test_invalid_message_in_json_batch(
     is_atomic: bool,
 ) -> None:
     query = "?atomic=true" if is_atomic else ""
-    answer = publish_all(http, topic, {"payload": "a"}, message, {"payload": "c"}, query=query)
+    response = publish_all(http, topic, {"payload": "a"}, message, {"payload": "c"}, query=query)
     if is_atomic:
-        problem = assert_problem(answer, 501 if code == "not_available" else 400, code)
+        problem = assert_problem(response, 501 if code == "not_available" else 400, code)
         assert read(http, topic) == [] if http.get(f"/v1/topics/{topic}").is_success else True
     else:
-        problem = answer.json()["results"][1]
-        assert (answer.status_code, problem["code"], problem["outcome"]) == (200, code, "none")
+        problem = response.json()["results"][1]
+        assert (response.status_code, problem["code"], problem["outcome"]) == (200, code, "none")
         assert payloads(http, topic) == ["a", "c"]
     if location is not None:
         assert problem.get("location", "") == location
@@ -331,9 +333,9 @@ def test_atomic_batch_is_contiguous(http: httpx.Client, topic: str) -> None:
     "query", ["?atomic=maybe", "?unknown=1", "?partition=x", "?durability=quorum"]
 )
 def test_unknown_publish_parameter_is_rejected(http: httpx.Client, topic: str, query: str) -> None:
-    answer = publish_all(http, topic, {"payload": "x"}, query=query)
-    assert answer.status_code == (422 if "durability" in query else 400)
-    assert answer.headers["content-type"] == PROBLEM
+    response = publish_all(http, topic, {"payload": "x"}, query=query)
+    assert response.status_code == (422 if "durability" in query else 400)
+    assert response.headers["content-type"] == PROBLEM
     assert http.get(f"/v1/topics/{topic}").status_code == 404
 
 
@@ -372,9 +374,9 @@ def test_invalid_line_does_not_affect_other_lines(http: httpx.Client, topic: str
         b'{"payload":"last"}',
     ]
     headers = {"Content-Type": f"{NDJSON}; charset=utf-8"}
-    answer = http.post(stream_of(topic), content=b"\n".join(lines), headers=headers)
-    assert answer.headers["content-type"] == NDJSON
-    results = [json.loads(line) for line in answer.text.splitlines()]
+    response = http.post(stream_of(topic), content=b"\n".join(lines), headers=headers)
+    assert response.headers["content-type"] == NDJSON
+    results = [json.loads(line) for line in response.text.splitlines()]
     codes = [result.get("code") for result in results]
     assert codes == [None, "bad_json", "bad_json", "invalid_member", None, None]
     assert payloads(http, topic) == ["a", "[1]", "last"]
@@ -402,9 +404,9 @@ def test_batches_of_every_codec_are_stored(http: httpx.Client, topic: str, codec
     records = [(b"k", b"value %d" % n * 20, [(b"h", b"v")], NOW_MS + n) for n in range(50)]
     batch = encode_batch(records, codec)
     assert len(batch) < len(encode_batch(records)) or codec == 0
-    answer = publish(http, topic, batch * 2, Content_Type=BATCH)
-    results = answer.json()["results"]
-    assert answer.status_code == 200
+    response = publish(http, topic, batch * 2, Content_Type=BATCH)
+    results = response.json()["results"]
+    assert response.status_code == 200
     assert [(r["partition"], r["base_offset"], r["count"]) for r in results] == [
         (0, 0, 50),
         (0, 50, 50),
@@ -421,8 +423,8 @@ def test_batch_producer_sequence_is_enforced(http: httpx.Client, topic: str) -> 
     def send(sequence: int) -> httpx.Response:
         records = [(None, b"x", None, NOW_MS)] * 3
         batch = encode_batch(records, 0, (9, 0, sequence))
-        answer: httpx.Response = publish(http, topic, batch, Content_Type=BATCH)
-        return answer
+        response: httpx.Response = publish(http, topic, batch, Content_Type=BATCH)
+        return response
 
     assert send(0).json()["results"][0]["base_offset"] == 0
     again = send(0).json()["results"][0]
@@ -450,7 +452,7 @@ def number(value: int, size: int) -> bytes:
     return value.to_bytes(size, "big", signed=True)
 
 
-SOUND = encode([Record(NOW_MS, b"key", b"value")])
+VALID = encode([Record(NOW_MS, b"key", b"value")])
 RECORD_AT = 61
 BOMB = encode([Record(NOW_MS, None, bytes(1024 * 1024))], codec=1)
 NESTED = b'{"messages":[{"json":' + b"[" * 70 + b"]" * 70 + b"}]}"
@@ -458,11 +460,11 @@ NESTED = b'{"messages":[{"json":' + b"[" * 70 + b"]" * 70 + b"}]}"
 BAD_BATCHES = {
     "empty": (b"", 400, "invalid_batch"),
     "no batch": (bytes(100), 400, "invalid_batch"),
-    "cut": (SOUND[:-1], 400, "invalid_batch"),
-    "head alone": (SOUND[:RECORD_AT], 400, "invalid_batch"),
-    "bytes behind": (SOUND + b"x", 400, "invalid_batch"),
-    "wrong checksum": (SOUND[:17] + b"\0\0\0\0" + SOUND[21:], 400, "bad_checksum"),
-    "changed payload": (SOUND[:-3] + b"X" + SOUND[-2:], 400, "bad_checksum"),
+    "cut": (VALID[:-1], 400, "invalid_batch"),
+    "head alone": (VALID[:RECORD_AT], 400, "invalid_batch"),
+    "bytes behind": (VALID + b"x", 400, "invalid_batch"),
+    "wrong checksum": (VALID[:17] + b"\0\0\0\0" + VALID[21:], 400, "bad_checksum"),
+    "changed payload": (VALID[:-3] + b"X" + VALID[-2:], 400, "bad_checksum"),
     "magic 1": (patched(16, b"\1"), 400, "invalid_batch"),
     "unknown codec": (patched(21, number(5, 2)), 415, "unsupported_media_type"),
     "codec that it is not": (patched(21, number(4, 2)), 400, "invalid_batch"),
@@ -477,14 +479,14 @@ BAD_BATCHES = {
     "a record's wrong length": (patched(RECORD_AT, b"\x02"), 400, "invalid_batch"),
     "a key's negative length": (patched(RECORD_AT + 4, b"\x03"), 400, "invalid_batch"),
     "a value's negative length": (patched(RECORD_AT + 8, b"\x03"), 400, "invalid_batch"),
-    "a negative count of headers": (patched(len(SOUND) - 1, b"\x01"), 400, "invalid_batch"),
+    "a negative count of headers": (patched(len(VALID) - 1, b"\x01"), 400, "invalid_batch"),
     "a reserved header": (
         encode([Record(NOW_MS, None, b"x", [(b"\x05", b"")])]),
         400,
         "invalid_batch",
     ),
     "more inflated than 100 to 1": (BOMB, 413, "too_large"),
-    "a sound one and a bad one": (SOUND + SOUND[:-1], 400, "invalid_batch"),
+    "a sound one and a bad one": (VALID + VALID[:-1], 400, "invalid_batch"),
 }
 BAD_DOCUMENTS = {
     "empty": (b"", 400, "bad_json"),
@@ -518,12 +520,12 @@ def test_invalid_request_is_rejected_and_connection_stays_open(
     bad = request("POST", stream_of(topic), body, Content_Type=content_type)
     if not body:
         bad = request("POST", stream_of(topic), Content_Type=content_type, Content_Length="0")
-    answer = exchange(wire, bad)
-    problem = json_of(answer)
-    assert (answer.status, problem["code"]) == (status, code), problem
-    assert answer.headers["content-type"] == PROBLEM
+    response = exchange(wire, bad)
+    problem = json_of(response)
+    assert (response.status, problem["code"]) == (status, code), problem
+    assert response.headers["content-type"] == PROBLEM
     assert (problem["outcome"], problem["detail"] != "") == ("none", True)
-    assert "connection" not in answer.headers
+    assert "connection" not in response.headers
     assert messages_stored(wire) == stored
     assert read_on(wire, topic) == ["before"]
 
@@ -534,16 +536,16 @@ def messages_stored(wire: Wire) -> int:
 
 
 def read_on(wire: Wire, topic: str) -> list[str]:
-    answer = exchange(wire, request("GET", stream_of(topic)))
-    return [message["payload"] for message in json_of(answer)["messages"]]
+    response = exchange(wire, request("GET", stream_of(topic)))
+    return [message["payload"] for message in json_of(response)["messages"]]
 
 
 @pytest.mark.parametrize("body", [NESTED, b'{"messages":[{"payload":"\\ud800"}]}'])
 def test_invalid_value_fails_only_its_message(http: httpx.Client, topic: str, body: bytes) -> None:
     headers = {"Content-Type": MESSAGES_JSON}
-    answer = http.post(stream_of(topic), content=body, headers=headers)
-    (result,) = answer.json()["results"]
-    assert (answer.status_code, result["outcome"]) == (200, "none")
+    response = http.post(stream_of(topic), content=body, headers=headers)
+    (result,) = response.json()["results"]
+    assert (response.status_code, result["outcome"]) == (200, "none")
     assert result["code"] in ("invalid_member", "bad_json")
     # Nothing was stored, so the topic was not created.
     assert http.get(stream_of(topic)).status_code == 404
@@ -555,9 +557,9 @@ def test_oversized_body_is_rejected_before_upload(
 ) -> None:
     size = str(17 * 1024 * 1024)
     head = request("POST", stream_of(topic), Content_Length=size, Content_Type=content_type)
-    answer = exchange(wire, head)
-    assert (answer.status, json_of(answer)["code"]) == (413, "too_large")
-    assert (answer.headers["content-type"], answer.headers["connection"]) == (PROBLEM, "close")
+    response = exchange(wire, head)
+    assert (response.status, json_of(response)["code"]) == (413, "too_large")
+    assert (response.headers["content-type"], response.headers["connection"]) == (PROBLEM, "close")
     assert wire.rest() == b""
 
 
@@ -566,9 +568,9 @@ def test_framing_error_is_reported_and_closes_connection(
     wire: Wire, topic: str, bad: bytes
 ) -> None:
     wire.send(request("POST", stream_of(topic), b"1\r\na\r\n" + bad, Transfer_Encoding="chunked"))
-    answer = next_answer(wire)
-    assert answer.status in (400, 413)
-    assert (answer.headers["content-type"], answer.headers["connection"]) == (PROBLEM, "close")
+    response = next_response(wire)
+    assert response.status in (400, 413)
+    assert (response.headers["content-type"], response.headers["connection"]) == (PROBLEM, "close")
     assert wire.rest() == b""
 
 
@@ -577,11 +579,11 @@ def test_framing_error_is_reported_and_closes_connection(
 def test_invalid_topic_name_is_rejected_in_every_format(
     http: httpx.Client, content_type: str, name: str
 ) -> None:
-    bodies = {MESSAGES_JSON: b'{"messages":[{"payload":"x"}]}', BATCH: SOUND}
+    bodies = {MESSAGES_JSON: b'{"messages":[{"payload":"x"}]}', BATCH: VALID}
     body = bodies.get(content_type, b'{"payload":"x"}')
     headers = {"Content-Type": content_type}
-    answer = http.post(f"/v1/topics/{name}/messages", content=body, headers=headers)
-    assert_problem(answer, 400, "invalid_topic")
+    response = http.post(f"/v1/topics/{name}/messages", content=body, headers=headers)
+    assert_problem(response, 400, "invalid_topic")
 
 
 @pytest.mark.parametrize("name", ["a%20b", "a..b", "a.", "x" * 250, "a.>.b", "a*"])
@@ -591,9 +593,9 @@ def test_read_rejects_invalid_topic_name(http: httpx.Client, name: str) -> None:
 
 def test_unsupported_method_returns_405_with_allow(http: httpx.Client, topic: str) -> None:
     for method in ("PUT", "DELETE", "PATCH"):
-        answer = http.request(method, stream_of(topic))
-        assert_problem(answer, 405, "method_not_allowed")
-        assert answer.headers["allow"] == "GET, HEAD, POST"
+        response = http.request(method, stream_of(topic))
+        assert_problem(response, 405, "method_not_allowed")
+        assert response.headers["allow"] == "GET, HEAD, POST"
 
 
 # --- read (start position) ---
@@ -652,16 +654,16 @@ def test_read_returns_requested_range(
 
 
 def test_message_fields_and_order(http: httpx.Client, ten: str) -> None:
-    answer = http.get(f"{stream_of(ten)}?limit=1")
+    response = http.get(f"{stream_of(ten)}?limit=1")
     assert re.fullmatch(
         rf'\{{"messages":\[\{{"id":"{ID}","partition":0,"offset":0,"timestamp":"{TIME}",'
         r'"key":"even","headers":\{"third":"0"\},"payload":"0","attempt":1\}\],'
         r'"cursor":"[\w-]{36}","up_to_date":false\}',
-        answer.text,
+        response.text,
     )
-    assert answer.headers["content-type"] == "application/json"
-    assert answer.headers["sprawl-cursor"] == answer.json()["cursor"]
-    assert answer.headers["sprawl-up-to-date"] == "false"
+    assert response.headers["content-type"] == "application/json"
+    assert response.headers["sprawl-cursor"] == response.json()["cursor"]
+    assert response.headers["sprawl-up-to-date"] == "false"
 
 
 def test_cursor_resumes_read(http: httpx.Client, ten: str) -> None:
@@ -719,8 +721,8 @@ def test_cursor_of_another_topic_is_rejected(http: httpx.Client, ten: str, topic
         problem = assert_problem(http.get(stream_of(ten) + query), 400, "invalid_cursor")
         assert ten in problem["detail"]
     spoilt = cursor[:-1] + ("A" if cursor[-1] != "A" else "B")
-    answer = http.get(f"{stream_of(topic)}?from=cursor:{spoilt}")
-    assert_problem(answer, 400, "invalid_cursor")
+    response = http.get(f"{stream_of(topic)}?from=cursor:{spoilt}")
+    assert_problem(response, 400, "invalid_cursor")
 
 
 def test_unknown_topic_returns_404(http: httpx.Client, topic: str) -> None:
@@ -753,8 +755,8 @@ def test_a_read_waits_for_the_first_message(http: httpx.Client, wire: Wire, topi
             wire.socket.recv(1, socket.MSG_PEEK)
         wire.socket.settimeout(60)
         publish(http, topic, query.encode())
-        answer = json_of(next_answer(wire))
-        assert answer["messages"][-1]["payload"] == query
+        response = json_of(next_response(wire))
+        assert response["messages"][-1]["payload"] == query
 
 
 def test_a_filtered_read_waits_for_its_match(http: httpx.Client, wire: Wire, topic: str) -> None:
@@ -767,17 +769,17 @@ def test_a_filtered_read_waits_for_its_match(http: httpx.Client, wire: Wire, top
         wire.socket.recv(1)
     wire.socket.settimeout(60)
     publish(http, topic, b"wanted", Sprawl_Key="k")
-    answer = json_of(next_answer(wire))
-    assert [message["payload"] for message in answer["messages"]] == ["wanted"]
-    assert answer["up_to_date"] is True
+    response = json_of(next_response(wire))
+    assert [message["payload"] for message in response["messages"]] == ["wanted"]
+    assert response["up_to_date"] is True
 
 
 def test_filtered_long_poll_advances_cursor_on_timeout(http: httpx.Client, topic: str) -> None:
     publish(http, topic, b"other", Sprawl_Key="other")
-    answer = http.get(stream_of(topic) + "?key=k&wait=0.2").json()
-    assert (answer["messages"], answer["up_to_date"]) == ([], True)
+    response = http.get(stream_of(topic) + "?key=k&wait=0.2").json()
+    assert (response["messages"], response["up_to_date"]) == ([], True)
     publish(http, topic, b"behind", Sprawl_Key="other")
-    behind = http.get(stream_of(topic) + f"?from=cursor:{answer['cursor']}").json()
+    behind = http.get(stream_of(topic) + f"?from=cursor:{response['cursor']}").json()
     assert [message["payload"] for message in behind["messages"]] == ["behind"]
 
 
@@ -786,8 +788,8 @@ def test_filter_finds_distant_match_in_every_format(http: httpx.Client, topic: s
     for _ in range(5):
         assert publish_all(http, topic, *[other] * 1000).status_code == 200
     publish(http, topic, b"wanted", Sprawl_Key="k")
-    answer = http.get(stream_of(topic) + "?key=k").json()
-    assert [message["payload"] for message in answer["messages"]] == ["wanted"]
+    response = http.get(stream_of(topic) + "?key=k").json()
+    assert [message["payload"] for message in response["messages"]] == ["wanted"]
     for form in (SSE, NDJSON, BATCH):
         target = stream_of(topic) + "?key=k&follow=true&limit=1"
         text = http.get(target, headers={"Accept": form}).content
@@ -795,8 +797,8 @@ def test_filter_finds_distant_match_in_every_format(http: httpx.Client, topic: s
 
 
 def test_follow_is_rejected_where_unsupported(http: httpx.Client, ten: str) -> None:
-    answer = http.get(f"{stream_of(ten)}?follow=true")
-    assert (answer.status_code, answer.json()["code"]) == (400, "invalid_parameter")
+    response = http.get(f"{stream_of(ten)}?follow=true")
+    assert (response.status_code, response.json()["code"]) == (400, "invalid_parameter")
 
 
 def test_long_poll_timeout_returns_no_messages(http: httpx.Client, ten: str) -> None:
@@ -899,14 +901,14 @@ def test_batches_are_read_as_they_are_stored(http: httpx.Client, topic: str) -> 
     sent = encode_batch([(b"k", b"v%d" % n * 50, None, NOW_MS) for n in range(20)], 4)
     publish(http, topic, sent, Content_Type=BATCH)
     publish(http, topic, b"single")
-    answer = http.get(stream_of(topic), headers={"Accept": BATCH})
-    assert answer.headers["content-type"] == BATCH
-    records = decode_batches(answer.content)
+    response = http.get(stream_of(topic), headers={"Accept": BATCH})
+    assert response.headers["content-type"] == BATCH
+    records = decode_batches(response.content)
     assert [record[0] for record in records] == list(range(21))
     assert (records[3][2], records[3][3], records[20][3]) == (b"k", b"v3" * 50, b"single")
-    assert len(answer.content) < 21 * 100, "the compression of the sender is kept"
+    assert len(response.content) < 21 * 100, "the compression of the sender is kept"
     rest = http.get(
-        f"{stream_of(topic)}?from=cursor:{answer.headers['sprawl-cursor']}",
+        f"{stream_of(topic)}?from=cursor:{response.headers['sprawl-cursor']}",
         headers={"Accept": BATCH},
     )
     assert (rest.content, rest.headers["sprawl-up-to-date"]) == (b"", "true")
@@ -914,13 +916,13 @@ def test_batches_are_read_as_they_are_stored(http: httpx.Client, topic: str) -> 
 
 def test_unsupported_format_falls_back_to_json(http: httpx.Client, ten: str) -> None:
     for accept in ("*/*", "text/html", "application/json;q=0.5", "text/html, application/json"):
-        answer = http.get(f"{stream_of(ten)}?limit=1", headers={"Accept": accept})
-        assert answer.headers["content-type"] == "application/json"
+        response = http.get(f"{stream_of(ten)}?limit=1", headers={"Accept": accept})
+        assert response.headers["content-type"] == "application/json"
 
 
 def test_head_of_a_read_has_no_body(wire: Wire, ten: str) -> None:
-    answer = exchange(wire, request("HEAD", stream_of(ten)))
-    assert (answer.status, answer.body) == (200, b"")
+    response = exchange(wire, request("HEAD", stream_of(ten)))
+    assert (response.status, response.body) == (200, b"")
     assert exchange(wire, request("GET", f"{stream_of(ten)}?limit=1")).status == 200
 
 

@@ -8,7 +8,7 @@ from typing import Any, Final
 from sprawl.client import Client, Delivery
 from tests.contract.tier_calls import WAIT_S, Start
 
-DEATHS: Final = 3
+CRASHES: Final = 3
 
 
 async def test_messages_are_stored_once_and_in_order_across_crashes(
@@ -31,7 +31,7 @@ async def test_messages_are_stored_once_and_in_order_across_crashes(
 
             publishing = asyncio.create_task(publish())
             await asyncio.sleep(0)
-            for _ in range(DEATHS):
+            for _ in range(CRASHES):
                 async with asyncio.timeout(WAIT_S):
                     await deliveries[-1]
                 await asyncio.to_thread(node.kill)
@@ -45,4 +45,4 @@ async def test_messages_are_stored_once_and_in_order_across_crashes(
     assert stored == [b"%d" % number for number in range(len(deliveries))]
     assert offsets == list(range(len(deliveries)))
     gc.collect()
-    assert not unread, "errors that nobody has met"
+    assert not unread, "some exceptions were never retrieved"

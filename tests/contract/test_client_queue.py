@@ -47,7 +47,7 @@ async def test_every_message_is_handled_across_a_crash(start: Start) -> None:
     assert left.backlog == 0
     for key, numbers in handled.items():
         first = list(dict.fromkeys(numbers))
-        assert first == list(range(int(key), MANY, KEYS)), "in order, however often"
+        assert first == list(range(int(key), MANY, KEYS)), "first deliveries must be in order"
 
 
 async def test_released_messages_are_redelivered_immediately(start: Start) -> None:
@@ -66,7 +66,7 @@ async def test_released_messages_are_redelivered_immediately(start: Start) -> No
                 rest += await jobs.fetch(40)
             assert {message.offset for message in rest} == set(range(10, 50))
             tried = [message.offset for message in rest if message.attempt == 2]
-            assert tried == [begun.offset], "what nobody had begun is at its first attempt"
+            assert tried == [begun.offset], "unstarted messages must not use an attempt"
 
 
 async def test_shortened_lease_does_not_revoke_held_message(
@@ -109,15 +109,21 @@ def test_failing_message_is_dead_lettered(start: Start) -> None:
                 except ValueError:
                     if message.attempt == 2:
                         break
-        until("its topic is made", lambda: "work.dead" in {t.name for t in client.topics().list()})
-        until("it is stored", lambda: any(client.read("work.dead", follow=False)))
+        until(
+            "the dead letter topic exists",
+            lambda: "work.dead" in {t.name for t in client.topics().list()},
+        )
+        until("the dead letter is stored", lambda: any(client.read("work.dead", follow=False)))
         (letter,) = client.read("work.dead", follow=False)
         assert (letter.text, letter.headers["dead-letter-attempts"]) == ("poison", "2")
         assert letter.headers["dead-letter-reason"] == "ValueError: no such item"
         with client.subscription("work") as jobs:
             client.publish("jobs", "no order", key="a")
             assert next(jobs).term("no such order")
-        until("it is stored, too", lambda: len(list(client.read("work.dead", follow=False))) == 2)
+        until(
+            "both dead letters are stored",
+            lambda: len(list(client.read("work.dead", follow=False))) == 2,
+        )
         *_, letter = client.read("work.dead", follow=False)
         assert letter.headers["dead-letter-cause"] == "terminated"
         assert letter.headers["dead-letter-reason"] == "no such order"
@@ -148,7 +154,7 @@ def test_threads_handle_every_message_across_a_crash(start: Start) -> None:
             publish_lines(node, "jobs", lines)
             node.kill()
             node.start()
-        until("all is handled", lambda: len(handled) == MANY)
+        until("all messages are handled", lambda: len(handled) == MANY)
         jobs.drain()
         for each in handling:
             each.result(WAIT_S)

@@ -42,8 +42,8 @@ from tests.contract.tier_calls import (
     partition,
     post,
     publish,
-    publish_apart,
     publish_lines,
+    publish_separately,
     put,
     read,
     tiers,
@@ -95,27 +95,27 @@ def settings_of(endpoint: str, bucket: str, access: str = "", secret: str = "") 
 
 def to_cloud(node: NodeProcess, topic: str) -> None:
     """Move the topic to the cloud tier and wait until reads are served from there."""
-    answer = post(node, "/store/tiers", {"topic": topic, "tier": "cloud"})
-    assert answer.json() == {"status": "success", "tier": "cloud", "topic": topic}
+    response = post(node, "/store/tiers", {"topic": topic, "tier": "cloud"})
+    assert response.json() == {"status": "success", "tier": "cloud", "topic": topic}
 
     def is_there() -> bool:
         held = [p["tiers"] for p in ask(node, f"/v1/topics/{topic}")["partitions"]]
         return not any(h["memory"]["messages"] or h["disk"]["messages"] for h in held)
 
-    until(f"{topic} lies in the cloud", is_there)
+    until(f"{topic} is in the cloud tier", is_there)
     # Messages count as cloud messages a few commits before their local window is deleted. Until
     # then, reads use the window.
-    until("the last window has gone", lambda: not tiers(node)["disk"]["bytes"])
+    until("all windows are deleted", lambda: not tiers(node)["disk"]["bytes"])
 
 
-def require_refused_move(node: NodeProcess, topic: str, why: str = "") -> None:
+def require_rejected_move(node: NodeProcess, topic: str, why: str = "") -> None:
     """Check that a move to the cloud fails with the tier's error and has no effect."""
     before = counts(node)
-    answer = post(node, "/store/tiers", {"topic": topic, "tier": "cloud"})
-    assert (answer.status_code, answer.json()["code"]) == (503, "unavailable"), answer.text
-    assert answer.json()["error"].startswith("Failed to set storage tier: the cloud tier cannot")
-    assert why in answer.json()["error"]
-    assert answer.headers["Retry-After"] == "1"
+    response = post(node, "/store/tiers", {"topic": topic, "tier": "cloud"})
+    assert (response.status_code, response.json()["code"]) == (503, "unavailable"), response.text
+    assert response.json()["error"].startswith("Failed to set storage tier: the cloud tier cannot")
+    assert why in response.json()["error"]
+    assert response.headers["Retry-After"] == "1"
     assert counts(node) == before
 
 
@@ -178,7 +178,7 @@ def test_partly_cleaned_window_uploads_remaining_messages(start: Start, tmp_path
         assert offsets(node, "busy") == list(range(290, 300))
         assert offsets(node, "quiet") == [0]
         to_cloud(node, "busy")
-        until("quiet went with it", lambda: counts(node) == (0, 0, 11))
+        until("topic quiet is uploaded too", lambda: counts(node) == (0, 0, 11))
     assert "damaged" not in node.log.read_text()
 
 
@@ -193,7 +193,7 @@ def test_upload_preserves_content_and_offsets(start: Start, cloud: dict[str, str
     before = everything(node, "a")
     one = ask(node, f"/v1/messages/{first['message_id']}")
     to_cloud(node, "a")
-    until("b went with it", lambda: counts(node) == (0, 0, 2011))
+    until("topic b is uploaded too", lambda: counts(node) == (0, 0, 2011))
     assert everything(node, "a") == before
     assert ask(node, f"/v1/messages/{first['message_id']}") == one
     found = ask(node, f"/messages/{first['message_id']}")
@@ -208,8 +208,8 @@ def test_upload_preserves_content_and_offsets(start: Start, cloud: dict[str, str
     assert shown["stored_bytes"] > 0
     assert ask(node, "/topics/b")["storage_tier"] == "cloud"
     assert ask(node, "/store/tiers")["tiers"] == ["memory", "disk", "cloud"]
-    figures = tiers(node)["cloud"]
-    assert (figures["state"], figures["last_error"], figures["messages"]) == ("ok", None, 2011)
+    stats = tiers(node)["cloud"]
+    assert (stats["state"], stats["last_error"], stats["messages"]) == ("ok", None, 2011)
     for stop in (node.stop, node.kill):
         stop()
         node.start()
@@ -237,7 +237,7 @@ def test_requested_move_completes_during_publishing(
             (held,) = ask(node, "/v1/topics/a")["partitions"]
             return bool(held["tiers"][tier]["messages"] == 100)
 
-        until(f"a lies on {tier}", is_there)
+        until(f"topic a is in the {tier} tier", is_there)
     assert offsets(node, "a") == list(range(100))
 
 
@@ -271,12 +271,12 @@ def test_age_thresholds_move_message_through_all_tiers(start: Start, tmp_path: P
         return counts(node)[2] >= 7
 
     # Continuous publishing must not keep older messages from moving.
-    until("the first lie in the cloud", moves_on)
-    until("all lie in the cloud", lambda: counts(node) == (0, 0, sent))
+    until("the oldest messages are uploaded", moves_on)
+    until("all messages are uploaded", lambda: counts(node) == (0, 0, sent))
     assert offsets(node, "a") == list(range(sent))
     # An idle node stops uploading: records of a move do not trigger another move.
     segments = tiers(node)["cloud"]["segments"]
-    until("the windows are gone", lambda: tiers(node)["disk"]["windows"] == 0)
+    until("all windows are deleted", lambda: tiers(node)["disk"]["windows"] == 0)
     assert tiers(node)["cloud"]["segments"] == segments
 
 
@@ -287,14 +287,14 @@ def test_full_disk_tier_uploads_oldest_messages_early(start: Start, tmp_path: Pa
     )
 
     def is_taken() -> bool:
-        answer = post(node, "/publish", {"topic": "a", "payload": "x" * 262_144})
+        response = post(node, "/publish", {"topic": "a", "payload": "x" * 262_144})
         # The size limit causes 507 until the oldest messages have moved.
-        assert answer.status_code in (200, 507), answer.text
-        return answer.status_code == 200
+        assert response.status_code in (200, 507), response.text
+        return response.status_code == 200
 
     for _ in range(24):
-        until("there is room", is_taken)
-    until("the oldest went", lambda: counts(node)[2] > 0)
+        until("a publish is accepted", is_taken)
+    until("the oldest messages are uploaded", lambda: counts(node)[2] > 0)
     assert sum(counts(node)) == 24 == len(everything(node, "a"))
 
 
@@ -330,10 +330,10 @@ def test_retention_and_ttl_apply_to_cloud_tier(start: Start, tmp_path: Path) -> 
         to_cloud(node, "a")
     publish(node, "a", 3)
     put(node, "a", retention={"count": 11})
-    until("the oldest are gone", lambda: offsets(node, "a") == list(range(12, 23)))
+    until("the oldest messages are removed", lambda: offsets(node, "a") == list(range(12, 23)))
     assert read(node, "a", "offset:11").status_code == 410
     assert counts(node) == (3, 0, 8)
-    until("the low offset is written", lambda: metric(node, "sprawl_unsynced_bytes") == 0)
+    until("the log start offset is synced", lambda: metric(node, "sprawl_unsynced_bytes") == 0)
     node.kill()
     node.start()
     assert offsets(node, "a") == list(range(12, 23))
@@ -341,8 +341,8 @@ def test_retention_and_ttl_apply_to_cloud_tier(start: Start, tmp_path: Path) -> 
     put(node, "b", ttl_s=1)
     publish(node, "b", 9)
     to_cloud(node, "b")
-    until("they are over", lambda: offsets(node, "b") == [])
-    until("and count nowhere", lambda: sum(counts(node)) == 11)
+    until("the messages expire", lambda: offsets(node, "b") == [])
+    until("counts exclude expired messages", lambda: sum(counts(node)) == 11)
 
 
 @pytest.mark.long
@@ -352,12 +352,12 @@ def test_cloud_message_is_found_by_publisher_id(start: Start, tmp_path: Path) ->
     post(node, "/publish", {"topic": "a", "payload": "one", "id": "mine"})
     to_cloud(node, "a")
 
-    def is_stored_anew() -> bool:
-        answer = post(node, "/publish", {"topic": "a", "payload": "two", "id": "other"})
-        return answer.headers.get("Sprawl-Duplicate") != "true"
+    def is_stored_again() -> bool:
+        response = post(node, "/publish", {"topic": "a", "payload": "two", "id": "other"})
+        return response.headers.get("Sprawl-Duplicate") != "true"
 
-    assert is_stored_anew()
-    until("ids are known no more", is_stored_anew)
+    assert is_stored_again()
+    until("the deduplication window ends", is_stored_again)
     for _ in range(2):
         found = ask(node, "/messages/mine")
         assert (found["payload"], found["storage_tier"]) == ("one", "cloud")
@@ -368,19 +368,19 @@ def test_cloud_message_is_found_by_publisher_id(start: Start, tmp_path: Path) ->
 
 def test_oldest_cloud_timestamp_belongs_to_readable_message(start: Start, tmp_path: Path) -> None:
     node = start(**settings_of(f"file://{tmp_path}/objects", "sprawl-oldest"))
-    since = publish_apart(node, "a", [1, 1, 3600, 3600, 3600, 3600])
+    since = publish_separately(node, "a", [1, 1, 3600, 3600, 3600, 3600])
     to_cloud(node, "a")
 
     def oldest() -> object:
         return tiers(node)["cloud"]["oldest"]
 
-    until("the first two are over", lambda: oldest() == since[2])
+    until("the first two messages expire", lambda: oldest() == since[2])
     put(node, "a", retention={"count": 2})
-    until("the next two went", lambda: oldest() == since[4])
-    until("the low offset is written", lambda: metric(node, "sprawl_unsynced_bytes") == 0)
+    until("the next two messages are removed", lambda: oldest() == since[4])
+    until("the log start offset is synced", lambda: metric(node, "sprawl_unsynced_bytes") == 0)
     node.kill()
     node.start()
-    until("it is so after a start", lambda: oldest() == since[4])
+    until("the timestamp is recovered", lambda: oldest() == since[4])
 
 
 @pytest.mark.parametrize("is_orderly", [True, False])
@@ -391,19 +391,19 @@ def test_counts_with_per_message_ttl_survive_restart(
     publish_lines(node, "a", [{"payload": "x", "ttl_s": ttl_s} for ttl_s in (0, 1, 3600) * 10])
     to_cloud(node, "a")
     live = [offset for offset in range(30) if offset % 3 != 1]
-    until("a third is over", lambda: counts(node) == (0, 0, 20))
+    until("a third of the messages expire", lambda: counts(node) == (0, 0, 20))
     held = partition(node, "a")["tiers"]["cloud"]
     if is_orderly:
         assert node.stop() == 0
     else:
         node.kill()
     node.start()
-    until("it counts no more", lambda: counts(node) == (0, 0, 20))
+    until("counts exclude expired messages", lambda: counts(node) == (0, 0, 20))
     assert partition(node, "a")["tiers"]["cloud"] == held
     assert offsets(node, "a") == live
     # The newest readable messages are retained. Expired ones do not count toward the limit.
     put(node, "a", retention={"count": 7})
-    until("the oldest go", lambda: offsets(node, "a") == live[-7:])
+    until("the oldest messages are removed", lambda: offsets(node, "a") == live[-7:])
     assert counts(node) == (0, 0, 7)
 
 
@@ -442,11 +442,14 @@ def test_killed_worker_is_replaced(start: Start, tmp_path: Path) -> None:
 def test_store_outage_degrades_tier_while_node_serves(start: Start) -> None:
     node = start(**settings_of("http://127.0.0.1:9", "sprawl-away", "access", "secret-of-the-test"))
     publish(node, "a", 10)
-    require_refused_move(node, "a")
+    require_rejected_move(node, "a")
     to_disk(node, "a")
     shown = ask(node, "/store")["cloud"]
     assert (shown["enabled"], shown["degraded"], shown["messages"]) == (True, True, 0)
-    until("it says why", lambda: "refused" in ask(node, "/store")["cloud"].get("last_error", ""))
+    until(
+        "the error is reported",
+        lambda: "refused" in ask(node, "/store")["cloud"].get("last_error", ""),
+    )
     assert counts(node) == (0, 10, 0)
     assert offsets(node, "a") == list(range(10))
     assert metric(node, "sprawl_cloud_degraded") == 1
@@ -467,8 +470,8 @@ def test_node_serves_and_stops_with_unresponsive_store(silent: str, tmp_path: Pa
         node.start("/health")
         publish(node, "a", 10)
         assert offsets(node, "a") == list(range(10))
-        answer = httpx.get(f"{node.url}/ready", timeout=60)
-        assert (answer.status_code, answer.json()["code"]) == (503, "starting")
+        response = httpx.get(f"{node.url}/ready", timeout=60)
+        assert (response.status_code, response.json()["code"]) == (503, "starting")
         assert node.stop() == 0
         node.settings["SPRAWL_STORAGE_CLOUD_ENABLED"] = "false"
         node.start()
@@ -481,7 +484,7 @@ def test_unresponsive_store_degrades_tier(silent: str, tmp_path: Path) -> None:
         node.start()
         assert tiers(node)["cloud"]["state"] == "degraded"
         publish(node, "a", 10)
-        require_refused_move(node, "a")
+        require_rejected_move(node, "a")
 
 
 @pytest.mark.needs("minio")
@@ -525,11 +528,11 @@ def test_tier_recovers_after_store_outage(start: Start, minio_place: StorePlace)
         to_cloud(node, "a")
         proxy.add(Rule(status(503, "ServiceUnavailable"), count=None))
         publish(node, "a", 20)
-        require_refused_move(node, "a", "ServiceUnavailable")
+        require_rejected_move(node, "a", "ServiceUnavailable")
         assert ask(node, "/store")["cloud"]["degraded"]
         assert read(node, "a", "offset:300").status_code == 200
         proxy.clear()
-        until("it works again", lambda: not ask(node, "/store")["cloud"]["degraded"])
+        until("the tier recovers", lambda: not ask(node, "/store")["cloud"]["degraded"])
         to_cloud(node, "a")
         assert counts(node) == (0, 0, 320)
         assert offsets(node, "a") == list(range(320))
@@ -628,8 +631,8 @@ def test_objects_of_another_log_are_not_modified(start: Start, tmp_path: Path) -
     to_cloud(node, "a")
     assert node.stop() == 0
     (history,) = (tmp_path / "objects").rglob("history")
-    said = json.loads(history.read_text())
-    history.write_text(json.dumps(said | {"history": "0" * 32}))
+    document = json.loads(history.read_text())
+    history.write_text(json.dumps(document | {"history": "0" * 32}))
     node.program = "asking"
     kept, local = content(tmp_path / "objects"), content(tmp_path / "data")
     with pytest.raises(StartFailed, match="holds objects of another log under sprawl/") as failed:
@@ -663,9 +666,9 @@ def test_bucket_missing_uploaded_messages_is_rejected_without_changes(
     node.start()
     # As after a clean shutdown, no loss is reported.
     publish(node, "quick", 1)
-    answer = read(node, "quick")
-    assert [message["offset"] for message in answer.json()["messages"]] == [0, 1, 2, 3]
-    assert "lost_tail" not in answer.text
+    response = read(node, "quick")
+    assert [message["offset"] for message in response.json()["messages"]] == [0, 1, 2, 3]
+    assert "lost_tail" not in response.text
     assert offsets(node, "a") == list(range(10))
 
 
@@ -681,18 +684,18 @@ def test_missing_bucket_is_awaited_and_not_recreated(
     bucket.rename(tmp_path / "kept")
     if is_emptied:
         bucket.mkdir()
-    answer = read(node, "a")
-    assert answer.status_code == 503 and "Retry-After" in answer.headers
+    response = read(node, "a")
+    assert response.status_code == 503 and "Retry-After" in response.headers
     shown = tiers(node)["cloud"]
     assert shown["state"] == "degraded"
     assert "bucket sprawl-vanishes at" in shown["last_error"]
-    require_refused_move(node, "b", "does not belong to this log")
+    require_rejected_move(node, "b", "does not belong to this log")
     assert bucket.exists() == is_emptied
     if is_emptied:
         # This fails if anything was written there.
         bucket.rmdir()
     (tmp_path / "kept").rename(bucket)
-    until("it works again", lambda: tiers(node)["cloud"]["state"] == "ok")
+    until("the tier recovers", lambda: tiers(node)["cloud"]["state"] == "ok")
     assert offsets(node, "a") == list(range(10))
     to_cloud(node, "b")
     assert offsets(node, "b") == list(range(5))
@@ -710,8 +713,8 @@ def test_foreign_objects_found_after_startup_degrade_tier(
         assert node.stop() == 0
         store, soon = open_store(place), Deadline(SystemClock(), 60)
         (history,) = store.page("sprawl/", soon)
-        said = json.loads(store.get(history.key, soon))
-        store.put(history.key, json.dumps(said | {"history": "0" * 32}).encode(), soon)
+        document = json.loads(store.get(history.key, soon))
+        store.put(history.key, json.dumps(document | {"history": "0" * 32}).encode(), soon)
         store.close()
         proxy.add(Rule(reset_at(0), count=None))
         node.program = "hasty"
@@ -719,7 +722,10 @@ def test_foreign_objects_found_after_startup_degrade_tier(
         publish(node, "a", 10)
         assert tiers(node)["cloud"]["state"] == "degraded"
         proxy.clear()
-        until("it is met", lambda: "another log" in tiers(node)["cloud"]["last_error"])
+        until(
+            "the foreign log is detected",
+            lambda: "another log" in tiers(node)["cloud"]["last_error"],
+        )
         assert offsets(node, "a") == list(range(10))
         assert node.stop() == 0
 
@@ -733,12 +739,12 @@ def test_foreign_bucket_is_not_reported_as_corruption(start: Start, tmp_path: Pa
     kept = {path: path.read_bytes() for path in (history, segment)}
     history.write_text(json.dumps(json.loads(kept[history]) | {"history": "0" * 32}))
     segment.write_bytes(bytes(len(kept[segment])))
-    answer = read(node, "a")
-    assert (answer.status_code, "Retry-After" in answer.headers) == (503, True), answer.text
+    response = read(node, "a")
+    assert (response.status_code, "Retry-After" in response.headers) == (503, True), response.text
     assert tiers(node)["cloud"]["damaged_count"] == 0
     for path, data in kept.items():
         path.write_bytes(data)
-    until("it works again", lambda: tiers(node)["cloud"]["state"] == "ok")
+    until("the tier recovers", lambda: tiers(node)["cloud"]["state"] == "ok")
     assert offsets(node, "a") == list(range(10))
 
 
@@ -756,10 +762,10 @@ def test_missing_or_modified_segment_is_reported_as_gap(start: Start, tmp_path: 
     second.write_bytes(data)
     topic_id = ask(node, "/v1/topics/a")["topic_id"]
     for _ in range(2):
-        answer = read(node, "a")
-        assert answer.status_code == 200
-        assert [m["offset"] for m in answer.json()["messages"]] == [20]
-        assert "damaged" in answer.text
+        response = read(node, "a")
+        assert response.status_code == 200
+        assert [m["offset"] for m in response.json()["messages"]] == [20]
+        assert "damaged" in response.text
         one = httpx.get(f"{node.url}/messages/{topic_id}-0-15", timeout=60)
         assert one.status_code == 410
         assert "offset 15 is damaged in the cloud" in one.text
@@ -816,14 +822,14 @@ def test_each_tier_reports_timestamps_with_many_topics(start: Start, tmp_path: P
             assert (held[name]["oldest_message"], held[name]["newest_message"]) == pair
         return found
 
-    (first,) = publish_apart(node, "a", [3600])
+    (first,) = publish_separately(node, "a", [3600])
     assert times().keys() == {"memory", "disk", "cloud"}
     assert times()["disk"] == times()["cloud"] == (None, None)
     to_cloud(node, "a")
     assert times()["memory"] == times()["disk"] == (None, None)
-    (second,) = publish_apart(node, "b", [3600])
+    (second,) = publish_separately(node, "b", [3600])
     to_disk(node, "b")
-    (third,) = publish_apart(node, "c", [3600])
+    (third,) = publish_separately(node, "c", [3600])
     shown = times()
     assert shown["cloud"] == (first, first)
     # The log's internal records count too.
@@ -865,7 +871,7 @@ def test_obsolete_segments_are_deleted(tmp_path: Path) -> None:
         until("the segments of a and short are gone", is_removed)
         assert offsets(node, "a") == [11]
         assert offsets(node, "b") == list(range(10))
-        until("it is written", lambda: metric(node, "sprawl_unsynced_bytes") == 0)
+        until("the log is synced", lambda: metric(node, "sprawl_unsynced_bytes") == 0)
         node.kill()
         node.start()
         assert tiers(node)["cloud"]["segments"] == 1
@@ -875,7 +881,7 @@ def test_obsolete_segments_are_deleted(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_records_missing_from_checkpoint_are_recovered_at_startup(tmp_path: Path) -> None:
+def test_partly_recorded_upload_is_recovered_at_startup(tmp_path: Path) -> None:
     settings = START | settings_of(f"file://{tmp_path}/objects", "sprawl-half")
     with NodeProcess(tmp_path / "data", tmp_path / "log", settings, "half-recorded") as node:
         node.start()
@@ -886,7 +892,7 @@ def test_records_missing_from_checkpoint_are_recovered_at_startup(tmp_path: Path
         assert node.wait(60) == -9
         node.program = "sprawl"
         node.start()
-        until("it is known to be there", lambda: counts(node) == (0, 0, 110))
+        until("the upload state is recovered", lambda: counts(node) == (0, 0, 110))
         # Nothing was uploaded again, because the log's record of the bucket is trusted.
         assert metric(node, "sprawl_cloud_uploaded_bytes_total") == 0
         assert tiers(node)["cloud"]["segments"] == 1
@@ -895,6 +901,6 @@ def test_records_missing_from_checkpoint_are_recovered_at_startup(tmp_path: Path
         # If the recovered state is not yet persisted, the next startup recovers it again.
         node.kill()
         node.start()
-        until("it is known again", lambda: counts(node) == (0, 0, 110))
+        until("the upload state is recovered", lambda: counts(node) == (0, 0, 110))
         assert metric(node, "sprawl_cloud_uploaded_bytes_total") == 0
         assert len(everything(node, "a")) == 100

@@ -17,25 +17,25 @@ from tests.contract.tier_calls import Start
 from tests.faults.node import NodeProcess
 
 RESOURCES = ["cpu", "memory", "disk", "network", "message_rate"]
-REFUSAL = ["error", "code", "status", "retryable", "outcome"]
-SUCCESS = ["error", "success", *REFUSAL[1:]]
+ERROR_FIELDS = ["error", "code", "status", "retryable", "outcome"]
+SUCCESS = ["error", "success", *ERROR_FIELDS[1:]]
 WAIT_S = 60
 PATIENCE_S = 200
 
 
-def answered(ask: Callable[[], httpx.Response]) -> Any:
+def await_predictor(ask: Callable[[], httpx.Response]) -> Any:
     """Retry until the predictor responds. It runs on spare CPU time, which may be scarce."""
     deadline = time.monotonic() + PATIENCE_S
     while True:
         try:
-            answer = ask()
+            response = ask()
         except httpx.ReadTimeout as error:
             shown = str(error)
         else:
-            if answer.status_code == 200:
-                return answer.json()
-            shown = answer.text
-            assert answer.status_code in (409, 503), shown
+            if response.status_code == 200:
+                return response.json()
+            shown = response.text
+            assert response.status_code in (409, 503), shown
         assert time.monotonic() < deadline, shown
         time.sleep(0.1)
 
@@ -68,7 +68,7 @@ def test_every_resource_is_forecast_for_an_hour(
             return http.get("/ai/predictions", params={"resource": resource})
         return http.post("/ai/predictions", content=json.dumps({"resource": resource}))
 
-    shown = answered(ask)
+    shown = await_predictor(ask)
     assert list(shown)[:9] == [
         "confidence",
         "prediction",
@@ -83,7 +83,7 @@ def test_every_resource_is_forecast_for_an_hour(
     assert (shown["resource"], shown["success"], shown["horizon_seconds"]) == (resource, True, 3600)
     assert 0 <= shown["lower"] <= shown["prediction"] <= shown["upper"]
     assert 0 < shown["confidence"] < 0.5
-    # The choice depends on the node's uptime.
+    # The selected model depends on the node's uptime.
     assert shown["model"]
     assert len(shown["steps"]) == 60
     assert shown["points"] >= 3
@@ -93,7 +93,7 @@ def test_every_resource_is_forecast_for_an_hour(
 
 
 def test_training_reports_its_input(http: httpx.Client) -> None:
-    shown = answered(lambda: http.post("/ai/train?resource=cpu,memory,message_rate"))
+    shown = await_predictor(lambda: http.post("/ai/train?resource=cpu,memory,message_rate"))
     assert list(shown) == ["success", "message", "results"]
     assert shown["message"] == "Training completed for cpu,memory,message_rate"
     assert [result["resource"] for result in shown["results"]] == ["cpu", "memory", "message_rate"]
@@ -112,12 +112,12 @@ def test_training_reports_its_input(http: httpx.Client) -> None:
 def test_training_accepts_resources_in_query_and_body(
     http: httpx.Client, path: str, body: str, names: list[str]
 ) -> None:
-    shown = answered(lambda: http.post(path, content=body))
+    shown = await_predictor(lambda: http.post(path, content=body))
     assert [result["resource"] for result in shown["results"]] == names
 
 
 @pytest.mark.parametrize(
-    ("method", "path", "body", "told"),
+    ("method", "path", "body", "expected"),
     [
         ("GET", "/ai/predictions", "", (400, "Missing resource parameter")),
         ("GET", "/ai/predictions?resource=gpu", "", (400, "unknown resource 'gpu'")),
@@ -129,18 +129,22 @@ def test_training_accepts_resources_in_query_and_body(
     ],
 )
 def test_errors_use_legacy_format(
-    http: httpx.Client, method: str, path: str, body: str, told: tuple[int, str]
+    http: httpx.Client, method: str, path: str, body: str, expected: tuple[int, str]
 ) -> None:
-    answer = http.request(method, path, content=body)
-    shown = answer.json()
+    response = http.request(method, path, content=body)
+    shown = response.json()
     assert list(shown)[: len(SUCCESS)] == SUCCESS
-    assert (answer.status_code, shown["success"], shown["outcome"]) == (told[0], False, "none")
-    assert shown["error"].startswith(told[1])
+    assert (response.status_code, shown["success"], shown["outcome"]) == (
+        expected[0],
+        False,
+        "none",
+    )
+    assert shown["error"].startswith(expected[1])
 
 
 def test_recommendations_include_reason(http: httpx.Client) -> None:
-    answered(lambda: http.get("/ai/predictions?resource=cpu"))
-    shown = answered(lambda: http.get("/ai/recommendations"))
+    await_predictor(lambda: http.get("/ai/predictions?resource=cpu"))
+    shown = await_predictor(lambda: http.get("/ai/recommendations"))
     assert list(shown)[:3] == ["node_id", "recommendations", "timestamp"]
     assert [row["resource"] for row in shown["recommendations"]] == [
         "cpu",
@@ -170,7 +174,7 @@ def test_anomalies_are_a_list(own_http: httpx.Client) -> None:
 
 
 def test_cli_plots_next_hour(http: httpx.Client, node: RunningNode) -> None:
-    answered(lambda: http.get("/ai/predictions?resource=cpu"))
+    await_predictor(lambda: http.get("/ai/predictions?resource=cpu"))
 
     deadline = time.monotonic() + PATIENCE_S
 
@@ -200,19 +204,21 @@ def test_thresholds_allow_partial_update_and_use_both_casings(own_http: httpx.Cl
         ("/ai/thresholds", "PUT", '{"CPUScaleUpThreshold":85}'),
         ("/api/v1/ai/thresholds", "POST", '{"mem_scale_up_threshold":88}'),
     ):
-        answer = own_http.request(method, path, content=body)
-        assert answer.text == ('{"message":"Thresholds updated successfully","status":"success"}\n')
+        response = own_http.request(method, path, content=body)
+        assert response.text == (
+            '{"message":"Thresholds updated successfully","status":"success"}\n'
+        )
     snake = own_http.get("/api/v1/ai/thresholds").json()
     assert all(name.islower() for name in snake)
     assert (snake["cpu_scale_up_threshold"], snake["mem_scale_up_threshold"]) == (85, 88)
     assert (snake["mem_scale_down_threshold"], snake["last_config_source"]) == (30, "api")
     metrics = own_http.get("/metrics", headers={"Accept": "text/plain"}).text
     assert 'sprawl_threshold_values{threshold="cpu_scale_up_threshold"} 85.0' in metrics
-    refused = own_http.put(
+    rejected = own_http.put(
         "/ai/thresholds", json={"cpu_scale_up_threshold": 101, "max_cpu_cores": 0}
     )
-    assert refused.status_code == 400
-    assert len(refused.json()["violations"]) == 2
+    assert rejected.status_code == 400
+    assert len(rejected.json()["violations"]) == 2
     assert own_http.post("/ai/thresholds/reload").status_code == 404
 
 
@@ -222,16 +228,16 @@ def test_thresholds_file_overrides_environment(start: Start, tmp_path: Path) -> 
     node = start(SPRAWL_AI_CONFIG_FILE=str(file), SPRAWL_CPU_SCALE_UP_THRESHOLD="66")
     with httpx.Client(base_url=node.url, timeout=WAIT_S) as http:
         for path in ("/ai/thresholds", "/api/v1/ai/thresholds"):
-            answer = http.post(f"{path}/reload")
-            assert answer.text == (
+            response = http.post(f"{path}/reload")
+            assert response.text == (
                 '{"message":"Threshold configuration reload triggered","status":"success"}\n'
             )
         shown = http.get("/api/v1/ai/thresholds").json()
         assert (shown["cpu_scale_up_threshold"], shown["mem_scale_up_threshold"]) == (77, 91)
         assert shown["last_config_source"] == "file"
         file.write_text('{"CPUScaleUpThreshold":10}')
-        refused = http.post("/ai/thresholds/reload")
-        assert (refused.status_code, refused.json()["code"]) == (400, "invalid_member")
+        rejected = http.post("/ai/thresholds/reload")
+        assert (rejected.status_code, rejected.json()["code"]) == (400, "invalid_member")
         assert http.get("/api/v1/ai/thresholds").json()["cpu_scale_up_threshold"] == 77
 
 
@@ -262,9 +268,9 @@ def test_disabled_predictor_is_reported_without_fake_values(off: NodeProcess) ->
             ("PUT", "/api/v1/ai/thresholds"),
             ("POST", "/ai/thresholds/reload"),
         ):
-            answer = http.request(method, path)
-            assert (answer.status_code, answer.json()["code"]) == (501, "not_available")
-            assert "SPRAWL_ENABLE_AI" in answer.json()["error"]
+            response = http.request(method, path)
+            assert (response.status_code, response.json()["code"]) == (501, "not_available")
+            assert "SPRAWL_ENABLE_AI" in response.json()["error"]
     assert psutil.Process(off.pid).children(recursive=True) == []
 
 
@@ -281,6 +287,6 @@ def test_disabled_predictor_is_reported_without_fake_values(off: NodeProcess) ->
 def test_unsupported_method_returns_405_with_allow(
     http: httpx.Client, method: str, path: str, allow: str
 ) -> None:
-    answer = http.request(method, path)
-    assert (answer.status_code, answer.headers["allow"]) == (405, allow)
-    assert answer.json()["code"] == "method_not_allowed"
+    response = http.request(method, path)
+    assert (response.status_code, response.headers["allow"]) == (405, allow)
+    assert response.json()["code"] == "method_not_allowed"

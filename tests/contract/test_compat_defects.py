@@ -46,9 +46,9 @@ def start(tmp_path: Path) -> Iterator[StartNode]:
 
 
 def publish(http: httpx.Client, topic: str, **members: object) -> dict[str, str]:
-    answer = http.post("/publish", json={"topic": topic, "payload": "x"} | members)
-    assert answer.status_code == 200, answer.text
-    receipt: dict[str, str] = answer.json()
+    response = http.post("/publish", json={"topic": topic, "payload": "x"} | members)
+    assert response.status_code == 200, response.text
+    receipt: dict[str, str] = response.json()
     return receipt
 
 
@@ -193,9 +193,9 @@ def keep(node: RunningNode, body: bytes) -> str:
     while True:
         try:
             return str(node.post("/v1/topics/t/messages", body)["id"])
-        except HTTPError as refused:
-            with refused:
-                if json.load(refused)["code"] != "disk_behind":
+        except HTTPError as rejected:
+            with rejected:
+                if json.load(rejected)["code"] != "disk_behind":
                     raise
 
 
@@ -302,10 +302,10 @@ def test_the_health_port_is_open(node: SharedNode) -> None:
 def test_errors_have_json_body_and_content_type(
     http: httpx.Client, method: str, path: str, status: int
 ) -> None:
-    answer = http.request(method, path)
-    assert (answer.status_code, answer.headers["content-type"]) == (status, "application/json")
-    assert answer.json()["error"]
-    assert answer.json()["status"] == status
+    response = http.request(method, path)
+    assert (response.status_code, response.headers["content-type"]) == (status, "application/json")
+    assert response.json()["error"]
+    assert response.json()["status"] == status
 
 
 def test_chunked_bodies_work(node: SharedNode, topic: str) -> None:
@@ -358,7 +358,7 @@ def test_publish_does_not_log_headers_or_body(
     # Wait for a later line to be sure that the log is flushed.
     http.post("/subscribe", json={"topic": topic})
     sent = publish(http, topic)["id"]
-    until(lambda: sent in node.log.read_text(), "line of the delivery")
+    until(lambda: sent in node.log.read_text(), "the delivery is logged")
     assert secret not in node.log.read_text()
 
 
@@ -372,17 +372,17 @@ def test_http_address_setting_is_applied(tmp_path: Path) -> None:
         stderr=subprocess.DEVNULL,
     )
     try:
-        until(lambda: _answers(f"http://[::1]:{http}/health"), "an answer on ::1", 20)
-        assert not _answers(f"http://127.0.0.1:{http}/health")
+        until(lambda: _responds(f"http://[::1]:{http}/health"), "a response on ::1", 20)
+        assert not _responds(f"http://127.0.0.1:{http}/health")
     finally:
         node.terminate()
         assert node.wait(60) == 0
 
 
-def _answers(url: str) -> bool:
+def _responds(url: str) -> bool:
     try:
-        with urlopen(url, timeout=60) as answer:
-            return bool(answer.status == 200)
+        with urlopen(url, timeout=60) as response:
+            return bool(response.status == 200)
     except URLError:
         return False
 

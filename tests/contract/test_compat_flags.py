@@ -376,10 +376,10 @@ def test_topic_auto_creation_can_be_disabled(
 ) -> None:
     running = node("-autoCreateTopics=false")
     body = Request(f"{running.url}/publish", b'{"topic":"t","payload":"x"}')
-    with pytest.raises(HTTPError) as refused:
+    with pytest.raises(HTTPError) as rejected:
         urlopen(body, timeout=60)
-    with refused.value as answer:
-        assert answer.code == 404
+    with rejected.value as response:
+        assert response.code == 404
 
 
 def test_payloads_are_logged_only_when_enabled(node: Callable[..., RunningNode]) -> None:
@@ -387,7 +387,7 @@ def test_payloads_are_logged_only_when_enabled(node: Callable[..., RunningNode])
     running.post("/subscribe", b'{"topic":"t"}')
     running.post("/publish", b'{"topic":"t","payload":"a\\u001b[31m"}')
     until(
-        lambda: "Received message on topic t: a\\x1b[31m\n" in running.log, "line of the delivery"
+        lambda: "Received message on topic t: a\\x1b[31m\n" in running.log, "the delivery is logged"
     )
 
 

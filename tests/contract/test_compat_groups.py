@@ -10,8 +10,8 @@ from tests.faults.node import NodeProcess
 
 
 def _call(node: NodeProcess, method: str, path: str, body: object = None) -> tuple[int, Any]:
-    answer = httpx.request(method, f"{node.url}{path}", json=body, timeout=WAIT_S)
-    return answer.status_code, answer.json()
+    response = httpx.request(method, f"{node.url}{path}", json=body, timeout=WAIT_S)
+    return response.status_code, response.json()
 
 
 def test_put_returns_its_own_result_under_concurrent_updates(start: Start) -> None:
@@ -57,8 +57,8 @@ def test_members_of_a_group_divide_the_partitions(start: Start) -> None:
         ("/consumer-groups", {"topic": "t"}),
         ("/offsets", {"topic": "t", "offset": 1}),
     ):
-        status, refused = _call(node, "POST", path, body | {"group_id": "a/b"})
-        assert (status, refused["code"]) == (400, "invalid_member")
+        status, rejected = _call(node, "POST", path, body | {"group_id": "a/b"})
+        assert (status, rejected["code"]) == (400, "invalid_member")
 
 
 def test_adding_partitions_starts_new_generation(start: Start) -> None:
@@ -72,8 +72,8 @@ def test_adding_partitions_starts_new_generation(start: Start) -> None:
     assert _call(node, "POST", "/offsets", late)[1]["code"] == "stale_generation"
     node.kill()
     node.start()
-    told = _call(node, "GET", "/consumer-groups/g")[1]
-    assert (told["generation"], len(told["assignments"]["a"])) == (2, 2)
+    described = _call(node, "GET", "/consumer-groups/g")[1]
+    assert (described["generation"], len(described["assignments"]["a"])) == (2, 2)
 
 
 def test_group_consumers_share_messages_from_committed_offset(start: Start) -> None:
@@ -84,7 +84,7 @@ def test_group_consumers_share_messages_from_committed_offset(start: Start) -> N
     subscribed = [_call(node, "POST", "/subscribe", ours)[1] for _ in range(2)]
     assert subscribed[0] == subscribed[1]
     alone = _call(node, "POST", "/subscribe", ours | {"id": "mine"})[1]
-    assert alone["id"] == "mine", "who names an id has the subscription of that id"
+    assert alone["id"] == "mine", "an explicit id must name the subscription"
 
     def pull(count: int) -> list[int]:
         messages = _call(node, "POST", subscribed[0]["pull"], {"max": count})[1]["messages"]
@@ -111,8 +111,8 @@ def test_only_reset_can_move_offset_backward_or_past_log_end(start: Start) -> No
     assert _call(node, "GET", "/offsets/jobs/g")[0] == 404
 
     def commit(offset: int, **more: int) -> tuple[int, object]:
-        status, answer = _call(node, "POST", "/offsets", ours | {"offset": offset} | more)
-        return status, answer.get("committed_offset", answer.get("code"))
+        status, response = _call(node, "POST", "/offsets", ours | {"offset": offset} | more)
+        return status, response.get("committed_offset", response.get("code"))
 
     assert commit(7, generation=1) == (200, 7)
     assert commit(5, generation=1) == (200, 7)
@@ -123,9 +123,9 @@ def test_only_reset_can_move_offset_backward_or_past_log_end(start: Start) -> No
     assert _call(node, "GET", "/offsets/jobs/g")[1]["committed_offset"] == 7
     assert commit(100) == (200, 100) and commit(2) == (200, 2)
     assert commit(-1) == (400, "invalid_member")
-    # This also applies to a target that does not exist yet.
-    status, answer = _call(node, "PUT", "/offsets/later/new", {"offset": 3, "partition": 2})
-    assert (status, answer["partition"], answer["committed_offset"]) == (200, 2, 3)
+    # This also applies to a topic and group that do not exist yet.
+    status, response = _call(node, "PUT", "/offsets/later/new", {"offset": 3, "partition": 2})
+    assert (status, response["partition"], response["committed_offset"]) == (200, 2, 3)
 
 
 def test_committed_offsets_do_not_apply_to_recreated_topic(start: Start) -> None:

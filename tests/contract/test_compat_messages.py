@@ -17,7 +17,7 @@ import pytest
 from sprawl.limits import PAYLOAD_BYTES_MAX
 from tests.contract.conftest import RunningNode
 from tests.contract.outside.running_node import RunningNode as NodeOfItsOwn
-from tests.contract.wire import Wire, chunked, exchange, json_of, next_answer, request
+from tests.contract.wire import Wire, chunked, exchange, json_of, next_response, request
 
 ID = r"[a-z2-7]{13}-0-\d+"
 TIME = r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z"
@@ -38,14 +38,14 @@ def receipt_pattern(topic: str, shown_id: str = ID, status: str = "published") -
     )
 
 
-def assert_refused(answer: httpx.Response, status: int, error: str, code: str) -> None:
+def assert_rejected(response: httpx.Response, status: int, error: str, code: str) -> None:
     """Check that the response has exactly the legacy error format."""
-    assert answer.text == (
+    assert response.text == (
         f'{{"error":"{error}","code":"{code}","status":{status},'
         '"retryable":false,"outcome":"none"}\n'
     )
-    assert answer.status_code == status
-    assert answer.headers["content-type"] == "application/json"
+    assert response.status_code == status
+    assert response.headers["content-type"] == "application/json"
 
 
 def eventually(is_so: Callable[[], bool], what: str) -> None:
@@ -61,18 +61,18 @@ def eventually(is_so: Callable[[], bool], what: str) -> None:
 
 def test_publish_response_format(http: httpx.Client, topic: str) -> None:
     body = f'{{"topic":"{topic}","payload":"hello"}}'
-    answer = http.post("/publish", content=body, headers=FORM)
-    assert re.fullmatch(receipt_pattern(topic), answer.text)
-    assert answer.status_code == 200
-    assert answer.headers["content-type"] == "application/json"
-    assert answer.json()["id"] == answer.json()["message_id"]
+    response = http.post("/publish", content=body, headers=FORM)
+    assert re.fullmatch(receipt_pattern(topic), response.text)
+    assert response.status_code == 200
+    assert response.headers["content-type"] == "application/json"
+    assert response.json()["id"] == response.json()["message_id"]
 
 
 @pytest.mark.parametrize("content_type", ["text/plain", "application/json", "image/png", ""])
 def test_publish_ignores_content_type(http: httpx.Client, topic: str, content_type: str) -> None:
     body = f'{{"topic":"{topic}","payload":"x"}}'
-    answer = http.post("/publish", content=body, headers={"Content-Type": content_type})
-    assert re.fullmatch(receipt_pattern(topic), answer.text)
+    response = http.post("/publish", content=body, headers={"Content-Type": content_type})
+    assert re.fullmatch(receipt_pattern(topic), response.text)
     assert "content_type" not in http.get(f"/v1/topics/{topic}/messages").json()["messages"][0]
 
 
@@ -101,8 +101,8 @@ def test_maximum_size_payload_is_accepted(http: httpx.Client, topic: str) -> Non
 
 def test_response_includes_client_and_server_ids(http: httpx.Client, topic: str) -> None:
     given = f'id "{topic}"'
-    answer = http.post("/publish", json={"topic": topic, "payload": "x", "id": given})
-    assert re.fullmatch(receipt_pattern(topic, rf'id \\"{topic}\\"'), answer.text)
+    response = http.post("/publish", json={"topic": topic, "payload": "x", "id": given})
+    assert re.fullmatch(receipt_pattern(topic, rf'id \\"{topic}\\"'), response.text)
 
 
 def test_repeated_id_and_body_return_first_receipt(http: httpx.Client, topic: str) -> None:
@@ -126,8 +126,8 @@ def test_key_headers_and_durability_are_preserved(http: httpx.Client, topic: str
 @pytest.mark.parametrize("value", ["node-2", "", "a, b"])
 def test_legacy_hop_header_is_ignored(http: httpx.Client, topic: str, value: str) -> None:
     body = {"topic": topic, "payload": "x"}
-    answer = http.post("/publish", json=body, headers={"X-Forwarded-By": value})
-    assert re.fullmatch(receipt_pattern(topic), answer.text)
+    response = http.post("/publish", json=body, headers={"X-Forwarded-By": value})
+    assert re.fullmatch(receipt_pattern(topic), response.text)
 
 
 # POST /publish, framing
@@ -143,10 +143,10 @@ def test_publish_accepts_trailing_slash_and_query(
 def test_publish_accepts_chunked_body(node: RunningNode, topic: str) -> None:
     body = chunked(b'{"topic":"%s",' % topic.encode(), b'"payl', b'oad":"x"}')
     with Wire(node.port) as wire:
-        answer = exchange(wire, request("POST", "/publish", body, Transfer_Encoding="chunked"))
-        assert re.fullmatch(receipt_pattern(topic), answer.body.decode())
+        response = exchange(wire, request("POST", "/publish", body, Transfer_Encoding="chunked"))
+        assert re.fullmatch(receipt_pattern(topic), response.body.decode())
         again = exchange(wire, request("POST", "/publish", b'{"topic":"%s"}' % topic.encode()))
-    assert (answer.status, again.status) == (200, 400)
+    assert (response.status, again.status) == (200, 400)
 
 
 def test_expect_header_gets_100_continue(node: RunningNode, topic: str) -> None:
@@ -156,7 +156,7 @@ def test_expect_header_gets_100_continue(node: RunningNode, topic: str) -> None:
         wire.send(whole[: -len(body)])
         assert wire.until(b"\r\n\r\n") == b"HTTP/1.1 100 Continue\r\n\r\n"
         wire.send(body)
-        assert next_answer(wire).status == 200
+        assert next_response(wire).status == 200
         # No interim response is needed if the body has already arrived.
         assert exchange(wire, whole).status == 200
 
@@ -166,7 +166,7 @@ def test_pipelined_publish_responses_keep_order(node: RunningNode, topic: str) -
     sent = [request("POST", "/publish", body % (topic.encode(), n)) for n in range(20)]
     with Wire(node.port) as wire:
         wire.send(b"".join(sent))
-        assert [json_of(next_answer(wire))["offset"] for _ in sent] == list(range(20))
+        assert [json_of(next_response(wire))["offset"] for _ in sent] == list(range(20))
 
 
 # POST /publish, other statuses
@@ -174,12 +174,12 @@ def test_pipelined_publish_responses_keep_order(node: RunningNode, topic: str) -
 
 def test_async_publish_returns_202(http: httpx.Client, topic: str) -> None:
     body = {"topic": topic, "payload": "x"}
-    answer = http.post("/publish", json=body, headers={"Prefer": "respond-async"})
-    assert answer.status_code == 202
+    response = http.post("/publish", json=body, headers={"Prefer": "respond-async"})
+    assert response.status_code == 202
     # When the response is sent, the disk write is still pending.
     promise = r'\{"asked":"disk","reached":"memory","replicas":1,"fsynced":0\}'
     pattern = receipt_pattern(topic, status="accepted").replace(DURABILITY, promise)
-    assert re.fullmatch(pattern, answer.text)
+    assert re.fullmatch(pattern, response.text)
 
 
 MISSING = ("Missing required field: topic", "missing_field")
@@ -216,8 +216,8 @@ EMPTY = ("message payload cannot be empty", "invalid_member")
 def test_invalid_body_returns_legacy_error_text(
     http: httpx.Client, topic: str, body: bytes, refusal: tuple[str, str]
 ) -> None:
-    answer = http.post("/publish", content=body.replace(b'"T"', b'"%s"' % topic.encode()))
-    assert_refused(answer, 400, *refusal)
+    response = http.post("/publish", content=body.replace(b'"T"', b'"%s"' % topic.encode()))
+    assert_rejected(response, 400, *refusal)
     assert http.get(f"/topics/{topic}").status_code == 404
 
 
@@ -225,16 +225,16 @@ def test_invalid_body_returns_legacy_error_text(
     "name", ["a b", "a..b", ".a", "a.", "ä", "a/b", "*", "a.>", "$sys.x", "x" * 250, "a\n"]
 )
 def test_invalid_topic_name_is_rejected(http: httpx.Client, name: str) -> None:
-    answer = http.post("/publish", json={"topic": name, "payload": "x"})
-    assert (answer.status_code, answer.json()["code"]) == (400, "invalid_topic")
-    assert list(answer.json()) == ["error", "code", "status", "retryable", "outcome"]
+    response = http.post("/publish", json={"topic": name, "payload": "x"})
+    assert (response.status_code, response.json()["code"]) == (400, "invalid_topic")
+    assert list(response.json()) == ["error", "code", "status", "retryable", "outcome"]
 
 
 @pytest.mark.parametrize("ttl", [-1, -9_000_000_000, 1.5, "3", 1e30, [], True])
 def test_invalid_ttl_is_rejected(http: httpx.Client, topic: str, ttl: object) -> None:
-    answer = http.post("/publish", json={"topic": topic, "payload": "x", "ttl": ttl})
-    assert (answer.status_code, answer.json()["code"]) == (400, "invalid_member")
-    assert answer.json()["error"].startswith("ttl ")
+    response = http.post("/publish", json={"topic": topic, "payload": "x", "ttl": ttl})
+    assert (response.status_code, response.json()["code"]) == (400, "invalid_member")
+    assert response.json()["error"].startswith("ttl ")
     assert http.get(f"/topics/{topic}").status_code == 404
 
 
@@ -246,7 +246,7 @@ def test_a_ttl_is_honoured_with_and_without_an_id(http: httpx.Client, topic: str
         assert http.get(urls[-1]).json()["ttl"] == 5
     for url in urls:
         eventually(partial(lambda url: http.get(url).status_code == 410, url), "it never expires")
-        assert_refused_as(http.get(url), 410, "message_expired")
+        assert_rejected_as(http.get(url), 410, "message_expired")
     assert http.get(f"/v1/topics/{topic}/messages").json()["messages"] == []
 
 
@@ -259,21 +259,21 @@ def test_ttl_defaults_to_topic_setting(
     assert shown == (members.get("ttl") or 0)
 
 
-def assert_refused_as(answer: httpx.Response, status: int, code: str) -> None:
-    assert (answer.status_code, answer.json()["code"]) == (status, code)
-    assert list(answer.json()) == ["error", "code", "status", "retryable", "outcome"]
-    assert answer.text.endswith("}\n")
-    assert answer.headers["content-type"] == "application/json"
+def assert_rejected_as(response: httpx.Response, status: int, code: str) -> None:
+    assert (response.status_code, response.json()["code"]) == (status, code)
+    assert list(response.json()) == ["error", "code", "status", "retryable", "outcome"]
+    assert response.text.endswith("}\n")
+    assert response.headers["content-type"] == "application/json"
 
 
 @pytest.mark.parametrize("method", ["GET", "HEAD", "PUT", "DELETE", "PATCH", "OPTIONS"])
 def test_non_post_method_returns_405_with_allow(node: RunningNode, method: str) -> None:
     with Wire(node.port) as wire:
-        answer = exchange(wire, request(method, "/publish"))
-        assert (answer.status, answer.headers["allow"]) == (405, "POST")
+        response = exchange(wire, request(method, "/publish"))
+        assert (response.status, response.headers["allow"]) == (405, "POST")
         if method != "HEAD":
-            assert json_of(answer)["code"] == "method_not_allowed"
-            assert next(iter(json_of(answer))) == "error"
+            assert json_of(response)["code"] == "method_not_allowed"
+            assert next(iter(json_of(response))) == "error"
         assert exchange(wire, request("GET", "/status")).status == 200
 
 
@@ -281,19 +281,21 @@ def test_non_post_method_returns_405_with_allow(node: RunningNode, method: str) 
 def test_the_same_id_with_another_body_is_409(http: httpx.Client, topic: str, changed: str) -> None:
     body = {"topic": topic, "payload": "x", "id": topic}
     assert http.post("/publish", json=body).status_code == 200
-    answer = http.post("/publish", json=body | {changed: f"{topic}-other"})
+    response = http.post("/publish", json=body | {changed: f"{topic}-other"})
     if changed == "topic":
         # Ids are scoped to a topic.
-        assert answer.status_code == 200
+        assert response.status_code == 200
         return
-    assert_refused_as(answer, 409, "idempotency_conflict")
+    assert_rejected_as(response, 409, "idempotency_conflict")
     assert http.get(f"/topics/{topic}").json()["message_count"] == 1
 
 
 def test_oversized_payload_returns_413(http: httpx.Client, topic: str) -> None:
-    answer = http.post("/publish", json={"topic": topic, "payload": "x" * (PAYLOAD_BYTES_MAX + 1)})
-    assert_refused_as(answer, 413, "too_large")
-    assert str(PAYLOAD_BYTES_MAX) in answer.json()["error"]
+    response = http.post(
+        "/publish", json={"topic": topic, "payload": "x" * (PAYLOAD_BYTES_MAX + 1)}
+    )
+    assert_rejected_as(response, 413, "too_large")
+    assert str(PAYLOAD_BYTES_MAX) in response.json()["error"]
     assert http.get(f"/topics/{topic}").status_code == 404
 
 
@@ -308,10 +310,10 @@ def test_oversized_body_returns_413_before_upload(
             wire.send(request("POST", path, Content_Length=str(size)))
         else:
             wire.send(request("POST", path, b"%x\r\n" % size, Transfer_Encoding="chunked"))
-        answer = next_answer(wire)
-        assert (answer.status, answer.headers["connection"]) == (413, "close")
-        assert answer.headers["content-type"] == "application/json"
-        assert list(json_of(answer)) == ["error", "code", "status", "retryable", "outcome"]
+        response = next_response(wire)
+        assert (response.status, response.headers["connection"]) == (413, "close")
+        assert response.headers["content-type"] == "application/json"
+        assert list(json_of(response)) == ["error", "code", "status", "retryable", "outcome"]
         assert wire.rest() == b""
 
 
@@ -320,7 +322,7 @@ def test_unavailable_durability_level_returns_422(
     http: httpx.Client, topic: str, level: str
 ) -> None:
     body = {"topic": topic, "payload": "x", "durability": level}
-    assert_refused_as(http.post("/publish", json=body), 422, "durability_unavailable")
+    assert_rejected_as(http.post("/publish", json=body), 422, "durability_unavailable")
     assert http.get(f"/topics/{topic}").status_code == 404
 
 
@@ -334,13 +336,13 @@ def test_full_topic_that_rejects_new_messages_returns_507(tmp_path: Path, topic:
             assert http.put(f"/v1/topics/{topic}", json={"discard": "new"}).status_code == 201
             # Such topics may hold half of the memory tier of 100 MiB.
             taken = [http.post("/publish", json=body).status_code for _ in range(4)]
-            refused = http.post("/publish", json=body)
+            rejected = http.post("/publish", json=body)
             assert http.get(f"/topics/{topic}").json()["message_count"] == 4
     finally:
         node.close()
     assert taken == [200] * 4
-    assert (refused.status_code, refused.json()["code"]) == (507, "storage_full")
-    assert (refused.json()["outcome"], refused.json()["retryable"]) == ("none", True)
+    assert (rejected.status_code, rejected.json()["code"]) == (507, "storage_full")
+    assert (rejected.json()["outcome"], rejected.json()["retryable"]) == ("none", True)
 
 
 # --- the subscribe routes ---
@@ -349,13 +351,13 @@ def test_full_topic_that_rejects_new_messages_returns_507(tmp_path: Path, topic:
 def test_subscribe_response_format(http: httpx.Client, node: RunningNode, topic: str) -> None:
     node_id = http.get("/status").json()["node_id"]
     body = f'{{"topics":["{topic}"],"group_id":"g","unknown":1}}'
-    answer = http.post("/subscribe", content=body, headers=FORM)
+    response = http.post("/subscribe", content=body, headers=FORM)
     assert re.fullmatch(
         rf'\{{"id":"[^"]+","node_id":"{node_id}","status":"subscribed","topics":\["{topic}"\],'
         r'"pull":"/v1/subscriptions/[^"]+:pull"\}\n',
-        answer.text,
+        response.text,
     )
-    assert answer.status_code == 200
+    assert response.status_code == 200
     held = http.get(f"/topics/{topic}")
     assert held.status_code == 404 or held.json()["subscriber_count"] == 1
 
@@ -376,29 +378,29 @@ def test_subscribe_with_same_id_is_idempotent(http: httpx.Client, topic: str) ->
 @pytest.mark.parametrize("path", ["/subscribe", "/unsubscribe"])
 @pytest.mark.parametrize("body", [b"", b"nonsense", b"[]", b"\xff", b'{"id":1}', b'{"topics":"t"}'])
 def test_subscribe_rejects_invalid_body(http: httpx.Client, path: str, body: bytes) -> None:
-    answer = http.post(path, content=body)
+    response = http.post(path, content=body)
     if path == "/unsubscribe" and body == b'{"topics":"t"}':
-        assert_refused(answer, 400, "Missing required field: id", "missing_field")
+        assert_rejected(response, 400, "Missing required field: id", "missing_field")
     else:
-        assert_refused(answer, 400, "Invalid request body", "bad_json")
+        assert_rejected(response, 400, "Invalid request body", "bad_json")
 
 
 @pytest.mark.parametrize("body", ["{}", '{"topics":[]}', '{"topic":""}', '{"topics":[""]}'])
 def test_subscribe_without_topics_is_rejected(http: httpx.Client, body: str) -> None:
-    answer = http.post("/subscribe", content=body)
-    assert_refused(answer, 400, "At least one topic is required", "missing_field")
+    response = http.post("/subscribe", content=body)
+    assert_rejected(response, 400, "At least one topic is required", "missing_field")
 
 
 def test_slow_path_accepts_chunked_body(node: RunningNode, topic: str) -> None:
     body = chunked(b'{"topi', b'c":"%s"}' % topic.encode())
     with Wire(node.port) as wire:
-        answer = exchange(wire, request("POST", "/subscribe", body, Transfer_Encoding="chunked"))
-        assert (answer.status, json_of(answer)["topics"]) == (200, [topic])
+        response = exchange(wire, request("POST", "/subscribe", body, Transfer_Encoding="chunked"))
+        assert (response.status, json_of(response)["topics"]) == (200, [topic])
         whole = request("POST", "/subscribe", b'{"topic":"t"}', Expect="100-continue")
         wire.send(whole[:-13])
         assert wire.until(b"\r\n\r\n") == b"HTTP/1.1 100 Continue\r\n\r\n"
         wire.send(whole[-13:])
-        assert next_answer(wire).status == 200
+        assert next_response(wire).status == 200
 
 
 @pytest.mark.parametrize("way", ["body", "path"])
@@ -411,7 +413,7 @@ def test_unsubscribe_succeeds_only_once(http: httpx.Client, topic: str, way: str
         return http.post("/unsubscribe", json={"id": topic})
 
     assert end().text == f'{{"id":"{topic}","status":"unsubscribed"}}\n'
-    assert_refused_as(end(), 404, "subscription_not_found")
+    assert_rejected_as(end(), 404, "subscription_not_found")
 
 
 @pytest.mark.parametrize(
@@ -419,9 +421,9 @@ def test_unsubscribe_succeeds_only_once(http: httpx.Client, topic: str, way: str
     [("/subscribe", "POST"), ("/unsubscribe", "POST"), ("/subscribe/x", "DELETE")],
 )
 def test_get_of_a_subscription_route_is_405(http: httpx.Client, path: str, allow: str) -> None:
-    answer = http.get(path)
-    assert_refused_as(answer, 405, "method_not_allowed")
-    assert answer.headers["allow"] == allow
+    response = http.get(path)
+    assert_rejected_as(response, 405, "method_not_allowed")
+    assert response.headers["allow"] == allow
 
 
 def test_delivery_logs_one_line_without_payload(
@@ -431,7 +433,7 @@ def test_delivery_logs_one_line_without_payload(
     secret = uuid.uuid4().hex
     sent = http.post("/publish", json={"topic": topic, "payload": secret}).json()["id"]
     line = f"Received message on topic {topic}: id={sent} bytes={len(secret)}\n"
-    eventually(lambda: line in _text(node.log), "no line of the delivery")
+    eventually(lambda: line in _text(node.log), "the delivery was not logged")
     assert secret not in _text(node.log)
 
 
@@ -463,13 +465,13 @@ def test_binary_payload_is_returned_as_base64(http: httpx.Client, topic: str) ->
 
 @pytest.mark.parametrize("unknown", [UNKNOWN_ID, "nobody", "a%20b", "%FF", "x" * 300])
 def test_unknown_message_returns_404(http: httpx.Client, unknown: str) -> None:
-    assert_refused_as(http.get(f"/messages/{unknown}"), 404, "message_not_found")
+    assert_rejected_as(http.get(f"/messages/{unknown}"), 404, "message_not_found")
 
 
 def test_an_offset_that_is_not_written_yet_is_404(http: httpx.Client, topic: str) -> None:
     ours = http.post("/publish", json={"topic": topic, "payload": "x"}).json()["id"]
     later = ours.removesuffix("-0") + "-7"
-    assert_refused_as(http.get(f"/messages/{later}"), 404, "message_not_found")
+    assert_rejected_as(http.get(f"/messages/{later}"), 404, "message_not_found")
 
 
 def test_a_message_that_retention_dropped_is_410(http: httpx.Client, topic: str) -> None:
@@ -487,15 +489,15 @@ def test_a_message_that_retention_dropped_is_410(http: httpx.Client, topic: str)
 def test_topic_response_format(http: httpx.Client, topic: str) -> None:
     node_id = http.get("/status").json()["node_id"]
     http.post("/publish", json={"topic": topic, "payload": "x"})
-    answer = http.get(f"/topics/{topic}")
+    response = http.get(f"/topics/{topic}")
     pattern = (
         rf'\{{"name":"{topic}","message_count":1,"has_subscribers":false,"subscriber_count":0,'
         rf'"subscribers":0,"nodes":\["{node_id}"\],"storage_tier":"memory","partitions":1,'
         rf'"oldest_message":"{TIME}","newest_message":"{TIME}"\}}\n'
     )
-    assert re.fullmatch(pattern, answer.text)
-    assert http.get(f"/topics/{topic}/").text == answer.text
-    assert_refused_as(http.get(f"/topics/{topic}-nobody"), 404, "topic_not_found")
+    assert re.fullmatch(pattern, response.text)
+    assert http.get(f"/topics/{topic}/").text == response.text
+    assert_rejected_as(http.get(f"/topics/{topic}-nobody"), 404, "topic_not_found")
 
 
 def test_all_topics_are_listed_and_paged(http: httpx.Client, topic: str) -> None:
@@ -527,4 +529,4 @@ def test_all_topics_are_listed_and_paged(http: httpx.Client, topic: str) -> None
 
 @pytest.mark.parametrize("query", ["limit=0", "limit=10001", "limit=x", "limit=-1"])
 def test_invalid_page_size_is_rejected(http: httpx.Client, query: str) -> None:
-    assert_refused_as(http.get(f"/topics?{query}"), 400, "invalid_parameter")
+    assert_rejected_as(http.get(f"/topics?{query}"), 400, "invalid_parameter")

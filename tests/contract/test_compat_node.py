@@ -57,16 +57,16 @@ def test_get_routes_accept_head_and_trailing_slash(node: RunningNode, path: str)
         assert (head.status, head.headers["content-type"]) == (200, "application/json")
         assert int(head.headers["content-length"]) > 0
         # The next response parses correctly only if HEAD sent no body.
-        refused = exchange(wire, request("DELETE", path))
-        assert refused.status == 405
-        assert {"GET", "HEAD"} <= set(refused.headers["allow"].split(", "))
-        assert list(json_of(refused)) == ["error", "code", "status", "retryable", "outcome"]
+        rejected = exchange(wire, request("DELETE", path))
+        assert rejected.status == 405
+        assert {"GET", "HEAD"} <= set(rejected.headers["allow"].split(", "))
+        assert list(json_of(rejected)) == ["error", "code", "status", "retryable", "outcome"]
 
 
 def test_unknown_path_returns_legacy_404(http: httpx.Client) -> None:
-    answer = http.get("/raft/vote")
-    assert (answer.status_code, answer.json()["code"]) == (404, "not_found")
-    assert list(answer.json()) == ["error", "code", "status", "retryable", "outcome"]
+    response = http.get("/raft/vote")
+    assert (response.status_code, response.json()["code"]) == (404, "not_found")
+    assert list(response.json()) == ["error", "code", "status", "retryable", "outcome"]
 
 
 # GET /health, /healthz, /ready
@@ -77,14 +77,14 @@ def test_unknown_path_returns_legacy_404(http: httpx.Client) -> None:
 def test_health_response_format_on_both_ports(
     node: RunningNode, node_id: str, port: str, path: str
 ) -> None:
-    answer = httpx.get((node.url if port == "http" else node.health_url) + path, timeout=60)
-    assert answer.status_code == 200
-    assert answer.headers["content-type"] == "application/json"
+    response = httpx.get((node.url if port == "http" else node.health_url) + path, timeout=60)
+    assert response.status_code == 200
+    assert response.headers["content-type"] == "application/json"
     assert re.fullmatch(
         rf'\{{"cluster_size":1,"nodeId":"{node_id}","node_id":"{node_id}","status":"(ok|warning)",'
         rf'"timestamp":"{TIME}","uptime":"(\d+h)?(\d+m)?[\d.]+(s|ms)","uptime_seconds":{NUMBER},'
         r'"version":"\d+\.\d+\.\d+"\}\n',
-        answer.text,
+        response.text,
     )
 
 
@@ -249,19 +249,19 @@ def test_accept_selects_metrics_format_on_both_ports(
     with httpx.Client(headers=headers, verify=False) as client:
         if accept is None:
             del client.headers["accept"]
-        answer = client.get(f"{url}/metrics")
-    assert answer.status_code == 200
-    assert answer.headers["content-type"].partition(";")[0] == wanted
+        response = client.get(f"{url}/metrics")
+    assert response.status_code == 200
+    assert response.headers["content-type"].partition(";")[0] == wanted
     if wanted == JSON:
-        assert "router" in answer.json()
+        assert "router" in response.json()
         return
     parse = parse_text if wanted == TEXT else parse_open
-    families = list(parse(answer.text))
+    families = list(parse(response.text))
     assert all(family.name.startswith("sprawl_") for family in families)
     for name in PROMISED:
         # Without a predictor the metric is declared but has no samples.
         shown = name if wanted == TEXT else name.removesuffix("_total")
-        assert f"# TYPE {shown} " in answer.text
+        assert f"# TYPE {shown} " in response.text
 
 
 # GET /store, GET /store/tiers
@@ -349,38 +349,40 @@ def test_invalid_move_returns_legacy_error_text(
     http: httpx.Client, topic: str, body: str, status: int, code: str, error: str
 ) -> None:
     http.post("/publish", json={"topic": topic, "payload": "x"})
-    answer = http.post("/store/tiers", content=body.replace("T", topic, 1))
-    assert (answer.status_code, answer.json()["code"]) == (status, code)
-    said = answer.json()["error"]
-    assert said == error if not error.endswith(" ") else said.startswith(error)
-    assert list(answer.json()) == ["error", "code", "status", "retryable", "outcome"]
+    response = http.post("/store/tiers", content=body.replace("T", topic, 1))
+    assert (response.status_code, response.json()["code"]) == (status, code)
+    detail = response.json()["error"]
+    assert detail == error if not error.endswith(" ") else detail.startswith(error)
+    assert list(response.json()) == ["error", "code", "status", "retryable", "outcome"]
 
 
 @pytest.mark.parametrize("tier", ["memory", "disk"])
 def test_move_response_echoes_request(http: httpx.Client, topic: str, tier: str) -> None:
     http.post("/publish", json={"topic": topic, "payload": "x"})
     content = f'{{"topic":"{topic}","tier":"{tier}","other":1}}'
-    answer = http.post("/store/tiers/", content=content, headers={"Content-Type": "text/html"})
-    assert answer.text == f'{{"status":"success","tier":"{tier}","topic":"{topic}"}}\n'
+    response = http.post("/store/tiers/", content=content, headers={"Content-Type": "text/html"})
+    assert response.text == f'{{"status":"success","tier":"{tier}","topic":"{topic}"}}\n'
 
 
 def test_compaction_response_format(http: httpx.Client) -> None:
-    answer = http.post("/store/compact", timeout=90)
-    assert answer.status_code == 200
+    response = http.post("/store/compact", timeout=90)
+    assert response.status_code == 200
     assert re.fullmatch(
         r'\{"success":true,"message":"Storage compaction completed successfully",'
         r'"status":"compaction_completed","tiers":\["disk"\],"estimated_completion":"[^"]+Z"\}\n',
-        answer.text,
+        response.text,
     )
-    refused = http.get("/store/compact")
-    assert (refused.status_code, refused.headers["allow"]) == (405, "POST")
+    rejected = http.get("/store/compact")
+    assert (rejected.status_code, rejected.headers["allow"]) == (405, "POST")
 
 
 def test_slow_path_accepts_chunked_body(node: RunningNode, topic: str) -> None:
     body = chunked(b'{"tier":"tape"', b',"topic":"%s"}' % topic.encode())
     with Wire(node.port) as wire:
-        answer = exchange(wire, request("POST", "/store/tiers", body, Transfer_Encoding="chunked"))
-    assert (answer.status, json_of(answer)["code"]) == (400, "invalid_member")
+        response = exchange(
+            wire, request("POST", "/store/tiers", body, Transfer_Encoding="chunked")
+        )
+    assert (response.status, json_of(response)["code"]) == (400, "invalid_member")
 
 
 # GET /dht

@@ -27,10 +27,10 @@ def numbered(node: NodeProcess, topic: str, sequence: int, epoch: int = 0) -> ht
     return send(node, topic, b"%d" % sequence, **numbers)
 
 
-def receipt(answer: httpx.Response) -> dict[str, Any]:
+def receipt(response: httpx.Response) -> dict[str, Any]:
     """Return the receipt fields that locate a message."""
-    assert answer.is_success, answer.text
-    return {name: answer.json()[name] for name in ("id", "partition", "offset", "timestamp")}
+    assert response.is_success, response.text
+    return {name: response.json()[name] for name in ("id", "partition", "offset", "timestamp")}
 
 
 @pytest.mark.parametrize("is_moved", [False, True])

@@ -29,29 +29,29 @@ COUNT = 6
 def _subscribe(node: NodeProcess, name: str, **config: object) -> None:
     body = {"topics": ["jobs"], "from": "earliest", "order": "none", "hold_retention": True}
     url = f"{node.url}/v1/subscriptions/{name}?replace=true"
-    answer = httpx.put(url, json=body | config, timeout=WAIT_S)
-    assert answer.status_code in (200, 201), answer.text
+    response = httpx.put(url, json=body | config, timeout=WAIT_S)
+    assert response.status_code in (200, 201), response.text
 
 
 def _pull(node: NodeProcess, name: str) -> list[dict[str, Any]]:
-    answer = post(node, f"/v1/subscriptions/{name}:pull", {"wait_s": WAIT_S})
-    assert answer.status_code == 200, answer.text
-    messages = answer.json()["messages"]
+    response = post(node, f"/v1/subscriptions/{name}:pull", {"wait_s": WAIT_S})
+    assert response.status_code == 200, response.text
+    messages = response.json()["messages"]
     assert isinstance(messages, list)
     return messages
 
 
 def _ack(node: NodeProcess, name: str, messages: list[dict[str, Any]]) -> None:
     ids = [message["ack_id"] for message in messages]
-    answer = post(node, f"/v1/subscriptions/{name}:ack", {"ack_ids": ids})
-    assert answer.json() == {"results": ["ok"] * len(ids)}
+    response = post(node, f"/v1/subscriptions/{name}:ack", {"ack_ids": ids})
+    assert response.json() == {"results": ["ok"] * len(ids)}
 
 
 def _retained(node: NodeProcess, topic: str) -> None:
     """Wait for a retention pass, detected when a topic without a hold is trimmed to two messages."""
     publish(node, topic, 3)
     end = partition(node, topic)["high_offset"]
-    until(f"{topic} has two", lambda: offsets(node, topic) == [end - 2, end - 1])
+    until(f"{topic} has two messages", lambda: offsets(node, topic) == [end - 2, end - 1])
 
 
 @pytest.mark.parametrize("tier", ["memory", "disk", "cloud"])
@@ -70,7 +70,7 @@ def test_retention_removes_only_settled_messages(tier: str, start: Start, tmp_pa
         if tier != "memory":
             {"disk": to_disk, "cloud": to_cloud}[tier](node, topic)
     every = list(range(COUNT))
-    until("nobody holds the other topic", lambda: offsets(node, "free") == every[-2:])
+    until("the topic without a hold is trimmed", lambda: offsets(node, "free") == every[-2:])
     assert offsets(node, "jobs") == every
     if tier != "memory":
         node.kill()
@@ -80,7 +80,7 @@ def test_retention_removes_only_settled_messages(tier: str, start: Start, tmp_pa
     messages = _pull(node, "work")
     assert [message["offset"] for message in messages] == every
     _ack(node, "work", [messages[at] for at in (0, 1, 3, 5)])
-    until("the first two are let go", lambda: offsets(node, "jobs") == every[2:])
+    until("the first two messages are removed", lambda: offsets(node, "jobs") == every[2:])
     if tier != "memory":
         node.kill()
         node.start()
@@ -110,11 +110,11 @@ def test_hold_survives_pause_and_is_released_by_delete_or_update(start: Start) -
     assert httpx.delete(url, timeout=WAIT_S).status_code == 204
     _ack(node, "changed", _pull(node, "changed")[:1])
     _retained(node, "free")
-    assert offsets(node, "jobs") == every, "who is paused has settled nothing"
+    assert offsets(node, "jobs") == every, "a paused subscription must keep its hold"
     assert post(node, "/v1/subscriptions/paused:seek", {"from": "latest"}).status_code == 200
-    until("one was settled by all", lambda: offsets(node, "jobs") == every[1:])
+    until("the fully settled message is removed", lambda: offsets(node, "jobs") == every[1:])
     _subscribe(node, "changed", hold_retention=False)
-    until("nobody holds the rest", lambda: offsets(node, "jobs") == every[-2:])
+    until("the hold is released", lambda: offsets(node, "jobs") == every[-2:])
 
 
 def test_hold_overrides_age_retention_but_not_ttl(start: Start) -> None:
@@ -131,7 +131,7 @@ def test_hold_overrides_age_retention_but_not_ttl(start: Start) -> None:
     # The setting applies to messages published afterward.
     put(node, "jobs", retention={"age_s": 3600}, ttl_s=2)
     publish(node, "jobs", 1)
-    until("its time is over", lambda: offsets(node, "jobs") == [0])
+    until("the message expires", lambda: offsets(node, "jobs") == [0])
 
 
 def test_lagging_subscription_is_flagged_before_retention_removes_messages(start: Start) -> None:
@@ -141,11 +141,11 @@ def test_lagging_subscription_is_flagged_before_retention_removes_messages(start
     _subscribe(node, "work", hold_retention=False)
     publish(node, "jobs", 60)
     name = "sprawl_subscription_time_to_loss_seconds"
-    until("it is near", lambda: metric(node, "sprawl_subscriptions_near_loss") == 1)
+    until("the near-loss gauge is set", lambda: metric(node, "sprawl_subscriptions_near_loss") == 1)
     assert 0 < metric(node, name + '{subscription="work"}') <= 1_800
     assert 0 < ask(node, "/v1/subscriptions/work")["time_to_loss_s"] <= 1_800
     assert ask(node, "/v1/subscriptions/held")["time_to_loss_s"] is None
     assert b"subscription work is behind" in node.log.read_bytes()
     _ack(node, "work", _pull(node, "work"))
-    until("it is near no more", lambda: metric(node, "sprawl_subscriptions_near_loss") == 0)
+    until("the near-loss gauge clears", lambda: metric(node, "sprawl_subscriptions_near_loss") == 0)
     assert ask(node, "/v1/subscriptions/work")["time_to_loss_s"] is None

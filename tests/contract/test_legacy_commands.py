@@ -14,7 +14,7 @@ from typing import Any
 import httpx
 import pytest
 
-from tests.contract.typed import Place, with_needs
+from tests.contract.typed import Workspace, with_needs
 from tests.unit.log.cloud import servers
 
 pytestmark = pytest.mark.timeout(600)
@@ -24,83 +24,85 @@ PORTS = (8080, 8081, 8087, 8091, 8092, 7946, 7947, 7950)
 
 FIRST_NODE = "SPRAWL_HEALTH_PORT=8091 ./sprawl -bindAddr=127.0.0.1 -bindPort=7946 -httpPort=8080"
 
-Check = Callable[[Place, str], None]
+Check = Callable[[Workspace, str], None]
 
 
 def starts(http: int, health: int) -> Check:
     """Build a check that the node listens on its ports, accepts a publish and stops on Ctrl-C."""
 
-    def check(place: Place, command: str) -> None:
-        node = place.start_node(command, http)
-        assert httpx.get(f"{place.url(health)}/health", timeout=60).json()["status"] in {
+    def check(workspace: Workspace, command: str) -> None:
+        node = workspace.start_node(command, http)
+        assert httpx.get(f"{workspace.url(health)}/health", timeout=60).json()["status"] in {
             "ok",
             "warning",
         }
-        shown = httpx.get(f"{place.url(health)}/metrics", timeout=60)
+        shown = httpx.get(f"{workspace.url(health)}/metrics", timeout=60)
         assert shown.headers["content-type"].startswith("text/plain")
         assert "\nsprawl_" in shown.text
-        assert "router" in httpx.get(f"{place.url(http)}/metrics", timeout=60).json()
+        assert "router" in httpx.get(f"{workspace.url(http)}/metrics", timeout=60).json()
         receipt = httpx.post(
-            f"{place.url(http)}/publish", json={"topic": "t", "payload": "x"}, timeout=60
+            f"{workspace.url(http)}/publish", json={"topic": "t", "payload": "x"}, timeout=60
         )
         assert receipt.json()["status"] == "published"
         ended = node.interrupted()
         assert ended.status == 0, ended.stderr
-        assert f"HTTP server listening on 0.0.0.0:{place.ports[http]}\n" in ended.stderr
+        assert f"HTTP server listening on 0.0.0.0:{workspace.ports[http]}\n" in ended.stderr
 
     return check
 
 
-def joins(place: Place, command: str) -> None:
+def joins(workspace: Workspace, command: str) -> None:
     """Check that the node joins the first node and that both see a published message."""
     first = spelled(FIRST_NODE, "as typed" if "./sprawl" in command else "changed")
-    place.start_node(first, 8080)
-    second = place.start_node(command, 8081)
-    ready = f"{place.url(8092)}/ready"
-    second.until(lambda: httpx.get(ready, timeout=60).status_code == 200, "that it is ready")
-    statuses = [httpx.get(f"{place.url(port)}/status", timeout=60).json() for port in (8080, 8081)]
+    workspace.start_node(first, 8080)
+    second = workspace.start_node(command, 8081)
+    ready = f"{workspace.url(8092)}/ready"
+    second.until(lambda: httpx.get(ready, timeout=60).status_code == 200, "the node is ready")
+    statuses = [
+        httpx.get(f"{workspace.url(port)}/status", timeout=60).json() for port in (8080, 8081)
+    ]
     assert statuses[0]["cluster_members"] == statuses[1]["cluster_members"]
     assert len({status["node_id"] for status in statuses}) == 2
     message = {"topic": "t", "payload": "x"}
-    sent = httpx.post(f"{place.url(8081)}/publish", json=message, timeout=60).json()
-    found = httpx.get(f"{place.url(8080)}/messages/{sent['id']}", timeout=60).json()
+    sent = httpx.post(f"{workspace.url(8081)}/publish", json=message, timeout=60).json()
+    found = httpx.get(f"{workspace.url(8080)}/messages/{sent['id']}", timeout=60).json()
     assert found["payload"] == "x"
     ended = second.interrupted()
     assert ended.status == 0, ended.stderr
 
 
-def makes_its_directory(place: Place, command: str) -> None:
-    assert place.run(command).status == 0
-    assert (place.directory / command.rsplit(maxsplit=1)[-1]).is_dir()
+def makes_its_directory(workspace: Workspace, command: str) -> None:
+    assert workspace.run(command).status == 0
+    assert (workspace.directory / command.rsplit(maxsplit=1)[-1]).is_dir()
 
 
-def subscribes(place: Place, command: str) -> None:
+def subscribes(workspace: Workspace, command: str) -> None:
     """Check that, without a terminal, the command creates the subscription and exits."""
-    ended = place.run(command)
+    ended = workspace.run(command)
     assert ended.status == 0, ended.stderr
-    line = rf"Subscribed to my-topic on {re.escape(place.url(8080))} \(ID: (\S+)\)\n"
+    line = rf"Subscribed to my-topic on {re.escape(workspace.url(8080))} \(ID: (\S+)\)\n"
     found = re.fullmatch(line, ended.stdout)
     assert found, ended.stdout
-    gone = httpx.delete(f"{place.url(8080)}/subscribe/{found[1]}", timeout=60)
+    gone = httpx.delete(f"{workspace.url(8080)}/subscribe/{found[1]}", timeout=60)
     assert gone.json() == {"id": found[1], "status": "unsubscribed"}
 
 
-def publishes(place: Place, command: str) -> None:
-    ended = place.run(command)
+def publishes(workspace: Workspace, command: str) -> None:
+    ended = workspace.run(command)
     assert ended.status == 0, ended.stderr
     first, last = ended.stdout.splitlines()
     assert last == "Published 1 messages (0 failures)"
     message = httpx.get(
-        f"{place.url(8080)}/messages/{first.removeprefix('ID: ')}", timeout=60
+        f"{workspace.url(8080)}/messages/{first.removeprefix('ID: ')}", timeout=60
     ).json()
     assert (message["topic"], message["payload"]) == ("my-topic", "Hello, World!")
 
 
-def shows_the_store(place: Place, command: str) -> None:
+def shows_the_store(workspace: Workspace, command: str) -> None:
     httpx.post(
-        f"{place.url(8080)}/publish", json={"topic": "stored", "payload": "12345"}, timeout=60
+        f"{workspace.url(8080)}/publish", json={"topic": "stored", "payload": "12345"}, timeout=60
     )
-    store = json.loads(place.run(command).stdout)
+    store = json.loads(workspace.run(command).stdout)
     assert next(iter(store)) == "storage_type"
     memory = store["memory"]
     assert memory["enabled"]
@@ -109,34 +111,34 @@ def shows_the_store(place: Place, command: str) -> None:
     assert [store[tier]["enabled"] for tier in ("disk", "cloud")] == [True, False]
 
 
-def moves_messages(place: Place, command: str) -> None:
+def moves_messages(workspace: Workspace, command: str) -> None:
     """Check the tiering script. The age thresholds are hours, so it requests the moves."""
-    ended = place.run(command, seconds=150, SPRAWL_URL=place.url(8080))
+    ended = workspace.run(command, seconds=150, SPRAWL_URL=workspace.url(8080))
     assert ended.status == 0, ended.stderr
     assert ended.stdout.splitlines()[-1] == "OK: every message moved and stayed readable"
 
 
-def await_predictor(place: Place, command: str) -> Any:
+def await_predictor(workspace: Workspace, command: str) -> Any:
     """Retry until the predictor has enough samples and CPU time, and return its response."""
     deadline = time.monotonic() + 300
-    while not (answer := json.loads(place.run(command, 200).stdout))["success"]:
-        assert answer["code"] in ("unavailable", "not_enough_points"), answer
-        assert time.monotonic() < deadline, answer
-        time.sleep(float(answer.get("retry_after", 1)))
-    return answer
+    while not (response := json.loads(workspace.run(command, 200).stdout))["success"]:
+        assert response["code"] in ("unavailable", "not_enough_points"), response
+        assert time.monotonic() < deadline, response
+        time.sleep(float(response.get("retry_after", 1)))
+    return response
 
 
-def forecasts(place: Place, command: str) -> None:
+def forecasts(workspace: Workspace, command: str) -> None:
     """Check that the command returns a forecast for the requested resource."""
-    answer = await_predictor(place, command)
-    assert answer["resource"] == command.partition("resource=")[2].split()[0]
-    assert answer["lower"] <= answer["prediction"] <= answer["upper"]
+    response = await_predictor(workspace, command)
+    assert response["resource"] == command.partition("resource=")[2].split()[0]
+    assert response["lower"] <= response["prediction"] <= response["upper"]
 
 
-def trains(place: Place, command: str) -> None:
+def trains(workspace: Workspace, command: str) -> None:
     """Check that training succeeds, even just after startup."""
-    answer = await_predictor(place, command)
-    assert answer["message"] == "Training completed for cpu,memory,message_rate"
+    response = await_predictor(workspace, command)
+    assert response["message"] == "Training completed for cpu,memory,message_rate"
 
 
 def _ai(resource: str) -> str:
@@ -187,10 +189,10 @@ COMMANDS: dict[str, Check] = {
 def is_shown(line: str) -> Check:
     """Build a check that ``-printConfig`` shows each value and its source variable."""
 
-    def check(place: Place, command: str) -> None:
+    def check(workspace: Workspace, command: str) -> None:
         name, _, values = command.partition("=")
         for value in values.split("|"):
-            ended = place.run(f"{name}={value} sprawl -printConfig")
+            ended = workspace.run(f"{name}={value} sprawl -printConfig")
             assert ended.status == 0, ended.stderr
             shown = f"{line.format(value)}  # environment {name}"
             assert shown in ended.stdout.splitlines(), ended.stdout
@@ -201,10 +203,10 @@ def is_shown(line: str) -> Check:
 def has_default(line: str) -> Check:
     """Build a check that ``sprawl -h`` lists the setting and that its default is ``line``."""
 
-    def check(place: Place, command: str) -> None:
+    def check(workspace: Workspace, command: str) -> None:
         name = command.split(maxsplit=1)[0]
-        assert re.search(rf"(?<!\S){name}(?![-\w])", place.run("sprawl -h").stdout)
-        assert f"{line}  # default" in place.run("sprawl -printConfig").stdout.splitlines()
+        assert re.search(rf"(?<!\S){name}(?![-\w])", workspace.run("sprawl -h").stdout)
+        assert f"{line}  # default" in workspace.run("sprawl -printConfig").stdout.splitlines()
 
     return check
 
@@ -248,44 +250,44 @@ def spelling(request: pytest.FixtureRequest) -> str:
 
 
 @pytest.fixture
-def place(tmp_path: Path, spelling: str) -> Iterator[Place]:
-    place = Place(tmp_path, PORTS, linked_in=None if spelling == "changed" else ".")
-    yield place
-    place.close()
+def workspace(tmp_path: Path, spelling: str) -> Iterator[Workspace]:
+    workspace = Workspace(tmp_path, PORTS, linked_in=None if spelling == "changed" else ".")
+    yield workspace
+    workspace.close()
 
 
 @pytest.fixture(scope="module")
-def served(tmp_path_factory: pytest.TempPathFactory, spelling: str) -> Iterator[Place]:
+def served(tmp_path_factory: pytest.TempPathFactory, spelling: str) -> Iterator[Workspace]:
     """Yield a workspace in which ``FIRST_NODE`` is running."""
     linked_in = None if spelling == "changed" else "."
-    place = Place(tmp_path_factory.mktemp("served"), PORTS, linked_in=linked_in)
+    workspace = Workspace(tmp_path_factory.mktemp("served"), PORTS, linked_in=linked_in)
     try:
-        place.start_node(spelled(FIRST_NODE, spelling), 8080)
-        yield place
+        workspace.start_node(spelled(FIRST_NODE, spelling), 8080)
+        yield workspace
     finally:
-        place.close()
+        workspace.close()
 
 
 @pytest.mark.long
 @pytest.mark.needs("minio", "curl")
 def test_enabling_cloud_tier_keeps_existing_disk_data(
-    place: Place, spelling: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    workspace: Workspace, spelling: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Restart a disk-only node with all tiers enabled, then run the tiering script."""
     monkeypatch.setenv("MINIO_ROOT_USER", "minioadmin")
     monkeypatch.setenv("MINIO_ROOT_PASSWORD", "minioadmin")
-    node = place.start_node(spelled(DISK_NODE, spelling), 8080)
+    node = workspace.start_node(spelled(DISK_NODE, spelling), 8080)
     message = {"topic": "t", "payload": "from before"}
-    sent = httpx.post(f"{place.url(8080)}/publish", json=message, timeout=60).json()
+    sent = httpx.post(f"{workspace.url(8080)}/publish", json=message, timeout=60).json()
     assert node.interrupted().status == 0
     with servers.minio(tmp_path / "minio") as minio:
         command = spelled(ALL_TIERS, spelling).replace("http://localhost:9000", minio.shown)
-        node = place.start_node(command, 8080)
-        moves_messages(place, "./scripts/verify-tiering.sh")
-        store = httpx.get(f"{place.url(8080)}/store", timeout=60).json()
+        node = workspace.start_node(command, 8080)
+        moves_messages(workspace, "./scripts/verify-tiering.sh")
+        store = httpx.get(f"{workspace.url(8080)}/store", timeout=60).json()
         assert store["storage_type"] == "s3"
         assert (store["cloud"]["messages"], store["cloud"]["degraded"]) == (21, False)
-        found = httpx.get(f"{place.url(8080)}/messages/{sent['id']}", timeout=60).json()
+        found = httpx.get(f"{workspace.url(8080)}/messages/{sent['id']}", timeout=60).json()
         assert (found["payload"], found["storage_tier"]) == ("from before", "cloud")
         assert node.interrupted().status == 0
 
@@ -295,24 +297,24 @@ def _needs_running_node(command: str) -> bool:
 
 
 @pytest.mark.parametrize("command", with_needs(c for c in COMMANDS if not _needs_running_node(c)))
-def test_command_in_empty_directory(place: Place, spelling: str, command: str) -> None:
-    COMMANDS[command](place, spelled(command, spelling))
+def test_command_in_empty_directory(workspace: Workspace, spelling: str, command: str) -> None:
+    COMMANDS[command](workspace, spelled(command, spelling))
 
 
 @pytest.mark.parametrize("command", with_needs(c for c in COMMANDS if _needs_running_node(c)))
-def test_command_against_running_node(served: Place, spelling: str, command: str) -> None:
+def test_command_against_running_node(served: Workspace, spelling: str, command: str) -> None:
     COMMANDS[command](served, spelled(command, spelling))
 
 
 @pytest.mark.parametrize("line", SETTINGS)
 def test_setting(tmp_path: Path, line: str) -> None:
-    place = Place(tmp_path, PORTS)
-    SETTINGS[line](place, line)
-    assert [found.name for found in place.directory.iterdir()] == ["scripts"]
+    workspace = Workspace(tmp_path, PORTS)
+    SETTINGS[line](workspace, line)
+    assert [found.name for found in workspace.directory.iterdir()] == ["scripts"]
 
 
 def test_subscriber_on_a_terminal_prints_what_the_publisher_sends(
-    served: Place, spelling: str
+    served: Workspace, spelling: str
 ) -> None:
     subscribe = spelled("./sprawlctl -n http://localhost:8080 subscribe -t two-terminals", spelling)
     publish = spelled("./sprawlctl -n http://localhost:8080 publish -t two-terminals", spelling)

@@ -62,7 +62,7 @@ def test_push_preserves_message_and_identifies_source(start: Start, tmp_path: Pa
             headers={"Content-Type": "image/x", "CE-Type": "order.created", "Sprawl-Header-A": "b"},
             timeout=WAIT_S,
         ).json()
-        until("it is settled", lambda: _is_done(node))
+        until("all messages are settled", lambda: _is_done(node))
         (request,) = receiver.requests
         assert request.body == b"\x00\xff" and _is_signed(request, SECRET)
         assert not _is_signed(request, SECRET[::-1])
@@ -92,17 +92,17 @@ def test_only_unacknowledged_pushes_are_redelivered_after_crash(start: Start) ->
     with Receiver(lambda request: None if request.text == "2" else OK) as receiver:
         assert _put(node, receiver.url()).status_code == 201
         publish_lines(node, "jobs", [{"payload": "1"}, {"payload": "2"}])
-        until("one is on its way", lambda: _details(node)["backlog"] == 1)
-        until("it has come", lambda: sorted(receiver.texts) == ["1", "2"])
+        until("one message is in flight", lambda: _details(node)["backlog"] == 1)
+        until("both messages arrive", lambda: sorted(receiver.texts) == ["1", "2"])
         # The response implies that this write and all earlier acks are on disk.
         publish_lines(node, "other", [{"payload": "x"}])
         node.kill()
         receiver.respond = lambda _: OK
         node.start()
-        until("it is settled", lambda: _is_done(node))
+        until("all messages are settled", lambda: _is_done(node))
         assert sorted(receiver.texts) == ["1", "2", "2"]
         publish_lines(node, "jobs", [{"payload": "3"}])
-        until("it goes on", lambda: _is_done(node))
+        until("delivery resumes", lambda: _is_done(node))
         assert receiver.texts[-1] == "3"
 
 
@@ -112,24 +112,24 @@ def test_dropped_messages_are_logged_once(start: Start) -> None:
     with Receiver(lambda _: OK) as receiver:
         made = _put(node, receiver.url(), on_full="drop_oldest", max_in_flight=2)
         assert made.status_code == 201, made.text
-        until("it is settled", lambda: _is_done(node))
+        until("all messages are settled", lambda: _is_done(node))
         assert sorted(receiver.texts) == ["3", "4"]
     assert _details(node)["dropped"] == 3
     (line,) = [line for line in node.log.read_text().splitlines() if "skipped a gap" in line]
     assert all(part in line for part in ("work", "dropped")), line
 
 
-def test_adding_topic_by_legacy_route_does_not_wait_for_pending_push(start: Start) -> None:
+def test_adding_topic_by_legacy_route_resets_circuit_breaker(start: Start) -> None:
     node = start(**ALLOWED)
     with Receiver(lambda _: answer(503, **{"Retry-After": "3600"})) as receiver:
         assert _put(node, receiver.url()).status_code == 201
         publish_lines(node, "jobs", [{"payload": "1"}])
-        until("it is left alone", lambda: _details(node)["endpoint"]["circuit"] == "open")
+        until("the circuit opens", lambda: _details(node)["endpoint"]["circuit"] == "open")
         receiver.respond = lambda _: OK
         added = httpx.post(f"{node.url}/subscribe", json={"id": "work", "topic": "more"})
         assert added.json()["topics"] == ["jobs", "more"]
         publish_lines(node, "more", [{"payload": "2"}])
-        until("all is settled", lambda: _is_done(node))
+        until("all messages are settled", lambda: _is_done(node))
         assert sorted(receiver.texts) == ["1", "1", "2"]
 
 
@@ -138,7 +138,7 @@ def test_shutdown_settles_in_flight_pushes(start: Start) -> None:
     with Receiver(lambda _: None) as receiver, ThreadPoolExecutor(1) as pool:
         assert _put(node, receiver.url()).status_code == 201
         publish_lines(node, "jobs", [{"payload": "1"}])
-        until("it has come", lambda: receiver.texts == ["1"])
+        until("both messages arrive", lambda: receiver.texts == ["1"])
         stopped = pool.submit(node.stop)
         receiver.release(OK)
         assert stopped.result(WAIT_S) == 0
@@ -151,7 +151,7 @@ def test_failing_endpoint_produces_dead_letters_with_reason(start: Start) -> Non
     with Receiver(lambda _: answer(307, Location="http://127.0.0.1/")) as receiver:
         assert _put(node, receiver.url(), max_attempts=2).status_code == 201
         publish_lines(node, "jobs", [{"payload": "1"}])
-        until("it is dead and stored", lambda: _is_done(node))
+        until("the dead letter is stored", lambda: _is_done(node))
         (letter,) = ask(node, "/v1/topics/work.dead/messages")["messages"]
         assert receiver.texts == ["1", "1"] and letter["payload"] == "1"
         why = "answered 307, and redirects are not followed"
@@ -180,10 +180,10 @@ def test_forbidden_push_target_is_rejected_without_changes(
     pulled = {"topics": ["jobs"]}
     pushed = pulled | {"push": {"url": url}}
     for status in (404, 200):
-        refused = own_http.put(f"{path}?replace=true", json=pushed)
-        problem = refused.json()
-        assert refused.status_code == 400, problem
-        assert refused.headers["content-type"] == "application/problem+json"
+        rejected = own_http.put(f"{path}?replace=true", json=pushed)
+        problem = rejected.json()
+        assert rejected.status_code == 400, problem
+        assert rejected.headers["content-type"] == "application/problem+json"
         assert problem["location"] == "/push/url" and why in problem["detail"]
         found = own_http.get(path)
         assert found.status_code == status
@@ -207,6 +207,6 @@ def test_forbidden_push_target_is_rejected_without_changes(
 def test_invalid_push_config_error_identifies_field(
     http: httpx.Client, members: dict[str, Any], location: str
 ) -> None:
-    refused = http.put("/v1/subscriptions/never", json={"topics": ["jobs"], **members})
-    assert refused.status_code == 400 and refused.json()["location"] == location
+    rejected = http.put("/v1/subscriptions/never", json={"topics": ["jobs"], **members})
+    assert rejected.status_code == 400 and rejected.json()["location"] == location
     assert http.get("/v1/subscriptions/never").status_code == 404

@@ -14,7 +14,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from tests.contract.typed import ROOT, Place, Running, blocks_of, commands_of, with_needs
+from tests.contract.typed import ROOT, Running, Workspace, blocks_of, commands_of, with_needs
 
 pytestmark = pytest.mark.timeout(600)
 
@@ -36,70 +36,70 @@ FOLLOW = "scripts/verify-tiering.sh"
 STATUS = ".venv/bin/sprawlctl tier status"
 VERIFY = ".venv/bin/sprawlctl tier verify --from file://$PWD/objects/sprawl-messages"
 
-Check = Callable[[Place, str], None]
+Check = Callable[[Workspace, str], None]
 
 
-def _defaults(place: Place) -> dict[str, str]:
+def _defaults(workspace: Workspace) -> dict[str, str]:
     """Return environment variables for the ports that a command leaves at their defaults."""
-    http, health, bind = (str(place.ports[port]) for port in PORTS[:3])
+    http, health, bind = (str(workspace.ports[port]) for port in PORTS[:3])
     return {
         "SPRAWL_HTTP_PORT": http,
         "SPRAWL_HEALTH_PORT": health,
         "SPRAWL_BIND_PORT": bind,
         "SPRAWL_HTTP_ADDR": "127.0.0.1",
         "SPRAWL_BIND_ADDR": "127.0.0.1",
-        "SPRAWL_DATA_DIR": str(place.directory / "data"),
+        "SPRAWL_DATA_DIR": str(workspace.directory / "data"),
     }
 
 
-def _publish(place: Place, payload: str) -> None:
-    url = f"{place.url(8080)}/v1/topics/my-topic/messages"
+def _publish(workspace: Workspace, payload: str) -> None:
+    url = f"{workspace.url(8080)}/v1/topics/my-topic/messages"
     assert httpx.post(url, content=payload, timeout=60).is_success
 
 
-def reads_from_the_first_message(place: Place, command: str) -> None:
-    _publish(place, "to be read")
-    answer = json.loads(place.run(command).stdout)
-    assert "to be read" in [message["payload"] for message in answer["messages"]]
-    assert answer["cursor"]
+def reads_from_the_first_message(workspace: Workspace, command: str) -> None:
+    _publish(workspace, "to be read")
+    response = json.loads(workspace.run(command).stdout)
+    assert "to be read" in [message["payload"] for message in response["messages"]]
+    assert response["cursor"]
 
 
-def _follows(reader: Running, place: Place) -> None:
+def _follows(reader: Running, workspace: Workspace) -> None:
     """Check that the command prints new messages until Ctrl-C."""
     payload = f"while it reads {uuid.uuid4()}"
-    _publish(place, payload)
+    _publish(workspace, payload)
     reader.until(lambda: payload in reader.stdout, "the message")
     assert reader.interrupted().status in {130, -2}
 
 
-def streams_events(place: Place, command: str) -> None:
-    _publish(place, "from before")
-    reader = place.start(command)
+def streams_events(workspace: Workspace, command: str) -> None:
+    _publish(workspace, "from before")
+    reader = workspace.start(command)
     reader.until(lambda: '"payload":"from before"' in reader.stdout, "the earlier message")
     assert reader.stdout.startswith("id: ")
-    _follows(reader, place)
+    _follows(reader, workspace)
 
 
-def follows_a_topic(place: Place, command: str) -> None:
-    reader = place.start(command)
+def follows_a_topic(workspace: Workspace, command: str) -> None:
+    reader = workspace.start(command)
     reader.until(lambda: "Subscribed to my-topic on " in reader.stdout, "its first line")
-    _follows(reader, place)
+    _follows(reader, workspace)
 
 
-def publishes_by_sprawlctl(place: Place, command: str) -> None:
-    ended = place.run(command)
+def publishes_by_sprawlctl(workspace: Workspace, command: str) -> None:
+    ended = workspace.run(command)
     assert ended.status == 0, ended.stderr
     first, last = ended.stdout.splitlines()
     assert last == "Published 1 messages (0 failures)"
     message = httpx.get(
-        f"{place.url(8080)}/messages/{first.removeprefix('ID: ')}", timeout=60
+        f"{workspace.url(8080)}/messages/{first.removeprefix('ID: ')}", timeout=60
     ).json()
     assert message["payload"] == "Hello, World!"
 
 
-def starts(place: Place, command: str) -> None:
-    node = place.start_node(command, 8080, **_defaults(place))
-    assert httpx.get(f"{place.url(8081)}/ready", timeout=60).status_code == 200
+def starts(workspace: Workspace, command: str) -> None:
+    node = workspace.start_node(command, 8080, **_defaults(workspace))
+    assert httpx.get(f"{workspace.url(8081)}/ready", timeout=60).status_code == 200
     assert node.interrupted().status == 0
 
 
@@ -139,114 +139,116 @@ def test_every_command_of_the_readme_is_in_the_table() -> None:
 
 
 @pytest.fixture(scope="module")
-def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Place]:
+def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Workspace]:
     """Yield a workspace with a running node and the programs in ``.venv/bin``."""
-    place = Place(tmp_path_factory.mktemp("served"), PORTS)
-    place.link_programs(place.directory / ".venv/bin")
+    workspace = Workspace(tmp_path_factory.mktemp("served"), PORTS)
+    workspace.link_programs(workspace.directory / ".venv/bin")
     try:
-        place.start_node(NODE, 8080, **_defaults(place))
-        yield place
+        workspace.start_node(NODE, 8080, **_defaults(workspace))
+        yield workspace
     finally:
-        place.close()
+        workspace.close()
 
 
 @pytest.fixture
-def place(tmp_path: Path) -> Iterator[Place]:
-    place = Place(tmp_path, PORTS)
-    yield place
-    place.close()
+def workspace(tmp_path: Path) -> Iterator[Workspace]:
+    workspace = Workspace(tmp_path, PORTS)
+    yield workspace
+    workspace.close()
 
 
 @pytest.mark.parametrize("command", with_needs(command for command in RUN if command != NODE))
-def test_command_against_running_node(served: Place, command: str) -> None:
+def test_command_against_running_node(served: Workspace, command: str) -> None:
     check = COMMANDS[command]
     assert not isinstance(check, str)
     check(served, command)
 
 
-def test_installed_command_starts_node(place: Place) -> None:
-    starts(place, NODE)
+def test_installed_command_starts_node(workspace: Workspace) -> None:
+    starts(workspace, NODE)
 
 
 @pytest.fixture
-def two(place: Place) -> tuple[Running, Running]:
+def two(workspace: Workspace) -> tuple[Running, Running]:
     """Start the README's two nodes and wait until both store every message."""
-    place.link_programs(place.directory / ".venv/bin")
-    first = place.start_node(NODE, 8080, **_defaults(place))
-    second = place.start_node(SECOND, 8082, SPRAWL_HEALTH_PORT="0")
+    workspace.link_programs(workspace.directory / ".venv/bin")
+    first = workspace.start_node(NODE, 8080, **_defaults(workspace))
+    second = workspace.start_node(SECOND, 8082, SPRAWL_HEALTH_PORT="0")
 
-    def is_so() -> bool:
-        answer = httpx.get(f"{place.url(8082)}/v1/cluster", timeout=60)
-        members = answer.json()["members"]
+    def is_replicated() -> bool:
+        response = httpx.get(f"{workspace.url(8082)}/v1/cluster", timeout=60)
+        members = response.json()["members"]
         return [(m["replicas"], m["voter"]) for m in members] == [(4_096, True)] * 2
 
-    second.until(is_so, "that both hold every message")
+    second.until(is_replicated, "both nodes store every message")
     return first, second
 
 
 @pytest.mark.needs("curl")
 def test_second_node_joins_and_serves_all_requests(
-    place: Place, two: tuple[Running, Running]
+    workspace: Workspace, two: tuple[Running, Running]
 ) -> None:
     """Run the README's two-node example."""
     first, second = two
-    second.until(lambda: place.run(TO_SECOND).stdout.startswith('{"id"') or None, "a receipt")
-    (message,) = json.loads(place.run(FROM_FIRST).stdout)["messages"]
+    second.until(lambda: workspace.run(TO_SECOND).stdout.startswith('{"id"') or None, "a receipt")
+    (message,) = json.loads(workspace.run(FROM_FIRST).stdout)["messages"]
     assert message["payload"] == "Hello from the second"
-    _, *members = place.run(MEMBERS).stdout.splitlines()
+    _, *members = workspace.run(MEMBERS).stdout.splitlines()
     assert len(members) == 2
     # Two nodes survive planned stops.
     assert first.interrupted().status == 0
-    assert place.run(TO_SECOND).stdout.startswith('{"id"')
+    assert workspace.run(TO_SECOND).stdout.startswith('{"id"')
 
 
 @pytest.mark.long
 @pytest.mark.needs("curl")
 def test_survivor_of_two_nodes_suggests_recovery_command(
-    place: Place, two: tuple[Running, Running]
+    workspace: Workspace, two: tuple[Running, Running]
 ) -> None:
     """Kill one of two nodes, then run the command that the error suggests."""
     first, second = two
-    assert place.run(TO_SECOND).stdout.startswith('{"id"')
+    assert workspace.run(TO_SECOND).stdout.startswith('{"id"')
     from_second = FROM_FIRST.replace("8080", "8082")
-    second.until(lambda: "Hello" in place.run(f"{from_second}?read=follower").stdout, "the message")
+    second.until(
+        lambda: "Hello" in workspace.run(f"{from_second}?read=follower").stdout, "the message"
+    )
     first.close()
 
-    def told() -> list[str]:
+    def recovery_commands() -> list[str]:
         return re.findall(
-            r"sprawlctl cluster remove \S+ --force -n [^;]+", place.run(TO_SECOND).stdout
+            r"sprawlctl cluster remove \S+ --force -n [^;]+", workspace.run(TO_SECOND).stdout
         )
 
-    (command,) = second.until(told, "what can be done")
-    assert "Hello from the second" in place.run(from_second).stdout
-    removed = place.run(f".venv/bin/{command} --yes")
+    (command,) = second.until(recovery_commands, "a recovery command")
+    assert "Hello from the second" in workspace.run(from_second).stdout
+    removed = workspace.run(f".venv/bin/{command} --yes")
     assert removed.status == 0, removed.stderr
-    second.until(lambda: place.run(TO_SECOND).stdout.startswith('{"id"') or None, "a receipt")
+    second.until(lambda: workspace.run(TO_SECOND).stdout.startswith('{"id"') or None, "a receipt")
 
 
 @pytest.mark.long
 @pytest.mark.needs("curl")
-def test_a_message_passes_all_three_tiers(place: Place) -> None:
+def test_a_message_passes_all_three_tiers(workspace: Workspace) -> None:
     """Run the tiering example with ages of 5 and 10 s and a directory as the bucket."""
-    place.link_programs(place.directory / ".venv/bin")
-    node = place.start_node(ALL_TIERS, 8080, **_defaults(place))
-    followed = place.run(FOLLOW, seconds=120, SPRAWL_URL=place.url(8080))
+    workspace.link_programs(workspace.directory / ".venv/bin")
+    node = workspace.start_node(ALL_TIERS, 8080, **_defaults(workspace))
+    followed = workspace.run(FOLLOW, seconds=120, SPRAWL_URL=workspace.url(8080))
     assert followed.status == 0, followed.stderr
     assert "20 of 20 messages were seen in the cloud tier" in followed.stdout
     assert "waiting until they are 5 s old" in followed.stdout
     assert followed.stdout.splitlines()[-1] == "OK: every message moved and stayed readable"
-    head, *rows = place.run(STATUS).stdout.splitlines()
+    head, *rows = workspace.run(STATUS).stdout.splitlines()
     assert head.startswith("TIER")
     assert [row.split()[0] for row in rows] == ["memory", "disk", "cloud"]
     assert node.interrupted().status == 0
     # A node with default settings in the same directory does not see this data.
-    starts(place, NODE)
-    verified = place.run(VERIFY)
+    starts(workspace, NODE)
+    verified = workspace.run(VERIFY)
     assert verified.status == 0, verified.stderr
     assert re.search(r"^records +20$", verified.stdout, re.MULTILINE)
 
 
-def test_client_snippet_prints_the_id_of_its_message(served: Place) -> None:
+def test_client_snippet_prints_the_id_of_its_message(served: Workspace) -> None:
     (snippet,) = blocks_of(README, "python")
     program = served.directory / "snippet.py"
     program.write_text(served.substituted(snippet))
@@ -256,32 +258,35 @@ def test_client_snippet_prints_the_id_of_its_message(served: Place) -> None:
     assert message["payload"] == "Hello, World!"
 
 
-def _joins(place: Place, shown: str) -> Running:
+def _joins(workspace: Workspace, shown: str) -> Running:
     """Start a second node on free ports with the command that the first one prints."""
     (command,) = re.findall(r"a second node: (.*)", shown)
-    http, bind = place.ports[8080] + 2, place.ports[7946] + 1
+    http, bind = workspace.ports[8080] + 2, workspace.ports[7946] + 1
     assert command.endswith(f" -bindPort={bind} -httpPort={http} -seeds=127.0.0.1:{bind - 1}")
-    command = command.replace(f"={bind} ", f"={place.ports[7947]} ")
-    command = command.replace(f"={http} ", f"={place.ports[8082]} ")
-    node = place.start_node(command, 8082, SPRAWL_HEALTH_PORT="0")
-    url = f"{place.url(8082)}/ready"
-    node.until(lambda: httpx.get(url, timeout=60).status_code == 200, "that it is ready")
+    command = command.replace(f"={bind} ", f"={workspace.ports[7947]} ")
+    command = command.replace(f"={http} ", f"={workspace.ports[8082]} ")
+    node = workspace.start_node(command, 8082, SPRAWL_HEALTH_PORT="0")
+    url = f"{workspace.url(8082)}/ready"
+    node.until(lambda: httpx.get(url, timeout=60).status_code == 200, "the node is ready")
     return node
 
 
 @pytest.mark.needs("make-setup")
-def test_make_run_starts_node_and_suggests_working_commands(place: Place) -> None:
+def test_make_run_starts_node_and_suggests_working_commands(workspace: Workspace) -> None:
     """Run make on a terminal and the suggested commands from another directory."""
-    terminal = place.start_on_terminal(f"cd {ROOT} && make run", **_defaults(place))
+    terminal = workspace.start_on_terminal(f"cd {ROOT} && make run", **_defaults(workspace))
     shown = terminal.until_shown("/v1/topics/my-topic/messages\n")
     subscribe, publish, read = shown.split("  try: ")[1].splitlines()
-    subscribed = place.run(subscribe)
+    subscribed = workspace.run(subscribe)
     assert subscribed.stdout.startswith("Subscribed to my-topic on "), subscribed.stderr
-    assert place.run(publish).status == 0
-    (message,) = json.loads(place.run(read).stdout)["messages"]
+    assert workspace.run(publish).status == 0
+    (message,) = json.loads(workspace.run(read).stdout)["messages"]
     assert message["payload"] == "Hello, World!"
-    joined = _joins(place, shown)
-    assert place.run(read.replace(str(place.ports[8080]), str(place.ports[8082]))).status == 0
+    joined = _joins(workspace, shown)
+    assert (
+        workspace.run(read.replace(str(workspace.ports[8080]), str(workspace.ports[8082]))).status
+        == 0
+    )
     assert joined.interrupted().status == 0
     # The signal terminates make and the node drains. Neither prints an error.
     assert terminal.interrupted().status in {130, -2}

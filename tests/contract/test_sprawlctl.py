@@ -67,8 +67,8 @@ def test_the_readme_commands(url: str) -> None:
     assert (done.returncode, done.stderr) == (0, "")
     identifier, last = done.stdout.splitlines()
     assert last == "Published 1 messages (0 failures)"
-    with urllib.request.urlopen(f"{url}/messages/{identifier.removeprefix('ID: ')}") as answer:
-        assert json.load(answer)["payload"] == "Hello, World!"
+    with urllib.request.urlopen(f"{url}/messages/{identifier.removeprefix('ID: ')}") as response:
+        assert json.load(response)["payload"] == "Hello, World!"
 
 
 def test_publish_without_waiting(url: str) -> None:
@@ -207,12 +207,12 @@ def test_subscription_lifecycle(url: str) -> None:
     assert made["config"]["retry"] == [0, 60]
     assert made["config"]["filter"] == {"headers": {"kind": "x"}}
     assert not made["config"]["hold_retention"]
-    assert ctl(url, *create).returncode == 1, "another one of this name"
+    assert ctl(url, *create).returncode == 1, "the name is already in use"
     changed = _json(ctl(url, *create, "--replace", "--hold-retention", "-o=json"))["config"]
     assert (changed["retry"], changed["hold_retention"]) == ([1, 5, 30, 120], True)
     where = ("--push", "https://127.0.0.1/", "--push-secret", "none")
-    refused = ctl(url, "subscription", "create", "hook", "tasks.>", *where)
-    assert refused.returncode == 1 and "pushSecretsDir" in refused.stderr
+    rejected = ctl(url, "subscription", "create", "hook", "tasks.>", *where)
+    assert rejected.returncode == 1 and "pushSecretsDir" in rejected.stderr
     assert ctl(url, "subscription", "create", "hook", "tasks.>", *where[2:]).returncode == 2
     assert "work" in [one["name"] for one in _json(ctl(url, "subscription", "ls", "-o", "json"))]
     assert _json(ctl(url, "subscription", "pause", "work", "-o", "json"))["paused"]
@@ -293,9 +293,9 @@ def test_tiers_are_shown_and_topics_moved(url: str) -> None:
     assert [row.split()[0] for row in rows] == ["memory", "disk"]
     both = ctl(f"{url},{url.replace('127.0.0.1', 'localhost')}", "tier", "status").stdout
     assert both.startswith("NODE") and len(both.splitlines()) == 5
-    refused = ctl(url, "tier", "move", "nobody", "--to", "disk")
-    assert (refused.returncode, refused.stdout) == (3, "")
-    assert refused.stderr.startswith("sprawlctl: ") and refused.stderr.count("\n") == 1
+    rejected = ctl(url, "tier", "move", "nobody", "--to", "disk")
+    assert (rejected.returncode, rejected.stdout) == (3, "")
+    assert rejected.stderr.startswith("sprawlctl: ") and rejected.stderr.count("\n") == 1
 
 
 def test_bench_consumes_existing_backlog(url: str) -> None:

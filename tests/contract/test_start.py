@@ -21,10 +21,10 @@ from tests.ports import free_ports
 Running = subprocess.Popen[str]
 
 START_S_MAX = 60
-"""How long anything here may take before it counts as hanging; a node on an idle machine starts in less than one."""
+"""Timeout for each step. Startup takes under a second on an idle machine."""
 
 
-class House:
+class Launcher:
     """Starts and stops nodes in one fresh directory."""
 
     def __init__(self, directory: Path) -> None:
@@ -52,15 +52,15 @@ class House:
 
 
 @pytest.fixture
-def house(tmp_path: Path) -> Iterator[House]:
-    house = House(tmp_path)
-    yield house
-    house.close()
+def launcher(tmp_path: Path) -> Iterator[Launcher]:
+    launcher = Launcher(tmp_path)
+    yield launcher
+    launcher.close()
 
 
 def get(port: int, path: str) -> dict[str, object]:
-    with urlopen(f"http://127.0.0.1:{port}{path}", timeout=START_S_MAX) as answer:
-        members: dict[str, object] = json.load(answer)
+    with urlopen(f"http://127.0.0.1:{port}{path}", timeout=START_S_MAX) as response:
+        members: dict[str, object] = json.load(response)
         return members
 
 
@@ -76,9 +76,9 @@ def await_health(process: Running, port: int) -> None:
     pytest.fail(f"no /health on port {port}; exit status {process.poll()}")
 
 
-def test_node_with_readme_flags_serves_and_exits_0(house: House) -> None:
+def test_node_with_readme_flags_serves_and_exits_0(launcher: Launcher) -> None:
     bind, http, health = free_ports(3)
-    node = house.start(
+    node = launcher.start(
         "-bindAddr=127.0.0.1",
         f"-bindPort={bind}",
         f"-httpPort={http}",
@@ -93,8 +93,8 @@ def test_node_with_readme_flags_serves_and_exits_0(house: House) -> None:
     assert (status["health_port"], status["is_leader"]) == (health, True)
 
     publish = Request(f"http://127.0.0.1:{http}/publish", b'{"topic":"t","payload":"hello"}')
-    with urlopen(publish, timeout=START_S_MAX) as answer:
-        receipt = json.load(answer)
+    with urlopen(publish, timeout=START_S_MAX) as response:
+        receipt = json.load(response)
     assert receipt["durability"]["reached"] == "disk"
     (message,) = get(http, "/v1/topics/t/messages")["messages"]  # type: ignore[misc]
     assert message["payload"] == "hello"
@@ -107,11 +107,13 @@ def test_node_with_readme_flags_serves_and_exits_0(house: House) -> None:
 
 
 def test_two_nodes_coexist_and_third_reports_port_owner(
-    house: House,
+    launcher: Launcher,
 ) -> None:
     ports = [free_ports(3) for _ in range(2)]
     nodes = [
-        house.start(f"-bindPort={b}", f"-httpPort={h}", f"-healthPort={e}", "-httpAddr=127.0.0.1")
+        launcher.start(
+            f"-bindPort={b}", f"-httpPort={h}", f"-healthPort={e}", "-httpAddr=127.0.0.1"
+        )
         for b, h, e in ports
     ]
     for node, (_, http, _) in zip(nodes, ports, strict=True):
@@ -120,7 +122,7 @@ def test_two_nodes_coexist_and_third_reports_port_owner(
     assert len(ids) == 2
 
     _, _, taken = ports[0]
-    third = house.start(f"-httpPort={taken}", "-httpAddr=127.0.0.1")
+    third = launcher.start(f"-httpPort={taken}", "-httpAddr=127.0.0.1")
     _, err = third.communicate(timeout=START_S_MAX)
     assert third.returncode == 1
     owner = str(get(ports[0][1], "/status")["node_id"])[:8]
@@ -130,22 +132,22 @@ def test_two_nodes_coexist_and_third_reports_port_owner(
     )
 
 
-def test_node_id_survives_crash(house: House) -> None:
+def test_node_id_survives_crash(launcher: Launcher) -> None:
     bind, http = free_ports(2)
     argv = (f"-bindPort={bind}", f"-httpPort={http}", "-healthPort=0", "-httpAddr=127.0.0.1")
-    first = house.start(*argv)
+    first = launcher.start(*argv)
     await_health(first, http)
     node_id = get(http, "/status")["node_id"]
     first.kill()
     first.wait(START_S_MAX)
-    second = house.start(*argv)
+    second = launcher.start(*argv)
     await_health(second, http)
     assert get(http, "/status")["node_id"] == node_id
 
 
-def test_long_poll_does_not_delay_shutdown(house: House) -> None:
+def test_long_poll_does_not_delay_shutdown(launcher: Launcher) -> None:
     bind, http = free_ports(2)
-    node = house.start(
+    node = launcher.start(
         f"-bindPort={bind}",
         f"-httpPort={http}",
         "-healthPort=0",
@@ -164,13 +166,13 @@ def test_long_poll_does_not_delay_shutdown(house: House) -> None:
         assert node.wait(START_S_MAX) == 0
 
 
-def test_ndjson_stream_reports_progress_at_shutdown(house: House) -> None:
+def test_ndjson_stream_reports_progress_at_shutdown(launcher: Launcher) -> None:
     bind, http = free_ports(2)
-    process = house.start(f"-bindPort={bind}", f"-httpPort={http}", "-httpAddr=127.0.0.1")
+    process = launcher.start(f"-bindPort={bind}", f"-httpPort={http}", "-httpAddr=127.0.0.1")
     await_health(process, http)
     with (
         create_connection(("127.0.0.1", http), START_S_MAX) as client,
-        client.makefile("rb") as answer,
+        client.makefile("rb") as response,
     ):
         client.sendall(
             b"POST /v1/topics/t/messages HTTP/1.1\r\nHost: n\r\nContent-Type: application/x-ndjson\r\n"
@@ -178,10 +180,10 @@ def test_ndjson_stream_reports_progress_at_shutdown(house: House) -> None:
         )
         line = b'{"payload":"x"}\n'
         client.sendall(b"%x\r\n%b\r\n" % (len(line), line))
-        while b'"offset":0' not in answer.readline():
+        while b'"offset":0' not in response.readline():
             pass
         process.terminate()
-        rest = answer.read()
+        rest = response.read()
     assert b'"code":"draining"' in rest and b'"outcome":"none"' in rest
     assert rest.endswith(b"\r\n0\r\n\r\n")
     assert process.wait(START_S_MAX) == 0

@@ -34,8 +34,8 @@ def _call(node: NodeProcess, method: str, path: str, body: object = None) -> htt
 
 
 def _subscribe(node: NodeProcess, name: str, **config: object) -> None:
-    answer = _call(node, "PUT", name, {"topics": ["jobs"], "from": "earliest", **config})
-    assert answer.status_code == 201, answer.text
+    response = _call(node, "PUT", name, {"topics": ["jobs"], "from": "earliest", **config})
+    assert response.status_code == 201, response.text
 
 
 def _publish(node: NodeProcess, *messages: tuple[str, str]) -> None:
@@ -45,32 +45,32 @@ def _publish(node: NodeProcess, *messages: tuple[str, str]) -> None:
 
 
 def _pull(node: NodeProcess, name: str, **asked: object) -> list[dict[str, Any]]:
-    answer = _call(node, "POST", f"{name}:pull", asked)
-    assert answer.status_code == 200, answer.text
-    messages = answer.json()["messages"]
+    response = _call(node, "POST", f"{name}:pull", asked)
+    assert response.status_code == 200, response.text
+    messages = response.json()["messages"]
     assert isinstance(messages, list)
     return messages
 
 
-def _say(
+def _settle(
     node: NodeProcess, verb: str, name: str, messages: list[dict[str, Any]], **more: object
 ) -> Any:
     ids = [message["ack_id"] for message in messages]
-    answer = _call(node, "POST", f"{name}:{verb}", {"ack_ids": ids, **more})
-    assert answer.status_code == 200, answer.text
-    return answer.json()["results"]
+    response = _call(node, "POST", f"{name}:{verb}", {"ack_ids": ids, **more})
+    assert response.status_code == 200, response.text
+    return response.json()["results"]
 
 
 def _texts(messages: list[dict[str, Any]]) -> list[str]:
     return [message["payload"] for message in messages]
 
 
-def _letters(node: NodeProcess, topic: str) -> list[str]:
+def _dead_letters(node: NodeProcess, topic: str) -> list[str]:
     is_there = topic in {found["name"] for found in ask(node, "/v1/topics")["topics"]}
     return _texts(ask(node, f"/v1/topics/{topic}/messages")["messages"]) if is_there else []
 
 
-def _standing(node: NodeProcess, name: str) -> dict[str, Any]:
+def _stats(node: NodeProcess, name: str) -> dict[str, Any]:
     (partition,) = ask(node, f"/v1/subscriptions/{name}")["partitions"]
     assert isinstance(partition, dict)
     return partition
@@ -82,10 +82,10 @@ def test_same_key_is_delivered_serially_without_blocking_other_keys(start: Start
     _publish(node, ("a", "a1"), ("a", "a2"), ("b", "b1"), ("a", "a3"), ("b", "b2"))
     first = _pull(node, "work")
     assert _texts(first) == ["a1", "b1"] and _pull(node, "work") == []
-    assert _say(node, "ack", "work", first[:1]) == ["ok"]
+    assert _settle(node, "ack", "work", first[:1]) == ["ok"]
     second = _pull(node, "work")
     assert _texts(second) == ["a2"]
-    assert _say(node, "ack", "work", first[1:] + second) == ["ok", "ok"]
+    assert _settle(node, "ack", "work", first[1:] + second) == ["ok", "ok"]
     assert _texts(_pull(node, "work")) == ["a3", "b2"]
     # Unordered delivery sends all messages at once. Each subscription has its own position.
     _subscribe(node, "free", order="none")
@@ -104,8 +104,8 @@ async def test_blocked_key_does_not_block_other_keys(start: Start) -> None:
     (bad,) = _pull(node, "work", max=1)
     (good,) = _pull(node, "work", wait_s=WAIT_S)
     assert good["payload"] == "good"
-    assert _standing(node, "work")["held"] == 9 * step - 1
-    assert _say(node, "ack", "work", [good]) == ["ok"]
+    assert _stats(node, "work")["held"] == 9 * step - 1
+    assert _settle(node, "ack", "work", [good]) == ["ok"]
     assert bad["payload"] == f"{0:0250}"
     settled_by_node = {"topics": ["jobs"], "ack": "auto"}
     assert _call(node, "PUT", "work?replace=true", settled_by_node).status_code == 200
@@ -126,15 +126,15 @@ def test_unacknowledged_message_is_redelivered_with_attempt_count(start: Start) 
     lost = _pull(node, "work")
     again = _pull(node, "work", wait_s=WAIT_S, lease_s=WAIT_S)
     assert [message["attempt"] for message in lost + again] == [1, 2]
-    assert _say(node, "ack", "work", lost) == ["stale"]
-    assert _say(node, "extend", "work", again, lease_s=3600) == ["ok"]
-    assert _say(node, "nack", "work", again) == ["ok"]
+    assert _settle(node, "ack", "work", lost) == ["stale"]
+    assert _settle(node, "extend", "work", again, lease_s=3600) == ["ok"]
+    assert _settle(node, "nack", "work", again) == ["ok"]
     third = _pull(node, "work", wait_s=WAIT_S, lease_s=WAIT_S)
     assert third[0]["attempt"] == 3
-    assert _say(node, "nack", "work", third, delay_s=0) == ["ok"]
+    assert _settle(node, "nack", "work", third, delay_s=0) == ["ok"]
     (last,) = _pull(node, "work", lease_s=WAIT_S)
-    assert _say(node, "ack", "work", [last, last]) == ["ok", "stale"]
-    assert _standing(node, "work")["cursor"] == 1
+    assert _settle(node, "ack", "work", [last, last]) == ["ok", "stale"]
+    assert _stats(node, "work")["cursor"] == 1
 
 
 def test_nack_delay_survives_crash_and_config_update(start: Start) -> None:
@@ -142,20 +142,20 @@ def test_nack_delay_survives_crash_and_config_update(start: Start) -> None:
     _subscribe(node, "work", order="none")
     _publish(node, ("", "soon"), ("", "late"), ("", "by the schedule"))
     soon, late, scheduled = _pull(node, "work")
-    assert _say(node, "nack", "work", [late], delay_s=3600) == ["ok"]
+    assert _settle(node, "nack", "work", [late], delay_s=3600) == ["ok"]
     given_back = time.monotonic()
-    assert _say(node, "nack", "work", [soon], delay_s=3) == ["ok"]
+    assert _settle(node, "nack", "work", [soon], delay_s=3) == ["ok"]
     config = {"topics": ["jobs"], "order": "none", "retry": [3600]}
     assert _call(node, "PUT", "work?replace=true", config).status_code == 200
     (again,) = _pull(node, "work")
     assert again["offset"] == scheduled["offset"], "it was in flight"
-    assert _say(node, "nack", "work", [again]) == ["ok"]
+    assert _settle(node, "nack", "work", [again]) == ["ok"]
     node.kill()
     node.start()
     assert _texts(_pull(node, "work", wait_s=WAIT_S)) == ["soon"]
     assert time.monotonic() - given_back >= 3
     assert _pull(node, "work") == []
-    assert _standing(node, "work")["waiting"] == 2
+    assert _stats(node, "work")["waiting"] == 2
 
 
 def test_releasing_unprocessed_message_costs_no_attempt(start: Start) -> None:
@@ -163,12 +163,12 @@ def test_releasing_unprocessed_message_costs_no_attempt(start: Start) -> None:
     _subscribe(node, "work", max_attempts=1)
     _publish(node, ("a", "a1"))
     (first,) = _pull(node, "work")
-    assert _say(node, "nack", "work", [first], untried=True) == ["ok"]
+    assert _settle(node, "nack", "work", [first], untried=True) == ["ok"]
     (second,) = _pull(node, "work")
     assert second["attempt"] == 1
     # A retry, as after a disconnect, does not revoke the current consumer's lease.
-    assert _say(node, "nack", "work", [first], untried=True) == ["stale"]
-    assert _say(node, "ack", "work", [second]) == ["ok"]
+    assert _settle(node, "nack", "work", [first], untried=True) == ["stale"]
+    assert _settle(node, "ack", "work", [second]) == ["ok"]
 
 
 def test_final_attempt_lease_survives_crash(start: Start) -> None:
@@ -178,18 +178,18 @@ def test_final_attempt_lease_survives_crash(start: Start) -> None:
     _publish(node, ("", "done"), ("", "left"))
     done, left = _pull(node, "work", lease_s=WAIT_S)
     # Extensions and deliveries are persisted within a second.
-    assert _say(node, "extend", "work", [done, left], lease_s=2 * WAIT_S) == ["ok", "ok"]
+    assert _settle(node, "extend", "work", [done, left], lease_s=2 * WAIT_S) == ["ok", "ok"]
     _publish(node, ("", "other"))
     (other,) = _pull(node, "work")
-    assert _say(node, "ack", "work", [other]) == ["ok"]
+    assert _settle(node, "ack", "work", [other]) == ["ok"]
     node.kill()
     node.start()
-    assert _pull(node, "work") == [], "both are somebody's"
-    assert _say(node, "ack", "work", [done]) == ["ok"]
-    assert _standing(node, "work")["dead"] == 0
-    assert _say(node, "extend", "work", [left], lease_s=0.1) == ["ok"]
+    assert _pull(node, "work") == [], "both messages must still be leased"
+    assert _settle(node, "ack", "work", [done]) == ["ok"]
+    assert _stats(node, "work")["dead"] == 0
+    assert _settle(node, "extend", "work", [left], lease_s=0.1) == ["ok"]
     path = "/v1/topics/work.dead/messages"
-    until("it is dead", lambda: _texts(ask(node, path)["messages"]) == ["left"])
+    until("the message is dead-lettered", lambda: _texts(ask(node, path)["messages"]) == ["left"])
 
 
 def test_catch_all_subscription_excludes_its_own_dead_letters(start: Start) -> None:
@@ -199,8 +199,11 @@ def test_catch_all_subscription_excludes_its_own_dead_letters(start: Start) -> N
     _publish(node, ("a", "a1"))
     taken = {name: _pull(node, name) for name in ("all", "named")}
     for name, messages in taken.items():
-        assert _say(node, "term", name, messages) == ["ok"]
-        until("its letter is there", lambda name=name: _letters(node, f"{name}.dead") == ["a1"])
+        assert _settle(node, "term", name, messages) == ["ok"]
+        until(
+            "the dead letter is stored",
+            lambda name=name: _dead_letters(node, f"{name}.dead") == ["a1"],
+        )
     publish_lines(node, "last", [{"payload": "last"}])
     assert {message["topic"] for message in _pull(node, "all")} == {"named.dead", "last"}
     assert {message["topic"] for message in _pull(node, "named")} == {
@@ -216,15 +219,15 @@ def test_foreign_or_modified_ack_id_is_rejected(start: Start) -> None:
     _subscribe(node, "other")
     _publish(node, ("a", "a1"))
     (message,) = _pull(node, "work")
-    assert _say(node, "ack", "other", [message]) == ["foreign"]
+    assert _settle(node, "ack", "other", [message]) == ["foreign"]
     bent = (
         message["ack_id"][:20]
         + ("A" if message["ack_id"][20] != "A" else "B")
         + message["ack_id"][21:]
     )
     for forged in (bent, "", "x" * 64):
-        assert _say(node, "ack", "work", [{"ack_id": forged}]) == ["forged"]
-    assert _say(node, "ack", "work", [message] * 10_000)[:2] == ["ok", "stale"]
+        assert _settle(node, "ack", "work", [{"ack_id": forged}]) == ["forged"]
+    assert _settle(node, "ack", "work", [message] * 10_000)[:2] == ["ok", "stale"]
 
 
 def test_acks_survive_crash(start: Start) -> None:
@@ -234,13 +237,13 @@ def test_acks_survive_crash(start: Start) -> None:
     given = _pull(node, "work")
     assert len(given) == 50
     done, late, open_ = given[::3], given[1::3], given[2::3]
-    assert set(_say(node, "ack", "work", done)) == {"ok"}
+    assert set(_settle(node, "ack", "work", done)) == {"ok"}
     for _ in range(2):
         node.kill()
         node.start()
     # The lease survives the restart.
-    assert set(_say(node, "ack", "work", late)) == {"ok"}
-    assert set(_say(node, "ack", "work", done)) == {"stale"}
+    assert set(_settle(node, "ack", "work", late)) == {"ok"}
+    assert set(_settle(node, "ack", "work", done)) == {"stale"}
     node.kill()
     node.start()
     assert _texts(_pull(node, "work")) == _texts(open_)
@@ -260,8 +263,8 @@ def test_acks_in_pull_behave_like_ack_requests(start: Start, accept: str) -> Non
     first = pull(max=2, ack_ids=[]).json()
     assert (_texts(first["messages"]), first["results"]) == (["0", "1"], [])
     ids = [message["ack_id"] for message in first["messages"]]
-    for refused in (pull(ack_ids=ids, max=0), pull("none:pull", ack_ids=ids)):
-        assert refused.status_code in (400, 404), "nothing was settled"
+    for rejected in (pull(ack_ids=ids, max=0), pull("none:pull", ack_ids=ids)):
+        assert rejected.status_code in (400, 404), "nothing was settled"
     second = pull(max=1, ack_ids=[*ids, "bent", ids[0]], wait_s=WAIT_S).json()
     assert (_texts(second["messages"]), second["results"]) == (
         ["2"],
@@ -277,8 +280,8 @@ def test_stream_request_rejects_acks(start: Start, accept: str) -> None:
     node = start()
     _subscribe(node, "work")
     url = f"{node.url}/v1/subscriptions/work:pull"
-    refused = httpx.post(url, json={"ack_ids": []}, headers={"Accept": accept}, timeout=WAIT_S)
-    assert (refused.status_code, refused.json()["location"]) == (400, "/ack_ids")
+    rejected = httpx.post(url, json={"ack_ids": []}, headers={"Accept": accept}, timeout=WAIT_S)
+    assert (rejected.status_code, rejected.json()["location"]) == (400, "/ack_ids")
 
 
 def test_failing_message_is_dead_lettered(start: Start) -> None:
@@ -287,19 +290,19 @@ def test_failing_message_is_dead_lettered(start: Start) -> None:
     publish_lines(node, "jobs", [{"key": "a", "base64": "/w==", "headers": {"of": "mine"}}])
     _publish(node, ("a", "next"))
     for _ in range(2):
-        assert _say(node, "nack", "work", _pull(node, "work", wait_s=WAIT_S)) == ["ok"]
+        assert _settle(node, "nack", "work", _pull(node, "work", wait_s=WAIT_S)) == ["ok"]
     # The key is unblocked once the dead letter is stored.
     (after,) = _pull(node, "work", wait_s=WAIT_S)
-    assert after["payload"] == "next" and _say(node, "term", "work", [after]) == ["ok"]
+    assert after["payload"] == "next" and _settle(node, "term", "work", [after]) == ["ok"]
     path = "/v1/topics/work.dead/messages"
-    until("both are dead letters", lambda: len(ask(node, path)["messages"]) == 2)
+    until("both dead letters are stored", lambda: len(ask(node, path)["messages"]) == 2)
     first, second = ask(node, path)["messages"]
     headers = first["headers"]
     assert (first["base64"], first["key"], headers["of"]) == ("/w==", "a", "mine")
     assert headers["dead-letter-cause"] == "max_attempts" and headers["dead-letter-attempts"] == "2"
     assert ask(node, f"/v1/messages/{headers['dead-letter-origin']}")["topic"] == "jobs"
     assert second["headers"]["dead-letter-cause"] == "terminated"
-    until("nothing is open", lambda: _standing(node, "work")["cursor"] == 2)
+    until("all messages are settled", lambda: _stats(node, "work")["cursor"] == 2)
 
 
 def test_dead_letter_drops_excess_headers_and_is_stored_once(start: Start) -> None:
@@ -311,15 +314,15 @@ def test_dead_letter_drops_excess_headers_and_is_stored_once(start: Start) -> No
     publish_lines(node, "jobs", [{"payload": "many", "headers": many}])
     _publish(node, ("", "few"))
     first = _pull(node, "work")
-    assert _say(node, "nack", "work", first) == ["ok", "ok"]
+    assert _settle(node, "nack", "work", first) == ["ok", "ok"]
     # The subscription also consumes its own dead letters. If they fail again, they are not copied.
     letters: list[dict[str, Any]] = []
     while len(letters) < 2:
         letters += _pull(node, "work", wait_s=WAIT_S)
     assert _texts(letters) == ["many", "few"]
     assert letters[0]["headers"]["dead-letter-origin"] == first[0]["id"]
-    assert _say(node, "nack", "work", letters) == ["ok", "ok"]
-    until("nothing is open", lambda: ask(node, "/v1/subscriptions/work")["backlog"] == 0)
+    assert _settle(node, "nack", "work", letters) == ["ok", "ok"]
+    until("all messages are settled", lambda: ask(node, "/v1/subscriptions/work")["backlog"] == 0)
     assert len(ask(node, "/v1/topics/work.dead/messages")["messages"]) == 2
 
 
@@ -328,11 +331,11 @@ def test_dead_letter_is_stored_after_crash_without_pull(start: Start) -> None:
     _subscribe(node, "work")
     put(node, "work.dead")
     _publish(node, ("a", "a1"), ("a", "a2"))
-    assert _say(node, "term", "work", _pull(node, "work")) == ["ok"]
+    assert _settle(node, "term", "work", _pull(node, "work")) == ["ok"]
     node.kill()
     node.start()
     path = "/v1/topics/work.dead/messages"
-    until("it is stored", lambda: _texts(ask(node, path)["messages"]) == ["a1"])
+    until("the dead letter is stored", lambda: _texts(ask(node, path)["messages"]) == ["a1"])
     assert _texts(_pull(node, "work")) == ["a2"]
 
 
@@ -341,7 +344,7 @@ def test_seek_preserves_dead_letters(start: Start, start_at: str) -> None:
     node = start()
     _subscribe(node, "work", lease_s=60)
     _publish(node, ("", "a"), ("", "b"), ("", "c"))
-    assert _say(node, "term", "work", _pull(node, "work"), reason="bad") == ["ok", "ok", "ok"]
+    assert _settle(node, "term", "work", _pull(node, "work"), reason="bad") == ["ok", "ok", "ok"]
     moved = _call(node, "POST", "work:seek", {"from": start_at}).json()
     assert (moved["dead_letters"], moved["dead"]) == (3, 0)
     letters = ask(node, "/v1/topics/work.dead/messages")["messages"]
@@ -354,13 +357,13 @@ def test_dead_letter_always_includes_reason(start: Start) -> None:
     _subscribe(node, "work")
     full = {f"own-{number}": "" for number in range(RECORD_HEADERS_COUNT_MAX)}
     publish_lines(node, "jobs", [{"payload": "full", "headers": full}, {"payload": "next"}])
-    assert _say(node, "term", "work", _pull(node, "work"), reason="bad") == ["ok", "ok"]
-    until("nothing is open", lambda: _standing(node, "work")["cursor"] == 2)
+    assert _settle(node, "term", "work", _pull(node, "work"), reason="bad") == ["ok", "ok"]
+    until("all messages are settled", lambda: _stats(node, "work")["cursor"] == 2)
     first, second = ask(node, "/v1/topics/work.dead/messages")["messages"]
     assert (first["payload"], second["payload"]) == ("full", "next")
     assert "own-0" in first["headers"] and first["headers"]["dead-letter-reason"] == "bad"
-    refused = _call(node, "PUT", "bad", {"topics": ["a"], "dead_letter": "a..b"})
-    assert (refused.status_code, refused.json()["code"]) == (400, "invalid_topic")
+    rejected = _call(node, "PUT", "bad", {"topics": ["a"], "dead_letter": "a..b"})
+    assert (rejected.status_code, rejected.json()["code"]) == (400, "invalid_topic")
 
 
 @pytest.mark.parametrize("is_cold", [False, True])
@@ -382,7 +385,10 @@ def test_consumer_waits_for_new_messages_and_reads_evicted_ones(
         )
         with ThreadPoolExecutor(1) as pool:
             waiting = pool.submit(client.send, pull)
-            until("it waits", lambda: ask(node, "/v1/subscriptions/work")["consumers"] == 1)
+            until(
+                "the consumer is waiting",
+                lambda: ask(node, "/v1/subscriptions/work")["consumers"] == 1,
+            )
             publish_lines(node, "later.new", [{"payload": "hello"}])
             (message,) = waiting.result(WAIT_S).json()["messages"]
     assert (message["topic"], message["payload"]) == ("later.new", "hello")
@@ -394,11 +400,11 @@ def test_new_messages_do_not_starve_disk_backlog(start: Start) -> None:
     to_disk(node, "cold")
     _subscribe(node, "work", topics=["cold", "jobs"])
 
-    def is_cold_one_given() -> bool:
+    def is_disk_message_delivered() -> bool:
         _publish(node, ("", "newer"), ("", "newer"))
         return _texts(_pull(node, "work", max=1)) == ["cold"]
 
-    until("the cold one is given", is_cold_one_given)
+    until("the message on disk is delivered", is_disk_message_delivered)
 
 
 def test_start_time_survives_restart(start: Start) -> None:
@@ -423,8 +429,13 @@ def test_disconnected_long_poll_leases_nothing(start: Start, accept: str) -> Non
         head = f"POST /v1/subscriptions/work:pull HTTP/1.1\r\nHost: x\r\nAccept: {accept}\r\n"
         body = json.dumps({"wait_s": WAIT_S})
         waiting.sendall(f"{head}Content-Length: {len(body)}\r\n\r\n{body}".encode())
-        until("it waits", lambda: ask(node, "/v1/subscriptions/work")["consumers"] == 1)
-    until("it is gone", lambda: ask(node, "/v1/subscriptions/work")["consumers"] == 0)
+        until(
+            "the consumer is waiting", lambda: ask(node, "/v1/subscriptions/work")["consumers"] == 1
+        )
+    until(
+        "the consumer is disconnected",
+        lambda: ask(node, "/v1/subscriptions/work")["consumers"] == 0,
+    )
     _publish(node, ("a", "a1"))
     assert _texts(_pull(node, "work")) == ["a1"]
 
@@ -436,10 +447,10 @@ def test_subscription_and_its_deletion_survive_window_removal(start: Start) -> N
     _subscribe(node, "gone")
     _publish(node, ("a", "a1"), ("b", "b1"))
     for name in ("kept", "gone"):
-        assert len(_say(node, "ack", name, _pull(node, name)[:1])) == 1
+        assert len(_settle(node, "ack", name, _pull(node, name)[:1])) == 1
     assert _call(node, "DELETE", "gone").status_code == 204
     to_disk(node, "jobs")
-    until("its window went", lambda: metric(node, "sprawl_disk_windows_dropped_total") >= 1)
+    until("the window is deleted", lambda: metric(node, "sprawl_disk_windows_dropped_total") >= 1)
     for _ in range(2):
         node.kill()
         node.start()
@@ -469,8 +480,8 @@ def test_conflicting_config_for_same_name_is_rejected(start: Start) -> None:
         ({"topics": ["a"], "from": "somewhere"}, "/from"),
         ({"topics": ["a"], "hold_retention": 1}, "/hold_retention"),
     ):
-        refused = _call(node, "PUT", "bad", body)
-        assert (refused.status_code, refused.json()["location"]) == (400, pointer)
+        rejected = _call(node, "PUT", "bad", body)
+        assert (rejected.status_code, rejected.json()["location"]) == (400, pointer)
     assert _call(node, "GET", "bad").status_code == 404
     assert _call(node, "POST", "none:pull", {}).status_code == 404
 
@@ -480,8 +491,8 @@ def test_rejected_update_changes_nothing(start: Start) -> None:
     _subscribe(node, "work")
     _publish(node, ("a", "a1"))
     many = {"topics": [f"{number}".zfill(200) for number in range(1_000)]}
-    refused = _call(node, "PUT", "work?replace=true", many)
-    assert (refused.status_code, refused.json()["code"]) == (400, "invalid_member")
+    rejected = _call(node, "PUT", "work?replace=true", many)
+    assert (rejected.status_code, rejected.json()["code"]) == (400, "invalid_member")
     assert _texts(_pull(node, "work")) == ["a1"]
 
 
@@ -492,11 +503,11 @@ def test_a_stream_ends_with_its_subscription(start: Start, accept: str) -> None:
     url = f"{node.url}/v1/subscriptions/work:pull"
     with (
         httpx.Client(timeout=WAIT_S) as client,
-        client.stream("GET", url, headers={"Accept": accept}) as answer,
+        client.stream("GET", url, headers={"Accept": accept}) as response,
     ):
         # The first heartbeat has arrived, and nothing follows it.
         assert _call(node, "DELETE", "work").status_code == 204
-        assert len(answer.read().splitlines()) <= 2
+        assert len(response.read().splitlines()) <= 2
 
 
 @pytest.mark.parametrize("accept", ["text/event-stream", "application/x-ndjson"])
@@ -507,16 +518,16 @@ def test_stream_limits_unsettled_messages(start: Start, accept: str) -> None:
     url = f"{node.url}/v1/subscriptions/work:pull?max=2"
     with (
         httpx.Client(timeout=WAIT_S) as client,
-        client.stream("GET", url, headers={"Accept": accept}) as answer,
+        client.stream("GET", url, headers={"Accept": accept}) as response,
     ):
-        assert answer.headers["content-type"].startswith(accept)
-        lines = (line.removeprefix("data: ") for line in answer.iter_lines())
+        assert response.headers["content-type"].startswith(accept)
+        lines = (line.removeprefix("data: ") for line in response.iter_lines())
         messages = (json.loads(line) for line in lines if line.startswith('{"id"'))
         held = [next(messages), next(messages)]
         for number in range(2, 5):
-            standing = _standing(node, "work")
-            assert standing["in_flight"] == 2, "no more than was asked for"
-            assert _say(node, "ack", "work", [held.pop(0)]) == ["ok"]
+            stats = _stats(node, "work")
+            assert stats["in_flight"] == 2, "deliveries must not exceed the requested count"
+            assert _settle(node, "ack", "work", [held.pop(0)]) == ["ok"]
             held.append(next(messages))
             assert held[-1]["payload"] == f"{number}"
     assert _call(node, "GET", "work:pull").status_code == 406
@@ -529,25 +540,25 @@ async def test_websocket_delivers_by_credit_and_accepts_acks(start: Start) -> No
     url = node.url.replace("http", "ws") + "/v1/subscriptions/work:pull"
     async with websockets.connect(url) as socket:
 
-        async def said(command: object) -> Any:
+        async def exchange(command: object) -> Any:
             await socket.send(json.dumps(command))
             return json.loads(await asyncio.wait_for(socket.recv(), WAIT_S))
 
-        first = await said({"credit": {"messages": 1}})
+        first = await exchange({"credit": {"messages": 1}})
         assert first["payload"] == "0"
         ids = {"ack_ids": [first["ack_id"], first["ack_id"], "bent"]}
-        assert await said({"ack": ids}) == {"results": ["ok", "stale", "forged"]}
-        assert (await said({"surprise": 1}))["problem"]["code"] == "invalid_member"
-        assert (await said({"ack": {}}))["problem"]["location"] == "/ack/ack_ids"
-        second = await said({"credit": {"messages": 1}})
-        assert await said({"nack": {"ack_ids": [second["ack_id"]], "delay_s": 0}}) == {
+        assert await exchange({"ack": ids}) == {"results": ["ok", "stale", "forged"]}
+        assert (await exchange({"surprise": 1}))["problem"]["code"] == "invalid_member"
+        assert (await exchange({"ack": {}}))["problem"]["location"] == "/ack/ack_ids"
+        second = await exchange({"credit": {"messages": 1}})
+        assert await exchange({"nack": {"ack_ids": [second["ack_id"]], "delay_s": 0}}) == {
             "results": ["ok"]
         }
-        again = await said({"credit": {"messages": 1}})
+        again = await exchange({"credit": {"messages": 1}})
         assert (again["payload"], again["attempt"]) == ("1", 2)
         assert _call(node, "DELETE", "work").status_code == 204
         with pytest.raises(websockets.ConnectionClosed):
-            await said({"credit": {"messages": 1}})
+            await exchange({"credit": {"messages": 1}})
     assert node.stop() == 0
 
 
@@ -556,17 +567,17 @@ def test_pull_with_invalid_count_leases_nothing(start: Start) -> None:
     _subscribe(node, "work")
     _publish(node, ("", "one"))
     for asked in ({"max": -1}, {"max": 1 << 60}, {"max_bytes": 0}, {"max_bytes": 0.5}):
-        refused = _call(node, "POST", "work:pull", asked)
-        assert (refused.status_code, refused.json()["code"]) == (400, "invalid_member")
-        assert refused.json()["location"] == f"/{next(iter(asked))}"
+        rejected = _call(node, "POST", "work:pull", asked)
+        assert (rejected.status_code, rejected.json()["code"]) == (400, "invalid_member")
+        assert rejected.json()["location"] == f"/{next(iter(asked))}"
     for query in ("max=-1", "max_bytes=-1", "max_bytes=x"):
-        answer = httpx.get(
+        response = httpx.get(
             f"{node.url}/v1/subscriptions/work:pull?{query}",
             headers={"Accept": "text/event-stream"},
             timeout=WAIT_S,
         )
-        assert (answer.status_code, answer.json()["code"]) == (400, "invalid_parameter")
-    assert _standing(node, "work")["in_flight"] == 0
+        assert (response.status_code, response.json()["code"]) == (400, "invalid_parameter")
+    assert _stats(node, "work")["in_flight"] == 0
 
 
 async def test_invalid_credit_is_rejected_without_effect(start: Start) -> None:
@@ -576,20 +587,20 @@ async def test_invalid_credit_is_rejected_without_effect(start: Start) -> None:
     url = node.url.replace("http", "ws") + "/v1/subscriptions/work:pull"
     async with websockets.connect(url) as socket:
 
-        async def hear() -> Any:
+        async def receive() -> Any:
             return json.loads(await asyncio.wait_for(socket.recv(), WAIT_S))
 
         await socket.send('{"credit":{"messages":1}}')
-        assert (await hear())["payload"] == "0"
+        assert (await receive())["payload"] == "0"
         for bad in ("-1", "9007199254740992", "1.5", "1e400", '"1"', "true", "null"):
             await socket.send('{"credit":{"messages":9,"bytes":' + bad + "}}")
-            assert (await hear())["problem"]["code"] in ("invalid_member", "bad_json"), bad
-        # The invalid requests granted no credit, so the next frame responds to the next request.
+            assert (await receive())["problem"]["code"] in ("invalid_member", "bad_json"), bad
+        # The invalid requests granted no credit, so exactly one more message is delivered.
         await socket.send('{"credit":{"messages":1}}')
-        assert (await hear())["payload"] == "1"
+        assert (await receive())["payload"] == "1"
         await socket.send('{"ack":{"ack_ids":["x"]}}')
-        assert "results" in await hear()
-    assert _standing(node, "work")["in_flight"] == 2
+        assert "results" in await receive()
+    assert _stats(node, "work")["in_flight"] == 2
 
 
 @pytest.mark.parametrize("accept", ["text/event-stream", "application/x-ndjson"])
@@ -598,8 +609,8 @@ def test_head_request_on_stream_leases_nothing(start: Start, accept: str) -> Non
     _subscribe(node, "work", ack="none")
     _publish(node, ("", "one"))
     url = f"{node.url}/v1/subscriptions/work:pull"
-    answer = httpx.head(url, headers={"Accept": accept}, timeout=WAIT_S)
-    assert (answer.status_code, answer.headers["Content-Type"].split(";")[0]) == (200, accept)
+    response = httpx.head(url, headers={"Accept": accept}, timeout=WAIT_S)
+    assert (response.status_code, response.headers["Content-Type"].split(";")[0]) == (200, accept)
     assert httpx.head(url.replace("work", "other"), headers={"Accept": accept}).status_code == 404
     assert _texts(_pull(node, "work")) == ["one"]
 
@@ -610,8 +621,8 @@ def test_stalled_stream_receives_close_reason(start: Start, accept: str) -> None
     _subscribe(node, "work", on_full="disconnect", max_in_flight=1, lease_s=0.5)
     _publish(node, ("", "one"))
     url = f"{node.url}/v1/subscriptions/work:pull"
-    answer = httpx.get(url, headers={"Accept": accept}, timeout=WAIT_S)
-    assert '"code":"consumer_stalled"' in answer.text.splitlines()[-1 if "json" in accept else -2]
+    response = httpx.get(url, headers={"Accept": accept}, timeout=WAIT_S)
+    assert '"code":"consumer_stalled"' in response.text.splitlines()[-1 if "json" in accept else -2]
     assert ask(node, "/v1/subscriptions/work")["disconnected"] == 1
     (again,) = _pull(node, "work", wait_s=WAIT_S)
     assert (again["payload"], again["attempt"]) == ("one", 2)
@@ -627,7 +638,7 @@ def test_unread_stream_is_disconnected(start: Start) -> None:
     with socket.create_connection(("127.0.0.1", node.port), timeout=WAIT_S) as stalled:
         stalled.sendall(request.encode())
         until(
-            "it is disconnected",
+            "the consumer is disconnected",
             lambda: ask(node, "/v1/subscriptions/work")["disconnected"] == 1,
         )
         last = b""
@@ -658,9 +669,11 @@ def test_dropped_messages_are_reported_in_every_format(start: Start) -> None:
     gap = {"partition": 0, "from": 0, "to": 3, "reason": "dropped"}
     for name in ("pull", "events", "lines"):
         _subscribe(node, name, on_full="drop_oldest", max_in_flight=2)
-    answer = _call(node, "POST", "pull:pull", {}).json()
-    assert _texts(answer["messages"]) == ["3", "4"]
-    assert [{k: v for k, v in told.items() if k != "topic_id"} for told in answer["gaps"]] == [gap]
+    response = _call(node, "POST", "pull:pull", {}).json()
+    assert _texts(response["messages"]) == ["3", "4"]
+    assert [{k: v for k, v in event.items() if k != "topic_id"} for event in response["gaps"]] == [
+        gap
+    ]
     for name, accept in (("events", "text/event-stream"), ("lines", "application/x-ndjson")):
         url = f"{node.url}/v1/subscriptions/{name}:pull"
         with (
@@ -668,8 +681,8 @@ def test_dropped_messages_are_reported_in_every_format(start: Start) -> None:
             client.stream("GET", url, headers={"Accept": accept}) as stream,
         ):
             lines = (line.removeprefix("data: ") for line in stream.iter_lines())
-            told = next(json.loads(line) for line in lines if '"dropped"' in line)
-            assert gap.items() <= told.get("gap", told).items()
+            event = next(json.loads(line) for line in lines if '"dropped"' in line)
+            assert gap.items() <= event.get("gap", event).items()
             assert next(json.loads(line) for line in lines if '"id"' in line)["payload"] == "3"
     details = ask(node, "/v1/subscriptions/pull")
     assert (details["dropped"], details["config"]["on_full"]) == (3, "drop_oldest")
@@ -686,10 +699,10 @@ async def test_websocket_reports_dropped_messages(start: Start) -> None:
     url = node.url.replace("http", "ws") + "/v1/subscriptions/work:pull"
     async with websockets.connect(url) as socket:
         await socket.send('{"credit":{"messages":5}}')
-        told = [json.loads(await asyncio.wait_for(socket.recv(), WAIT_S)) for _ in range(3)]
+        event = [json.loads(await asyncio.wait_for(socket.recv(), WAIT_S)) for _ in range(3)]
     gap = {"partition": 0, "from": 0, "to": 3, "reason": "dropped"}
-    assert gap.items() <= told[0]["gap"].items()
-    assert _texts(told[1:]) == ["3", "4"]
+    assert gap.items() <= event[0]["gap"].items()
+    assert _texts(event[1:]) == ["3", "4"]
 
 
 def test_retention_drops_are_counted_and_reported(start: Start) -> None:
@@ -698,10 +711,10 @@ def test_retention_drops_are_counted_and_reported(start: Start) -> None:
     _subscribe(node, "work")
     for number in range(5):
         _publish(node, ("", f"{number}"))
-    until("the oldest are gone", lambda: partition(node, "jobs")["low_offset"] == 3)
-    answer = _call(node, "POST", "work:pull", {}).json()
-    assert _texts(answer["messages"]) == ["3", "4"]
-    (gap,) = answer["gaps"]
+    until("the oldest messages are removed", lambda: partition(node, "jobs")["low_offset"] == 3)
+    response = _call(node, "POST", "work:pull", {}).json()
+    assert _texts(response["messages"]) == ["3", "4"]
+    (gap,) = response["gaps"]
     assert (gap["from"], gap["to"], gap["reason"]) == (0, 3, "retention")
     assert ask(node, "/v1/subscriptions/work")["lost"] == 3
 
@@ -713,7 +726,7 @@ def test_settled_messages_use_no_capacity_after_crash(start: Start) -> None:
     assert _texts(_pull(node, "work")) == ["open"]
     for number in range(4):
         _publish(node, ("", f"{number}"))
-        assert _say(node, "ack", "work", _pull(node, "work")) == ["ok"]
+        assert _settle(node, "ack", "work", _pull(node, "work")) == ["ok"]
     node.kill()
     node.start()
     assert _texts(_pull(node, "work", wait_s=WAIT_S)) == ["open"]
@@ -730,9 +743,9 @@ def test_offsets_lost_in_crash_are_not_backlog_and_displace_nothing(start: Start
     node.start()
     _publish(node, ("", "three"))
     assert ask(node, "/v1/subscriptions/work")["backlog"] == 3
-    answer = _call(node, "POST", "work:pull", {"wait_s": WAIT_S}).json()
-    assert _texts(answer["messages"]) == ["one", "two", "three"]
-    assert [gap["reason"] for gap in answer["gaps"]] == ["lost_tail"]
+    response = _call(node, "POST", "work:pull", {"wait_s": WAIT_S}).json()
+    assert _texts(response["messages"]) == ["one", "two", "three"]
+    assert [gap["reason"] for gap in response["gaps"]] == ["lost_tail"]
     details = ask(node, "/v1/subscriptions/work")
     assert (details["dropped"], details["lost"]) == (0, 0)
 
@@ -753,12 +766,12 @@ def test_node_acknowledges_automatically_without_explicit_acks(start: Start) -> 
     for mode in ("auto", "none"):
         _subscribe(node, mode, ack=mode)
         assert _texts(_pull(node, mode)) + _texts(_pull(node, mode, wait_s=WAIT_S)) == ["a1", "a2"]
-        until("all is settled", lambda name=mode: _standing(node, name)["cursor"] == 2)
+        until("all messages are settled", lambda name=mode: _stats(node, name)["cursor"] == 2)
     _publish(node, ("a", "a3"))
     assert _texts(_pull(node, "none")) == ["a3"]
     node.kill()
     node.start()
-    assert _pull(node, "none") == [], "what was settled before it left is given once"
+    assert _pull(node, "none") == [], "messages settled before sending must not be redelivered"
 
 
 def test_pause_seek_and_update(start: Start) -> None:
@@ -771,26 +784,26 @@ def test_pause_seek_and_update(start: Start) -> None:
     assert _pull(node, "work") == []
     assert _call(node, "POST", "work:resume").status_code == 200
     first = _pull(node, "work", max=3)
-    assert _say(node, "ack", "work", first[:2]) == ["ok", "ok"]
+    assert _settle(node, "ack", "work", first[:2]) == ["ok", "ok"]
     # An update keeps the position.
     changed = {"topics": ["jobs"], "from": "earliest", "order": "key"}
     assert _call(node, "PUT", "work?replace=maybe", changed).json()["code"] == "invalid_parameter"
     assert _call(node, "PUT", "work?replace=true", changed).status_code == 200
     again = _pull(node, "work")
     assert (_texts(again), again[0]["attempt"]) == (["2"], 2)
-    assert _say(node, "ack", "work", first[2:] + again) == ["stale", "ok"]
+    assert _settle(node, "ack", "work", first[2:] + again) == ["stale", "ok"]
     (third,) = _pull(node, "work")
     assert third["payload"] == "3"
     assert _call(node, "POST", "work:seek", {"from": "offset:1"}).status_code == 200
     assert _texts(_pull(node, "work")) == ["1"]
     # A seek invalidates earlier leases, whether or not their messages were redelivered yet.
-    assert _say(node, "ack", "work", [first[1], third]) == ["stale", "stale"]
+    assert _settle(node, "ack", "work", [first[1], third]) == ["stale", "stale"]
     node.kill()
     node.start()
-    assert _say(node, "ack", "work", [third]) == ["stale"]
+    assert _settle(node, "ack", "work", [third]) == ["stale"]
     beyond = _call(node, "POST", "work:seek", {"from": "offset:6"})
     assert (beyond.status_code, beyond.json()["code"]) == (416, "offset_out_of_range")
-    assert _standing(node, "work")["cursor"] == 1
+    assert _stats(node, "work")["cursor"] == 1
 
 
 def test_seek_to_read_cursor_moves_only_its_partitions(start: Start) -> None:
@@ -804,7 +817,7 @@ def test_seek_to_read_cursor_moves_only_its_partitions(start: Start) -> None:
     node.kill()
     node.start()
     # Leases are invalidated only in the partitions that moved.
-    assert _say(node, "ack", "work", [before["jobs"], before["other"]]) == ["stale", "ok"]
+    assert _settle(node, "ack", "work", [before["jobs"], before["other"]]) == ["stale", "ok"]
     assert _texts(_pull(node, "work")) == ["2", "3"]
     offsets = [{"topic": "jobs", "offset": 3}, {"topic": "other", "partition": 0, "offset": 0}]
     assert _call(node, "POST", "work:seek", {"offsets": offsets}).status_code == 200
@@ -818,8 +831,8 @@ def test_seek_to_read_cursor_moves_only_its_partitions(start: Start) -> None:
         ({"offsets": [{"topic": "jobs"}]}, "missing_member"),
         ({"from": "cursor:x"}, "invalid_cursor"),
     ):
-        refused = _call(node, "POST", "work:seek", wrong)
-        assert refused.json()["code"] == code and _pull(node, "work") == [], refused.text
+        rejected = _call(node, "POST", "work:seek", wrong)
+        assert rejected.json()["code"] == code and _pull(node, "work") == [], rejected.text
     # A new subscription can start at the cursor too, but not at another topic's cursor.
     _subscribe(node, "new", **{"from": f"cursor:{cursor}"})
     assert _texts(_pull(node, "new")) == ["2", "3"]
@@ -863,7 +876,7 @@ def test_legacy_routes_preserve_work_queue_config(start: Start) -> None:
     assert post(node, "/subscribe", {"topic": "orders.*"}).status_code == 200
     publish_lines(node, "orders.new", [{"payload": "x"}])
     line = b"Received message on topic orders.new: id="
-    until("it is told", lambda: line in node.log.read_bytes())
+    until("the delivery is logged", lambda: line in node.log.read_bytes())
 
 
 def test_subscription_reports_stats(start: Start) -> None:
@@ -871,8 +884,8 @@ def test_subscription_reports_stats(start: Start) -> None:
     _subscribe(node, "work", topics=["jobs", "more.*"])
     _publish(node, ("a", "a1"), ("a", "a2"), ("", "b"), ("", "c"))
     (first, second, third) = _pull(node, "work")
-    assert _say(node, "ack", "work", [second]) == ["ok"]
-    assert _say(node, "nack", "work", [third], delay_s=60) == ["ok"]
+    assert _settle(node, "ack", "work", [second]) == ["ok"]
+    assert _settle(node, "nack", "work", [third], delay_s=60) == ["ok"]
     shown = ask(node, "/v1/subscriptions/work")
     sums = {name: shown[name] for name in ("backlog", "in_flight", "waiting", "held", "dead")}
     assert sums == {"backlog": 3, "in_flight": 1, "waiting": 1, "held": 1, "dead": 0}
@@ -883,9 +896,11 @@ def test_subscription_reports_stats(start: Start) -> None:
     assert (partition["topic"], partition["cursor"], partition["end"]) == ("jobs", 0, 4)
     put(node, "jobs", retention={"age_s": 3_600})
     assert 0 < ask(node, "/v1/subscriptions/work")["time_to_loss_s"] <= 3_600
-    until("it is counted", lambda: metric(node, "sprawl_subscription_deliveries_total") == 3)
-    until("that, too", lambda: metric(node, "sprawl_subscription_acks_total") == 1)
-    until("it is summed up", lambda: metric(node, "sprawl_subscription_backlog") == 3)
+    until(
+        "deliveries are counted", lambda: metric(node, "sprawl_subscription_deliveries_total") == 3
+    )
+    until("the ack is counted", lambda: metric(node, "sprawl_subscription_acks_total") == 1)
+    until("the backlog is reported", lambda: metric(node, "sprawl_subscription_backlog") == 3)
     node.kill()
     node.start()
     # Messages blocked on a key are counted only after a pull has scanned them.

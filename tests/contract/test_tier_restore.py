@@ -75,9 +75,9 @@ def test_uploaded_messages_are_restored_and_rest_is_a_gap(
     assert tier(cloud, "verify").returncode == 0
 
     with another(node, tmp_path / "again") as new:
-        said = restored(cloud, new.directory, new.bind_port)
-        assert (said["records"], said["topics"], said["unfinished_builds"]) == (43, 2, 0)
-        assert said["recovery_point"] >= max(message["timestamp"] for message in kept)[:19]
+        report = restored(cloud, new.directory, new.bind_port)
+        assert (report["records"], report["topics"], report["unfinished_builds"]) == (43, 2, 0)
+        assert report["recovery_point"] >= max(message["timestamp"] for message in kept)[:19]
         new.start()
         assert messages(new, "a") == kept
         assert ask(new, "/v1/topics/a")["config"] == config
@@ -111,8 +111,8 @@ def test_restored_node_uploads_and_can_be_restored_again(
     for life in range(1, 3):
         node = another(node, tmp_path / f"life-{life}")
         with node:
-            said = restored(cloud, node.directory, node.bind_port)
-            assert said["records"] == 10 * life
+            report = restored(cloud, node.directory, node.bind_port)
+            assert report["records"] == 10 * life
             node.start()
             assert len(messages(node, "a")) == 10 * life
             publish(node, "a", 10)

@@ -27,8 +27,8 @@ from tests.contract.tier_calls import (
     partition,
     post,
     publish,
-    publish_apart,
     publish_lines,
+    publish_separately,
     put,
     read,
     tiers,
@@ -120,13 +120,13 @@ def test_a_message_is_found_by_its_id_in_both_tiers(start: Start) -> None:
 def test_moves_to_disabled_tiers_are_rejected(start: Start) -> None:
     node = start()
     publish(node, "a", 1)
-    answer = post(node, "/store/tiers", {"topic": "a", "tier": "cloud"})
-    assert (answer.status_code, answer.json()["code"]) == (501, "not_available")
-    assert answer.json()["error"].startswith("Failed to set storage tier: ")
-    answer = post(node, "/store/tiers", {"topic": "a", "tier": "tape"})
-    assert (answer.status_code, answer.json()["code"]) == (400, "invalid_member")
-    answer = post(node, "/store/tiers", {"topic": "nobody", "tier": "disk"})
-    assert (answer.status_code, answer.json()["code"]) == (404, "topic_not_found")
+    response = post(node, "/store/tiers", {"topic": "a", "tier": "cloud"})
+    assert (response.status_code, response.json()["code"]) == (501, "not_available")
+    assert response.json()["error"].startswith("Failed to set storage tier: ")
+    response = post(node, "/store/tiers", {"topic": "a", "tier": "tape"})
+    assert (response.status_code, response.json()["code"]) == (400, "invalid_member")
+    response = post(node, "/store/tiers", {"topic": "nobody", "tier": "disk"})
+    assert (response.status_code, response.json()["code"]) == (404, "topic_not_found")
 
 
 def test_disabled_disk_tier_is_reported_and_rejects_dependent_requests(start: Start) -> None:
@@ -141,9 +141,9 @@ def test_disabled_disk_tier_is_reported_and_rejects_dependent_requests(start: St
     assert list(tiers(node)) == ["memory"] == ask(node, "/store/tiers")["tiers"]
     moved = post(node, "/store/tiers", {"topic": "a", "tier": "disk"})
     assert (moved.status_code, moved.json()["code"]) == (501, "not_available")
-    refused = post(node, "/store/compact", {})
-    assert refused.status_code == 501
-    assert list(refused.json())[:2] == ["success", "error"]
+    rejected = post(node, "/store/compact", {})
+    assert rejected.status_code == 501
+    assert list(rejected.json())[:2] == ["success", "error"]
 
 
 @pytest.mark.parametrize(
@@ -158,7 +158,7 @@ def test_disk_retention_survives_crash(
         publish(node, "a", 5)
         to_disk(node, "a")
     put(node, "a", retention=retention)
-    until("the oldest are gone", lambda: offsets(node, "a") == left)
+    until("the oldest messages are removed", lambda: offsets(node, "a") == left)
     held = partition(node, "a")
     assert (held["low_offset"], held["high_offset"]) == (left[0], 20)
     assert held["tiers"]["disk"]["messages"] == len(left) == ask(node, "/store")["disk"]["messages"]
@@ -167,7 +167,7 @@ def test_disk_retention_survives_crash(
     assert gone.json()["code"] == "offset_expired" and gone.json()["cursor"]
     # Relaxing retention does not bring back removed messages.
     put(node, "a", retention={"count": 0, "bytes": 0})
-    until("the low offset is written", lambda: metric(node, "sprawl_unsynced_bytes") == 0)
+    until("the log start offset is synced", lambda: metric(node, "sprawl_unsynced_bytes") == 0)
     assert node.stop() == 0
     node.start()
     assert offsets(node, "a") == left and read(node, "a", "offset:2").status_code == 410
@@ -189,7 +189,7 @@ def test_age_retention_deletes_all_windows(start: Start) -> None:
 
     # No 410 is returned, even if retention removes messages during a disk read.
     until("nothing is left", lambda: offsets(node, "a") == [])
-    until("its window went", lambda: metric(node, "sprawl_disk_windows_dropped_total") >= 1)
+    until("the window is deleted", lambda: metric(node, "sprawl_disk_windows_dropped_total") >= 1)
     assert ask(node, "/store")["disk"]["messages"] == 1
     publish(node, "a", 1)
     for _ in range(2):
@@ -211,7 +211,7 @@ def test_a_disk_tier_without_windows_has_no_bytes(start: Start) -> None:
     assert tiers(node)["disk"]["bytes"] > 0
     put(node, "a", retention={"age_s": 1})
     for _ in range(2):
-        until("its windows went", lambda: tiers(node)["disk"]["windows"] == 0)
+        until("all windows are deleted", lambda: tiers(node)["disk"]["windows"] == 0)
         held = tiers(node)["disk"]
         assert (held["messages"], held["bytes"], held["windows"]) == (0, 0, 0)
         assert ask(node, "/store")["disk"]["used_bytes"] == 0
@@ -225,8 +225,8 @@ def test_windows_of_expired_messages_are_deleted(start: Start) -> None:
     publish(node, "a", 20)
     to_disk(node, "a")
     assert ask(node, "/store")["disk"]["messages"] == 20
-    until("they are over", lambda: ask(node, "/store")["disk"]["messages"] == 0)
-    until("their window went", lambda: metric(node, "sprawl_disk_windows_dropped_total") >= 1)
+    until("the messages expire", lambda: ask(node, "/store")["disk"]["messages"] == 0)
+    until("the window is deleted", lambda: metric(node, "sprawl_disk_windows_dropped_total") >= 1)
     node.kill()
     node.start()
     assert offsets(node, "a") == []
@@ -238,10 +238,10 @@ def test_windows_of_expired_messages_are_deleted(start: Start) -> None:
 
 def test_oldest_disk_timestamp_belongs_to_readable_message(start: Start) -> None:
     node = start()
-    since = publish_apart(node, "a", [1, 1, 3600])
+    since = publish_separately(node, "a", [1, 1, 3600])
     to_disk(node, "a")
     until(
-        "the first two are over",
+        "the first two messages expire",
         lambda: partition(node, "a")["tiers"]["disk"]["oldest"] == since[2],
     )
 
@@ -255,7 +255,7 @@ def test_idle_topic_does_not_pin_data_removed_by_retention(start: Start) -> None
         to_disk(node, "busy")
         assert partition(node, "quiet")["tiers"]["disk"]["messages"] == number + 1
     # Disk statistics lag by up to a second.
-    until("the figures are there", lambda: tiers(node)["disk"]["stored_bytes"] > 1_000_000)
+    until("disk statistics are updated", lambda: tiers(node)["disk"]["stored_bytes"] > 1_000_000)
     before = ask(node, "/store")["disk"]
     put(node, "busy", retention={"count": 10})
     assert post(node, "/store/compact", {}).status_code == 200
@@ -289,7 +289,7 @@ def test_idle_topic_does_not_pin_expired_data(start: Start) -> None:
         return shown["messages"] == 1 and shown["used_bytes"] < 100_000
 
     for _ in range(2):
-        until("what is over has given its room back", is_clean)
+        until("the space of expired messages is reclaimed", is_clean)
         assert offsets(node, "quiet") == [0]
         assert offsets(node, "busy") == []
         node.kill()
@@ -298,7 +298,7 @@ def test_idle_topic_does_not_pin_expired_data(start: Start) -> None:
     assert partition(node, "busy")["high_offset"] == 401
 
 
-def living(*ttls: int) -> list[dict[str, object]]:
+def publish_with_ttls(*ttls: int) -> list[dict[str, object]]:
     """Publish messages with the given TTLs in seconds. Zero means no expiry."""
     return [{"payload": "x", "ttl_s": ttl_s} for ttl_s in ttls]
 
@@ -321,18 +321,18 @@ def test_expired_messages_are_not_counted_after_restart(start: Start, is_orderly
     live: list[int] = []
     # Some messages on disk expire while the node is down, some while it runs, and some never.
     for first in (0, 6):
-        publish_lines(node, "a", living(1, 0, 3600, 1, 0, 4))
+        publish_lines(node, "a", publish_with_ttls(1, 0, 3600, 1, 0, 4))
         over_s = time.time() + 2
         to_disk(node, "a")
         if is_orderly:
             assert node.stop() == 0
         else:
             node.kill()
-        until("the first are over", lambda: time.time() > over_s)  # noqa: B023
+        until("the first messages expire", lambda: time.time() > over_s)  # noqa: B023
         node.start()
         live += [first + 1, first + 2, first + 4]
         wanted = {len(live)}
-        until("all that is over is counted out", lambda: counts(node, "a") == wanted)  # noqa: B023
+        until("counts exclude expired messages", lambda: counts(node, "a") == wanted)  # noqa: B023
         assert offsets(node, "a") == live
     assert partition(node, "a")["low_offset"] == 0
 
@@ -345,8 +345,8 @@ def test_topic_ttl_at_publish_time_survives_crash(start: Start) -> None:
         publish(node, "a", 1)
     node.kill()
     node.start()
-    until("the one in the middle is over", lambda: offsets(node, "a") == [0, 2])
-    until("and counts no more", lambda: counts(node, "a") == {2})
+    until("the middle message expires", lambda: offsets(node, "a") == [0, 2])
+    until("counts exclude expired messages", lambda: counts(node, "a") == {2})
     # A later crash does not bring the message back either.
     node.kill()
     node.start()
@@ -357,10 +357,10 @@ def test_topic_ttl_at_publish_time_survives_crash(start: Start) -> None:
 def test_expired_messages_do_not_count_toward_retention(start: Start, tier: str) -> None:
     node = start()
     put(node, "a", retention={"count": 7})
-    publish_lines(node, "a", living(0, 0, 0, 0, 1, 1, 1))
+    publish_lines(node, "a", publish_with_ttls(0, 0, 0, 0, 1, 1, 1))
     if tier == "disk":
         to_disk(node, "a")
-    until("three are over", lambda: counts(node, "a") == {4})
+    until("three messages expire", lambda: counts(node, "a") == {4})
     if tier == "disk":
         node.kill()
         node.start()
@@ -369,7 +369,7 @@ def test_expired_messages_do_not_count_toward_retention(start: Start, tier: str)
     assert post(node, "/store/compact", {}).status_code == 200
     assert offsets(node, "a") == [0, 1, 2, 3, 7, 8, 9]
     publish(node, "a", 2)
-    until("the oldest go", lambda: offsets(node, "a") == [2, 3, 7, 8, 9, 10, 11])
+    until("the oldest messages are removed", lambda: offsets(node, "a") == [2, 3, 7, 8, 9, 10, 11])
     assert counts(node, "a") == {7}
 
 
@@ -380,24 +380,24 @@ def test_read_from_earliest_starts_at_first_retained_message(start: Start) -> No
     reads = metric(node, "sprawl_fetch_requests_total")
     with ThreadPoolExecutor(1) as threads:
         url = f"{node.url}/v1/topics/a/messages?from=earliest&key=k&wait=30"
-        answer = threads.submit(httpx.get, url, timeout=60)
-        until("it waits", lambda: metric(node, "sprawl_fetch_requests_total") > reads)
+        response = threads.submit(httpx.get, url, timeout=60)
+        until("the read is waiting", lambda: metric(node, "sprawl_fetch_requests_total") > reads)
         plain: dict[str, object] = {"payload": "x"}
         publish_lines(node, "a", [*[plain] * 9, {"payload": "x", "key": "k"}])
-        assert answer.result().status_code == 200, answer.result().text
-    assert [message["offset"] for message in answer.result().json()["messages"]] == [10]
+        assert response.result().status_code == 200, response.result().text
+    assert [message["offset"] for message in response.result().json()["messages"]] == [10]
 
 
 def test_small_read_skips_long_run_of_expired_messages(start: Start) -> None:
     node = start()
-    publish_lines(node, "a", living(0, *[1] * 2_500, 0))
+    publish_lines(node, "a", publish_with_ttls(0, *[1] * 2_500, 0))
     to_disk(node, "a")
 
     def found() -> list[int]:
         url = f"{node.url}/v1/topics/a/messages?from=offset:1&limit=1"
         return [message["offset"] for message in httpx.get(url).json()["messages"]]
 
-    until("the stretch is over", lambda: found() != [1])
+    until("the messages expire", lambda: found() != [1])
     assert found() == [2_501]
 
 
@@ -420,9 +420,9 @@ def test_compaction_runs_pending_work_and_reports_it(start: Start) -> None:
     publish(node, "a", 10)
     to_disk(node, "a")
     put(node, "a", retention={"count": 3})
-    answer = post(node, "/store/compact", {})
-    assert answer.status_code == 200
-    shown = answer.json()
+    response = post(node, "/store/compact", {})
+    assert response.status_code == 200
+    shown = response.json()
     shown.pop("estimated_completion")
     assert shown == {
         "success": True,
@@ -439,23 +439,25 @@ BOUND = str(8 * 1024 * 1024)
 def fill(node: NodeProcess, topic: str, count: int) -> int | None:
     """Publish 256 KiB messages until one is rejected. Return its status, or None if none was."""
     for _ in range(count):
-        answer = post(node, "/publish", {"topic": topic, "payload": "x" * 262_144})
-        if answer.status_code != 200:
-            return answer.status_code
+        response = post(node, "/publish", {"topic": topic, "payload": "x" * 262_144})
+        if response.status_code != 200:
+            return response.status_code
     return None
 
 
 def test_full_disk_tier_rejects_publishes_until_space_is_freed(start: Start) -> None:
     node = start(SPRAWL_STORAGE_DISK_MAX_SIZE=BOUND)
     put(node, "a", retention={"count": 0})
-    until("it refuses", lambda: fill(node, "a", 4) == 507)
+    until("publishes are rejected", lambda: fill(node, "a", 4) == 507)
     assert tiers(node)["disk"]["state"] == "refusing"
-    until("it says so", lambda: "publishes are rejected with 507" in node.log.read_text())
+    until(
+        "the rejection is logged", lambda: "publishes are rejected with 507" in node.log.read_text()
+    )
     assert read(node, "a").status_code == 200
     assert metric(node, "sprawl_disk_refuses") == 1
     put(node, "a", retention={"count": 1})
     to_disk(node, "a")
-    until("there is room again", lambda: fill(node, "a", 1) is None)
+    until("a publish is accepted", lambda: fill(node, "a", 1) is None)
     assert tiers(node)["disk"]["state"] == "ok"
     assert "the disk tier has space again" in node.log.read_text()
 
@@ -467,13 +469,13 @@ def test_fast_publisher_cannot_exceed_size_limit(start: Start) -> None:
         shown = tiers(node)["disk"]
         states.append(shown["state"])
     assert list(dict.fromkeys(states)) == ["ok", "warning", "refusing"]
-    assert states.count("refusing") == 1, "the batch that came to 95 % was the last"
+    assert states.count("refusing") == 1, "no batch may follow the one that reached 95%"
 
     def stored() -> float:
         return float(tiers(node)["disk"]["stored_bytes"]) / int(BOUND)
 
     # Disk statistics lag by up to a second.
-    until("the figures are there", lambda: stored() >= 0.95)
+    until("disk statistics are updated", lambda: stored() >= 0.95)
     assert stored() < 1
 
 
@@ -550,9 +552,9 @@ def test_read_rebuilds_corrupt_index_and_continues(start: Start) -> None:
     publish(node, "a", 200)
     to_disk(node, "a")
     flip_in_indexes(node, section=1)
-    answer = read(node, "a")
-    assert [message["offset"] for message in answer.json()["messages"]] == list(range(200))
-    assert not answer.json().get("gaps"), "the messages are whole, only the way to them was not"
+    response = read(node, "a")
+    assert [message["offset"] for message in response.json()["messages"]] == list(range(200))
+    assert not response.json().get("gaps"), "a corrupt index must not lose messages"
     assert metric(node, "sprawl_disk_indexes_rebuilt_total") >= 1
     assert node.stop() == 0
     node.start()

@@ -19,9 +19,9 @@ Start = Callable[..., NodeProcess]
 
 
 def ask(node: NodeProcess, path: str) -> Any:
-    answer = httpx.get(f"{node.url}{path}", timeout=WAIT_S)
-    assert answer.status_code == 200, answer.text
-    return answer.json()
+    response = httpx.get(f"{node.url}{path}", timeout=WAIT_S)
+    assert response.status_code == 200, response.text
+    return response.json()
 
 
 def post(node: NodeProcess, path: str, body: Mapping[str, object]) -> httpx.Response:
@@ -37,11 +37,11 @@ def publish_lines(node: NodeProcess, topic: str, messages: Sequence[Mapping[str,
     lines = "".join(json.dumps(message) + "\n" for message in messages)
     kind = {"Content-Type": "application/x-ndjson"}
     url = f"{node.url}/v1/topics/{topic}/messages"
-    answer = httpx.post(url, content=lines, headers=kind, timeout=WAIT_S)
-    assert answer.status_code == 200, answer.text
+    response = httpx.post(url, content=lines, headers=kind, timeout=WAIT_S)
+    assert response.status_code == 200, response.text
 
 
-def publish_apart(node: NodeProcess, topic: str, ttls_s: Sequence[int]) -> list[str]:
+def publish_separately(node: NodeProcess, topic: str, ttls_s: Sequence[int]) -> list[str]:
     """Publish one message per TTL in separate requests, and return their append times."""
     since = []
     for ttl_s in ttls_s:
@@ -64,8 +64,8 @@ def busy(node: NodeProcess, topic: str) -> Iterator[None]:
     def publish_on() -> None:
         with httpx.Client(timeout=WAIT_S) as client:
             while not done.is_set():
-                answer = client.post(f"{node.url}/v1/topics/{topic}/messages", content=b"x" * 100)
-                assert answer.status_code == 201, answer.text
+                response = client.post(f"{node.url}/v1/topics/{topic}/messages", content=b"x" * 100)
+                assert response.status_code == 201, response.text
                 sent.release()
 
     thread = threading.Thread(target=publish_on)
@@ -74,20 +74,20 @@ def busy(node: NodeProcess, topic: str) -> Iterator[None]:
         for _ in range(10):
             assert sent.acquire(timeout=WAIT_S), "nothing is published"
         yield
-        assert thread.is_alive(), "publishes went on all the time"
+        assert thread.is_alive(), "the publisher stopped early"
     finally:
         done.set()
         thread.join()
 
 
 def put(node: NodeProcess, topic: str, **config: object) -> None:
-    answer = httpx.put(f"{node.url}/v1/topics/{topic}", json=config, timeout=WAIT_S)
-    assert answer.status_code in (200, 201), answer.text
+    response = httpx.put(f"{node.url}/v1/topics/{topic}", json=config, timeout=WAIT_S)
+    assert response.status_code in (200, 201), response.text
 
 
 def to_disk(node: NodeProcess, topic: str) -> None:
-    answer = post(node, "/store/tiers", {"topic": topic, "tier": "disk"})
-    assert answer.json() == {"status": "success", "tier": "disk", "topic": topic}
+    response = post(node, "/store/tiers", {"topic": topic, "tier": "disk"})
+    assert response.json() == {"status": "success", "tier": "disk", "topic": topic}
 
 
 def read(node: NodeProcess, topic: str, start: str = "earliest") -> httpx.Response:
@@ -97,9 +97,9 @@ def read(node: NodeProcess, topic: str, start: str = "earliest") -> httpx.Respon
 
 
 def offsets(node: NodeProcess, topic: str) -> list[int]:
-    answer = read(node, topic)
-    assert answer.status_code == 200, answer.text
-    return [message["offset"] for message in answer.json()["messages"]]
+    response = read(node, topic)
+    assert response.status_code == 200, response.text
+    return [message["offset"] for message in response.json()["messages"]]
 
 
 def partition(node: NodeProcess, topic: str) -> dict[str, Any]:

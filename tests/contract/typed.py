@@ -32,11 +32,11 @@ T = TypeVar("T")
 
 ROOT = Path(__file__).resolve().parents[2]
 DEADLINE_S = 90
-"""For one command, on a machine that is busy with other tests."""
+"""Timeout for one command, with a margin for a busy machine."""
 
 _OURS = ("SPRAWL_", "MINIO_")
 _KEPT = "SPRAWL_BUILD_PROFILE"
-"""Variables of nodes are not inherited; the one of the build is, so that nothing is built anew."""
+"""Inherited, unlike the node's variables, to avoid a rebuild."""
 
 _FENCE = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 _CURL = re.compile(r"\bcurl\b|verify-tiering")
@@ -50,7 +50,7 @@ def blocks_of(markdown: str, language: str) -> list[str]:
     """Return the code blocks in one language. Raise ValueError for an unlabelled block."""
     blocks = _FENCE.findall(markdown)
     if any(not named for named, _ in blocks):
-        raise ValueError("a code block names no language, so nobody knows what runs it")
+        raise ValueError("code block has no language label")
     return [text for named, text in blocks if named == language]
 
 
@@ -82,15 +82,17 @@ class Result:
 class Running:
     """A command running in its own process group, with its output captured in two files."""
 
-    def __init__(self, command: str, place: "Place", environment: Mapping[str, str]) -> None:
+    def __init__(
+        self, command: str, workspace: "Workspace", environment: Mapping[str, str]
+    ) -> None:
         self.command = command
-        number = len(list(place.outputs.iterdir()))
-        self._files = [place.outputs / f"{number}.{name}" for name in ("stdout", "stderr")]
+        number = len(list(workspace.outputs.iterdir()))
+        self._files = [workspace.outputs / f"{number}.{name}" for name in ("stdout", "stderr")]
         with self._files[0].open("wb") as stdout, self._files[1].open("wb") as stderr:
             self._process = subprocess.Popen(
                 ["bash", "-c", command],
-                cwd=place.directory,
-                env={**place.environment, **environment},
+                cwd=workspace.directory,
+                env={**workspace.environment, **environment},
                 stdin=subprocess.DEVNULL,
                 stdout=stdout,
                 stderr=stderr,
@@ -125,7 +127,7 @@ class Running:
             if value := found():
                 return value
             if is_over:
-                pytest.fail(f"{self.command}: not seen, {what}, in: {self.shown()}")
+                pytest.fail(f"{self.command}: expected {what}, but the output was: {self.shown()}")
             time.sleep(0.02)
 
     def ended(self, seconds: float = DEADLINE_S) -> Result:
@@ -135,7 +137,7 @@ class Running:
         except subprocess.TimeoutExpired:
             shown = self.shown()
             self.close()
-            pytest.fail(f"{self.command} runs after {seconds} s: {shown}")
+            pytest.fail(f"{self.command} is still running after {seconds} s: {shown}")
         return Result(status, self.stdout, self.stderr)
 
     def interrupted(self) -> Result:
@@ -153,12 +155,14 @@ class Running:
 class Terminal(Running):
     """A command whose output is a terminal."""
 
-    def __init__(self, command: str, place: "Place", environment: Mapping[str, str]) -> None:
+    def __init__(
+        self, command: str, workspace: "Workspace", environment: Mapping[str, str]
+    ) -> None:
         self._reader, self._writer = pty.openpty()
         os.set_blocking(self._reader, False)
         self._read = b""
         self._is_closed = False
-        super().__init__(f"{command} >{os.ttyname(self._writer)} 2>&1", place, environment)
+        super().__init__(f"{command} >{os.ttyname(self._writer)} 2>&1", workspace, environment)
 
     def shown(self) -> str:
         """Return the output so far with normalized line endings."""
@@ -174,7 +178,7 @@ class Terminal(Running):
             os.close(self._writer)
 
 
-class Place:
+class Workspace:
     """A fresh working directory with ``scripts`` and links to ``sprawl`` and ``sprawlctl``."""
 
     def __init__(self, folder: Path, ports: Iterable[int], *, linked_in: str | None = None) -> None:
@@ -237,7 +241,7 @@ class Place:
             except httpx.TransportError:
                 return False
 
-        node.until(is_healthy, "the first answer of /health")
+        node.until(is_healthy, "/health responds")
         return node
 
     def url(self, port: int) -> str:

@@ -5,7 +5,7 @@ from typing import Any
 
 from tests.contract.outside.wire import Answer, Wire
 
-__all__ = ["Answer", "Wire", "chunked", "exchange", "json_of", "next_answer", "request"]
+__all__ = ["Answer", "Wire", "chunked", "exchange", "json_of", "next_response", "request"]
 
 
 def request(method: str, target: str, body: bytes = b"", **headers: str) -> bytes:
@@ -22,19 +22,19 @@ def chunked(*pieces: bytes) -> bytes:
     return b"".join(b"%x\r\n%s\r\n" % (len(piece), piece) for piece in pieces) + b"0\r\n\r\n"
 
 
-def json_of(answer: Answer) -> Any:
+def json_of(response: Answer) -> Any:
     """Decode a response body as JSON."""
-    return json.loads(answer.body)
+    return json.loads(response.body)
 
 
-def next_answer(wire: Wire, *, has_body: bool = True) -> Answer:
+def next_response(wire: Wire, *, has_body: bool = True) -> Answer:
     """Return the next response. Fail if the node closed the connection."""
-    answer = wire.answer(has_body=has_body)
-    assert answer is not None, "the node closed without an answer"
-    return answer
+    response = wire.answer(has_body=has_body)
+    assert response is not None, "the node closed the connection without a response"
+    return response
 
 
 def exchange(wire: Wire, data: bytes) -> Answer:
     """Send one request and return its response."""
-    assert wire.send(data), "the node closed before it took the request"
-    return next_answer(wire, has_body=not data.startswith(b"HEAD "))
+    assert wire.send(data), "the node closed the connection before reading the request"
+    return next_response(wire, has_body=not data.startswith(b"HEAD "))

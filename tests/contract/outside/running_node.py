@@ -18,7 +18,7 @@ from urllib.request import Request, urlopen
 from tests.ports import free_ports
 
 START_S_MAX: Final = 60
-"""Seconds a node may take to its first answer on a machine that is busy with tests."""
+"""Startup timeout, with a margin for a busy machine."""
 
 
 def until(holds: Callable[[], object], what: str, timeout_s: float = 60) -> None:
@@ -62,14 +62,14 @@ class RunningNode:
                 stderr=log,
             )
         try:
-            until(self._answers, "first answer of /health", START_S_MAX)
+            until(self._responds, "/health responds", START_S_MAX)
         except BaseException:
             self.close()
             raise
         return self
 
-    def _answers(self) -> bool:
-        assert self.process.poll() is None, f"the node ended at once: {self.log}"
+    def _responds(self) -> bool:
+        assert self.process.poll() is None, f"the node exited during startup: {self.log}"
         try:
             self.get("/health")
         except OSError:
@@ -100,14 +100,14 @@ class RunningNode:
 
     def get(self, path: str) -> Any:
         """Send a GET to the HTTP port and return the JSON response."""
-        with urlopen(self.url + path, timeout=60) as answer:
-            return json.load(answer)
+        with urlopen(self.url + path, timeout=60) as response:
+            return json.load(response)
 
     def post(self, path: str, body: bytes, content_type: str = "text/plain") -> Any:
         """Send a POST to the HTTP port and return the JSON response."""
         request = Request(self.url + path, body, {"Content-Type": content_type})
-        with urlopen(request, timeout=60) as answer:
-            return json.load(answer)
+        with urlopen(request, timeout=60) as response:
+            return json.load(response)
 
     def fill(self, topic: str, count: int, payload: str = "x") -> None:
         """Publish ``count`` messages, each containing ``payload`` and its index."""
@@ -115,11 +115,11 @@ class RunningNode:
             numbers = range(first, min(first + 5_000, count))
             messages = [{"payload": f"{payload}{n}"} for n in numbers]
             body = json.dumps({"messages": messages}).encode()
-            answer = self.post(
+            response = self.post(
                 f"/v1/topics/{topic}/messages", body, "application/vnd.sprawl.messages+json"
             )
-            refused = [result for result in answer["results"] if "offset" not in result]
-            assert not refused, refused[0]
+            rejected = [result for result in response["results"] if "offset" not in result]
+            assert not rejected, rejected[0]
 
     def stored(self) -> int:
         """Return the number of messages stored since startup."""
@@ -129,7 +129,7 @@ class RunningNode:
     def stop(self, timeout_s: float = 60) -> int:
         """Send SIGTERM and return the exit status. Fail after ``timeout_s``."""
         self.process.send_signal(signal.SIGTERM)
-        until(lambda: self.process.poll() is not None, "end after SIGTERM", timeout_s)
+        until(lambda: self.process.poll() is not None, "exit after SIGTERM", timeout_s)
         return self.process.wait()
 
     def kill(self) -> None:

@@ -10,7 +10,7 @@ DOCUMENTED = {
     503: {"busy", "draining", "disk_behind"},
     507: {"storage_full"},
 }
-"""Statuses from 500 that are refusals, and the codes they may have."""
+"""Documented 5xx statuses and their allowed error codes."""
 
 
 @schemathesis.check

@@ -160,7 +160,7 @@ def test_event_source_resumes_after_disconnect(browser: "Chrome", node: RunningN
         until(lambda: len(seen_by(browser)) == 20, "the first 20 events")
         relay.drop()
         node.fill("again", 20, "y")
-        until(lambda: len(seen_by(browser)) >= 40, "the events after the break")
+        until(lambda: len(seen_by(browser)) >= 40, "the events after the disconnect")
         assert seen_by(browser) == [f"x{n}" for n in range(20)] + [f"y{n}" for n in range(20)]
         opened, failed = browser.execute_script("return [window.opened, window.failed]")
         assert opened == 2
@@ -216,11 +216,11 @@ def test_a_page_consumes_a_subscription_across_a_crash_of_its_node(
     browser.get(f"{node.url}/openapi.json")
     browser.execute_script(page, "work", 10)
     until(lambda: len(of_page(browser, "given")) == count, f"the first {count} messages", 120)
-    until(lambda: of_page(browser, "told") == ["ok"] * 10, "the answers to 10 acks", 120)
+    until(lambda: of_page(browser, "told") == ["ok"] * 10, "responses to 10 acks", 120)
     node.kill()
     browser.execute_script("given.length = told.length = 0; mayAck = 1000")
     node.start()
-    until(lambda: len(of_page(browser, "told")) >= 20, "the answers to the other 20", 120)
+    until(lambda: len(of_page(browser, "told")) >= 20, "responses to the other 20 acks", 120)
     assert of_page(browser, "given") == [f"{n}" for n in range(10, 30)]
     assert of_page(browser, "told") == ["ok"] * 20
     assert of_page(browser, "opened") == 2

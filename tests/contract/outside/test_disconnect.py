@@ -28,11 +28,11 @@ def connections(node: RunningNode) -> int:
     """Return the node's open connection count, including this request's connection."""
     with Wire(node.port) as wire:
         wire.send(b"GET /metrics HTTP/1.1\r\nHost: n\r\nAccept: text/plain\r\n\r\n")
-        answer = wire.answer()
-    assert answer is not None
+        response = wire.answer()
+    assert response is not None
     (line,) = [
         line
-        for line in answer.body.decode().splitlines()
+        for line in response.body.decode().splitlines()
         if line.startswith("sprawl_connections") and not line.startswith("#")
     ]
     return int(float(line.rsplit(" ", 1)[1]))
@@ -55,7 +55,7 @@ def test_disconnect_at_any_byte_leaks_no_connection(node: RunningNode, reset: bo
                 wire.socket.settimeout(0.02)
                 with contextlib.suppress(TimeoutError):
                     wire.exactly(choice.randint(1, 20_000))
-    until(lambda: connections(node) <= 1, "end of all connections")
+    until(lambda: connections(node) <= 1, "all connections close")
     assert node.get("/v1/topics/t/messages?limit=1")["messages"]
 
 
@@ -67,7 +67,7 @@ def test_long_poll_ends_on_disconnect(node: RunningNode) -> None:
     until(lambda: connections(node) >= 51, "50 open polls")
     for wire in wires:
         wire.close()
-    until(lambda: connections(node) <= 1, "end of the polls, before their 30 s", 25)
+    until(lambda: connections(node) <= 1, "polls close before their 30 s timeout", 25)
 
 
 def test_long_poll_returns_immediately_on_half_close(node: RunningNode) -> None:
@@ -75,10 +75,10 @@ def test_long_poll_returns_immediately_on_half_close(node: RunningNode) -> None:
     with Wire(node.port) as wire:
         wire.send(WAIT)
         until(lambda: connections(node) >= 2, "the open poll")
-        wire.end_of_sending()
-        answer = wire.answer()
-        assert answer is not None and answer.status == 200
-        assert b'"up_to_date":true' in answer.body
+        wire.half_close()
+        response = wire.answer()
+        assert response is not None and response.status == 200
+        assert b'"up_to_date":true' in response.body
         assert wire.rest() == b""
 
 
@@ -99,7 +99,7 @@ def open_everything(node: RunningNode, stack: contextlib.ExitStack) -> dict[str,
     for name in ("kept alive", "half behind whole"):
         assert wires[name].answer() is not None
     assert wires["stream"].until(b"\n\n")
-    until(lambda: connections(node) == len(kinds) + 1, "all of them open")
+    until(lambda: connections(node) == len(kinds) + 1, "all connections are open")
     return wires
 
 
@@ -122,7 +122,7 @@ def test_shutdown_completes_pending_and_partial_requests_within_drain_timeout(
         assert late is not None and late.status in (201, 503)
         assert wires["half body"].rest() == b""
         # The two requests with incomplete headers delay shutdown only until the drain timeout.
-        until(lambda: node.process.poll() is not None, "end after the drain time")
+        until(lambda: node.process.poll() is not None, "exit after the drain timeout")
         # The request timeout, which expires later, would have produced a 408.
         assert wires["half head"].rest() == wires["half behind whole"].rest() == b""
     assert node.process.returncode == 0
@@ -136,13 +136,13 @@ def test_shutdown_without_partial_requests_skips_drain_timeout(start_node: Start
         for data in (b"", STREAM, WAIT, STREAM, WAIT, HALF_BODY):
             wire = stack.enter_context(Wire(node.port))
             wire.send(data)
-        until(lambda: connections(node) == 7, "all of them open")
+        until(lambda: connections(node) == 7, "all connections are open")
         node.process.send_signal(signal.SIGTERM)
         until(lambda: "draining" in node.log, "the drain")
         wire.send(b"body!")
-        answer = wire.answer()
-        assert answer is not None and answer.status in (201, 503)
-        until(lambda: node.process.poll() is not None, "end long before the drain time", 90)
+        response = wire.answer()
+        assert response is not None and response.status in (201, 503)
+        until(lambda: node.process.poll() is not None, "exit well before the drain timeout", 90)
     assert node.process.returncode == 0
 
 
@@ -151,8 +151,8 @@ def test_shutdown_sends_websocket_close_frame(start_node: StartNode) -> None:
     node.fill("t", 1)
     with Wire(node.port) as wire:
         wire.send(SOCKET)
-        answer = wire.answer(has_body=False)
-        assert answer is not None and answer.status == 101
+        response = wire.answer(has_body=False)
+        assert response is not None and response.status == 101
         node.process.send_signal(signal.SIGTERM)
         opcode, length = wire.exactly(2)
         code = int.from_bytes(wire.exactly(length)[:2])
@@ -160,7 +160,7 @@ def test_shutdown_sends_websocket_close_frame(start_node: StartNode) -> None:
         # The client's half of the closing handshake, masked with zeros.
         wire.send(bytes([0x88, 0x82, 0, 0, 0, 0]) + (1001).to_bytes(2))
         assert wire.rest() == b""
-    until(lambda: node.process.poll() is not None, "end after the farewell")
+    until(lambda: node.process.poll() is not None, "exit after the closing handshake")
     assert node.process.returncode == 0
 
 
@@ -174,14 +174,14 @@ def test_publish_outcomes_are_definite_during_shutdown(start_node: StartNode) ->
                 node.process.send_signal(signal.SIGTERM)
             if not wire.send(PUBLISH):
                 break
-            answer = wire.answer()
-            if answer is None:
+            response = wire.answer()
+            if response is None:
                 break
-            statuses.append(answer.status)
+            statuses.append(response.status)
         assert set(statuses) <= {201, 503}
         assert statuses == sorted(statuses)
         assert len(statuses) >= 500
-    until(lambda: node.process.poll() is not None, "end of the node")
+    until(lambda: node.process.poll() is not None, "the node exits")
     assert node.process.returncode == 0
 
 

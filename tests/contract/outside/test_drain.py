@@ -42,16 +42,20 @@ def test_a_publish_that_completes_while_the_node_drains_is_503(
     with Wire(node.port) as wire:
         # The request has started, so its connection is not idle.
         assert wire.send(whole[:-3])
-        until(lambda: node.get("/metrics"), "the begun request lies in the node")
+        until(lambda: node.get("/metrics"), "the node has read the partial request")
         node.process.send_signal(signal.SIGTERM)
         until(lambda: is_closed(node.port), "nothing new is accepted")
         assert wire.send(whole[-3:])
-        answer = wire.answer()
-        assert answer is not None
-        assert (answer.status, answer.headers.get("retry-after")) == (503, "1"), answer
-        told = json_of(answer)
-        assert (told["code"], told["retryable"], told["outcome"]) == ("draining", True, "none")
-    until(lambda: node.process.poll() is not None, "the end")
+        response = wire.answer()
+        assert response is not None
+        assert (response.status, response.headers.get("retry-after")) == (503, "1"), response
+        problem = json_of(response)
+        assert (problem["code"], problem["retryable"], problem["outcome"]) == (
+            "draining",
+            True,
+            "none",
+        )
+    until(lambda: node.process.poll() is not None, "the node exits")
     assert node.process.returncode == 0
 
 
@@ -60,13 +64,13 @@ def test_health_port_responds_until_exit(start_node: StartNode) -> None:
     assert health(node, "/ready") == 200
     with Wire(node.port) as wire:
         assert wire.send(request("POST", "/v1/topics/t/messages", b"payload")[:-3])
-        until(lambda: node.get("/metrics"), "the begun request lies in the node")
+        until(lambda: node.get("/metrics"), "the node has read the partial request")
         node.process.send_signal(signal.SIGTERM)
         until(lambda: health(node, "/ready") == 503, "draining")
         for _ in range(5):
             assert (health(node, "/ready"), health(node, "/health")) == (503, 200)
         assert node.process.poll() is None
-    until(lambda: node.process.poll() is not None, "the end")
+    until(lambda: node.process.poll() is not None, "the node exits")
     assert node.process.returncode == 0
     with pytest.raises(ConnectionRefusedError):
         health(node, "/health")

@@ -23,12 +23,11 @@ from tests.contract.outside.wire import Wire
 
 MIB = 1024 * 1024
 STALLED_BYTES_MAX = MIB
-"""The bound per stalled client."""
+"""Memory limit per stalled client."""
 SLACK_BYTES = 24 * MIB
-"""What the allocator and the collector may hold besides, whatever the number of clients. Unbounded, each of these tests
-costs hundreds."""
+"""Fixed allowance for allocator and GC overhead. Unbounded buffers would use hundreds of MiB."""
 TINY = 4096
-"""Receive buffer of a client that does not read: the kernel takes little of the answers."""
+"""Receive buffer size of a stalled client, so that the kernel buffers little response data."""
 
 
 def get(target: str, *fields: str) -> bytes:
@@ -129,23 +128,23 @@ def test_large_unread_responses_share_one_budget(node: RunningNode, topic: str) 
         check_growth(node, before, UNSENT_BYTES_MAX + 3 * FETCH_BYTES_MAX)
         with Wire(node.port) as other:
             other.send(get(small))
-            refused = other.answer()
-            assert refused is not None and refused.status == 503, refused
-            assert refused.headers["retry-after"] == "1"
+            rejected = other.answer()
+            assert rejected is not None and rejected.status == 503, rejected
+            assert rejected.headers["retry-after"] == "1"
             other.send(
                 get("/v1/topics/flood/messages", "Content-Length: 0").replace(b"GET", b"POST", 1)
             )
             published = other.answer()
             assert published is not None and published.status == 201
         # Clients that read nothing are disconnected, which frees the budget.
-        until(lambda: _is_read(node, small), "room for answers")
+        until(lambda: _is_read(node, small), "capacity for responses")
 
 
 def _is_read(node: RunningNode, target: str) -> bool:
     with Wire(node.port) as wire:
         wire.send(get(target))
-        answer = wire.answer()
-        return answer is not None and answer.status == 200
+        response = wire.answer()
+        return response is not None and response.status == 200
 
 
 def test_stalled_client_resumes_and_gets_every_response(node: RunningNode, topic: str) -> None:
@@ -157,9 +156,9 @@ def test_stalled_client_resumes_and_gets_every_response(node: RunningNode, topic
         rest = threading.Thread(target=wire.send, args=(data[sent:],))
         rest.start()
         for _ in range(count):
-            answer = wire.answer()
-            assert answer is not None and answer.status == 200
-            assert answer.body.count(b'"offset"') == 5
+            response = wire.answer()
+            assert response is not None and response.status == 200
+            assert response.body.count(b'"offset"') == 5
         rest.join()
 
 
@@ -172,11 +171,11 @@ def test_input_pipelined_behind_a_long_poll_is_bounded(node: RunningNode) -> Non
         assert taken < 32 * MIB
         check_growth(node, before, STALLED_BYTES_MAX)
         node.fill("quiet", 1)
-        answer = wire.answer()
-        assert answer is not None
-        assert len(json.loads(answer.body)["messages"]) == 1
-        answer = wire.answer()
-        assert answer is not None and answer.status == 200
+        response = wire.answer()
+        assert response is not None
+        assert len(json.loads(response.body)["messages"]) == 1
+        response = wire.answer()
+        assert response is not None and response.status == 200
 
 
 def test_unread_ndjson_errors_use_bounded_memory(
@@ -215,26 +214,26 @@ def test_incomplete_bodies_share_one_budget(node: RunningNode, kind: str) -> Non
         settle(node)
         # A growing body may briefly need twice its size during reallocation.
         assert node.rss_bytes - before < (2 * 64 + 16) * MIB
-        refused = sum(_was_refused(wire) for wire in wires)
-        assert refused >= 5
+        rejected = sum(_was_rejected(wire) for wire in wires)
+        assert rejected >= 5
         # The other requests keep their reservations and complete with their last byte.
-        assert refused < clients
+        assert rejected < clients
     # The budget is fully released, so a maximum-size payload is accepted again.
-    until(lambda: _takes_a_large_payload(node), "room for a payload of 10 MiB")
+    until(lambda: _takes_a_large_payload(node), "capacity for a 10 MiB payload")
 
 
-def _was_refused(wire: Wire) -> bool:
+def _was_rejected(wire: Wire) -> bool:
     """Return True if the node closed the connection. Any error must be for lack of capacity."""
     wire.socket.settimeout(0.2)
-    said = bytearray()
+    received = bytearray()
     try:
         while piece := wire.socket.recv(65536):
-            said += piece
+            received += piece
     except TimeoutError:
         return False
     except ConnectionResetError:
         return True  # data sent after the rejection reset the connection
-    assert b'"code":"too_many_requests"' in said
+    assert b'"code":"too_many_requests"' in received
     return True
 
 
@@ -248,9 +247,9 @@ def test_fragmented_one_mebibyte_line_is_stored(node: RunningNode) -> None:
         for _ in range(2):
             for at in range(0, len(line), 50_000):
                 wire.send(line[at : at + 50_000])
-        answer = wire.answer()
-    assert answer is not None and answer.status == 200
-    assert [json.loads(each)["offset"] for each in answer.body.splitlines()] == [0, 1]
+        response = wire.answer()
+    assert response is not None and response.status == 200
+    assert [json.loads(each)["offset"] for each in response.body.splitlines()] == [0, 1]
 
 
 def _takes_a_large_payload(node: RunningNode) -> bool:
@@ -259,8 +258,8 @@ def _takes_a_large_payload(node: RunningNode) -> bool:
             b"POST /v1/topics/bodies/messages HTTP/1.1\r\nHost: node\r\n"
             b"Content-Length: 10485760\r\n\r\n" + b"z" * 10 * MIB
         )
-        answer = wire.answer()
-        return answer is not None and answer.status == 201
+        response = wire.answer()
+        return response is not None and response.status == 201
 
 
 def test_connections_per_address_are_limited_to_two_thousand(node: RunningNode) -> None:
@@ -271,24 +270,24 @@ def test_connections_per_address_are_limited_to_two_thousand(node: RunningNode) 
             wires = [stack.enter_context(Wire(node.port)) for _ in range(2_000)]
             over = stack.enter_context(Wire(node.port))
             over.send(get("/health"))
-            answer = over.answer()
-            assert answer is not None and answer.status == 503
-            assert answer.headers["retry-after"] == "1"
-            assert json.loads(answer.body)["code"] == "busy"
+            response = over.answer()
+            assert response is not None and response.status == 503
+            assert response.headers["retry-after"] == "1"
+            assert json.loads(response.body)["code"] == "busy"
             assert over.rest() == b""
             wires[0].send(get("/health"))
-            answer = wires[0].answer()
-            assert answer is not None and answer.status == 200
+            response = wires[0].answer()
+            assert response is not None and response.status == 200
     finally:
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
-    until(lambda: _is_admitted(node), "room for a connection after the others closed")
+    until(lambda: _is_admitted(node), "a connection is accepted after the others close")
 
 
 def _is_admitted(node: RunningNode) -> bool:
     with Wire(node.port) as wire:
         wire.send(get("/health"))
-        answer = wire.answer()
-        return answer is not None and answer.status == 200
+        response = wire.answer()
+        return response is not None and response.status == 200
 
 
 def event_offsets(node: RunningNode, topic: str, count: int) -> Iterator[int]:
@@ -370,8 +369,8 @@ def test_stalled_websockets_with_credit_use_bounded_memory(node: RunningNode, to
         for _ in range(10):
             wire = stack.enter_context(Wire(node.port, receive_bytes=TINY))
             wire.send(handshake)
-            answer = wire.answer(has_body=False)
-            assert answer is not None and answer.status == 101
+            response = wire.answer(has_body=False)
+            assert response is not None and response.status == 101
             wire.send(frame)
             assert send_until_stalled(wire, ping * 100_000, quiet_s=0.2) < 10 * MIB
         check_growth(node, before, 10 * STALLED_BYTES_MAX)

@@ -19,11 +19,11 @@ READ = b"GET /v1/topics/t HTTP/1.1\r\nHost: node\r\n\r\n"
 Full = tuple[RunningNode, Wire]
 
 
-def answer_to(wire: Wire, request: bytes) -> Answer:
+def response_to(wire: Wire, request: bytes) -> Answer:
     wire.send(request)
-    answer = wire.answer()
-    assert answer is not None
-    return answer
+    response = wire.answer()
+    assert response is not None
+    return response
 
 
 @pytest.fixture(params=["SPRAWL_CONNECTIONS_MAX", "SPRAWL_CONNECTIONS_PER_ADDRESS_MAX"])
@@ -35,9 +35,9 @@ def full(request: pytest.FixtureRequest, start_node: StartNode) -> Iterator[Full
 
         def is_admitted() -> bool:
             tried.append(stack.enter_context(Wire(node.port)))
-            return answer_to(tried[-1], READ).status == 404
+            return response_to(tried[-1], READ).status == 404
 
-        until(is_admitted, "the connection that waited for the start is gone")
+        until(is_admitted, "the startup probe's connection is closed")
         yield node, tried[-1]
     assert " ERROR " not in node.log, node.log
 
@@ -45,10 +45,10 @@ def full(request: pytest.FixtureRequest, start_node: StartNode) -> Iterator[Full
 def test_probe_gets_only_the_status(full: Full) -> None:
     node, admitted = full
     with Wire(node.port) as probe:
-        answer = answer_to(probe, PROBE + PUBLISH)
+        response = response_to(probe, PROBE + PUBLISH)
         assert probe.rest() == b""
-    assert (answer.status, answer.body) == (200, answer_to(admitted, PROBE).body)
-    assert answer_to(admitted, READ).status == 404
+    assert (response.status, response.body) == (200, response_to(admitted, PROBE).body)
+    assert response_to(admitted, READ).status == 404
 
 
 def test_other_requests_are_rejected(full: Full) -> None:
@@ -65,7 +65,7 @@ def test_idle_connections_do_not_block_probes(full: Full) -> None:
     with ExitStack() as stack:
         silent = [stack.enter_context(Wire(node.port)) for _ in range(3 * RESERVE_CONNECTIONS_MAX)]
         probe = stack.enter_context(Wire(node.port))
-        assert answer_to(probe, PROBE).status == 200
+        assert response_to(probe, PROBE).status == 200
         # The oldest connections were evicted before their timeout.
         for wire in silent[:-RESERVE_CONNECTIONS_MAX]:
             wire.socket.setblocking(False)

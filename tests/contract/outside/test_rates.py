@@ -34,8 +34,8 @@ def post(
     )
     try:
         connection.request("POST", path, body, headers)
-        answer = connection.getresponse()
-        return answer.status, answer.headers, json.loads(answer.read())
+        response = connection.getresponse()
+        return response.status, response.headers, json.loads(response.read())
     finally:
         connection.close()
 

@@ -18,8 +18,8 @@ from tests.contract.outside.wire import Wire
 
 CLIENTS = int(os.environ.get("SPRAWL_TEST_SLOW_CLIENTS", "200"))
 CLOSED_S_MAX = 60
-"""The node gives them 15 s; the rest is for a machine that is busy with tests."""
-DROP_EVERY_S = 1.0
+"""The node's 15 s timeout plus a margin for a busy machine."""
+TRICKLE_INTERVAL_S = 1.0
 HEAD = b"GET /v1/topics/t/messages HTTP/1.1\r\nHost: node\r\nX-Slow: " + b"x" * 1000
 BODY = (
     b"POST /v1/topics/t/messages HTTP/1.1\r\nHost: node\r\nContent-Length: 100000\r\n\r\n"
@@ -31,7 +31,7 @@ READ = (
 )
 
 
-class Slow:
+class SlowClient:
     """A client that sends or reads one byte at a time and records how it was disconnected."""
 
     def __init__(self, wire: Wire, first: bytes, drops: bytes) -> None:
@@ -40,7 +40,7 @@ class Slow:
         self.is_open = self.sends = bool(drops)
         assert wire.send(first)
 
-    def drop(self) -> None:
+    def trickle(self) -> None:
         """Transfer one more byte."""
         try:
             if not self.sends:
@@ -50,7 +50,7 @@ class Slow:
         except (ConnectionResetError, BrokenPipeError):
             self.is_open = False
 
-    def look(self) -> None:
+    def check_closed(self) -> None:
         """Check for a final response or EOF."""
         try:
             self.is_open = bool(self.socket.recv(4096))
@@ -60,16 +60,16 @@ class Slow:
 
 def connections(node: RunningNode) -> int:
     """Return the node's open connection count, including this request's connection."""
-    with urlopen(f"http://127.0.0.1:{node.health_port}/metrics", timeout=60) as answer:
-        return int(answer.read().split(b"\nsprawl_connections ")[1].split()[0])
+    with urlopen(f"http://127.0.0.1:{node.health_port}/metrics", timeout=60) as response:
+        return int(response.read().split(b"\nsprawl_connections ")[1].split()[0])
 
 
 def publish_s(wire: Wire) -> float:
     """Return a healthy client's publish latency in seconds."""
     started = time.perf_counter()
     wire.send(b"POST /v1/topics/t/messages HTTP/1.1\r\nHost: node\r\nContent-Length: 1\r\n\r\nx")
-    answer = wire.answer()
-    assert answer is not None and answer.status == 201
+    response = wire.answer()
+    assert response is not None and response.status == 201
     return time.perf_counter() - started
 
 
@@ -88,26 +88,26 @@ def test_slow_clients_time_out_without_affecting_others(start_node: StartNode) -
         for number in range(CLIENTS):
             wire = stack.enter_context(Wire(node.port, receive_bytes=4096))
             first, drops = ((HEAD, b"x" * 99), (BODY, b"x" * 99), (READ, b""))[number % 3]
-            slow.append(Slow(wire, first, drops))
+            slow.append(SlowClient(wire, first, drops))
         deadline = time.monotonic() + CLOSED_S_MAX
         waits, next_drop, last_s = [], 0.0, 0.0
         # Buffered data hides EOF from a slow reader, so also check the node's count.
         while (open_ := [each for each in slow if each.is_open]) or connections(node) > 2:
-            assert time.monotonic() < deadline, f"{connections(node)} clients are still there"
+            assert time.monotonic() < deadline, f"{connections(node)} clients are still connected"
             waits.append(publish_s(well))
             if time.monotonic() >= next_drop:
-                next_drop = time.monotonic() + DROP_EVERY_S
+                next_drop = time.monotonic() + TRICKLE_INTERVAL_S
                 for client in slow:
-                    client.drop()
+                    client.trickle()
             poll = select.poll()
             by_number = {client.socket.fileno(): client for client in open_}
             for descriptor in by_number:
                 poll.register(descriptor, select.POLLIN)
             for descriptor, _ in poll.poll(20):
-                by_number[descriptor].look()
+                by_number[descriptor].check_closed()
             last_s = time.monotonic() - started
-        assert last_s > BODY_IDLE_TIMEOUT_S - 2, "they were slow, and given their time"
-        assert max(waits) < HEAD_TIMEOUT_S, "who is well waits for none of them"
+        assert last_s > BODY_IDLE_TIMEOUT_S - 2, "slow clients were closed before their timeout"
+        assert max(waits) < HEAD_TIMEOUT_S, "slow clients delayed a healthy client"
 
 
 def test_pipelined_body_gets_its_own_timeout(start_node: StartNode) -> None:

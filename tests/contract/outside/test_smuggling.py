@@ -158,11 +158,11 @@ def test_ambiguous_request_is_rejected_and_connection_closed(node: RunningNode, 
     stored = node.stored()
     with Wire(node.port) as wire:
         wire.send(SMUGGLING[name] + PUBLISH)
-        answer = wire.answer()
-        assert answer is not None
-        assert answer.status in REFUSED, answer
-        assert answer.headers["connection"] == "close"
-        assert json.loads(answer.body)["outcome"] == "none"
+        response = wire.answer()
+        assert response is not None
+        assert response.status in REFUSED, response
+        assert response.headers["connection"] == "close"
+        assert json.loads(response.body)["outcome"] == "none"
         assert wire.rest() == b""
     assert node.stored() == stored
 
@@ -189,7 +189,7 @@ def test_valid_equivalents_are_stored(node: RunningNode) -> None:
     with Wire(node.port) as wire:
         wire.send(b"".join(sound))
         answers = [wire.answer() for _ in sound]
-    assert [answer.status for answer in answers if answer] == [201] * len(sound)
+    assert [response.status for response in answers if response] == [201] * len(sound)
     assert node.stored() == stored + len(sound)
 
 
@@ -214,13 +214,13 @@ def test_header_flood_returns_431_with_bounded_memory(
         for first in range(0, count, 100):
             if not wire.send(b"".join(piece % n for n in range(first, first + 100))):
                 break
-        answer = wire.answer()
-        assert answer is None or answer.status == 431
+        response = wire.answer()
+        assert response is None or response.status == 431
         wire.rest()
     with Wire(node.port) as wire:
         wire.send(b"GET /health HTTP/1.1\r\nHost: node\r\n" + b"X: a\r\n" * 101 + b"\r\n")
-        answer = wire.answer()
-        assert answer is not None and answer.status == 431
+        response = wire.answer()
+        assert response is not None and response.status == 431
     grows_at_most(node, before, 2 * MIB)
 
 
@@ -251,7 +251,7 @@ def test_ten_thousand_pipelined_responses_keep_order(node: RunningNode) -> None:
                 sent += wire.socket.send(data[sent : sent + 65536])
             if readable:
                 piece = wire.socket.recv(1 << 20)
-                assert piece, "the node closed a connection of sound requests"
+                assert piece, "the node closed a connection with valid requests"
                 received += piece
     statuses = [int(s) for s in re.findall(rb"HTTP/1.1 (\d+) ", received)]
     assert statuses == [(201, 200, 404, 400)[n % 4] for n in range(count)]
@@ -269,13 +269,13 @@ def test_truncated_request_stores_and_leaks_nothing(node: RunningNode) -> None:
     for cut in range(1, len(PUBLISH), 7):
         with Wire(node.port) as wire:
             wire.send(PUBLISH[:cut])
-            wire.end_of_sending()
-            answer = wire.rest()
-            assert answer == b"" or answer.startswith(b"HTTP/1.1 400 ")
+            wire.half_close()
+            response = wire.rest()
+            assert response == b"" or response.startswith(b"HTTP/1.1 400 ")
     body = chunked(b"5\r\nhello\r\n0\r\n")
     with Wire(node.port) as wire:
         wire.send(body)
-        wire.end_of_sending()
+        wire.half_close()
         wire.rest()
     assert node.stored() == stored
 
@@ -285,7 +285,7 @@ def test_half_closed_client_gets_responses_then_eof(node: RunningNode, path: str
     node.fill("smuggled", 1)
     with Wire(node.port) as wire:
         wire.send((f"GET {path} HTTP/1.1\r\nHost: node\r\n\r\n" * 3).encode())
-        wire.end_of_sending()
+        wire.half_close()
         assert wire.rest().count(b"HTTP/1.1 200 OK\r\n") == 3
 
 
@@ -329,7 +329,7 @@ def test_request_timeout_returns_408_and_closes(node: RunningNode) -> None:
                 if not piece:
                     del waiting[each]
         assert not waiting, f"still open after 60 s: {sorted(waiting.values())}"
-        answer = trickle.answer()
+        response = trickle.answer()
     finally:
         for wire in [*wires.values(), trickle]:
             wire.close()
@@ -337,6 +337,6 @@ def test_request_timeout_returns_408_and_closes(node: RunningNode) -> None:
         last = data[data.rfind(b"HTTP/1.1 ") :]
         assert last.startswith(b"HTTP/1.1 408 "), (name, data)
         assert b"Connection: close\r\n" in last
-    assert answer is not None and answer.status == 408
-    assert max(healthy) < HEAD_TIMEOUT_S, "who is well waits for none of them"
+    assert response is not None and response.status == 408
+    assert max(healthy) < HEAD_TIMEOUT_S, "slow clients delayed a healthy client"
     assert node.stored() == stored + 2

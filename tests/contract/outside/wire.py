@@ -54,7 +54,7 @@ class Wire:
             return False
         return True
 
-    def end_of_sending(self) -> None:
+    def half_close(self) -> None:
         """Half-close the connection."""
         try:
             self.socket.shutdown(socket.SHUT_WR)
@@ -93,7 +93,7 @@ class Wire:
         head = self.until(b"\r\n\r\n")
         if not head:
             return None
-        assert head.endswith(b"\r\n\r\n"), f"cut head {head[:200]!r}"
+        assert head.endswith(b"\r\n\r\n"), f"truncated headers {head[:200]!r}"
         line, *lines = head[:-4].decode("latin-1").split("\r\n")
         version, status, _ = line.split(" ", 2)
         assert version == "HTTP/1.1", line
@@ -119,5 +119,5 @@ class Wire:
     def exactly(self, count: int) -> bytes:
         """Read exactly ``count`` bytes."""
         while len(self._held) < count:
-            assert self._more(), f"cut body: {len(self._held)} of {count} bytes"
+            assert self._more(), f"truncated body: {len(self._held)} of {count} bytes"
         return self._take(count)

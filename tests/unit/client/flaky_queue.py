@@ -16,12 +16,12 @@ CONFIG = {
 
 
 class FlakyQueue:
-    """A fake queue. ``said`` records each settle or extend request as (verb, offsets, fields)."""
+    """A fake queue. ``settlements`` records each settle or extend request as (verb, offsets, fields)."""
 
     def __init__(self, topic_id: str) -> None:
         self.config: dict[str, Any] | None = None
         self.script: defaultdict[str, deque[Any]] = defaultdict(deque)
-        self.said: list[tuple[str, list[int], dict[str, Any]]] = []
+        self.settlements: list[tuple[str, list[int], dict[str, Any]]] = []
         self.done: list[int] = []
         self.pulled: list[int] = []
         self._topic_id = topic_id
@@ -29,25 +29,25 @@ class FlakyQueue:
         self._ready: deque[int] = deque()
         self._attempts: defaultdict[int, int] = defaultdict(int)
         self._in_flight: dict[str, int] = {}
-        self._news = asyncio.Condition()
+        self._changed = asyncio.Condition()
 
     async def add(self, count: int) -> None:
         """Publish messages."""
         self._ready.extend(range(self._count, self._count + count))
         self._count += count
-        await self._tell()
+        await self._notify()
 
     async def end_leases(self, *, gives_again: bool) -> None:
         """Expire all leases, making their messages ready or leased to another consumer."""
         if gives_again:
             self._ready.extend(self._in_flight.values())
         self._in_flight.clear()
-        await self._tell()
+        await self._notify()
 
     async def until(self, is_so: Callable[[], bool]) -> None:
         """Wait until a request makes the condition true."""
-        async with self._news:
-            await self._news.wait_for(is_so)
+        async with self._changed:
+            await self._changed.wait_for(is_so)
 
     async def work(
         self, method: str, verb: str, members: dict[str, Any], is_gone: Callable[[], bool]
@@ -63,7 +63,7 @@ class FlakyQueue:
         if verb == "pull":
             return {"messages": await self._pull(members["max"], members["wait_s"], is_gone)}
         if verb:
-            return {"results": await self._judge(verb, **members)}
+            return {"results": await self._settle(verb, **members)}
         standing = {
             "paused": False,
             "backlog": 0,
@@ -78,7 +78,7 @@ class FlakyQueue:
         self, count: int, wait_s: float, is_gone: Callable[[], bool]
     ) -> list[dict[str, Any]]:
         self.pulled.append(count)
-        await self._tell()
+        await self._notify()
         if wait_s:
             await self.until(lambda: bool(self._ready) or self.config is None)
         given: list[dict[str, Any]] = []
@@ -96,16 +96,16 @@ class FlakyQueue:
             )  # fmt: skip
         return given
 
-    async def _judge(self, verb: str, ack_ids: list[str], **more: Any) -> list[str]:
-        self.said.append((verb, [int(ack_id.partition("/")[0]) for ack_id in ack_ids], more))
+    async def _settle(self, verb: str, ack_ids: list[str], **more: Any) -> list[str]:
+        self.settlements.append((verb, [int(ack_id.partition("/")[0]) for ack_id in ack_ids], more))
         results = ["ok" if ack_id in self._in_flight else "stale" for ack_id in ack_ids]
         for ack_id in ack_ids if verb != "extend" else []:
             offset = self._in_flight.pop(ack_id, None)
             if offset is not None:
                 (self._ready if verb == "nack" else self.done).append(offset)
-        await self._tell()
+        await self._notify()
         return results
 
-    async def _tell(self) -> None:
-        async with self._news:
-            self._news.notify_all()
+    async def _notify(self) -> None:
+        async with self._changed:
+            self._changed.notify_all()

@@ -24,7 +24,7 @@ QUEUE = "/v1/subscriptions/q"
 
 
 @dataclass
-class Asked:
+class Request:
     """A received request."""
 
     method: str
@@ -36,7 +36,7 @@ class Asked:
 
 
 @dataclass
-class Answer:
+class Response:
     """A response. ``after`` names a fault to inject instead of sending it."""
 
     status: int = 200
@@ -44,10 +44,10 @@ class Answer:
     headers: dict[str, str] = field(default_factory=dict)
 
 
-def problem(status: int, code: str, **members: object) -> Answer:
+def problem(status: int, code: str, **members: object) -> Response:
     """Build a problem response in the node's format."""
     body = {"status": status, "code": code, "detail": f"told to answer {code}", **members}
-    return Answer(status, json.dumps(body).encode(), {"Content-Type": "application/problem+json"})
+    return Response(status, json.dumps(body).encode(), {"Content-Type": "application/problem+json"})
 
 
 class FlakyServer:
@@ -61,8 +61,8 @@ class FlakyServer:
     def __init__(self) -> None:
         self.partitions: dict[str, int] = {}
         self.logs: dict[tuple[str, int], list[tuple[bytes | None, bytes]]] = {}
-        self.asked: list[Asked] = []
-        self.script: deque[Answer | str | None] = deque()
+        self.asked: list[Request] = []
+        self.script: deque[Response | str | None] = deque()
         self.queue = FlakyQueue(TOPIC_ID_TEXT)
         self.low = 0
         # Lost ranges as (partition, start offset, exclusive end offset, reason), reported by the
@@ -104,7 +104,7 @@ class FlakyServer:
         number = self.connections_count
         self._writers.add(writer)
         try:
-            while await self._one(reader, writer, number):
+            while await self._serve_request(reader, writer, number):
                 pass
         except (ConnectionError, asyncio.IncompleteReadError):
             pass  # the client disconnected
@@ -112,7 +112,7 @@ class FlakyServer:
             self._writers.discard(writer)
             writer.close()
 
-    async def _one(
+    async def _serve_request(
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, number: int
     ) -> bool:
         head = (await reader.readuntil(b"\r\n\r\n")).decode("latin-1").split("\r\n")
@@ -121,36 +121,36 @@ class FlakyServer:
         body = await reader.readexactly(int(headers.get("content-length", "0")))
         parts = urlsplit(target)
         query = {name: values[-1] for name, values in parse_qs(parts.query).items()}
-        asked = Asked(method, unquote(parts.path), query, headers, body, number)
-        self.asked.append(asked)
-        script = self._script_of(asked.path)
-        told = script.popleft() if script else None
-        if told == "drop":
+        request = Request(method, unquote(parts.path), query, headers, body, number)
+        self.asked.append(request)
+        script = self._script_of(request.path)
+        fault = script.popleft() if script else None
+        if fault == "drop":
             writer.transport.abort()
             return False
-        if told == "hang":
+        if fault == "hang":
             await reader.read()
             return False
-        if isinstance(told, Answer):
-            answer = told
-        elif asked.path.startswith(QUEUE):
+        if isinstance(fault, Response):
+            response = fault
+        elif request.path.startswith(QUEUE):
             members = json.loads(body) if body else {}
-            verb = asked.path.removeprefix(QUEUE).removeprefix(":")
+            verb = request.path.removeprefix(QUEUE).removeprefix(":")
             found = await self.queue.work(method, verb, members, reader.at_eof)
             is_found = found is not None
-            answer = (
-                Answer(body=_json(found)) if is_found else problem(404, "subscription_not_found")
+            response = (
+                Response(body=_json(found)) if is_found else problem(404, "subscription_not_found")
             )
         else:
-            answer = await self._work(asked)
-        if told == "drop-after":
+            response = await self._work(request)
+        if fault == "drop-after":
             writer.transport.abort()
             return False
-        if told == "mute":
+        if fault == "mute":
             return True
-        lines = [f"HTTP/1.1 {answer.status} Told", f"Content-Length: {len(answer.body)}"]
-        lines += [f"{name}: {value}" for name, value in answer.headers.items()]
-        writer.write("\r\n".join(lines).encode() + b"\r\n\r\n" + answer.body)
+        lines = [f"HTTP/1.1 {response.status} Told", f"Content-Length: {len(response.body)}"]
+        lines += [f"{name}: {value}" for name, value in response.headers.items()]
+        writer.write("\r\n".join(lines).encode() + b"\r\n\r\n" + response.body)
         await writer.drain()
         return True
 
@@ -159,48 +159,52 @@ class FlakyServer:
             return self.queue.script[path.removeprefix(QUEUE).removeprefix(":")]
         return self.script if path.endswith(("messages", "/publish")) else deque()
 
-    async def _work(self, asked: Asked) -> Answer:
-        if asked.path == "/publish":
-            return self._store_alias(json.loads(asked.body))
-        _, _, _, topic, *rest = [*asked.path.split("/"), ""]
-        if asked.path.startswith("/v1/topics/") and rest[:1] == ["messages"]:
-            return await (self._read(asked, topic) if asked.method == "GET" else self._store(asked))
+    async def _work(self, request: Request) -> Response:
+        if request.path == "/publish":
+            return self._store_alias(json.loads(request.body))
+        _, _, _, topic, *rest = [*request.path.split("/"), ""]
+        if request.path.startswith("/v1/topics/") and rest[:1] == ["messages"]:
+            return await (
+                self._read(request, topic) if request.method == "GET" else self._store(request)
+            )
         if topic in self.partitions:
-            return Answer(body=_json(_details(topic, self.partitions[topic])))
+            return Response(body=_json(_details(topic, self.partitions[topic])))
         return problem(404, "topic_not_found")
 
-    async def _store(self, asked: Asked) -> Answer:
-        topic = asked.path.split("/")[3]
-        partition = int(asked.query.get("partition", asked.headers.get("sprawl-partition", "0")))
+    async def _store(self, request: Request) -> Response:
+        topic = request.path.split("/")[3]
+        partition = int(
+            request.query.get("partition", request.headers.get("sprawl-partition", "0"))
+        )
         log = self.logs.setdefault((topic, partition), [])
-        if asked.headers.get("content-type") == BATCH:
-            return self._store_batch(asked, log, partition)
-        key = asked.headers.get("idempotency-key", "")
+        if request.headers.get("content-type") == BATCH:
+            return self._store_batch(request, log, partition)
+        key = request.headers.get("idempotency-key", "")
         duplicate = key in self._keys
         if not duplicate:
             self._keys[key] = (partition, len(log))
-            log.append((asked.headers.get("sprawl-key", "").encode() or None, asked.body))
+            log.append((request.headers.get("sprawl-key", "").encode() or None, request.body))
         partition, offset = self._keys[key]
         self._more.set()
         body = {"id": f"{TOPIC_ID_TEXT}-{partition}-{offset}", "topic": topic} | _tail(partition)
-        return Answer(
+        return Response(
             201, _json(body | {"offset": offset}), {"Sprawl-Duplicate": "true"} if duplicate else {}
         )
 
-    def _store_alias(self, body: dict[str, Any]) -> Answer:
+    def _store_alias(self, body: dict[str, Any]) -> Response:
         """Handle the legacy ``POST /publish`` route."""
         if body["id"] not in self._keys:
             log = self.logs.setdefault((body["topic"], 0), [])
             self._keys[body["id"]] = (0, len(log))
             log.append((None, body["payload"].encode()))
-        return Answer(body=_json({"id": body["id"], "status": "published"}))
+        return Response(body=_json({"id": body["id"], "status": "published"}))
 
     def _store_batch(
-        self, asked: Asked, log: list[tuple[bytes | None, bytes]], partition: int
-    ) -> Answer:
-        records = decode_batches(asked.body)
-        producer = int.from_bytes(asked.body[43:53], "big", signed=True)  # id and epoch
-        sequence = int.from_bytes(asked.body[53:57], "big", signed=True)
+        self, request: Request, log: list[tuple[bytes | None, bytes]], partition: int
+    ) -> Response:
+        records = decode_batches(request.body)
+        producer = int.from_bytes(request.body[43:53], "big", signed=True)  # id and epoch
+        sequence = int.from_bytes(request.body[53:57], "big", signed=True)
         expected = self._next.get(producer, sequence)
         base, duplicate = len(log), False
         key = records[0][6]
@@ -220,24 +224,24 @@ class FlakyServer:
             self._more.set()
         result = _tail(partition) | {"base_offset": base, "count": len(records)}
         result["id"] = f"{TOPIC_ID_TEXT}-{partition}-{base}"
-        return Answer(body=_json({"results": [result | {"duplicate": duplicate}]}))
+        return Response(body=_json({"results": [result | {"duplicate": duplicate}]}))
 
-    async def _read(self, asked: Asked, topic: str) -> Answer:
+    async def _read(self, request: Request, topic: str) -> Response:
         if topic not in self.partitions:
             return problem(404, "topic_not_found")
-        wanted = asked.query.get("partition")
+        wanted = request.query.get("partition")
         numbers = range(self.partitions[topic]) if wanted is None else [int(wanted)]
         logs = {n: self.logs.setdefault((topic, n), []) for n in numbers}
-        starts = self._starts(asked.query["from"], logs)
+        starts = self._starts(request.query["from"], logs)
         if min(starts.values()) < self.low:
             cursor = _cursor({n: max(start, self.low) for n, start in starts.items()})
             return problem(410, "offset_expired", cursor=cursor)
-        deadline = float(asked.query.get("wait", "0"))
+        deadline = float(request.query.get("wait", "0"))
         while deadline and all(starts[n] >= len(log) for n, log in logs.items()):
             self._more.clear()
             await self._more.wait()
-        left = int(asked.query["limit"])
-        if asked.headers["accept"] == BATCH:
+        left = int(request.query["limit"])
+        if request.headers["accept"] == BATCH:
             return _batches(logs, starts, left, self.gaps)
         return _messages(logs, starts, left, self.gaps)
 
@@ -291,7 +295,7 @@ def _batches(
     starts: dict[int, int],
     left: int,
     gaps: list[tuple[int, int, int, str]],
-) -> Answer:
+) -> Response:
     """Encode whole batches of two records, as the log would store them."""
     ((number, log),) = logs.items()
     begun = dict(starts)
@@ -314,7 +318,7 @@ def _batches(
     }
     if passed := _passed(gaps, begun, {number: reached}):
         headers["Sprawl-Gap"] = ", ".join(f"{n};{first}-{to};{why}" for n, first, to, why in passed)
-    return Answer(body=body, headers=headers)
+    return Response(body=body, headers=headers)
 
 
 def _messages(
@@ -322,7 +326,7 @@ def _messages(
     starts: dict[int, int],
     left: int,
     gaps: list[tuple[int, int, int, str]],
-) -> Answer:
+) -> Response:
     found: list[dict[str, Any]] = []
     begun = dict(starts)
     for number, log in logs.items():
@@ -348,4 +352,4 @@ def _messages(
         body["gaps"] = [
             dict(zip(("partition", "from", "to", "reason"), g, strict=True)) for g in passed
         ]
-    return Answer(body=_json(body))
+    return Response(body=_json(body))

@@ -7,7 +7,7 @@ import pytest
 from sprawl import errors
 from sprawl.client import Client, Outgoing
 from sprawl.client.routing import partition_of
-from tests.unit.client.flaky_server import Answer, FlakyServer, problem
+from tests.unit.client.flaky_server import FlakyServer, Response, problem
 
 
 async def test_publish_returns_message_position(node: FlakyServer, client: Client) -> None:
@@ -28,12 +28,12 @@ async def test_publish_returns_message_position(node: FlakyServer, client: Clien
         problem(503, "busy", retryable=True),
         problem(429, "too_many_requests", retryable=True),
         problem(504, "publish_timeout", retryable=True),
-        Answer(502, b"<html>a proxy's page</html>"),
+        Response(502, b"<html>a proxy's page</html>"),
     ],
     ids=["drop", "drop-after", "hang", "503", "429", "504", "proxy"],
 )
 async def test_failed_publish_is_retried_and_stored_once(
-    node: FlakyServer, client: Client, failure: Answer | str
+    node: FlakyServer, client: Client, failure: Response | str
 ) -> None:
     node.script.append(failure)
     receipt = await client.publish("t", b"one")

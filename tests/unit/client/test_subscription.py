@@ -9,7 +9,7 @@ from sprawl.client import Client, LeasedMessage, bounds
 from sprawl.client.subscriptions import SubscriptionDetails
 from sprawl.edge.schemas import responses
 from tests.unit.client.flaky_queue import FlakyQueue
-from tests.unit.client.flaky_server import Answer, FlakyServer, problem
+from tests.unit.client.flaky_server import FlakyServer, Response, problem
 
 
 @pytest.fixture
@@ -37,10 +37,10 @@ async def test_acks_in_one_loop_iteration_share_a_request(
         messages = await jobs.fetch(20)
         answers = await asyncio.gather(*(message.ack() for message in messages))
         assert answers == [True] * 20
-        assert queue.said == [("ack", list(range(20)), {})]
-        assert not await messages[0].ack(), "the first verdict counts"
+        assert queue.settlements == [("ack", list(range(20)), {})]
+        assert not await messages[0].ack(), "only the first settlement takes effect"
         assert not await messages[0].nack()
-    assert len(queue.said) == 1
+    assert len(queue.settlements) == 1
 
 
 async def test_many_tasks_share_a_subscription(
@@ -60,7 +60,7 @@ async def test_many_tasks_share_a_subscription(
         await jobs.drain()
         await asyncio.gather(*handlers)
     assert sorted(queue.done) == list(range(40))
-    assert max(len(offsets) for _, offsets, _ in queue.said) == 3
+    assert max(len(offsets) for _, offsets, _ in queue.settlements) == 3
 
 
 async def test_context_manager_settles_by_outcome(queue: FlakyQueue, client: Client) -> None:
@@ -77,7 +77,7 @@ async def test_context_manager_settles_by_outcome(queue: FlakyQueue, client: Cli
         with pytest.raises(asyncio.CancelledError):
             async with stopped:
                 raise asyncio.CancelledError
-    assert queue.said == [
+    assert queue.settlements == [
         ("ack", [0], {}),
         ("nack", [1], {"reason": "ZeroDivisionError: division by zero"}),
         ("term", [2], {"reason": "no such order"}),
@@ -86,11 +86,11 @@ async def test_context_manager_settles_by_outcome(queue: FlakyQueue, client: Cli
 
 
 @pytest.mark.parametrize(
-    "failure", ["drop", "drop-after", "hang", problem(503, "busy"), Answer(502, b"a proxy's page")],
+    "failure", ["drop", "drop-after", "hang", problem(503, "busy"), Response(502, b"a proxy's page")],
     ids=["drop", "drop-after", "hang", "503", "proxy"],
 )  # fmt: skip
 async def test_ack_without_response_is_retried(
-    queue: FlakyQueue, client: Client, failure: Answer | str
+    queue: FlakyQueue, client: Client, failure: Response | str
 ) -> None:
     await queue.add(1)
     async with client.subscription("q") as jobs:
@@ -140,7 +140,7 @@ async def test_unknown_ack_id_raises(queue: FlakyQueue, client: Client) -> None:
     await queue.add(1)
     async with client.subscription("q") as jobs:
         (message,) = await jobs.fetch(1)
-        queue.script["ack"].append(Answer(body=b'{"results":["forged"]}'))
+        queue.script["ack"].append(Response(body=b'{"results":["forged"]}'))
         with pytest.raises(errors.BadAnswer):
             await message.ack()
 
@@ -153,12 +153,14 @@ async def test_leases_are_extended_while_their_messages_are_held(
     await queue.add(3)
     async with client.subscription("q") as jobs:
         messages = await jobs.fetch(3)
-        await queue.until(lambda: ("extend", [0, 1, 2], {"lease_s": 0.1}) in queue.said)
+        await queue.until(lambda: ("extend", [0, 1, 2], {"lease_s": 0.1}) in queue.settlements)
         await messages.pop().ack()
         messages.pop()  # unreferenced, so its lease is left to expire
-        begun = len(queue.said) + 1
-        await queue.until(lambda: len(queue.said) > begun + 2)
-        assert {(verb, *offsets) for verb, offsets, _ in queue.said[begun:]} == {("extend", 0)}
+        begun = len(queue.settlements) + 1
+        await queue.until(lambda: len(queue.settlements) > begun + 2)
+        assert {(verb, *offsets) for verb, offsets, _ in queue.settlements[begun:]} == {
+            ("extend", 0)
+        }
 
 
 async def test_hung_handler_loses_its_lease(
@@ -214,7 +216,7 @@ async def test_drain_releases_unstarted_messages(queue: FlakyQueue, client: Clie
         under_way = begun.ack()
         await jobs.drain()
         assert under_way.done()
-        assert queue.said == [("ack", [0], {}), ("nack", [1, 2], {"untried": True})]
+        assert queue.settlements == [("ack", [0], {}), ("nack", [1, 2], {"untried": True})]
         assert [message async for message in jobs] == []
         with pytest.raises(errors.Closed):
             await jobs.fetch(1)
@@ -231,15 +233,15 @@ async def test_close_releases_started_messages(
             kept.append(await anext(jobs))
             raise ValueError("bad") if is_failure else asyncio.CancelledError
     begun = ("nack", [0], {"reason": "ValueError: bad"} if is_failure else {"delay_s": 0})
-    assert queue.said == [("nack", [1], {"untried": True}), begun]
+    assert queue.settlements == [("nack", [1], {"untried": True}), begun]
 
 
 @pytest.mark.parametrize(
-    "failure", ["drop", "hang", problem(503, "draining"), Answer(body=b'{"messages":[]}')],
+    "failure", ["drop", "hang", problem(503, "draining"), Response(body=b'{"messages":[]}')],
     ids=["drop", "hang", "503", "idle"],
 )  # fmt: skip
 async def test_iteration_survives_timeouts_and_restarts(
-    queue: FlakyQueue, client: Client, failure: Answer | str, monkeypatch: pytest.MonkeyPatch
+    queue: FlakyQueue, client: Client, failure: Response | str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(bounds, "FOLLOW_WAIT_S", 0.2)
     queue.script["pull"].extend([failure] * 3)
@@ -286,7 +288,7 @@ async def test_fetch_can_wait_longer_than_request_timeout(
         assert await message.nack(untried=True)
         assert await jobs.fetch(1, 0)
     assert set(queue.pulled) == {10_000, 1}
-    assert queue.said[0] == ("nack", [0], {"untried": True})
+    assert queue.settlements[0] == ("nack", [0], {"untried": True})
 
 
 async def test_no_prefetch_without_explicit_acks(queue: FlakyQueue, client: Client) -> None:
@@ -297,7 +299,7 @@ async def test_no_prefetch_without_explicit_acks(queue: FlakyQueue, client: Clie
         assert [(await anext(jobs)).text for _ in range(2)] == ["0", "1"]
         async with await anext(jobs):
             pass
-    assert (queue.pulled, queue.said) == ([1, 1, 1], [])
+    assert (queue.pulled, queue.settlements) == ([1, 1, 1], [])
 
 
 async def test_delete_succeeds_after_lost_response(queue: FlakyQueue, client: Client) -> None:

@@ -143,7 +143,7 @@ def test_threads_share_a_subscription(node: FlakyServer) -> None:
             for thread in threads:
                 thread.join()
     handled = [
-        offset for verb, offsets, _ in node.queue.said if verb == "ack" for offset in offsets
+        offset for verb, offsets, _ in node.queue.settlements if verb == "ack" for offset in offsets
     ]
     assert len(handled) == len(set(handled)) == sum(counts) >= 20
 
@@ -155,7 +155,7 @@ def test_settlements_return_results(node: FlakyServer) -> None:
         assert (done.text, done.attempt) == ("0", 1)
         assert done.ack() and failed.nack(5) and dead.term("why") and begun.extend(9)
         assert not done.ack()
-    assert node.queue.said == [
+    assert node.queue.settlements == [
         ("ack", [0], {}),
         ("nack", [1], {"delay_s": 5}),
         ("term", [2], {"reason": "why"}),

@@ -81,7 +81,7 @@ def logs(max_size: int = 30) -> st.SearchStrategy[bytes]:
     return st.builds(log_of, plan, st.integers(-5, 2**50), large)
 
 
-def parted(data: st.DataObject, log: bytes) -> list[bytes]:
+def split_log(data: st.DataObject, log: bytes) -> list[bytes]:
     """Split the log into parts, some of them empty."""
     cuts = sorted(data.draw(st.lists(st.integers(0, len(log)), max_size=4)))
     return [log[a:b] for a, b in itertools.pairwise([0, *cuts, len(log)])]
@@ -105,7 +105,7 @@ def place(pairs: Pairs, key: bytes) -> int:
 @settings(max_examples=40)
 @given(logs(), st.data())
 def test_log_fragments_match_model(log: bytes, data: st.DataObject) -> None:
-    pairs = plain(_native.cut_log(FIRST, parted(data, log)))
+    pairs = plain(_native.cut_log(FIRST, split_log(data, log)))
     assert pairs == model.cut(FIRST, log)
     assert b"".join(value[16:] for _, value in pairs) == log
     begins = {item.lsn for item in model.stored(FIRST, log)}
@@ -117,7 +117,7 @@ def test_log_fragments_match_model(log: bytes, data: st.DataObject) -> None:
 @settings(max_examples=40)
 @given(logs(), st.data(), st.booleans())
 def test_window_matches_model(log: bytes, data: st.DataObject, verify: bool) -> None:
-    header, pairs = _native.build_window(FIRST, parted(data, log), verify)
+    header, pairs = _native.build_window(FIRST, split_log(data, log), verify)
     expected = model.build(FIRST, log)
     assert plain(pairs) == expected
     assert _native.window_header(expected[0][1]) == header
@@ -431,13 +431,13 @@ def test_ring_lists_keyed_batches_and_each_can_be_looked_up(
         )
     ]
     keyed = struct.pack(f"<{len(has_keys)}I", *has_keys)
-    header, made = _native.seal_window(FIRST, parted(data, log), keyed)
+    header, made = _native.seal_window(FIRST, split_log(data, log), keyed)
     assert plain(made) == model.build(FIRST, log)
     assert header["pieces"][5:] == (bool(expected), bool(model.numbered(items)))
     for key in ("k", "other", "none"):
         hashed = _native.key_hash(key)
         assert hashed == model.key_hash(key)
         own = [tuple(entry[1:4]) for entry in expected if entry[0] == hashed]
-        assert sorted(_native.find_key(parted(data, log), keyed, key)) == own
+        assert sorted(_native.find_key(split_log(data, log), keyed, key)) == own
         found = [_native.find_key_entries(v, hashed)[0] for _, v in section(plain(made), 6)]
         assert [place for some in found for place in some] == own

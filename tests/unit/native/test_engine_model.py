@@ -40,7 +40,7 @@ def get(topic: str, query: str) -> bytes:
     return f"GET /v1/topics/{topic}/messages?{query} HTTP/1.1\r\nHost: h\r\n\r\n".encode()
 
 
-def answers(data: bytes) -> list[tuple[int, Any]]:
+def parse_responses(data: bytes) -> list[tuple[int, Any]]:
     """Return the status and JSON body of each response."""
     found = []
     while data:
@@ -135,7 +135,7 @@ def test_engine_matches_list_model(
         if not is_pipelined:
             flush()
     flush()
-    found = answers(replies)
+    found = parse_responses(replies)
     assert [status for status, _ in found] == [status for status, _ in expected]
     for (_, body), (_, wanted) in zip(found, expected, strict=True):
         if isinstance(wanted, int):
@@ -176,7 +176,7 @@ def test_memory_tier_matches_ring_model(
         base, _ = ring.append(topic, 1, ENVELOPE_BYTES + len(batch), now_ns)
         reply = connection.receive(request, now_ns)
         assert isinstance(reply, bytes)
-        ((status, body),) = answers(reply)
+        ((status, body),) = parse_responses(reply)
         if is_binary:
             assert (status, body["results"][0]["base_offset"]) == (200, base)
         else:
@@ -193,7 +193,7 @@ def test_memory_tier_matches_ring_model(
             since = now_ns - back_s * SECOND
             reply = connection.receive(get(name, f"limit=1&wait=0&from=-{back_s}s"), now_ns)
             assert isinstance(reply, bytes)
-            ((status, body),) = answers(reply)
+            ((status, body),) = parse_responses(reply)
             offsets = [message["offset"] for message in body["messages"]]
             first = ring.first_since(name, since)
             assert (status, offsets) == (200, [first] if first < end else [])
@@ -201,7 +201,7 @@ def test_memory_tier_matches_ring_model(
             held = ring.find(name, offset)
             reply = connection.receive(get(name, f"from=offset:{max(offset, 0)}"), now_ns)
             assert isinstance(reply, bytes)
-            ((status, _),) = answers(reply)
+            ((status, _),) = parse_responses(reply)
             if offset >= 0:
                 expired = held is None and offset < ring.low(name)
                 assert status == (410 if expired else 200)

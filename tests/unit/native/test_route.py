@@ -26,7 +26,7 @@ class Routes(RuleBasedStateMachine):
     def __init__(self) -> None:
         super().__init__()
         self.cache = RouteCache(16)
-        self.twin = model.RouteCache()
+        self.reference = model.RouteCache()
         self.hits = self.misses = 0
 
     @rule(name=names, epoch=epochs)
@@ -36,31 +36,31 @@ class Routes(RuleBasedStateMachine):
             self.misses += 1
         else:
             self.hits += 1
-            assert found == self.twin.get(name, epoch)
+            assert found == self.reference.get(name, epoch)
 
     @rule(name=names, epoch=epochs, topic=topics)
     def put(self, name: bytes, epoch: int, topic: int) -> None:
         route = (topic, 4095 - topic, topic % 3)
         self.cache.put(name, hash_of(name), epoch, route)
-        self.twin.put(name, epoch, route)
+        self.reference.put(name, epoch, route)
         assert self.cache.get(name, hash_of(name), epoch) == route
         self.hits += 1
 
     @rule(name=names)
     def remove(self, name: bytes) -> None:
         removed = self.cache.remove(name, hash_of(name))
-        assert self.twin.remove(name) or not removed
+        assert self.reference.remove(name) or not removed
         assert not self.cache.remove(name, hash_of(name))
 
     @rule(topic=topics)
     def invalidate(self, topic: int) -> None:
-        assert self.cache.invalidate(topic) <= self.twin.invalidate(topic)
+        assert self.cache.invalidate(topic) <= self.reference.invalidate(topic)
         assert self.cache.invalidate(topic) == 0
 
     @invariant()
     def counts(self) -> None:
         assert (self.cache.hits, self.cache.misses) == (self.hits, self.misses)
-        assert len(self.cache) <= min(self.cache.capacity, len(self.twin.routes))
+        assert len(self.cache) <= min(self.cache.capacity, len(self.reference.routes))
 
 
 TestRoutes = Routes.TestCase

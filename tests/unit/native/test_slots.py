@@ -32,35 +32,35 @@ def tables(draw: st.DrawFn) -> model.SlotTable:
 
 @settings(max_examples=25, deadline=None)
 @given(tables())
-def test_table_and_encoding_match_model(twin: model.SlotTable) -> None:
-    table = SlotTable(twin.members, twin.slots, twin.table_epoch)
-    assert table.encode() == twin.encode()
-    again = SlotTable.decode(twin.encode())
+def test_table_and_encoding_match_model(reference: model.SlotTable) -> None:
+    table = SlotTable(reference.members, reference.slots, reference.table_epoch)
+    assert table.encode() == reference.encode()
+    again = SlotTable.decode(reference.encode())
     assert again == table
-    assert again.members == twin.members
-    assert again.table_epoch == twin.table_epoch
-    assert again.entries() == twin.slots
+    assert again.members == reference.members
+    assert again.table_epoch == reference.table_epoch
+    assert again.entries() == reference.slots
     for slot in (0, 1, 2047, 4095):
-        leader, epoch, replicas, _ = twin.slots[slot]
+        leader, epoch, replicas, _ = reference.slots[slot]
         assert (again.leader(slot), again.epoch(slot)) == (leader, epoch)
         assert again.replicas(slot) == replicas
-        assert again.leader_id(slot) == (None if leader is None else twin.members[leader])
+        assert again.leader_id(slot) == (None if leader is None else reference.members[leader])
 
 
 @settings(max_examples=25, deadline=None)
 @given(tables())
-def test_equal_slots_are_grouped_in_order_of_first_occurrence(twin: model.SlotTable) -> None:
-    entries = {repr(entry): entry for entry in twin.slots}.values()
-    assert SlotTable.decode(twin.encode()).groups() == [
-        (entry, [slot for slot, other in enumerate(twin.slots) if other == entry])
+def test_equal_slots_are_grouped_in_order_of_first_occurrence(reference: model.SlotTable) -> None:
+    entries = {repr(entry): entry for entry in reference.slots}.values()
+    assert SlotTable.decode(reference.encode()).groups() == [
+        (entry, [slot for slot, other in enumerate(reference.slots) if other == entry])
         for entry in entries
     ]
 
 
 @settings(max_examples=25, deadline=None)
 @given(tables(), st.data())
-def test_corrupt_bytes_are_rejected(twin: model.SlotTable, data: st.DataObject) -> None:
-    encoded = bytearray(twin.encode())
+def test_corrupt_bytes_are_rejected(reference: model.SlotTable, data: st.DataObject) -> None:
+    encoded = bytearray(reference.encode())
     at = data.draw(st.integers(0, len(encoded) - 1))
     with pytest.raises(ValueError, match="slot table"):
         SlotTable.decode(bytes(encoded[:at]))

@@ -25,30 +25,30 @@ class Patterns(RuleBasedStateMachine):
     def __init__(self) -> None:
         super().__init__()
         self.trie = TopicTrie()
-        self.twin = model.TopicTrie()
+        self.reference = model.TopicTrie()
 
     @rule(items=items)
     def insert(self, items: list[tuple[str, int]]) -> None:
-        assert self.trie.insert(items) == self.twin.insert(items)
+        assert self.trie.insert(items) == self.reference.insert(items)
 
     @rule(items=items)
     def remove(self, items: list[tuple[str, int]]) -> None:
-        assert self.trie.remove(items) == self.twin.remove(items)
+        assert self.trie.remove(items) == self.reference.remove(items)
 
     @rule(data=st.data())
     def remove_known(self, data: st.DataObject) -> None:
-        if self.twin.pairs:
-            known = data.draw(st.lists(st.sampled_from(sorted(self.twin.pairs)), unique=True))
-            assert self.trie.remove(known) == self.twin.remove(known) == len(known)
+        if self.reference.pairs:
+            known = data.draw(st.lists(st.sampled_from(sorted(self.reference.pairs)), unique=True))
+            assert self.trie.remove(known) == self.reference.remove(known) == len(known)
 
     @rule(topics=st.lists(st.one_of(topics, anything), max_size=8))
     def match(self, topics: list[str]) -> None:
-        assert self.trie.matches(topics) == self.twin.matches(topics)
+        assert self.trie.matches(topics) == self.reference.matches(topics)
 
     @invariant()
     def counts(self) -> None:
-        assert len(self.trie) == len(self.twin.pairs)
-        assert self.trie.node_count == self.twin.node_count()
+        assert len(self.trie) == len(self.reference.pairs)
+        assert self.trie.node_count == self.reference.node_count()
 
 
 TestPatterns = Patterns.TestCase

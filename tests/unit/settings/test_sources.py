@@ -11,7 +11,7 @@ def loaded(*argv: str, file: bytes = b"", **environment: str) -> Loaded:
     return load(parse_flags(argv), environment, lambda _: file)
 
 
-def refusal(*argv: str, file: bytes = b"", **environment: str) -> SettingsError:
+def error_for(*argv: str, file: bytes = b"", **environment: str) -> SettingsError:
     with pytest.raises(SettingsError) as caught:
         loaded(*argv, file=file, **environment)
     assert "\n" not in caught.value.detail
@@ -123,7 +123,7 @@ def test_settings_file_accepts_flag_names() -> None:
     ],
 )
 def test_invalid_settings_file_is_rejected(file: bytes, part: str) -> None:
-    assert part in refusal("-settings=f.toml", file=file).detail
+    assert part in error_for("-settings=f.toml", file=file).detail
 
 
 def test_missing_settings_file_is_rejected() -> None:
@@ -156,15 +156,15 @@ def test_missing_settings_file_is_rejected() -> None:
     ],
 )
 def test_invalid_flag_gives_one_line_error(argv: list[str], detail: str) -> None:
-    assert refusal(*argv).detail.startswith(detail)
+    assert error_for(*argv).detail.startswith(detail)
 
 
 def test_errors_never_contain_secrets() -> None:
-    assert "hunter2" not in refusal("-s3SecretKey=hunter2\x1b").detail
+    assert "hunter2" not in error_for("-s3SecretKey=hunter2\x1b").detail
 
 
 def test_scale_up_threshold_must_exceed_scale_down() -> None:
-    detail = refusal(SPRAWL_CPU_SCALE_UP_THRESHOLD="10").detail
+    detail = error_for(SPRAWL_CPU_SCALE_UP_THRESHOLD="10").detail
     assert detail.startswith("SPRAWL_CPU_SCALE_UP_THRESHOLD: cpu_scale_up_threshold 10 must be")
 
 

@@ -8,13 +8,13 @@ from sprawl.settings import TABLE, Settings, load, parse_flags
 from sprawl.settings.show import changes, config_lines, effective_lines, help_lines
 from sprawl.settings.table import IGNORED
 
-ORIGINAL_FLAGS = """
+LEGACY_FLAGS = """
 bindAddr bindPort advertiseAddr httpAddr httpPort seeds storageType
 diskStoragePath memoryMaxSize memoryToDiskAge diskToCloudAge s3Endpoint s3AccessKey s3SecretKey
 s3Bucket maxConcurrentRequests settings insecure
 """
 
-ORIGINAL_VARIABLES = """
+LEGACY_VARIABLES = """
 SPRAWL_BIND_ADDR BIND_ADDR SPRAWL_BIND_PORT SPRAWL_ADVERTISE_ADDR
 SPRAWL_HTTP_ADDR HTTP_ADDR SPRAWL_HTTP_PORT SPRAWL_HEALTH_PORT SPRAWL_CLUSTER_SEEDS SEEDS
 SPRAWL_STORAGE_TYPE SPRAWL_STORAGE_DISK_ENABLED SPRAWL_DISK_STORAGE SPRAWL_STORAGE_DISK_PATH
@@ -39,12 +39,12 @@ def settings(*argv: str, **environment: str) -> Settings:
     return load(parse_flags(argv), environment).settings
 
 
-@pytest.mark.parametrize("flag", ORIGINAL_FLAGS.split())
+@pytest.mark.parametrize("flag", LEGACY_FLAGS.split())
 def test_every_public_flag_exists(flag: str) -> None:
     assert flag in {row.flag for row in TABLE.values()}
 
 
-@pytest.mark.parametrize("variable", ORIGINAL_VARIABLES.split())
+@pytest.mark.parametrize("variable", LEGACY_VARIABLES.split())
 def test_every_public_variable_exists(variable: str) -> None:
     known = {name for row in TABLE.values() for name in row.variables}
     assert (variable in known) != (variable in IGNORED)

@@ -17,7 +17,7 @@ from sprawl.edge.interfaces import ColdRequest, Connection
 from sprawl.edge.websocket import WebSocket
 
 PATH = "/v1/topics/echo/messages"
-"""What the node upgrades on."""
+"""A path on which the node accepts WebSocket upgrades."""
 
 
 class Echo:

@@ -23,14 +23,14 @@ SUITE = ROOT / "build" / "autobahn"
 REQUIREMENT = "autobahntestsuite==25.10.1"
 GATE_GROUPS = ("1", "2", "3", "4", "5", "6", "7", "10")
 ALL_GROUPS = (*GATE_GROUPS, "9", "12", "13")
-SOUND = ("OK", "NON-STRICT", "INFORMATIONAL")
-"""Verdicts that are no failure: NON-STRICT is a close that came later than it might."""
+PASSING = ("OK", "NON-STRICT", "INFORMATIONAL")
+"""Passing results. NON-STRICT means that the close came later than necessary."""
 
 OVER_LIMIT = {
     "9.1.6": "a text of 16 MiB: above 10 MiB the node closes with 1009",
     "9.2.6": "binary of 16 MiB: above 10 MiB the node closes with 1009",
 }
-"""The cases that cannot pass, and why: the bound on a message goes before them."""
+"""Cases that cannot pass because of the message size limit, with the reason for each."""
 
 _COMMAND = "from autobahntestsuite.wstest import run; run()"
 
@@ -82,7 +82,7 @@ def run(groups: Sequence[str], directory: Path, timeout_s: float) -> dict[str, d
             cwd=directory,
             env=os.environ | {"PYTHONPATH": str(SUITE), "PYTHONWARNINGS": "ignore"},
         )
-        assert server.poll() is None, "the echo server ended"
+        assert server.poll() is None, "the echo server exited"
     finally:
         server.kill()
         server.communicate()
@@ -97,14 +97,14 @@ def failed(cases: dict[str, dict[str, Any]]) -> list[str]:
         f"{case}: {entry['behavior']}, close {entry['behaviorClose']}"
         for case, entry in cases.items()
         if case not in OVER_LIMIT
-        and (entry["behavior"] not in SOUND or entry["behaviorClose"] not in SOUND)
+        and (entry["behavior"] not in PASSING or entry["behaviorClose"] not in PASSING)
     ]
 
 
 def not_ok(cases: dict[str, dict[str, Any]]) -> dict[str, list[str]]:
     """Return both results of each case for which either is not OK."""
-    verdicts = {case: [entry["behavior"], entry["behaviorClose"]] for case, entry in cases.items()}
-    return {case: both for case, both in verdicts.items() if both != ["OK", "OK"]}
+    results = {case: [entry["behavior"], entry["behaviorClose"]] for case, entry in cases.items()}
+    return {case: both for case, both in results.items() if both != ["OK", "OK"]}
 
 
 def table(cases: dict[str, dict[str, Any]]) -> dict[str, dict[str, int]]:
