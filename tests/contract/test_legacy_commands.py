@@ -14,7 +14,7 @@ from typing import Any
 import httpx
 import pytest
 
-from tests.contract.typed import Workspace, with_needs
+from tests.contract.shell import Workspace, with_needs
 from tests.unit.log.cloud import servers
 
 pytestmark = pytest.mark.timeout(600)

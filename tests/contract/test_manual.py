@@ -9,7 +9,7 @@ import subprocess
 
 import pytest
 
-from tests.contract.typed import ROOT, blocks_of
+from tests.contract.shell import ROOT, blocks_of
 from tests.faults.node import NodeProcess
 
 PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")])

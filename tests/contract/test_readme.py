@@ -14,7 +14,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from tests.contract.typed import ROOT, Running, Workspace, blocks_of, commands_of, with_needs
+from tests.contract.shell import ROOT, Running, Workspace, blocks_of, commands_of, with_needs
 
 pytestmark = pytest.mark.timeout(600)
 
