@@ -1,4 +1,4 @@
-"""A node whose cluster moves the leaders of slots: again and again, whatever they have to do, or once to every node."""
+"""Node variants that transfer slot leadership, either continuously or once to spread it evenly."""
 
 import asyncio
 import random
@@ -9,12 +9,12 @@ from sprawl.cluster.membership import cluster
 from sprawl.cluster.replication import driver
 from sprawl.limits import SLOTS_COUNT
 
-# Seconds from one move to the next, at least and at most.
+# Minimum and maximum interval between transfers.
 _EVERY_S: Final = (1, 3)
 
 
 class _Restless(driver.Replication):
-    """Of the home: some slots go to some replica, slot 0 among them now and then."""
+    """As coordinator, repeatedly transfer a random range of slots to a random replica."""
 
     async def run(self) -> None:
         self._spawn("test.move", self._move_on())
@@ -32,7 +32,7 @@ class _Restless(driver.Replication):
 
 
 class _Spread(driver.Replication):
-    """Of the first home: it gives a third of the slots to each of the two others, and keeps slot 0."""
+    """As the first coordinator, transfer a third of the slots to each peer and keep slot 0."""
 
     async def run(self) -> None:
         self._spawn("test.spread", self._spread())
@@ -49,14 +49,14 @@ class _Spread(driver.Replication):
 
 
 def run(replication: type[driver.Replication]) -> int:
-    """Runs a node whose slots are moved so."""
+    """Run a node with the given replication driver."""
     driver.Replication = replication  # type: ignore[misc]
     cluster.Replication = replication  # type: ignore[attr-defined,misc]
     return main()
 
 
 def spread() -> int:
-    """Runs a node of which every one of three leads some."""
+    """Run a node that spreads leadership evenly over a three-node cluster."""
     return run(_Spread)
 
 

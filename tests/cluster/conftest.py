@@ -1,4 +1,4 @@
-"""Clusters of real nodes: each its own process, ports and directory."""
+"""Fixtures for clusters of real nodes, each with its own process, ports and directory."""
 
 import time
 from collections.abc import Callable, Collection, Iterator
@@ -13,23 +13,23 @@ from tests.faults.nursery import Nursery
 
 Pair = tuple[NodeProcess, NodeProcess]
 DEADLINE_S = 60
-# Of a node that keeps no messages, and passes requests on.
+# Options for a proxy node, which stores no messages and forwards requests.
 DOOR = {"SPRAWL_STORAGE_DISK_ENABLED": "false"}
 
 
 def until(condition: Callable[[], Any], seconds: float = DEADLINE_S) -> Any:
-    """What the condition gives once that is true; it is asked again and again until then."""
+    """Poll ``condition`` until it is truthy and return its value."""
     began_s = time.monotonic()
     while not (found := condition()):
         waited_s = time.monotonic() - began_s
         assert waited_s < seconds, f"not so within {seconds} s"
-        # A question takes milliseconds of the processors that the nodes need.
+        # Each poll costs milliseconds of CPU time that the nodes need.
         time.sleep(min(0.01 + waited_s / 5, 0.05))
     return found
 
 
 class Nodes:
-    """Makes nodes, by name; all are gone after the test."""
+    """Creates nodes by name and cleans them up after the test."""
 
     def __init__(self, folder: Path, nursery: Nursery | None = None) -> None:
         self._folder = folder
@@ -37,7 +37,7 @@ class Nodes:
         self.all: list[NodeProcess] = []
 
     def make(self, name: str, *seeds: NodeProcess, **settings: str) -> NodeProcess:
-        """A node that is not started."""
+        """Create a node without starting it."""
         if seeds:
             named = ",".join(f"127.0.0.1:{node.bind_port}" for node in seeds)
             settings = {"SPRAWL_CLUSTER_SEEDS": named, **settings}
@@ -48,13 +48,13 @@ class Nodes:
         return node
 
     def start(self, name: str, *seeds: NodeProcess, **settings: str) -> NodeProcess:
-        """A node that is ready."""
+        """Start a node and wait until it is ready."""
         node = self.make(name, *seeds, **settings)
         node.start()
         return node
 
     def close(self) -> None:
-        """Ends all that run."""
+        """Kill all running nodes."""
         for node in self.all:
             node.close()
 
@@ -64,26 +64,26 @@ def nodes(tmp_path: Path, nursery: Nursery) -> Iterator[Nodes]:
     made = Nodes(tmp_path, nursery)
     yield made
     made.close()
-    # Shown where the test has failed: its folder is gone after three more runs.
+    # Print the logs for failure reports: pytest deletes the directory after three more runs.
     for log in sorted(tmp_path.glob("*.log")):
         print(f"== {log.name}", *log.read_text(errors="replace").splitlines()[-40:], sep="\n")  # noqa: T201
 
 
 def ask(node: NodeProcess, path: str, **more: Any) -> Any:
-    """What the node answers to a GET, as JSON; one that is refused while leaders change is sent again, as clients do."""
+    """GET a path and return the JSON body, retrying during leader changes."""
     answer = unrefused(lambda: httpx.get(node.url + path, timeout=60, **more))
     assert answer.status_code == 200, answer.text
     return answer.json()
 
 
 def until_both_hold(pair: Pair) -> None:
-    """Returns once each node knows that both hold all slots, and vote."""
+    """Wait until both nodes report that both are voters and replicate every slot."""
 
     def is_so(node: NodeProcess) -> bool:
         try:
             members = ask(node, "/v1/cluster")["members"]
         except httpx.TransportError:
-            # It starts itself again with a copy of the log.
+            # The node is restarting to install a snapshot.
             return False
         return [(m["replicas"], m["voter"]) for m in members] == [(4_096, True)] * 2
 
@@ -92,7 +92,7 @@ def until_both_hold(pair: Pair) -> None:
 
 
 def until_all_vote(nodes: Collection[NodeProcess]) -> None:
-    """Returns once each knows that all of them vote, and none stops: only then may one be lost."""
+    """Wait until every node sees all nodes as active voters, so that one can safely fail."""
     for node in nodes:
         until(lambda node=node: _active_voters(node) == len(nodes))
 
@@ -102,7 +102,10 @@ def _active_voters(node: NodeProcess) -> int:
 
 
 def unrefused(request: Callable[[], httpx.Response]) -> httpx.Response:
-    """The first answer that is no 503: a machine that stalls for a second has an election, and that says that nothing was done."""
+    """Return the first response that is not a 503.
+
+    A one-second stall triggers an election. A 503 means the request had no effect.
+    """
 
     def answered() -> httpx.Response | None:
         answer = request()
@@ -113,7 +116,7 @@ def unrefused(request: Callable[[], httpx.Response]) -> httpx.Response:
 
 
 def loads(node: NodeProcess) -> list[dict[str, Any]]:
-    """What each member has to do, by the word of this node; returns once all have answered it."""
+    """Return each member's load as this node reports it, once all members have responded."""
 
     def told() -> Any:
         found = [member["load"] for member in ask(node, "/v1/cluster?load=true")["members"]]
@@ -128,13 +131,13 @@ def publish(node: NodeProcess, topic: str, payload: str, **more: Any) -> httpx.R
 
 
 def store(node: NodeProcess, topic: str, payload: str, **more: Any) -> None:
-    """Publishes, again where that is refused; on return it is stored."""
+    """Publish a message, retrying rejections until it is stored."""
     answer = unrefused(lambda: publish(node, topic, payload, **more))
     assert answer.status_code == 201, answer.text
 
 
 def payloads(node: NodeProcess, topic: str) -> list[str]:
-    """Everything in the topic, page by page."""
+    """Read all payloads of the topic, following pagination."""
     found: list[str] = []
     place, is_more = "earliest", True
     while is_more:

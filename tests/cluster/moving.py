@@ -1,4 +1,4 @@
-"""Three nodes that hold the same slots and one bucket, whose leaders are killed while they move messages there."""
+"""A three-node cluster with one bucket, for killing leaders during uploads."""
 
 import itertools
 import random
@@ -15,16 +15,16 @@ from tests.faults.bucket import rows_of, settings_of
 from tests.faults.node import NodeProcess
 
 _TOPICS: Final = ("one", "two", "three")
-# Seconds for whatever is waited for: leaders change, and nodes start, on a machine that has much else to do.
+# Allows for elections and restarts on a busy machine.
 _PATIENCE_S: Final = 180
 
 
 class Moving:
-    """The nodes, which run a program of ``tests.faults.node``, and what was acknowledged by topic."""
+    """Runs a program from ``tests.faults.node`` on each node and tracks acked messages by topic."""
 
     def __init__(self, nodes: Nodes, folder: Path, seed: int, program: str = "brisk") -> None:
         self.acknowledged: Final[dict[str, list[str]]] = {topic: [] for topic in _TOPICS}
-        # What a leader puts after another one took over goes within seconds.
+        # Objects uploaded by a deposed leader are deleted within seconds.
         self._program = program
         self._draw = random.Random(seed)
         self._numbers = itertools.count()
@@ -34,7 +34,7 @@ class Moving:
         self.nodes: Final = [first]
         self.start(first)
         self.publish(10)
-        # What the others find in the cloud is known by the copy that they begin with.
+        # The other nodes learn about existing cloud data from their initial snapshot.
         self.wait_until_moved()
         others = [nodes.make(name, first, **settings) for name in ("two", "three")]
         self.nodes += others
@@ -44,31 +44,31 @@ class Moving:
         _wait(lambda: all(self._holds(node) for node in self.nodes))
 
     def start(self, node: NodeProcess) -> None:
-        """Starts a node, and returns once it is ready."""
+        """Start a node and wait until it is ready."""
         node.program = self._program
         node.spawn()
         _wait(node.is_ready)
 
     def publish(self, count: int) -> None:
-        """Publishes so many messages, each to some node until it is acknowledged."""
+        """Publish messages to random nodes, retrying each until it is acknowledged."""
         for number in itertools.islice(self._numbers, count):
-            # Each is there from the beginning on.
+            # Make sure that every topic exists from the start.
             is_first = number < len(_TOPICS)
             topic = _TOPICS[number] if is_first else self._draw.choice(_TOPICS)
             _wait(lambda: self._is_taken(topic, str(number)))  # noqa: B023 # it has run before the next
             self.acknowledged[topic].append(str(number))
 
     def move(self) -> None:
-        """Asks for a move of everything that is there; it goes on after this."""
+        """Request an upload of all current messages without waiting for it."""
         for topic in _TOPICS:
             _wait(lambda: self._is_asked(topic))  # noqa: B023 # as above
 
     def kill_leader(self, after_s: float = 0) -> NodeProcess:
-        """Has everything moved, and ends the process of the home, or of who leads a topic, so long after a segment was put."""
+        """Request an upload and kill the coordinator or a topic leader after a segment is written."""
         before = self._segments()
 
         def has_begun() -> bool:
-            # Again and again: who leads next does not know what another one was asked for.
+            # Repeat the request, because a new leader does not inherit it.
             self.move()
             return bool(self._segments() - before)
 
@@ -80,7 +80,7 @@ class Moving:
         return leader
 
     def wait_until_moved(self) -> None:
-        """Returns once no message lies on nodes alone."""
+        """Wait until every message is in the bucket."""
 
         def is_moved() -> bool:
             self.move()
@@ -90,7 +90,7 @@ class Moving:
         _wait(is_moved)
 
     def wait_until_cleared(self) -> None:
-        """Returns once the bucket has no segment but those that whoever leads knows of."""
+        """Wait until the bucket contains no orphaned segments."""
 
         def is_cleared() -> bool:
             held = self._tiers()
@@ -99,7 +99,7 @@ class Moving:
         _wait(is_cleared)
 
     def read(self, topic: str) -> list[str]:
-        """All messages of a topic, page after page."""
+        """Read all messages of a topic, following pagination."""
         found: list[str] = []
         place = "earliest"
         while True:
@@ -111,7 +111,7 @@ class Moving:
             place = f"cursor:{page['cursor']}"
 
     def in_bucket(self) -> tuple[int, int]:
-        """How many messages a query over the bucket finds, and how many places of messages."""
+        """Query the bucket and return the number of messages and of distinct positions."""
         query = 'select count(*), count(distinct (topic_id, partition, "offset")) from messages'
         ((messages, places),) = rows_of(self._objects, query)
         assert isinstance(messages, int) and isinstance(places, int)
@@ -128,14 +128,14 @@ class Moving:
         return told is not None and all(len(row["replicas"]) == 3 for row in told["slots"])
 
     def _leader(self, slot: int = 0) -> NodeProcess | None:
-        """Who leads a slot, as one of the nodes knows it."""
+        """Return the slot's leader as reported by one of the nodes."""
         told = _ask(self._living(), "/v1/slots")
         name = told and next(row["leader"] for row in told["slots"] if slot < row["end"])
         leading = [node for node in self.nodes if node.settings["SPRAWL_NODE_ID"] == name]
         return leading[0] if leading and leading[0].is_running() else None
 
     def _tiers(self) -> dict[str, Any]:
-        """What the home has in each tier; empty while nobody can say."""
+        """Return the coordinator's tier stats, or an empty result while they are unavailable."""
         leader = self._leader()
         told = leader and _ask(leader, "/v1/tiers")
         return {tier["tier"]: tier for tier in told["tiers"]} if told else {}
@@ -162,7 +162,7 @@ def _wait(condition: Callable[[], Any]) -> Any:
 
 
 def _ask(node: NodeProcess, path: str) -> Any:
-    """What a node answers; None while it starts, or another one takes over."""
+    """Return a node's response, or None during startup or failover."""
     try:
         answer = httpx.get(node.url + path, timeout=60)
     except httpx.TransportError:

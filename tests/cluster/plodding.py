@@ -1,4 +1,4 @@
-"""A node that learns one by one what was agreed on before it came, and shows each state for a moment."""
+"""A node that applies one Raft entry per tick, exposing each intermediate state."""
 
 from collections import deque
 from typing import ClassVar

@@ -1,4 +1,4 @@
-"""A node with an old disk that is killed once it has made the step of its way back that ``STUMBLES`` names."""
+"""A node with a stale disk that kills itself after the resync step named by ``CRASH_AFTER_STEP``."""
 
 import os
 import signal

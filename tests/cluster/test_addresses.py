@@ -1,4 +1,4 @@
-"""By which addresses nodes reach each other, when they have to find that out themselves."""
+"""Automatic detection of the address that a node advertises to its peers."""
 
 from pathlib import Path
 
@@ -18,7 +18,7 @@ def address_told(node: NodeProcess) -> str:
 
 @pytest.mark.long
 @pytest.mark.needs("namespaces")
-def test_hosts_without_a_way_outside_form_a_cluster(nodes: Nodes, tmp_path: Path) -> None:
+def test_hosts_without_a_default_route_form_a_cluster(nodes: Nodes, tmp_path: Path) -> None:
     with Network(2) as network:
         for name, space in zip(("one", "two"), network.spaces, strict=True):
             seeds = ",".join(f"{node.address}:{node.bind_port}" for node in nodes.all)
@@ -34,9 +34,7 @@ def test_hosts_without_a_way_outside_form_a_cluster(nodes: Nodes, tmp_path: Path
 
 @pytest.mark.long
 @pytest.mark.needs("namespaces")
-def test_without_a_secret_any_address_of_this_host_is_let_in_and_no_other_host(
-    nodes: Nodes, tmp_path: Path
-) -> None:
+def test_without_a_secret_only_local_addresses_are_admitted(nodes: Nodes, tmp_path: Path) -> None:
     with Network(2) as network:
         here, there = network.spaces
         for name, space in (("one", here), ("two", here), ("far", there)):
@@ -53,8 +51,8 @@ def test_without_a_secret_any_address_of_this_host_is_let_in_and_no_other_host(
 
 
 @pytest.mark.long
-def test_members_come_back_with_their_disks_at_other_addresses(nodes: Nodes) -> None:
-    """As pods do: one of them, then all, of which the seed alone is found by its name."""
+def test_members_rejoin_with_their_disks_at_new_addresses(nodes: Nodes) -> None:
+    """Reschedule one node, then all, like pods. Only the seed can be resolved by name."""
     first = nodes.make("one")
     made = [first, *(nodes.make(name, first) for name in ("two", "three"))]
     for node in made:
@@ -76,7 +74,7 @@ def test_members_come_back_with_their_disks_at_other_addresses(nodes: Nodes) -> 
     assert [payloads(node, "t") for node in made] == [sent] * 3
 
 
-def test_nodes_that_listen_by_ipv6_tell_such_an_address(nodes: Nodes) -> None:
+def test_ipv6_listeners_advertise_an_ipv6_address(nodes: Nodes) -> None:
     first, second = nodes.make("one", **SECRET), nodes.make("two", **SECRET)
     second.settings["SPRAWL_CLUSTER_SEEDS"] = f"[::1]:{first.bind_port}"
     for node in (first, second):
@@ -88,7 +86,7 @@ def test_nodes_that_listen_by_ipv6_tell_such_an_address(nodes: Nodes) -> None:
 
 @pytest.mark.long
 @pytest.mark.needs("small-mount")
-def test_a_name_that_has_no_address_any_more_ends_no_node(nodes: Nodes, tmp_path: Path) -> None:
+def test_an_unresolvable_name_does_not_crash_a_node(nodes: Nodes, tmp_path: Path) -> None:
     (hosts := tmp_path / "hosts").write_text("127.0.0.1 one.invalid")
     first = nodes.make("one", SPRAWL_ADVERTISE_ADDR="one.invalid", **DOOR)
     with_hosts = f'mount --bind {hosts} /etc/hosts && exec "$@"'
@@ -98,5 +96,5 @@ def test_a_name_that_has_no_address_any_more_ends_no_node(nodes: Nodes, tmp_path
     nodes.start("two", first, **DOOR)
     assert ask(first, "/status")["cluster_members"] == ["one", "two"]
     assert address_told(first) == "127.0.0.1"
-    # Without a disk it needs a log now, and looks for the name once more.
+    # The diskless node now needs a log, so it resolves the name again.
     assert "starting again" in first.log.read_text()

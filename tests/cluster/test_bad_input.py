@@ -1,4 +1,4 @@
-"""What a cluster is told that is wrong: each node says so, and the cluster goes on."""
+"""Nodes report misconfiguration and invalid peer input, and the cluster stays available."""
 
 import shutil
 import socket
@@ -12,7 +12,7 @@ from tests.cluster.conftest import Nodes, ask, loads, payloads, publish, store, 
 from tests.faults.node import NodeProcess, StartFailed
 
 NOWHERE = "nowhere.invalid"
-# Also where no name server answers.
+# Fails to resolve even without a DNS server.
 BRIEFLY = {"RES_OPTIONS": "timeout:1 attempts:1"}
 
 
@@ -22,7 +22,7 @@ def members(node: NodeProcess) -> list[str]:
 
 
 def is_logged(node: NodeProcess, *texts: str) -> bool:
-    """Whether one line has all of them."""
+    """Return True if one log line contains all the fragments."""
     return any(all(text in line for text in texts) for line in node.log.read_text().splitlines())
 
 
@@ -32,13 +32,13 @@ def why_not_ready(node: NodeProcess) -> str:
     return answer.text
 
 
-def test_seeds_that_are_not_there_are_named_and_asked_again(nodes: Nodes) -> None:
+def test_unreachable_seeds_are_logged_and_retried(nodes: Nodes) -> None:
     first = nodes.make("one")
     seeds = (f"{NOWHERE}:7946", f"127.0.0.1:{first.bind_port}")
     second = nodes.make("two", SPRAWL_CLUSTER_SEEDS=",".join(seeds), **BRIEFLY)
     second.program = "lonely"
     second.start("/health")
-    # As the original says it, but for the number.
+    # Matches the legacy log line except for the number.
     until(lambda: is_logged(second, "Warning: No other nodes discovered after 1 seconds"))
     for seed in seeds:
         until(lambda seed=seed: f"seed {seed}: " in why_not_ready(second))
@@ -48,7 +48,7 @@ def test_seeds_that_are_not_there_are_named_and_asked_again(nodes: Nodes) -> Non
     assert members(first) == ["one", "two"]
 
 
-def test_an_address_for_others_that_none_can_be_is_refused(nodes: Nodes) -> None:
+def test_an_invalid_advertised_address_is_rejected(nodes: Nodes) -> None:
     first = nodes.start("one")
     second = nodes.make("two", first, SPRAWL_ADVERTISE_ADDR="two..dots")
     with pytest.raises(StartFailed) as refused:
@@ -59,7 +59,7 @@ def test_an_address_for_others_that_none_can_be_is_refused(nodes: Nodes) -> None
     assert members(first) == ["one"]
 
 
-def test_nodes_whose_versions_do_not_meet_say_so(nodes: Nodes) -> None:
+def test_incompatible_protocol_versions_are_reported(nodes: Nodes) -> None:
     first = nodes.start("one")
     second = nodes.make("two", first)
     second.program = "later"
@@ -73,9 +73,9 @@ def test_nodes_whose_versions_do_not_meet_say_so(nodes: Nodes) -> None:
 
 
 @pytest.mark.long
-def test_a_member_that_is_sent_to_another_cluster_stays(nodes: Nodes) -> None:
+def test_a_member_given_the_seeds_of_another_cluster_stays_in_its_own(nodes: Nodes) -> None:
     first, other = nodes.start("one"), nodes.make("other")
-    # It is its own seed, and so a cluster that others may join.
+    # A node that is its own seed bootstraps a cluster that others can join.
     other.settings["SPRAWL_CLUSTER_SEEDS"] = f"127.0.0.1:{other.bind_port}"
     other.start()
     second = nodes.start("two", first)
@@ -89,7 +89,7 @@ def test_a_member_that_is_sent_to_another_cluster_stays(nodes: Nodes) -> None:
     assert other.stop() == 0
 
 
-def test_clocks_that_differ_are_told_on_both_sides(nodes: Nodes) -> None:
+def test_clock_skew_is_reported_on_both_nodes(nodes: Nodes) -> None:
     first = nodes.start("one")
     second = nodes.make("two", first)
     second.program = "ahead"
@@ -99,13 +99,13 @@ def test_clocks_that_differ_are_told_on_both_sides(nodes: Nodes) -> None:
     one, two = (load["clock_ahead_s"] for load in loads(first))
     assert one == 0
     assert abs(two - 86_400) < 5
-    # Lifetimes go by the node that leads.
+    # TTLs follow the leader's clock.
     assert publish(second, "t", "0", headers={"Sprawl-TTL": "3600"}).status_code == 201
     assert payloads(first, "t") == payloads(second, "t") == ["0"]
 
 
 @pytest.mark.long
-def test_a_member_that_comes_back_with_another_secret_says_so(nodes: Nodes) -> None:
+def test_a_member_restarted_with_the_wrong_secret_reports_it(nodes: Nodes) -> None:
     first = nodes.start("one", SPRAWL_CLUSTER_SECRET="right")
     second, third = (nodes.start(n, first, SPRAWL_CLUSTER_SECRET="right") for n in ("two", "three"))
     until(lambda: sights(first, second, third) == ALL_WELL)
@@ -122,7 +122,7 @@ def test_a_member_that_comes_back_with_another_secret_says_so(nodes: Nodes) -> N
 
 
 def sights(*nodes: NodeProcess) -> list[list[tuple[str, str, int, bool]]]:
-    """Who lives, how many slots each holds and whether it votes, by the word of each node."""
+    """Return each node's view of every member's liveness, slot count and voter status."""
     return [
         [
             (m["node_id"], m["liveness"], m["replicas"], m["voter"])
@@ -136,13 +136,13 @@ ALL_WELL = [[(name, "alive", 4_096, True) for name in ("one", "three", "two")]] 
 
 
 @pytest.mark.long
-def test_a_copy_beside_the_living_node_says_so_and_ends(nodes: Nodes, tmp_path: Path) -> None:
+def test_a_clone_of_a_running_node_exits_with_an_error(nodes: Nodes, tmp_path: Path) -> None:
     first = nodes.start("one")
     trio = first, nodes.start("two", first), nodes.start("three", first)
     until(lambda: sights(*trio) == ALL_WELL)
     shutil.copytree(first.directory, tmp_path / "copy")
     settings = {"SPRAWL_NODE_ID": "one", "SPRAWL_ADVERTISE_ADDR": "127.0.0.2"}
-    # With another port it would be a node of its own.
+    # With a different port it would be a separate node.
     copy = NodeProcess(
         tmp_path / "copy",
         tmp_path / "copy.log",
@@ -166,7 +166,7 @@ def test_a_copy_beside_the_living_node_says_so_and_ends(nodes: Nodes, tmp_path: 
 
 
 @pytest.mark.long
-def test_a_node_whose_gossip_is_lost_lives_as_long_as_it_has_links(nodes: Nodes) -> None:
+def test_a_node_without_gossip_stays_alive_while_connected(nodes: Nodes) -> None:
     first, second = nodes.start("one"), nodes.make("two")
     second.program = "muted"
     second.settings["SPRAWL_CLUSTER_SEEDS"] = f"127.0.0.1:{first.bind_port}"
@@ -186,7 +186,7 @@ def test_a_node_whose_gossip_is_lost_lives_as_long_as_it_has_links(nodes: Nodes)
 
 
 def noise(rng: Random) -> bytes:
-    """Bytes of any kind, some of which begin as a peer's do."""
+    """Generate random bytes, sometimes with a valid peer protocol prefix."""
     begin = rng.choice(
         [
             b"",
@@ -200,7 +200,7 @@ def noise(rng: Random) -> bytes:
     return begin + rng.randbytes(rng.randrange(1, 1_300))
 
 
-def test_garbage_on_the_cluster_ports_harms_nobody(nodes: Nodes) -> None:
+def test_garbage_on_the_cluster_ports_is_harmless(nodes: Nodes) -> None:
     first = nodes.start("one")
     second = nodes.start("two", first)
     rng = Random(6)

@@ -1,4 +1,4 @@
-"""Three nodes share the work of their slots once somebody asks for it."""
+"""On-demand rebalancing of slot leadership across three nodes."""
 
 import itertools
 import json
@@ -12,7 +12,7 @@ from tests.cluster.test_two_nodes import ctl
 
 
 @pytest.mark.long
-def test_busy_slots_get_other_leaders_while_messages_come(nodes: Nodes) -> None:
+def test_busy_slots_are_rebalanced_under_load(nodes: Nodes) -> None:
     first = nodes.make("one")
     three = [first, nodes.make("two", first), nodes.make("three", first)]
     for node in three:
@@ -30,13 +30,13 @@ def test_busy_slots_get_other_leaders_while_messages_come(nodes: Nodes) -> None:
             payloads_sent.append(number)
 
     def is_begun() -> bool:
-        """Asks a node that is not the home."""
+        """Request a rebalance through a node that is not the coordinator."""
         publish_some()
         answer = httpx.post(f"{three[1].url}/v1/cluster:rebalance", timeout=60)
         return answer.is_success and bool(answer.json()["moves"])
 
     def leads() -> int:
-        """For how many slots the first node leads."""
+        """Return the number of slots that the first node leads."""
         publish_some()
         members = ask(first, "/v1/cluster")["members"]
         return int(members[0]["leads"])

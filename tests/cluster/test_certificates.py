@@ -1,4 +1,4 @@
-"""Nodes that know each other by certificates, too, and get others while they run."""
+"""Mutual TLS between nodes, including certificate reload at runtime."""
 
 from datetime import timedelta
 from functools import partial
@@ -10,17 +10,17 @@ from tests.receiver import Authority
 
 
 def is_refused(node: NodeProcess, why: str) -> bool:
-    """Whether the node says that of a seed."""
+    """Return True if the node reports this error for a seed."""
     return any(" Seed " in line and why in line for line in node.log.read_text().splitlines())
 
 
 def have_renewed(nodes: list[NodeProcess], count: int) -> bool:
-    """Whether each has taken up other files so many times."""
+    """Return True if every node has reloaded its certificates the given number of times."""
     logs = [node.log.read_text() for node in nodes]
     return all(log.count("cluster certificates reloaded") >= count for log in logs)
 
 
-def test_only_who_has_a_certificate_of_the_cluster_gets_in(nodes: Nodes, tmp_path: Path) -> None:
+def test_joining_requires_a_cluster_certificate(nodes: Nodes, tmp_path: Path) -> None:
     shown = tmp_path / "shown"
     (own := tmp_path / "own").mkdir()
     (foreign := tmp_path / "foreign").mkdir()
@@ -54,7 +54,7 @@ def test_only_who_has_a_certificate_of_the_cluster_gets_in(nodes: Nodes, tmp_pat
     assert len(ask(first, "/v1/cluster")["members"]) == 3
 
 
-def test_a_certificate_that_expired_is_told_of_and_replaced(nodes: Nodes, tmp_path: Path) -> None:
+def test_an_expired_certificate_is_reported_and_replaced(nodes: Nodes, tmp_path: Path) -> None:
     authority = Authority(tmp_path)
     ours, its = tmp_path / "ours", tmp_path / "its"
     authority.equip(ours, "node")

@@ -1,4 +1,4 @@
-"""The Python client finds who leads by itself."""
+"""Leader discovery in the Python client."""
 
 import asyncio
 
@@ -6,7 +6,7 @@ from sprawl.client import Client
 from tests.cluster.conftest import DEADLINE_S, Nodes, loads, payloads
 
 
-async def test_publishes_go_straight_to_the_leader_and_past_it_when_it_is_gone(
+async def test_publishes_go_directly_to_the_leader_and_fail_over(
     nodes: Nodes,
 ) -> None:
     first = await asyncio.to_thread(nodes.start, "one")
@@ -23,7 +23,7 @@ async def test_publishes_go_straight_to_the_leader_and_past_it_when_it_is_gone(
     ):
 
         async def publish(count: int) -> int:
-            """How many of so many messages the second node passed on."""
+            """Publish messages and return how many the second node forwarded."""
             nonlocal sent
             before = await asyncio.to_thread(forwarded)
             for _ in range(count):

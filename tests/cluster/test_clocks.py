@@ -1,4 +1,4 @@
-"""A node of three whose clock is wrong."""
+"""A three-node cluster in which one node's clock is wrong."""
 
 from datetime import UTC, datetime, timedelta
 
@@ -18,13 +18,13 @@ def leaders(node: NodeProcess) -> set[str | None]:
 
 
 def is_ahead(node: NodeProcess) -> bool:
-    """Whether node time is that of the node whose clock is wrong."""
+    """Return True if node time follows the skewed clock."""
     node_time = datetime.fromisoformat(ask(node, "/v1/node")["clock"]["node_time"])
     return node_time - datetime.now(UTC) > timedelta(hours=23)
 
 
 @pytest.mark.long
-def test_a_leader_whose_clock_is_a_day_ahead_has_nobody_remove_messages(nodes: Nodes) -> None:
+def test_a_leader_with_its_clock_a_day_ahead_causes_no_deletions(nodes: Nodes) -> None:
     first = nodes.start("one")
     assert publish(first, "other", "before").status_code == 201
     all_nodes = [first, nodes.start("two", first), nodes.start("three", first)]
@@ -38,14 +38,14 @@ def test_a_leader_whose_clock_is_a_day_ahead_has_nobody_remove_messages(nodes: N
     wrong.program = "ahead and sure"
     wrong.start()
     until(lambda: replicas(wrong) == {3})
-    # Who leads stops last, and gives to the one that is there.
+    # The leader stops last and transfers leadership to the remaining node.
     others = sorted((n for n in all_nodes if n is not wrong), key=lambda node: node.name == leader)
     for node in others:
         assert node.stop() == 0
     for node in others:
         node.start("/health")
     until(lambda: leaders(wrong) == {wrong.name})
-    # 503 while the others come back is an answer, too: publish again, as clients do.
+    # A 503 is expected while the other nodes restart, so retry.
     until(lambda: publish(wrong, "other", "from tomorrow").status_code == 201)
     for node in all_nodes:
         until(lambda node=node: is_ahead(node))
@@ -55,14 +55,14 @@ def test_a_leader_whose_clock_is_a_day_ahead_has_nobody_remove_messages(nodes: N
 
 
 @pytest.mark.long
-def test_who_has_another_time_than_the_others_does_not_lead_for_long(nodes: Nodes) -> None:
+def test_a_node_with_clock_skew_steps_down(nodes: Nodes) -> None:
     first = nodes.start("one")
     all_nodes = [first, nodes.start("two", first), nodes.start("three", first)]
     until(lambda: all(replicas(node) == {3} for node in all_nodes))
     (name,) = leaders(first)
     wrong = next(node for node in all_nodes if node.name == name)
     others = [node for node in all_nodes if node is not wrong]
-    # It leads again when it comes back alone.
+    # It becomes leader again when it restarts alone.
     for node in (*others, wrong):
         assert node.stop() == 0
     wrong.program = "ahead"

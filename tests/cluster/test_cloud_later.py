@@ -1,4 +1,4 @@
-"""Nodes that hold the same slots and get a cloud tier later, one after another or all at once."""
+"""Adding a cloud tier to an existing cluster, by rolling restart or all at once."""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -32,14 +32,14 @@ def restart(node: NodeProcess, settings: dict[str, str]) -> None:
 
 
 def send(node: NodeProcess, sent: list[str]) -> None:
-    """One more message, until it is acknowledged."""
+    """Publish one message, retrying until it is acknowledged."""
     payload = str(len(sent))
     until(lambda: publish(node, "t", payload, headers={"Idempotency-Key": payload}).is_success)
     sent.append(payload)
 
 
 def move_all(made: Sequence[NodeProcess]) -> None:
-    """Returns once each node knows that the cloud has all of its windows."""
+    """Wait until every node reports that all its windows are uploaded."""
 
     def is_moved(node: NodeProcess) -> bool:
         body = {"topic": "t", "tier": "cloud"}
@@ -55,7 +55,7 @@ def move_all(made: Sequence[NodeProcess]) -> None:
 
 
 @pytest.mark.long
-def test_three_nodes_get_a_cloud_tier_one_after_another(nodes: Nodes, tmp_path: Path) -> None:
+def test_a_rolling_restart_adds_a_cloud_tier(nodes: Nodes, tmp_path: Path) -> None:
     objects, wrong = tmp_path / "objects", tmp_path / "wrong"
     a = nodes.start("a")
     made = _, b, c = a, nodes.start("b", a), nodes.start("c", a)
@@ -90,7 +90,7 @@ def test_three_nodes_get_a_cloud_tier_one_after_another(nodes: Nodes, tmp_path: 
 
 
 @pytest.mark.long
-def test_two_nodes_begin_at_once_though_the_leader_has_dropped_what_the_other_has(
+def test_two_nodes_enable_the_cloud_tier_after_only_the_leader_dropped_data(
     nodes: Nodes, tmp_path: Path
 ) -> None:
     objects = tmp_path / "objects"
@@ -109,14 +109,14 @@ def test_two_nodes_begin_at_once_though_the_leader_has_dropped_what_the_other_ha
     until(has_dropped)
     sent: list[str] = []
     send(small, sent)
-    # It gives its places up when it stops, and gets them again while it waits.
+    # The node releases its replica assignments on shutdown and regains them while it waits.
     restart(small, settings_of(objects))
     until_both_hold(pair)
-    # So the small one leads from here on.
+    # This makes the small node the leader.
     assert large.stop() == 0
     until_told(small, "node b: it is offline")
     small.kill()
-    # It needs the room, and asks for it.
+    # The node needs the space and requests it.
     large.settings.update(settings_of(objects) | _SMALL)
     for node in pair:
         node.spawn()

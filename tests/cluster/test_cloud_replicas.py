@@ -1,4 +1,4 @@
-"""Nodes that hold the same slots and have a cloud tier: each message is in the bucket once, whoever moved it."""
+"""With a replicated cloud tier, each message is in the bucket once, whichever node uploads it."""
 
 import signal
 import subprocess
@@ -23,7 +23,7 @@ from tests.faults.node import NodeProcess, StartFailed
 @pytest.mark.needs("duckdb")
 @pytest.mark.timeout(900)
 @pytest.mark.long
-def test_leaders_that_die_while_they_move_leave_each_message_in_the_bucket_once(
+def test_leader_crashes_during_uploads_leave_each_message_in_the_bucket_once(
     nodes: Nodes, tmp_path: Path
 ) -> None:
     cluster = Moving(nodes, tmp_path, seed=1)
@@ -42,7 +42,7 @@ def test_leaders_that_die_while_they_move_leave_each_message_in_the_bucket_once(
 
 
 @pytest.mark.long
-def test_nodes_that_begin_together_with_a_cloud_tier_hold_everything_at_once(
+def test_a_new_cluster_with_a_cloud_tier_replicates_immediately(
     nodes: Nodes, tmp_path: Path
 ) -> None:
     cloud = {
@@ -56,12 +56,12 @@ def test_nodes_that_begin_together_with_a_cloud_tier_hold_everything_at_once(
         node.spawn()
     for node in made:
         until(node.is_ready)
-    # Nothing was published: it is the first contact that makes the bucket theirs.
+    # Nothing was published: the cluster claims the bucket on first contact.
     until(lambda: all(len(row["replicas"]) == 3 for row in ask(made[0], "/v1/slots")["slots"]))
 
 
 def restore(node: NodeProcess) -> None:
-    """Makes the directory of a node that was never started out of its bucket."""
+    """Restore the directory of a new node from its bucket."""
     settings, clock = node.settings, SystemClock()
     endpoint, name = settings["MINIO_ENDPOINT"], settings["SPRAWL_STORAGE_CLOUD_BUCKET"]
     store = FolderStore(parse_place(endpoint, bucket=name, region=""))
@@ -81,7 +81,7 @@ def restore(node: NodeProcess) -> None:
 
 
 def move(home: NodeProcess, objects: Path, count: int) -> None:
-    """Returns once so many messages are in the bucket, and the home has recorded that."""
+    """Wait until the messages are in the bucket and the coordinator has recorded the upload."""
 
     def is_moved() -> bool:
         httpx.post(f"{home.url}/store/tiers", json={"topic": "a", "tier": "cloud"}, timeout=60)
@@ -96,9 +96,7 @@ def move(home: NodeProcess, objects: Path, count: int) -> None:
 
 
 @pytest.mark.long
-def test_nodes_from_before_a_restore_leave_the_bucket_to_the_restored_ones(
-    nodes: Nodes, tmp_path: Path
-) -> None:
+def test_a_restore_fences_the_old_nodes_from_the_bucket(nodes: Nodes, tmp_path: Path) -> None:
     objects = tmp_path / "objects"
     settings = settings_of(objects)
     old = nodes.start("a", **settings)
@@ -107,7 +105,7 @@ def test_nodes_from_before_a_restore_leave_the_bucket_to_the_restored_ones(
     assert publish(old, "a", "before").is_success
     move(old, objects, 1)
 
-    # One that finds the cluster that still has the bucket ends, and leaves it as it is.
+    # A restored node that finds the bucket's current owner exits without changing anything.
     early = nodes.make("early", old, **settings)
     restore(early)
     old.signal(signal.SIGSTOP)
@@ -117,13 +115,13 @@ def test_nodes_from_before_a_restore_leave_the_bucket_to_the_restored_ones(
     old.signal(signal.SIGCONT)
     assert early.wait(60) == 1
     assert "would lose them in the cluster" in early.log.read_text()
-    # It stood still, and is to be led by somebody again.
+    # The cluster was paused and needs to elect a leader again.
     until(lambda: publish(old, "a", "and on").is_success)
     move(old, objects, 2)
 
     for node in pair:
         assert node.stop() == 0
-    # It was made before the cluster moved the last message, which nothing in it names.
+    # This directory was restored before the last upload and has no record of it.
     early.settings["SPRAWL_CLUSTER_SEEDS"] = ""
     with pytest.raises(StartFailed, match="that are not in this log"):
         early.start()
@@ -141,7 +139,7 @@ def test_nodes_from_before_a_restore_leave_the_bucket_to_the_restored_ones(
 
 
 @pytest.mark.long
-def test_nodes_that_were_given_up_leave_the_bucket_to_the_last_of_three(
+def test_the_last_survivor_fences_abandoned_nodes_from_the_bucket(
     nodes: Nodes, tmp_path: Path
 ) -> None:
     objects = tmp_path / "objects"
@@ -154,7 +152,7 @@ def test_nodes_that_were_given_up_leave_the_bucket_to_the_last_of_three(
     for node in (last, *others):
         node.kill()
     (last.directory / "raft").rename(last.directory / "raft.lost")
-    # The store may have been on the machines that are lost.
+    # The object store may have been on the lost machines.
     away = {"MINIO_ENDPOINT": "127.0.0.1:9", "MINIO_ACCESS_KEY": "a", "MINIO_SECRET_KEY": "secret"}
     last.settings.update(away)
     last.start()
@@ -172,7 +170,7 @@ def test_nodes_that_were_given_up_leave_the_bucket_to_the_last_of_three(
 
 
 @pytest.mark.long
-def test_the_last_node_does_not_found_a_cluster_without_what_only_the_bucket_has(
+def test_the_last_survivor_does_not_bootstrap_without_its_cloud_data(
     nodes: Nodes, tmp_path: Path
 ) -> None:
     objects = tmp_path / "objects"

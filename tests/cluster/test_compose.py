@@ -1,4 +1,4 @@
-"""The cluster of ``deploy/compose.yaml``: each container a process with an address of its own."""
+"""Runs ``deploy/compose.yaml`` with one process and address per container."""
 
 import os
 import shutil
@@ -22,7 +22,7 @@ ADDRESSES = {"sprawl1": "127.0.0.11", "sprawl2": "127.0.0.12", "sprawl3": "127.0
 
 
 class Container(NodeProcess):
-    """A service of the file; it has nothing but its variables."""
+    """A Compose service, configured only by its environment variables."""
 
     def __init__(self, address: str, folder: Path, environment: Mapping[str, str]) -> None:
         super().__init__(folder, folder.with_suffix(".log"), environment)
@@ -48,7 +48,7 @@ class Container(NodeProcess):
 
 
 def make_secret(folder: Path) -> str:
-    """Runs the service that makes it; what the nodes will find."""
+    """Run the service that generates the secret and return the result."""
     (program,) = COMPOSE.services["secret"]["command"]
     program = program.replace("/secret", str(folder))
     subprocess.run([sys.executable, "-c", program], check=True, timeout=120)
@@ -57,7 +57,7 @@ def make_secret(folder: Path) -> str:
 
 @pytest.fixture
 def containers(tmp_path: Path) -> Iterator[list[Container]]:
-    """All nodes, not started; their ports are free ones, the same on each address."""
+    """Create all nodes without starting them, using the same free ports on each address."""
     http, bind, health = map(str, free_ports(3))
     (tmp_path / "secret").mkdir()
     assert make_secret(tmp_path / "secret") == make_secret(tmp_path / "secret")
@@ -75,7 +75,7 @@ def containers(tmp_path: Path) -> Iterator[list[Container]]:
         node.close()
 
 
-def test_the_nodes_of_the_compose_file_hold_every_message(containers: list[Container]) -> None:
+def test_compose_nodes_replicate_every_message(containers: list[Container]) -> None:
     for node in containers:
         node.spawn()
     for node in containers:
@@ -116,12 +116,12 @@ def lose_the_first(containers: list[Container]) -> None:
 
 
 @pytest.mark.long
-def test_the_seed_joins_anew_after_it_lost_its_volume_and_was_removed(
+def test_the_seed_rejoins_after_volume_loss_and_removal(
     containers: list[Container],
 ) -> None:
     lose_the_first(containers)
     first, *others = containers
-    # They know of their seed also after a start without it.
+    # The nodes remember their seed even after restarting without it.
     for node in others:
         node.kill()
         node.spawn()
@@ -135,7 +135,7 @@ def test_the_seed_joins_anew_after_it_lost_its_volume_and_was_removed(
 
 @pytest.mark.parametrize("has_taken", [False, True])
 @pytest.mark.long
-def test_a_second_cluster_that_the_seed_founded_unseen_ends_once_it_is_found(
+def test_a_second_cluster_bootstrapped_by_the_seed_exits_when_discovered(
     containers: list[Container], has_taken: bool
 ) -> None:
     def signal_others(number: signal.Signals) -> None:
@@ -153,7 +153,7 @@ def test_a_second_cluster_that_the_seed_founded_unseen_ends_once_it_is_found(
     assert first.wait(60) == 1
     assert "has bootstrapped a second cluster" in first.log.read_text()
 
-    # It does not go on with that, though nobody calls.
+    # It does not resume that cluster, even if no peer contacts it.
     signal_others(signal.SIGSTOP)
     first.spawn()
     until(lambda: first.is_ready() or "did not respond" in first.log.read_text())

@@ -1,4 +1,4 @@
-"""What subscriptions are given where slots have several leaders, and what is left for them when the home is lost."""
+"""Subscription delivery with several slot leaders and across coordinator failover."""
 
 import json
 import subprocess
@@ -18,12 +18,12 @@ from sprawl.log.store import FORMAT, FORMAT_STATE, LogStore, counter
 from tests.cluster.conftest import Nodes, ask, payloads, publish, unrefused, until, until_all_vote
 from tests.faults.node import NodeProcess
 
-# In the order in which they lead slots.
+# In slot leadership order.
 NAMES = ("one", "three", "two")
 
 
 def start(nodes: Nodes, program: str = "sprawl") -> dict[str, NodeProcess]:
-    """Three nodes that hold the same slots; the first one is the home."""
+    """Start three replicas. The first is the coordinator."""
     first = nodes.make("one")
     made = {"one": first} | {name: nodes.make(name, first) for name in ("two", "three")}
     for node in made.values():
@@ -35,7 +35,7 @@ def start(nodes: Nodes, program: str = "sprawl") -> dict[str, NodeProcess]:
 
 
 def topic_of(leader: str, prefix: str) -> str:
-    """A topic whose slot this node leads once each has a third of them."""
+    """Return a topic that this node leads once leadership is spread evenly."""
     names = (f"{prefix}{number}" for number in range(100))
     return next(name for name in names if NAMES[slot_of(name, 0) % 3] == leader)
 
@@ -48,7 +48,7 @@ def subscribe(node: NodeProcess, *topics: str, name: str = "work", **settings: o
 
 
 def pull(node: NodeProcess, count: int, name: str = "work") -> list[dict[str, Any]]:
-    """So many messages, by payload."""
+    """Pull the given number of messages and return them by payload."""
     found: list[dict[str, Any]] = []
 
     def is_all() -> bool:
@@ -77,7 +77,7 @@ def texts(messages: list[dict[str, Any]]) -> list[str]:
 
 
 def commit_and_seek(node: NodeProcess, topic: str, job: str) -> None:
-    """What another node than the home has just stored can be committed, and nothing ahead of it; nor can a subscription go there."""
+    """Check that commits and seeks reach the end of a remotely led log, but not beyond it."""
     group = {"group_id": "readers", "topic": topic, "members": ["one"]}
     assert httpx.post(f"{node.url}/consumer-groups", json=group, timeout=60).status_code == 201
     end = publish(node, topic, "last").json()["offset"] + 1
@@ -89,12 +89,12 @@ def commit_and_seek(node: NodeProcess, topic: str, job: str) -> None:
 
 
 def _is_answered(node: NodeProcess, path: str, body: dict[str, Any], status: int) -> bool:
-    """The home may be seconds behind where the machine has much to do: then it may take more than one request."""
+    """The coordinator can lag by seconds on a busy machine, so this may need retries."""
     return httpx.post(f"{node.url}{path}", json=body, timeout=60).status_code == status
 
 
 @pytest.mark.long
-def test_a_pattern_has_the_topics_of_three_leaders_also_when_the_home_is_lost(nodes: Nodes) -> None:
+def test_a_pattern_spans_three_leaders_and_survives_coordinator_loss(nodes: Nodes) -> None:
     made = start(nodes, "spread")
     home, other = made["one"], made["two"]
     topics = [topic_of(name, "jobs.") for name in NAMES]
@@ -119,8 +119,8 @@ def test_a_pattern_has_the_topics_of_three_leaders_also_when_the_home_is_lost(no
 
 
 @pytest.mark.long
-def test_what_was_said_of_messages_holds_when_the_home_is_killed(nodes: Nodes) -> None:
-    """Acks, attempts, dead letters and lifetimes, all by way of nodes that do not lead."""
+def test_delivery_state_survives_a_coordinator_crash(nodes: Nodes) -> None:
+    """Covers acks, attempts, dead letters and TTLs, all through followers."""
     home, two, three = start(nodes).values()
     for payload in ("acked", "again", "dead"):
         assert publish(two, "jobs", payload).status_code == 201
@@ -134,7 +134,7 @@ def test_what_was_said_of_messages_holds_when_the_home_is_killed(nodes: Nodes) -
     (second,) = pull(two, 1)
     assert (second["payload"], second["attempt"]) == ("again", 2)
     judge(two, "nack", second)
-    # The verdict is answered before its dead letter is stored, which makes the topic.
+    # The response is sent before the dead letter is stored, which creates the topic.
     until(lambda: httpx.get(f"{three.url}/v1/topics/jobs.dead/messages", timeout=60).is_success)
     until(lambda: payloads(three, "jobs.dead") == ["dead"])
     home.kill()
@@ -149,7 +149,7 @@ def test_what_was_said_of_messages_holds_when_the_home_is_killed(nodes: Nodes) -
     assert answer.json()["messages"] == []
 
 
-def test_retention_leaves_the_next_home_what_is_not_settled(nodes: Nodes) -> None:
+def test_retention_keeps_unsettled_messages_across_coordinator_failover(nodes: Nodes) -> None:
     made = start(nodes)
     home, other = made["one"], made["two"]
     for topic in ("jobs", "free"):
@@ -166,7 +166,7 @@ def test_retention_leaves_the_next_home_what_is_not_settled(nodes: Nodes) -> Non
 
 
 @pytest.mark.long
-def test_a_dead_letter_of_any_content_type_reaches_a_topic_that_another_node_leads(
+def test_a_dead_letter_of_any_content_type_reaches_a_remote_topic(
     nodes: Nodes,
 ) -> None:
     home = start(nodes, "spread")["one"]
@@ -196,7 +196,7 @@ def _has_three_leaders(node: NodeProcess) -> bool:
 
 
 def served_count(node: NodeProcess) -> int:
-    """Subscriptions that a node has itself."""
+    """Return the number of subscriptions that the node serves locally."""
     answer = httpx.get(f"{node.url}/metrics", headers={"Accept": "text/plain"}, timeout=60)
     lines = answer.text.splitlines()
     (line,) = (line for line in lines if line.startswith("sprawl_subscriptions "))
@@ -204,7 +204,7 @@ def served_count(node: NodeProcess) -> int:
 
 
 @pytest.mark.long
-def test_each_leader_serves_the_subscriptions_of_its_slots_and_its_end_ends_no_others(
+def test_a_leader_failure_affects_only_its_own_subscriptions(
     nodes: Nodes,
 ) -> None:
     made = spread(nodes)
@@ -226,7 +226,7 @@ def test_each_leader_serves_the_subscriptions_of_its_slots_and_its_end_ends_no_o
     home.kill()
     until(lambda: httpx.get(f"{other.url}/v1/subscriptions/{names['one']}", timeout=60).is_success)
     for leader in NAMES:
-        # Its lease goes on: nobody else is given what a consumer has.
+        # The lease is still valid, so the message is not redelivered.
         shown = ask(other, f"/v1/subscriptions/{names[leader]}")
         assert (shown["in_flight"], shown["backlog"]) == (1, 1)
     judge(other, "nack", given[names["one"]][1], name=names["one"])
@@ -237,7 +237,7 @@ def test_each_leader_serves_the_subscriptions_of_its_slots_and_its_end_ends_no_o
 
 
 @pytest.mark.long
-def test_consumers_keep_their_messages_while_each_node_stops_in_turn(nodes: Nodes) -> None:
+def test_consumers_keep_their_leases_during_a_rolling_restart(nodes: Nodes) -> None:
     made = list(start(nodes).values())
     subscribe(made[0], "jobs", lease_s=600)
     for payload in "012":
@@ -255,7 +255,7 @@ def test_consumers_keep_their_messages_while_each_node_stops_in_turn(nodes: Node
 
 
 @pytest.mark.long
-def test_groups_lie_with_their_leaders_and_any_node_answers_for_them(nodes: Nodes) -> None:
+def test_groups_live_on_their_slot_leaders_and_are_served_by_any_node(nodes: Nodes) -> None:
     made = spread(nodes)
     home, other = made["one"], made["two"]
     groups = {NAMES[slot_of_group(f"g:{number}") % 3]: f"g:{number}" for number in range(30)}
@@ -287,7 +287,7 @@ def test_groups_lie_with_their_leaders_and_any_node_answers_for_them(nodes: Node
 
 
 @pytest.mark.long
-def test_an_upgrade_is_finished_once_all_can_and_keeps_earlier_versions_out(nodes: Nodes) -> None:
+def test_finishing_an_upgrade_needs_all_nodes_and_locks_out_older_versions(nodes: Nodes) -> None:
     home, other, old = start(nodes).values()
     assert old.stop() == 0
     old.program = "former"
@@ -307,7 +307,7 @@ def test_an_upgrade_is_finished_once_all_can_and_keeps_earlier_versions_out(node
     said: list[bytes] = []
 
     def is_finished() -> bool:
-        """The others hear of its version a moment after it is ready."""
+        """Peers learn the node's version shortly after it becomes ready."""
         done = subprocess.run(command, capture_output=True, check=False, timeout=120)
         said.append(done.stdout)
         return done.returncode == 0

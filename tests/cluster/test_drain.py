@@ -1,4 +1,4 @@
-"""A node that was drained leads nothing until it starts again, whoever is killed meanwhile."""
+"""A drained node leads no slots until it restarts, even if other nodes fail."""
 
 import re
 
@@ -12,7 +12,7 @@ from tests.cluster.test_two_nodes import ctl
 
 
 @pytest.mark.long
-def test_another_node_leads_after_the_leader_was_killed(nodes: Nodes) -> None:
+def test_failover_skips_a_drained_node(nodes: Nodes) -> None:
     first = nodes.make("one")
     made = {"one": first, "two": nodes.make("two", first), "three": nodes.make("three", first)}
     for node in made.values():
@@ -20,7 +20,7 @@ def test_another_node_leads_after_the_leader_was_killed(nodes: Nodes) -> None:
     until(lambda: all(replicas(node) == {3} for node in made.values()))
     told = re.findall(r"Became leader for term \d+", first.log.read_text())
     assert len(told) == len(set(told)) > 0
-    # Of equals it would be the next one.
+    # This node would otherwise win the tie.
     slot = ask(first, "/v1/slots")["slots"][0]
     leader = slot["leader"]
     drained = next(name for name in slot["replicas"] if name != leader)
@@ -30,18 +30,18 @@ def test_another_node_leads_after_the_leader_was_killed(nodes: Nodes) -> None:
     made[leader].kill()
     until(lambda: publish(made[drained], "t", "after").is_success)
     until(lambda: leaders(made[drained]) == {other})
-    # The killed one is a replica still, as all know it may be back soon.
+    # The killed node is still a replica, because it may return soon.
     until(lambda: all(leader not in row["isr"] for row in ask(made[other], "/v1/slots")["slots"]))
     assert ask(made[other], "/topics/t")["nodes"] == sorted(made)
     made[leader].start()
-    # It may learn a moment later what was agreed on without it.
+    # The node may take a moment to catch up on the Raft log.
     until(lambda: leaders(made[leader]) == {other})
     assert leaders(made[other]) == {other}
     assert payloads(made[leader], "t") == ["before", "after"]
 
 
 @pytest.mark.long
-def test_who_stops_tries_again_until_others_lead(nodes: Nodes) -> None:
+def test_a_stopping_node_retries_leadership_transfer(nodes: Nodes) -> None:
     made = start(nodes, "hesitant")
     store(made["one"], "t", "before")
     assert leaders(made["two"]) == {"one"}

@@ -1,4 +1,4 @@
-"""A node that holds everything, and a door to it: each stops, in order or not, and comes back."""
+"""Graceful shutdown, crash and restart of storage nodes and proxy nodes."""
 
 import shutil
 import signal
@@ -13,25 +13,25 @@ from tests.faults.node import NodeProcess
 
 
 def pair(nodes: Nodes) -> tuple[NodeProcess, NodeProcess]:
-    """The first holds everything, the second is a door to it."""
+    """Start a storage node and a proxy node."""
     first = nodes.start("one")
     return first, nodes.start("two", first, **DOOR)
 
 
 def takes(node: NodeProcess, payload: str) -> bool:
-    """Whether a publish is acknowledged; else it was certainly not stored."""
+    """Return True if a publish is acknowledged, False if it was definitely not stored."""
     answer = publish(node, "t", payload)
     assert answer.status_code == 201 or answer.json()["outcome"] == "none", answer.text
     return answer.status_code == 201
 
 
 def liveness(node: NodeProcess) -> dict[str, str]:
-    """What the node believes of each member."""
+    """Return each member's liveness as this node sees it."""
     return {m["node_id"]: m["liveness"] for m in ask(node, "/v1/cluster")["members"]}
 
 
 def publish_until_noticed(first: NodeProcess, *lost: str) -> list[str]:
-    """Publishes, none of which may be refused, until the first knows that the others are gone."""
+    """Publish until the first node detects that the others are down. No publish may fail."""
     sent: list[str] = []
 
     def is_noticed() -> bool:
@@ -45,7 +45,7 @@ def publish_until_noticed(first: NodeProcess, *lost: str) -> list[str]:
     return sent
 
 
-def test_a_second_node_that_is_killed_is_not_missed(nodes: Nodes) -> None:
+def test_killing_the_proxy_does_not_affect_availability(nodes: Nodes) -> None:
     first, second = pair(nodes)
     assert [m["voter"] for m in ask(first, "/v1/cluster")["members"]] == [True, False]
     second.kill()
@@ -59,10 +59,10 @@ def test_a_second_node_that_is_killed_is_not_missed(nodes: Nodes) -> None:
 
 @pytest.mark.parametrize("name", ["two", ""])
 @pytest.mark.long
-def test_a_second_node_comes_back_without_its_directory(nodes: Nodes, name: str) -> None:
+def test_the_proxy_rejoins_without_its_directory(nodes: Nodes, name: str) -> None:
     first = nodes.start("one")
     second = nodes.make("two", first, SPRAWL_NODE_ID=name, **DOOR)
-    # It is known by a later start than that with which it comes back.
+    # The cluster now remembers a higher start count than the node will return with.
     for payload in ("0", "1"):
         second.start()
         assert takes(second, payload)
@@ -79,7 +79,7 @@ def test_a_second_node_comes_back_without_its_directory(nodes: Nodes, name: str)
     until(lambda: liveness(first)[node_id] == "alive")
 
 
-def test_whoever_holds_the_messages_is_killed_and_nothing_is_lost(nodes: Nodes) -> None:
+def test_killing_the_storage_node_loses_nothing(nodes: Nodes) -> None:
     first, second = pair(nodes)
     for number in range(20):
         assert takes(second, str(number))
@@ -92,7 +92,7 @@ def test_whoever_holds_the_messages_is_killed_and_nothing_is_lost(nodes: Nodes) 
         assert payloads(node, "t") == [str(number) for number in range(21)]
 
 
-def test_a_second_node_that_stops_in_order_is_not_missed(nodes: Nodes) -> None:
+def test_stopping_the_proxy_does_not_affect_availability(nodes: Nodes) -> None:
     first, second = pair(nodes)
     assert second.stop() == 0
     for number in range(3):
@@ -101,7 +101,7 @@ def test_a_second_node_that_stops_in_order_is_not_missed(nodes: Nodes) -> None:
     assert payloads(second, "t") == ["0", "1", "2"]
 
 
-def test_the_first_node_stops_in_order_and_the_others_wait_for_it(nodes: Nodes) -> None:
+def test_proxies_wait_for_a_stopped_storage_node(nodes: Nodes) -> None:
     first, second = pair(nodes)
     assert takes(second, "0")
     assert first.stop() == 0
@@ -113,7 +113,7 @@ def test_the_first_node_stops_in_order_and_the_others_wait_for_it(nodes: Nodes) 
     assert payloads(second, "t") == ["0", "1"]
 
 
-def test_all_stop_in_order_and_the_first_goes_on_alone(nodes: Nodes) -> None:
+def test_the_storage_node_restarts_alone_after_a_full_shutdown(nodes: Nodes) -> None:
     first, second = pair(nodes)
     assert takes(second, "0")
     assert first.stop() == 0
@@ -124,7 +124,7 @@ def test_all_stop_in_order_and_the_first_goes_on_alone(nodes: Nodes) -> None:
     assert payloads(second, "t") == ["0", "1"]
 
 
-def test_a_node_that_stood_still_goes_on(nodes: Nodes) -> None:
+def test_a_paused_node_resumes(nodes: Nodes) -> None:
     first, second = pair(nodes)
     second.signal(signal.SIGSTOP)
     sent = publish_until_noticed(first, "two")
@@ -133,7 +133,7 @@ def test_a_node_that_stood_still_goes_on(nodes: Nodes) -> None:
     assert payloads(first, "t") == payloads(second, "t") == [*sent, "last"]
 
 
-def test_a_member_is_removed_for_good(nodes: Nodes) -> None:
+def test_a_member_is_removed_permanently(nodes: Nodes) -> None:
     first, second = pair(nodes)
     removed = httpx.post(f"{first.url}/v1/cluster/members/two:remove", timeout=60)
     assert removed.json() == {"node_id": "two", "status": "removed"}
@@ -147,7 +147,7 @@ def test_a_member_is_removed_for_good(nodes: Nodes) -> None:
     assert (last.status_code, last.json()["code"]) == (409, "last_replica")
 
 
-def test_who_is_left_of_three_and_leads_nothing_says_what_it_can(nodes: Nodes) -> None:
+def test_a_follower_without_quorum_still_reports_status(nodes: Nodes) -> None:
     first = nodes.start("one")
     others = [nodes.start(name, first) for name in ("two", "three")]
     until(lambda: all(replicas(node) == {3} for node in (first, *others)))
@@ -171,14 +171,14 @@ def _without_quorum(answer: httpx.Response) -> str | None:
 
 
 def slots(node: NodeProcess) -> list[dict[str, Any]]:
-    """Who leads and holds what."""
+    """Return the leaders and replicas of the slots."""
     found: list[dict[str, Any]] = ask(node, "/v1/slots")["slots"]
     return found
 
 
 @pytest.mark.timeout(300)
 @pytest.mark.long
-def test_when_two_of_five_die_at_once_all_topics_go_on_with_the_leader_that_is_left(
+def test_all_topics_stay_available_when_two_of_five_nodes_die_and_the_leader_survives(
     nodes: Nodes,
 ) -> None:
     first = nodes.start("a")
@@ -204,7 +204,7 @@ def test_when_two_of_five_die_at_once_all_topics_go_on_with_the_leader_that_is_l
 
 
 @pytest.mark.long
-def test_who_was_away_when_a_member_came_does_not_call_it_removed(nodes: Nodes) -> None:
+def test_a_node_that_missed_a_join_does_not_report_the_member_as_removed(nodes: Nodes) -> None:
     first = nodes.start("one")
     second, third = nodes.start("two", first), nodes.start("three", first)
     assert third.stop() == 0
@@ -214,7 +214,7 @@ def test_who_was_away_when_a_member_came_does_not_call_it_removed(nodes: Nodes) 
         node.kill()
     for node in (third, fourth):
         node.start("/health")
-    # It says so when nobody has taken it in again, and nobody has said that it is none.
+    # This is logged when no peer has either readmitted or rejected the node.
     until(lambda: "The cluster has no leader: waiting for" in fourth.log.read_text())
     first.start("/health")
     second.start()

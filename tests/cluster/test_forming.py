@@ -1,4 +1,4 @@
-"""How nodes find each other, and whom they do not let in."""
+"""Discovery, bootstrap and join rejection."""
 
 import shutil
 import signal
@@ -16,7 +16,7 @@ from tests.faults.node import NodeProcess, StartFailed
 
 
 def together(made: list[NodeProcess]) -> list[NodeProcess]:
-    """Starts all at once; returns when each is ready."""
+    """Start all nodes concurrently and wait until they are ready."""
     for node in made:
         node.spawn()
     for node in made:
@@ -30,7 +30,7 @@ def members(node: NodeProcess) -> list[str]:
 
 
 def remove(node: NodeProcess, name: str) -> httpx.Response:
-    """Asks a node to take another one out of the cluster."""
+    """Ask a node to remove a member."""
     return httpx.post(f"{node.url}/v1/cluster/members/{name}:remove", timeout=60)
 
 
@@ -49,7 +49,7 @@ def test_three_nodes_with_one_list_of_seeds_form_one_cluster(nodes: Nodes) -> No
     assert len({ask(node, "/v1/cluster")["cluster_id"] for node in made}) == 1
 
 
-def test_nodes_that_name_each_other_and_not_themselves_form_one_cluster(nodes: Nodes) -> None:
+def test_nodes_that_list_only_each_other_as_seeds_form_one_cluster(nodes: Nodes) -> None:
     made = [nodes.make(name) for name in ("n1", "n2", "n3")]
     for node in made:
         others = [other.bind_port for other in made if other is not node]
@@ -58,7 +58,7 @@ def test_nodes_that_name_each_other_and_not_themselves_form_one_cluster(nodes: N
     until(lambda: {tuple(sorted(members(node))) for node in made} == {("n1", "n2", "n3")})
 
 
-def test_a_second_node_waits_for_the_first_and_answers_meanwhile(nodes: Nodes) -> None:
+def test_a_node_responds_while_waiting_for_its_seed(nodes: Nodes) -> None:
     first = nodes.make("one")
     second = nodes.make("two", first)
     second.start("/health")
@@ -72,13 +72,13 @@ def test_a_second_node_waits_for_the_first_and_answers_meanwhile(nodes: Nodes) -
 
 
 @pytest.mark.long
-def test_a_node_that_was_killed_while_it_founded_a_cluster_founds_it_at_its_next_start(
+def test_an_interrupted_bootstrap_completes_on_restart(
     nodes: Nodes,
 ) -> None:
     first = nodes.start("one")
     assert publish(first, "t", "0").status_code == 201
     first.kill()
-    # That is where it ended; nothing of the cluster was written.
+    # Simulate a crash at this point, before any cluster state is written.
     (first.directory / "raft").mkdir()
     first.start()
     second = nodes.start("two", first)
@@ -88,7 +88,7 @@ def test_a_node_that_was_killed_while_it_founded_a_cluster_founds_it_at_its_next
         until(lambda: payloads(second, "t") == ["0"])
 
 
-def test_a_node_that_was_alone_without_records_joins(nodes: Nodes) -> None:
+def test_an_empty_standalone_node_joins(nodes: Nodes) -> None:
     first = nodes.start("one")
     second = nodes.start("two")
     own = ask(second, "/v1/cluster")["cluster_id"]
@@ -97,14 +97,14 @@ def test_a_node_that_was_alone_without_records_joins(nodes: Nodes) -> None:
     second.start()
     assert members(second) == ["one", "two"]
     assert ask(second, "/v1/cluster")["cluster_id"] != own
-    # And it stays there, whoever it is told to ask.
+    # It stays in that cluster even if its seeds change.
     assert second.stop() == 0
     del second.settings["SPRAWL_CLUSTER_SEEDS"]
     second.start()
     assert members(second) == ["one", "two"]
 
 
-def test_a_node_with_messages_does_not_give_them_up(nodes: Nodes) -> None:
+def test_a_node_with_messages_does_not_discard_them_to_join(nodes: Nodes) -> None:
     first, second = nodes.start("one"), nodes.start("two")
     publish(second, "mine", "x")
     second.kill()
@@ -121,7 +121,7 @@ def test_a_node_with_messages_does_not_give_them_up(nodes: Nodes) -> None:
     assert members(first) == ["one"]
 
 
-def test_a_node_with_another_secret_is_told_what_to_set(nodes: Nodes) -> None:
+def test_a_secret_mismatch_names_the_setting(nodes: Nodes) -> None:
     first = nodes.start("one", SPRAWL_CLUSTER_SECRET="right")
     second = nodes.make("two", first, SPRAWL_CLUSTER_SECRET="wrong")
     second.start("/health")
@@ -136,7 +136,7 @@ def test_a_node_with_another_secret_is_told_what_to_set(nodes: Nodes) -> None:
     assert members(first) == ["one", "two"]
 
 
-def test_the_id_of_a_living_node_is_not_taken_over(nodes: Nodes) -> None:
+def test_the_id_of_a_live_node_cannot_be_reused(nodes: Nodes) -> None:
     first = nodes.start("one")
     second = nodes.start("two", first, **DOOR)
     until(lambda: all(m["liveness"] == "alive" for m in ask(first, "/v1/cluster")["members"]))
@@ -150,7 +150,7 @@ def test_the_id_of_a_living_node_is_not_taken_over(nodes: Nodes) -> None:
     assert members(first) == ["one", "two"]
 
 
-def test_a_node_with_the_id_of_its_seed_founds_nothing(nodes: Nodes) -> None:
+def test_a_node_with_the_id_of_its_seed_does_not_bootstrap(nodes: Nodes) -> None:
     first = nodes.start("one")
     twin = nodes.make("twin", first, SPRAWL_NODE_ID="one")
     twin.spawn()
@@ -160,12 +160,14 @@ def test_a_node_with_the_id_of_its_seed_founds_nothing(nodes: Nodes) -> None:
 
 
 def stops(node: NodeProcess) -> list[str]:
-    """The lines that say why it ends."""
+    """Return the log lines that explain why the node exited."""
     return [line for line in node.log.read_text().splitlines() if " stopping: " in line]
 
 
 @pytest.mark.parametrize("apart_ms", [0, 1])
-def test_of_two_that_come_at_once_with_one_id_one_is_left(nodes: Nodes, apart_ms: int) -> None:
+def test_only_one_of_two_concurrent_joins_with_the_same_id_survives(
+    nodes: Nodes, apart_ms: int
+) -> None:
     first = nodes.start("one")
     twins = [nodes.make(name, first, SPRAWL_NODE_ID="two") for name in ("left", "right")]
     for node, made_ms in zip(twins, (1_000, 1_000 + apart_ms), strict=True):
@@ -173,7 +175,7 @@ def test_of_two_that_come_at_once_with_one_id_one_is_left(nodes: Nodes, apart_ms
             number = first_start(made_ms * 1_000_000)
             made.identity = replace(made.identity, boot_counter=number, told_starts=(number,))
             made.record_clean_stop()
-    # So both are taken in before either is heard of.
+    # This admits both nodes before either appears in gossip.
     first.signal(signal.SIGSTOP)
     for node in twins:
         node.start("/health")
@@ -186,15 +188,15 @@ def test_of_two_that_come_at_once_with_one_id_one_is_left(nodes: Nodes, apart_ms
         except httpx.TransportError:
             return False
 
-    # Whoever was taken in first may have ended, or the other one waits.
+    # Either the first node to be admitted has exited, or the second is waiting.
     until(lambda: [takes(node) for node in twins].count(True) == 1)
     for node in twins:
         assert all("another node with the" in line for line in stops(node)), stops(node)
 
 
 @pytest.mark.long
-def test_a_node_that_lost_its_disk_founds_no_second_cluster(nodes: Nodes) -> None:
-    """All have the first as their only seed, itself among them."""
+def test_a_wiped_node_does_not_bootstrap_a_second_cluster(nodes: Nodes) -> None:
+    """The first node is the only seed of every node, including itself."""
     ports = nodes.make("one")
     seeds = {"SPRAWL_CLUSTER_SEEDS": f"127.0.0.1:{ports.bind_port}"}
     ports.settings.update(seeds)
@@ -216,8 +218,8 @@ def test_a_node_that_lost_its_disk_founds_no_second_cluster(nodes: Nodes) -> Non
 
 
 @pytest.mark.long
-def test_a_seed_that_lost_its_disk_is_refused_at_another_address_too(nodes: Nodes) -> None:
-    """As a pod: where the others knew it there is nobody, and their seed leads elsewhere now."""
+def test_a_wiped_seed_is_also_rejected_at_a_new_address(nodes: Nodes) -> None:
+    """Like a rescheduled pod: the old address is dead and the seed name resolves to a new one."""
     first = nodes.make("one", SPRAWL_ADVERTISE_ADDR="127.0.0.2")
     first.bind_address = "0.0.0.0"
     first.start()
@@ -233,8 +235,8 @@ def test_a_seed_that_lost_its_disk_is_refused_at_another_address_too(nodes: Node
 
 
 @pytest.mark.long
-def test_a_node_that_comes_back_empty_does_not_lead_as_it_once_did(nodes: Nodes) -> None:
-    """It learns anew what was agreed on, from when it was alone: that counts for nobody."""
+def test_a_wiped_node_does_not_resume_its_former_leadership(nodes: Nodes) -> None:
+    """The node replays Raft entries from when it was the only member and must not act on them."""
     first = nodes.start("one")
     others = [nodes.start(name, first) for name in ("two", "three")]
 
@@ -263,7 +265,7 @@ def test_a_node_that_comes_back_empty_does_not_lead_as_it_once_did(nodes: Nodes)
 
 @pytest.mark.parametrize("has_new_id", [False, True])
 @pytest.mark.long
-def test_a_lone_node_that_lost_its_disk_ends_when_its_cluster_calls(
+def test_a_wiped_standalone_node_exits_when_its_cluster_connects(
     nodes: Nodes, has_new_id: bool
 ) -> None:
     first = nodes.start("one")
@@ -271,9 +273,9 @@ def test_a_lone_node_that_lost_its_disk_ends_when_its_cluster_calls(
     first.kill()
     shutil.rmtree(first.directory)
     if has_new_id:
-        # As one that is given none.
+        # Equivalent to configuring no seeds.
         first.settings["SPRAWL_NODE_ID"] = "new"
-    # Whoever looks after it starts it again.
+    # A supervisor would restart it.
     for starts in (1, 2):
         first.spawn()
         assert first.wait(60) == 1
@@ -282,10 +284,10 @@ def test_a_lone_node_that_lost_its_disk_ends_when_its_cluster_calls(
         assert "cluster remove one" in said
 
 
-def test_a_lone_node_may_be_renamed_and_a_member_may_not(nodes: Nodes) -> None:
+def test_only_a_standalone_node_can_be_renamed(nodes: Nodes) -> None:
     first = nodes.start("one")
     publish(first, "t", "kept")
-    # Whoever calls makes it found a cluster.
+    # An incoming peer connection triggers the bootstrap.
     with socket.create_connection(("127.0.0.1", first.bind_port)):
         until((first.directory / "raft/alone").exists)
     first.stop()

@@ -1,4 +1,4 @@
-"""A node gets what nobody should send, from strangers and from who has the secret: the cluster goes on."""
+"""The cluster survives malformed input from authenticated and unauthenticated peers."""
 
 import socket
 from itertools import count
@@ -28,7 +28,7 @@ RING: Final = KeyRing([SECRET.encode()])
 RUNS: Final = Path(__file__).parents[2] / "native/fuzz/seeds"
 MIB: Final = 1024 * 1024
 
-# What is said where, as targets have it.
+# Maps channels to their fuzz targets.
 SAID: Final = {
     Channel.RAFT: "raft",
     Channel.PUSH_PULL: "gossip_state",
@@ -48,7 +48,7 @@ def kept(folder: Path) -> list[bytes]:
 
 
 def garbage(rng: Random, name: str) -> bytes:
-    """A changed message that is none any more: what a peer with the secret says well is believed."""
+    """Mutate a message until it is invalid. Valid messages from authenticated peers are trusted."""
     good = kept(SEEDS / name)
     while TARGETS[name](data := changed(rng.choice(good), good, rng)):
         pass
@@ -56,7 +56,7 @@ def garbage(rng: Random, name: str) -> bytes:
 
 
 class Peer:
-    """Who has the secret and is no member, on one connection."""
+    """A connection from a non-member that knows the cluster secret."""
 
     def __init__(self, node: NodeProcess, cluster_id: str, rng: Random) -> None:
         who = Identity("stranger", 1, ("127.0.0.1", 1), cluster_id)
@@ -75,7 +75,7 @@ class Peer:
             self._take(self._read())
 
     def give(self, channel: Channel, body: bytes, *, is_question: bool) -> bool:
-        """Whether the connection is there when the node has dealt with it."""
+        """Send data and return True if the connection is still open after the node handles it."""
         assert (self.link.request if is_question else self.link.send)(channel, body)
         request = self.link.request(Channel.TABLE, b"load")
         try:
@@ -104,7 +104,7 @@ class Peer:
 
 
 def sealed(body: bytes, boot: Boot, number: int) -> bytes:
-    """A datagram of somebody who has the secret."""
+    """Build an authenticated gossip datagram."""
     name = b"stranger"
     head = _HEADER.pack(b"SG", 1, 0, *boot, number, len(name)) + name
     context = name + boot.counter.to_bytes(8) + boot.started_ns.to_bytes(8)
@@ -118,7 +118,7 @@ def memory_bytes(node: NodeProcess) -> int:
 
 
 def strangers(node: NodeProcess, rng: Random) -> None:
-    """Bytes of who has no secret."""
+    """Send garbage without authenticating."""
     address = ("127.0.0.1", node.bind_port)
     greetings, datagrams = kept(SEEDS / "greeting"), kept(SEEDS / "gossip_datagram")
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as udp:
@@ -129,7 +129,7 @@ def strangers(node: NodeProcess, rng: Random) -> None:
 
 
 def members(node: NodeProcess, cluster_id: str, rng: Random, numbers: "count[int]") -> None:
-    """Bytes of who has it, on every channel, as messages and as questions."""
+    """Send authenticated garbage on every channel, as one-way messages and as RPC requests."""
     runs, boot = kept(RUNS / "replica"), Boot(1, 1)
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as udp:
         for _ in range(100):
@@ -147,9 +147,9 @@ def members(node: NodeProcess, cluster_id: str, rng: Random, numbers: "count[int
 
 
 @pytest.mark.long
-def test_whatever_one_node_is_sent_the_cluster_goes_on(nodes: Nodes) -> None:
+def test_the_cluster_survives_malformed_peer_traffic(nodes: Nodes) -> None:
     first = nodes.make("one", SPRAWL_CLUSTER_SECRET=SECRET)
-    # Its memory is measured.
+    # The test measures this node's memory.
     first.nursery = None
     first.start()
     others = [nodes.start(name, first, SPRAWL_CLUSTER_SECRET=SECRET) for name in ("two", "three")]

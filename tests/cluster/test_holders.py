@@ -1,4 +1,4 @@
-"""A fourth node comes while messages do, and two of the old ones go, one after the other: nothing is lost."""
+"""No data is lost when a fourth node joins under load and two original nodes then fail in turn."""
 
 import itertools
 from collections.abc import Callable, Iterator
@@ -15,7 +15,7 @@ _TOPICS = tuple(f"t{number}" for number in range(6))
 
 
 class _Clients:
-    """What was acknowledged, by topic, and what the nodes say; each message has a key, so it can be published again."""
+    """Tracks acked messages by topic and queries the nodes. Idempotency keys make retries safe."""
 
     def __init__(self, http: httpx.Client) -> None:
         self.nodes: list[NodeProcess] = []
@@ -24,7 +24,7 @@ class _Clients:
         self._numbers = itertools.count()
 
     def until(self, condition: Callable[[], bool]) -> None:
-        """Publishes to all topics by all nodes until the condition holds."""
+        """Publish to all topics through all nodes until the condition holds."""
 
         def is_so() -> bool:
             for topic, node in zip(_TOPICS, itertools.cycle(self.nodes), strict=False):
@@ -34,7 +34,7 @@ class _Clients:
         until(is_so)
 
     def publish(self, topic: str, node: NodeProcess) -> None:
-        """Returns once the next message is acknowledged."""
+        """Publish the next message, retrying until it is acknowledged."""
         number = str(next(self._numbers))
         url, key = f"{node.url}/v1/topics/{topic}/messages", {"Idempotency-Key": number}
 
@@ -42,39 +42,39 @@ class _Clients:
             try:
                 return self._http.post(url, content=number, headers=key).is_success
             except httpx.TransportError:
-                # The node starts again with a copy of the log.
+                # The node is restarting to install a snapshot.
                 return False
 
         until(is_taken)
         self.sent[topic].append(number)
 
     def ask(self, path: str) -> Any:
-        """What the first of the nodes answers."""
+        """Return the first node's response."""
         return self._http.get(self.nodes[0].url + path).raise_for_status().json()
 
     def copies(self) -> dict[str, int]:
-        """For how many slots each node counts; empty while some have more than three replicas, of which one is about to go."""
+        """Return the assigned slot count per node, or nothing while a slot has over three replicas."""
         if any(len(row["replicas"]) != 3 for row in self.ask("/v1/slots")["slots"]):
             return {}
         members = self.ask("/v1/cluster")["members"]
         return {member["node_id"]: member["replicas"] for member in members if member["replicas"]}
 
     def voters(self) -> set[str]:
-        """Who votes in the agreement."""
+        """Return the Raft voters."""
         members = self.ask("/v1/cluster")["members"]
         return {member["node_id"] for member in members if member["voter"]}
 
     def leaders(self) -> set[str]:
-        """Who leads slots."""
+        """Return the nodes that lead slots."""
         return {row["leader"] for row in self.ask("/v1/slots")["slots"]}
 
     def is_shared_by(self, name: str) -> bool:
-        """Whether a node leads slots; asks for that."""
+        """Request a rebalance and return True if the node leads any slots."""
         self._http.post(f"{self.nodes[0].url}/v1/cluster:rebalance")
         return name in self.leaders()
 
     def check(self) -> None:
-        """Every node shows what was acknowledged, once and in order."""
+        """Assert that every node returns the acknowledged messages once and in order."""
         for node, (topic, sent) in itertools.product(self.nodes, self.sent.items()):
             url, found = f"{node.url}/v1/topics/{topic}/messages", list[str]()
             page = self._http.get(f"{url}?limit=1000&from=earliest").json()
@@ -91,16 +91,14 @@ def clients() -> Iterator[_Clients]:
 
 
 @pytest.mark.long
-def test_a_fourth_node_takes_part_and_two_others_may_be_lost_one_after_the_other(
-    nodes: Nodes, clients: _Clients
-) -> None:
+def test_a_fourth_node_joins_and_two_others_fail_in_turn(nodes: Nodes, clients: _Clients) -> None:
     first = nodes.make("one")
     four = [first, *(nodes.make(name, first) for name in ("two", "three", "four"))]
     for node in four:
         node.program = "impatient"
     first.start()
     clients.publish("t0", first)
-    # After this its envelopes alone do not tell all of its log: each new node begins with a copy.
+    # After this the log cannot be rebuilt from its entries alone, so new nodes need a snapshot.
     first.kill()
     for node in four[:3]:
         node.start()
@@ -120,7 +118,7 @@ def test_a_fourth_node_takes_part_and_two_others_may_be_lost_one_after_the_other
         living = {node.name for node in clients.nodes}
         clients.until(lambda: clients.leaders() <= living)  # noqa: B023 # it has run before the next
         if len(living) == 3:
-            # Each counts for all, so another one may be lost.
+            # Every remaining node replicates every slot, so another node can fail.
             clients.until(lambda: clients.copies() == dict.fromkeys(living, _SLOTS_COUNT))  # noqa: B023
             clients.until(lambda: clients.voters() == living)  # noqa: B023
         clients.check()

@@ -1,4 +1,4 @@
-"""Three nodes whose slots change their leaders all the time: nobody notices but by a pause."""
+"""Continuous leadership transfers are visible to clients only as latency."""
 
 import itertools
 import random
@@ -11,13 +11,13 @@ from tests.cluster.conftest import Nodes, ask, payloads, publish, until
 from tests.faults.node import NodeProcess
 
 _TOPICS = tuple(f"t{number}" for number in range(12))
-# Seconds in which slots change their leaders some times.
+# Long enough for several leadership transfers.
 _WATCHED_S = 10
 
 
 @pytest.fixture
 def three(nodes: Nodes) -> list[NodeProcess]:
-    """Three nodes, each of which holds every slot and leads some."""
+    """Start three nodes that each replicate every slot and lead some."""
     made = [nodes.make("one")]
     made += [nodes.make(name, made[0]) for name in ("two", "three")]
     for node in made:
@@ -28,12 +28,12 @@ def three(nodes: Nodes) -> list[NodeProcess]:
 
 
 def leaders(node: NodeProcess) -> set[str]:
-    """Who leads slots, by the table that a node knows."""
+    """Return the leaders in this node's slot table."""
     return {row["leader"] for row in ask(node, "/v1/slots")["slots"] if row["leader"]}
 
 
 class Publisher:
-    """Publishes numbers to some topic by some node, each until it is answered."""
+    """Publishes numbers to random topics and nodes, retrying each until it is acknowledged."""
 
     def __init__(self) -> None:
         self.sent: dict[str, list[str]] = {topic: [] for topic in _TOPICS}
@@ -59,7 +59,7 @@ class Publisher:
 
 
 @pytest.mark.long
-def test_what_is_published_while_slots_move_is_there_once_and_in_order(
+def test_publishes_during_leadership_transfers_are_stored_once_and_in_order(
     three: list[NodeProcess],
 ) -> None:
     publisher = Publisher()
@@ -68,7 +68,7 @@ def test_what_is_published_while_slots_move_is_there_once_and_in_order(
         for _ in range(20):
             publisher.publish(three)
         met |= leaders(three[0])
-    # Who publishes to a slot that moves waits for its next leader; where a machine is slow, that may take too long now and then.
+    # A publish waits for the slot's next leader, which occasionally times out on a slow machine.
     assert publisher.refused * 20 <= sum(map(len, publisher.sent.values()))
     killed = three[1]
     killed.kill()

@@ -1,4 +1,4 @@
-"""A node that is started with an old copy of its directory: it gets the log anew, where the others can do without it."""
+"""A node started from a stale copy of its directory resyncs if the cluster can spare it."""
 
 import shutil
 import signal
@@ -18,7 +18,7 @@ pytestmark = pytest.mark.timeout(180)
 
 
 def three_of(nodes: Nodes, **settings: str) -> list[NodeProcess]:
-    """Three nodes, each of which holds every slot; the first one has no seeds."""
+    """Start three nodes that each replicate every slot. The first has no seeds."""
     first = nodes.start("one", **settings)
     made = [first, nodes.start("two", first, **settings), nodes.start("three", first, **settings)]
     until_all_count(made)
@@ -27,7 +27,7 @@ def three_of(nodes: Nodes, **settings: str) -> list[NodeProcess]:
 
 
 def until_all_count(made: list[NodeProcess]) -> None:
-    """Returns once each node knows that all hold all slots, and vote."""
+    """Wait until every node reports that all are voters and replicate every slot."""
 
     def is_so(node: NodeProcess) -> bool:
         if not node.is_ready():
@@ -35,7 +35,7 @@ def until_all_count(made: list[NodeProcess]) -> None:
         try:
             members = ask(node, "/v1/cluster")["members"]
         except httpx.TransportError:
-            # It starts itself again.
+            # The node is restarting itself.
             return False
         return [(m["replicas"], m["voter"]) for m in members] == [(4_096, True)] * len(made)
 
@@ -43,7 +43,7 @@ def until_all_count(made: list[NodeProcess]) -> None:
 
 
 def copy_of(node: NodeProcess, witness: NodeProcess) -> Path:
-    """A copy of its directory, from before the start with which it runs on return."""
+    """Copy the node's directory and restart the node, which makes the copy stale."""
     copy = node.directory.with_suffix(".copy")
     before = starts(node)[node.node_id]
     node.stop()
@@ -54,7 +54,7 @@ def copy_of(node: NodeProcess, witness: NodeProcess) -> Path:
 
 
 def put_back(node: NodeProcess, copy: Path) -> Path:
-    """Kills the node, and gives it the copy; where the directory is that it had."""
+    """Kill the node, install the copy and return the new path of the replaced directory."""
     node.kill()
     last = node.directory.rename(node.directory.with_suffix(".last"))
     copy.rename(node.directory)
@@ -62,7 +62,7 @@ def put_back(node: NodeProcess, copy: Path) -> Path:
 
 
 def until_taken_in(made: list[NodeProcess], node: NodeProcess) -> None:
-    """Returns once the node counts again, with a new directory."""
+    """Wait until the node is a replica again, with a new directory."""
 
     def is_new() -> bool:
         assert node.is_running(), node.log.read_text()
@@ -83,7 +83,7 @@ def why_not_ready(node: NodeProcess) -> str:
 
 @pytest.mark.parametrize("kind", ["disk", "memory", "cloud"])
 @pytest.mark.long
-def test_an_old_disk_is_set_aside_and_its_node_gets_all_anew(
+def test_a_stale_disk_is_archived_and_the_node_resyncs(
     nodes: Nodes, tmp_path: Path, kind: str
 ) -> None:
     cloud = {"SPRAWL_STORAGE_CLOUD_ENABLED": "true", "MINIO_ENDPOINT": f"file://{tmp_path}/objects"}
@@ -110,7 +110,7 @@ def test_an_old_disk_is_set_aside_and_its_node_gets_all_anew(
     log = "memory" if kind == "memory" else "log"
     assert {path.name for path in aside.iterdir()} == {"node.json", "raft", log}
     assert f"the old log and journal are in {aside}" in one.log.read_text()
-    # Nothing is answered without it from here on.
+    # From here on every ack needs this node.
     two.kill()
     published.publish(three)
     for node in (one, three):
@@ -118,7 +118,7 @@ def test_an_old_disk_is_set_aside_and_its_node_gets_all_anew(
 
 
 @pytest.mark.long
-def test_it_is_killed_after_each_step_and_goes_on(nodes: Nodes) -> None:
+def test_resync_survives_a_crash_after_each_step(nodes: Nodes) -> None:
     made = three_of(nodes)
     one, two, three = made
     copy, published = copy_of(one, two), Publisher()
@@ -141,14 +141,14 @@ def test_it_is_killed_after_each_step_and_goes_on(nodes: Nodes) -> None:
 
 @pytest.mark.parametrize("comes", ["the right disk", "the third node"])
 @pytest.mark.long
-def test_it_waits_and_does_not_vote_while_only_who_is_away_has_everything(
+def test_a_stale_node_does_not_vote_while_the_only_complete_replica_is_offline(
     nodes: Nodes, comes: str
 ) -> None:
     made = three_of(nodes)
     one, two, three = made
     copy, published = copy_of(three, two), Publisher()
     published.publish(three)
-    # Others count on its disk from here on, and then are gone.
+    # The other nodes now rely on this node's disk, and then fail.
     two.kill()
     for _ in range(5):
         published.publish(one)
@@ -177,7 +177,7 @@ def test_it_waits_and_does_not_vote_while_only_who_is_away_has_everything(
 
 
 @pytest.mark.long
-def test_a_copy_that_waits_ends_when_the_node_is_back_with_its_right_disk(
+def test_a_waiting_clone_exits_when_the_node_returns_with_its_current_disk(
     nodes: Nodes, tmp_path: Path
 ) -> None:
     made = three_of(nodes)
@@ -203,7 +203,7 @@ def test_a_copy_that_waits_ends_when_the_node_is_back_with_its_right_disk(
 
 
 @pytest.mark.long
-def test_one_of_two_is_refused_and_its_right_disk_still_counts(nodes: Nodes) -> None:
+def test_a_pair_rejects_a_stale_disk_and_still_accepts_the_current_one(nodes: Nodes) -> None:
     one = nodes.start("one")
     two = nodes.start("two", one)
     until_both_hold((one, two))
@@ -224,7 +224,7 @@ def test_one_of_two_is_refused_and_its_right_disk_still_counts(nodes: Nodes) -> 
 
 
 @pytest.mark.long
-def test_one_of_two_that_had_left_all_to_the_other_one_gets_it_anew(nodes: Nodes) -> None:
+def test_a_stale_node_of_a_pair_resyncs_if_it_had_released_its_assignments(nodes: Nodes) -> None:
     one = nodes.start("one")
     two = nodes.start("two", one)
     until_both_hold((one, two))
@@ -240,7 +240,7 @@ def test_one_of_two_that_had_left_all_to_the_other_one_gets_it_anew(nodes: Nodes
 
 
 @pytest.mark.long
-def test_a_disk_from_before_its_node_was_removed_is_an_old_one(nodes: Nodes) -> None:
+def test_a_disk_from_before_removal_is_stale(nodes: Nodes) -> None:
     made = three_of(nodes)
     one, two, three = made
     three.stop()

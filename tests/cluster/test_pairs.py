@@ -1,4 +1,4 @@
-"""Two nodes hold everything: either may be stopped, and neither goes on by itself when the other one is killed."""
+"""Two replicas: either can stop gracefully, but neither continues alone after the other crashes."""
 
 import itertools
 import random
@@ -22,7 +22,7 @@ from tests.faults.workload import Plan, Workload
 
 @pytest.fixture
 def pair(nodes: Nodes) -> Pair:
-    """Two nodes that hold everything."""
+    """Start two nodes that each replicate every slot."""
     first = nodes.start("one")
     made = first, nodes.start("two", first)
     until_both_hold(made)
@@ -30,7 +30,7 @@ def pair(nodes: Nodes) -> Pair:
 
 
 def refusal(node: NodeProcess) -> str:
-    """Why a publish is refused, once the node knows that it lacks the other one; what it took before that has no answer in time."""
+    """Return the publish error once the node detects its peer is down. Earlier requests time out."""
 
     def told() -> Any:
         answer = publish(node, "aside", "refused")
@@ -44,7 +44,7 @@ def refusal(node: NodeProcess) -> str:
 
 
 class Retrying:
-    """A client that publishes numbers to some node, and each that was not answered to the other one, with the same key."""
+    """Publishes numbers and retries failures on the other node with the same idempotency key."""
 
     def __init__(self, number: int, nodes: Sequence[NodeProcess]) -> None:
         self.topic = f"r{number}"
@@ -86,7 +86,7 @@ class Retrying:
 
 
 @pytest.mark.long
-def test_each_stops_in_turn_and_nobody_asks_more_than_twice(pair: Pair, tmp_path: Path) -> None:
+def test_a_rolling_restart_needs_at_most_one_retry(pair: Pair, tmp_path: Path) -> None:
     plan = Plan(topics=1, producers=1, readers=2, pace_s=0.02, answer_s=20)
     with History(tmp_path / "history.jsonl") as history:
         loads = [Workload(node.port, history, plan, at) for at, node in enumerate(pair)]
@@ -117,7 +117,7 @@ def test_each_stops_in_turn_and_nobody_asks_more_than_twice(pair: Pair, tmp_path
 
 @pytest.mark.parametrize("starts_first", ["who stopped last", "who stopped first"])
 @pytest.mark.long
-def test_both_stop_and_who_stopped_last_has_everything(pair: Pair, starts_first: str) -> None:
+def test_the_last_node_to_stop_has_all_messages(pair: Pair, starts_first: str) -> None:
     first, last = random.Random(starts_first).sample(pair, 2)
     publish(first, "t", "0")
     assert first.stop() == 0
@@ -144,14 +144,14 @@ def test_both_stop_and_who_stopped_last_has_everything(pair: Pair, starts_first:
 
 
 @pytest.mark.long
-def test_both_stop_at_once_and_one_of_them_goes_on_alone(pair: Pair) -> None:
+def test_one_node_can_run_alone_after_a_simultaneous_shutdown(pair: Pair) -> None:
     publish(pair[0], "t", "0")
     for node in pair:
         node.signal(signal.SIGTERM)
     assert [node.wait(60) for node in pair] == [0, 0]
     for node in pair:
         node.spawn()
-    # Each of them alone, one after the other: one has all places, and needs nobody.
+    # Start each node alone. One of them has all replica assignments and needs no peer.
     left: NodeProcess = until(lambda: next((node for node in pair if node.is_ready()), None))
     other = pair[left is pair[0]]
     other.kill()
@@ -163,7 +163,7 @@ def test_both_stop_at_once_and_one_of_them_goes_on_alone(pair: Pair) -> None:
 
 
 @pytest.mark.parametrize("lost", [0, 1])
-def test_one_is_killed_and_the_other_one_says_what_can_be_done(pair: Pair, lost: int) -> None:
+def test_the_survivor_of_a_crash_explains_how_to_recover(pair: Pair, lost: int) -> None:
     killed, left = pair[lost], pair[1 - lost]
     for number in range(3):
         publish(killed, "t", str(number))
@@ -182,7 +182,7 @@ def test_one_is_killed_and_the_other_one_says_what_can_be_done(pair: Pair, lost:
     assert ask(left, "/v1/topics/t")["messages"] == 3
     left.kill()
     left.start("/health")
-    # It does not know what was answered, and says so.
+    # The node reports that it cannot know which messages were acknowledged.
     assert httpx.get(f"{left.url}/v1/topics/t/messages", timeout=60).status_code == 503
     killed.start()
     until(lambda: publish(left, "t", "3").status_code == 201)
@@ -191,12 +191,12 @@ def test_one_is_killed_and_the_other_one_says_what_can_be_done(pair: Pair, lost:
 
 
 def remove(node: NodeProcess, name: str) -> httpx.Response:
-    """Says to a node that another one is lost for good."""
+    """Tell a node that its peer is permanently lost."""
     return httpx.post(f"{node.url}/v1/cluster/members/{name}:remove?force=true", timeout=60)
 
 
 @pytest.mark.long
-def test_one_is_lost_for_good_and_the_other_one_goes_on_alone(pair: Pair) -> None:
+def test_the_survivor_continues_after_permanent_loss_of_its_peer(pair: Pair) -> None:
     lost, left = pair
     publish(left, "t", "0")
     refused = remove(left, "one")
@@ -204,13 +204,13 @@ def test_one_is_lost_for_good_and_the_other_one_goes_on_alone(pair: Pair) -> Non
     assert "remove it without force" in refused.json()["detail"]
     lost.kill()
     refusal(left)
-    # Nobody can agree to it, and waiting helps nobody.
+    # There is no quorum for the removal, and waiting would not help.
     plain = httpx.post(f"{left.url}/v1/cluster/members/one:remove", timeout=60)
     assert (plain.status_code, plain.json()["code"]) == (409, "no_majority")
     assert "sprawlctl cluster remove one --force -n http://localhost:" in plain.json()["detail"]
     assert remove(left, "one").json() == {"node_id": "one", "status": "removed"}
     assert publish(left, "t", "1").status_code == 201
-    # It needs nobody from then on, and does not take the other one back with its old messages.
+    # The survivor now runs alone and rejects the old node and its stale data.
     left.kill()
     left.start()
     assert publish(left, "t", "2").status_code == 201
@@ -225,7 +225,7 @@ def test_one_is_lost_for_good_and_the_other_one_goes_on_alone(pair: Pair) -> Non
         assert payloads(node, "t") == ["0", "1", "2"]
 
 
-def test_who_leads_is_removed_and_lost_at_once_and_the_other_one_is_told_to_go_on(
+def test_the_survivor_can_be_forced_to_continue_if_the_leader_dies_during_removal(
     pair: Pair,
 ) -> None:
     leader = ask(pair[0], "/v1/cluster")["leader"]
@@ -241,7 +241,7 @@ def test_who_leads_is_removed_and_lost_at_once_and_the_other_one_is_told_to_go_o
 
 @pytest.mark.parametrize("asked", [0, 1])
 @pytest.mark.long
-def test_who_leads_is_removed_and_the_other_one_goes_on_alone(pair: Pair, asked: int) -> None:
+def test_the_follower_continues_after_the_leader_is_removed(pair: Pair, asked: int) -> None:
     leader = ask(pair[0], "/v1/cluster")["leader"]
     gone, left = pair if pair[0].node_id == leader else pair[::-1]
     assert publish(left, "t", "a").status_code == 201
@@ -253,7 +253,7 @@ def test_who_leads_is_removed_and_the_other_one_goes_on_alone(pair: Pair, asked:
 
 
 @pytest.mark.long
-def test_one_loses_its_disk_and_comes_back_as_a_new_node(pair: Pair) -> None:
+def test_a_wiped_node_rejoins_as_a_new_member(pair: Pair) -> None:
     left, lost = pair
     publish(left, "t", "0")
     lost.kill()
@@ -266,7 +266,7 @@ def test_one_loses_its_disk_and_comes_back_as_a_new_node(pair: Pair) -> None:
     assert payloads(lost, "t") == ["0"]
 
 
-def test_who_left_its_places_does_not_go_on_with_what_it_has(pair: Pair) -> None:
+def test_a_node_that_released_its_assignments_does_not_continue_alone(pair: Pair) -> None:
     left, gone = pair
     assert left.stop() == 0
     assert publish(gone, "t", "0").status_code == 201
@@ -279,7 +279,7 @@ def test_who_left_its_places_does_not_go_on_with_what_it_has(pair: Pair) -> None
     assert payloads(left, "t") == ["0"]
 
 
-def test_a_third_node_comes_and_one_may_be_killed(pair: Pair, nodes: Nodes) -> None:
+def test_adding_a_third_node_tolerates_one_crash(pair: Pair, nodes: Nodes) -> None:
     publish(pair[0], "t", "0")
     third = nodes.start("three", pair[0])
     until(lambda: all(len(row["replicas"]) == 3 for row in ask(third, "/v1/slots")["slots"]))
@@ -289,7 +289,7 @@ def test_a_third_node_comes_and_one_may_be_killed(pair: Pair, nodes: Nodes) -> N
     assert payloads(pair[1], "t") == ["0", "1"]
 
 
-def test_a_stop_is_bounded_when_the_other_one_does_not_answer(pair: Pair) -> None:
+def test_shutdown_is_bounded_when_the_peer_is_unresponsive(pair: Pair) -> None:
     stops, silent = pair
     silent.signal(signal.SIGSTOP)
     began_s = time.monotonic()
@@ -302,7 +302,7 @@ def test_a_stop_is_bounded_when_the_other_one_does_not_answer(pair: Pair) -> Non
 
 
 def start_damaged(node: NodeProcess) -> None:
-    """Starts a node that has ended with a log in which a byte differs."""
+    """Corrupt one byte in a stopped node's log and start the node."""
     for file in (node.directory / "log" / name for name in ("journal", "data.mdb")):
         file.write_bytes(file.read_bytes().replace(b"here it is damaged", b"here it is Damaged"))
     node.start("/health")
@@ -311,9 +311,7 @@ def start_damaged(node: NodeProcess) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("damaged", [0, 1])
-def test_one_finds_its_log_damaged_and_the_other_one_goes_on_alone(
-    pair: Pair, damaged: int
-) -> None:
+def test_the_peer_of_a_node_with_a_corrupt_log_continues_alone(pair: Pair, damaged: int) -> None:
     node, sound = pair[damaged], pair[1 - damaged]
     publish(sound, "t", "here it is damaged")
     until(lambda: "Another node has all of this log" in node.log.read_text())
@@ -325,25 +323,25 @@ def test_one_finds_its_log_damaged_and_the_other_one_goes_on_alone(
     assert payloads(node, "t") == ["here it is damaged", "1"]
 
 
-def test_who_lost_its_log_does_not_go_on_alone(pair: Pair) -> None:
+def test_a_node_that_lost_its_log_does_not_continue_alone(pair: Pair) -> None:
     node, sound = pair
     publish(sound, "t", "here it is damaged")
     until(lambda: "Another node has all of this log" in node.log.read_text())
     for one in pair:
         one.kill()
     start_damaged(node)
-    # It has to have read what was agreed on before that.
+    # The node must replay the Raft log first.
     refused = until(lambda: (answer := remove(node, "two")).status_code != 503 and answer)
     assert refused.status_code == 409
     assert "only two has all data: start that node" in refused.json()["detail"]
     sound.start("/health")
     until_both_hold(pair)
-    # Who leads has just started, too.
+    # The leader has also just started.
     until(lambda: httpx.get(f"{node.url}/v1/topics/t/messages", timeout=60).status_code == 200)
     assert payloads(node, "t") == ["here it is damaged"]
 
 
-def test_memory_of_both_lets_go_of_what_is_to_move(pair: Pair) -> None:
+def test_a_tier_move_evicts_from_memory_on_both_nodes(pair: Pair) -> None:
     for number in range(5):
         assert publish(pair[1], "t", str(number)).status_code == 201
     asked = {"topic": "t", "tier": "disk"}

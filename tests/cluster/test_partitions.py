@@ -1,4 +1,4 @@
-"""A topic whose partitions have leaders of their own, which change: every form of publishing at every node."""
+"""Every publish format, through every node, to partitions whose leaders keep changing."""
 
 import itertools
 import json
@@ -24,7 +24,7 @@ _TIMEOUT_S: Final = 60
 
 
 class Message(NamedTuple):
-    """Its payload is its number, by which it is stored once, too."""
+    """A message whose number is both its payload and its idempotency key."""
 
     number: int
 
@@ -115,7 +115,7 @@ _FORMS: Final[tuple[Callable[[NodeProcess, Sequence[Message]], Results], ...]] =
 
 @pytest.fixture
 def three(nodes: Nodes) -> list[NodeProcess]:
-    """Three nodes, each of which holds every slot; who leads these changes all the time."""
+    """Start three replicas with continuous leadership transfers."""
     made = [nodes.make("one")]
     made += [nodes.make(name, made[0]) for name in ("two", "three")]
     for node in made:
@@ -137,7 +137,7 @@ def test_every_form_of_publishing_reaches_every_partition(three: list[NodeProces
         missing = [Message(next(numbers)) for _ in range(_AT_ONCE)]
 
         def all_taken() -> bool:
-            """Asks again for those that nobody has answered for."""
+            """Retry the messages that have not been acknowledged."""
             try:
                 results = publish(draw.choice(three), missing)  # noqa: B023 # it has run before the next
             except (httpx.TransportError, WebSocketException, OSError):

@@ -1,4 +1,4 @@
-"""The progress of a subscription lies with each of its partitions, and fails over with that."""
+"""Subscription progress is stored with each partition and fails over with it."""
 
 import json
 from collections.abc import Iterator
@@ -18,7 +18,7 @@ from tests.cluster.conftest import Nodes, ask, publish, store, until
 from tests.cluster.test_delivery import NAMES, judge, pull, spread, subscribe, texts, topic_of
 from tests.faults.node import NodeProcess
 
-# Its three partitions have three leaders; node one is the head.
+# Each of the three partitions has a different leader. Node one owns the subscription.
 _TOPIC = next(
     name
     for name in map("jobs{}".format, count())
@@ -34,7 +34,7 @@ def _call(node: NodeProcess, verb: str, **body: object) -> Any:
 
 
 def _fill(node: NodeProcess, *marks: str) -> None:
-    """A message for each partition and mark, which says both."""
+    """Publish one message per partition and marker, with both in the payload."""
     for mark in marks:
         for at in range(3):
             store(node, _TOPIC, f"{at}{mark}", params={"partition": at})
@@ -50,7 +50,7 @@ def _begin(nodes: Nodes, **settings: object) -> dict[str, NodeProcess]:
 
 
 def _in_flight(node: NodeProcess) -> int:
-    """What a node has given itself."""
+    """Return the in-flight messages that this node delivered itself."""
     answer = httpx.get(f"{node.url}/metrics", headers={"Accept": "text/plain"}, timeout=60)
     (line,) = (one for one in answer.text.splitlines() if one.startswith("sprawl_subscription_in_"))
     return int(float(line.split()[-1]))
@@ -60,7 +60,7 @@ def _messages(lines: Iterator[str]) -> Iterator[dict[str, Any]]:
     return (found for line in lines if "payload" in (found := json.loads(line)))
 
 
-def test_what_is_in_flight_and_settled_fails_over_with_its_partition(nodes: Nodes) -> None:
+def test_leases_and_acks_fail_over_with_their_partition(nodes: Nodes) -> None:
     made = _begin(nodes, lease_s=600)
     head, lost, other = (made[name] for name in NAMES)
     given = _call(other, "pull")["messages"]
@@ -72,7 +72,7 @@ def test_what_is_in_flight_and_settled_fails_over_with_its_partition(nodes: Node
     url, accept = f"{head.url}/v1/subscriptions/{_NAME}:pull", {"Accept": "application/x-ndjson"}
     with httpx.stream("GET", url, headers=accept, timeout=60) as stream:
         lost.kill()
-        # The same stream goes on, and is not given what another consumer has.
+        # The stream continues and does not receive messages leased to another consumer.
         until(lambda: publish(head, _TOPIC, "1c", params={"partition": 1}).status_code == 201)
         later = next(_messages(stream.iter_lines()))
     assert later["payload"] == "1c"
@@ -103,7 +103,7 @@ def test_what_is_in_flight_and_settled_fails_over_with_its_partition(nodes: Node
 
 
 @pytest.mark.long
-def test_credit_seeks_and_changes_hold_for_the_partitions_of_all_leaders(nodes: Nodes) -> None:
+def test_credit_seeks_and_updates_apply_across_all_leaders(nodes: Nodes) -> None:
     made = _begin(nodes, lease_s=600, dead_letter="letters")
     head, other = made["one"], made["two"]
     url, accept = f"{other.url}/v1/subscriptions/{_NAME}", {"Accept": "application/x-ndjson"}
@@ -114,7 +114,7 @@ def test_credit_seeks_and_changes_hold_for_the_partitions_of_all_leaders(nodes: 
         judge(head, "ack", *first, name=_NAME)
         second = list(islice(messages, 3))
     assert sorted(texts(first + second)) == ["0a", "0b", "1a", "1b", "2a", "2b"]
-    # It came by way of another node, which must not ask for it again.
+    # The request was forwarded by another node, which must not retry it.
     until(lambda: not ask(head, f"/v1/subscriptions/{_NAME}")["consumers"])
 
     judge(head, "term", *second, name=_NAME)
@@ -129,7 +129,7 @@ def test_credit_seeks_and_changes_hold_for_the_partitions_of_all_leaders(nodes: 
         assert [json.loads(socket.recv(60)) for _ in again] == [{"results": ["ok"]}] * 3
     assert sorted(texts(again)) == ["0b", "1b", "2b"]
 
-    # A topic that it had before begins as one that is new.
+    # A previously matched topic starts like a new one.
     for topics in (["others"], [_TOPIC]):
         _fill(head, "c")
         config = {"topics": topics, "from": "latest", "ack": "auto"}

@@ -1,4 +1,4 @@
-"""Clients of nodes that stay, while whoever leads what they read is killed, stops, or falls silent."""
+"""Clients connected to surviving nodes while the leader crashes, stops or hangs."""
 
 import itertools
 import json
@@ -23,12 +23,12 @@ from tests.faults.node import NodeProcess
 _MESSAGES: Final = "/v1/topics/t/messages"
 _EVENTS: Final = "text/event-stream"
 _LINES: Final = "application/x-ndjson"
-# Of a frame below 126 bytes; they count as credit.
+# Header size of a frame under 126 bytes. It counts against credit.
 _SHORT_HEAD_BYTES: Final = 2
 
 
 class Client(threading.Thread):
-    """Reads until it is over; ``seen`` are the payloads, in order, and ``error`` is what ended it."""
+    """Reads until stopped. ``seen`` holds the payloads in order, ``error`` any fatal error."""
 
     def __init__(self, messages: Callable[[], Iterable[dict[str, Any]]]) -> None:
         super().__init__(daemon=True)
@@ -46,7 +46,7 @@ class Client(threading.Thread):
 
 
 def stream(node: NodeProcess, path: str, kind: str) -> Iterator[dict[str, Any]]:
-    """What one connection brings."""
+    """Read messages from one streaming connection."""
     headers = {"Accept": kind}
     with httpx.stream("GET", node.url + path, headers=headers, timeout=DEADLINE_S) as answer:
         assert answer.status_code == 200
@@ -57,7 +57,7 @@ def stream(node: NodeProcess, path: str, kind: str) -> Iterator[dict[str, Any]]:
 
 
 def socket(node: NodeProcess, path: str) -> Iterator[dict[str, Any]]:
-    """The same over a WebSocket, which allows one message more for each that came."""
+    """Read messages from a WebSocket, granting one credit per message received."""
     address = node.url.replace("http", "ws") + path
     with connect(address, open_timeout=DEADLINE_S, ping_interval=None) as opened:
         opened.send(json.dumps({"credit": {"messages": 5}}))
@@ -67,7 +67,7 @@ def socket(node: NodeProcess, path: str) -> Iterator[dict[str, Any]]:
 
 
 def pull(node: NodeProcess, path: str) -> list[dict[str, Any]]:
-    """What one request brings that waits."""
+    """Read messages with one long-poll request."""
     answer = httpx.post(node.url + path, json={"wait_s": 5 * DEADLINE_S}, timeout=6 * DEADLINE_S)
     assert answer.status_code == 200, answer.text
     found: list[dict[str, Any]] = answer.json()["messages"]
@@ -75,13 +75,13 @@ def pull(node: NodeProcess, path: str) -> list[dict[str, Any]]:
 
 
 def stand_still(node: NodeProcess) -> None:
-    """Ends it as a power failure does: its connections stay, and say nothing."""
+    """Simulate a power failure: the node's connections stay open but silent."""
     node.signal(signal.SIGSTOP)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("end", [NodeProcess.kill, NodeProcess.stop, stand_still])
-def test_who_reads_through_another_node_sees_no_more_than_a_pause(
+def test_proxied_readers_see_only_a_pause_during_failover(
     nodes: Nodes, end: Callable[[NodeProcess], object]
 ) -> None:
     made = start(nodes)
@@ -95,7 +95,7 @@ def test_who_reads_through_another_node_sees_no_more_than_a_pause(
     topics: list[Client] = []
     subscribed: list[Client] = []
     pulls: list[Client] = []
-    # One of the two leads next, and the other one asks it.
+    # One of the two becomes leader and the other proxies to it.
     for name, node in others:
         for kind, topic in (("events", "t"), ("socket", "t"), ("late", "late")):
             config = {"topics": [topic], "from": "earliest", "order": "none"}
@@ -129,7 +129,7 @@ def test_who_reads_through_another_node_sees_no_more_than_a_pause(
 
 
 def batches(node: NodeProcess, path: str, go_on: threading.Event) -> Iterator[dict[str, Any]]:
-    """What a binary WebSocket brings that allows as many bytes more as have come, in fragments: it rests inside the 20th grant."""
+    """Read a binary WebSocket, returning byte credit in fragments and pausing inside grant 20."""
 
     def grant(size: int, *, rests: bool) -> Iterator[str]:
         yield '{"credit":'
@@ -151,7 +151,7 @@ def batches(node: NodeProcess, path: str, go_on: threading.Event) -> Iterator[di
 
 @pytest.mark.long
 @pytest.mark.parametrize("end", [NodeProcess.kill, NodeProcess.stop])
-def test_a_binary_websocket_of_several_partitions_outlives_their_leader(
+def test_a_multi_partition_binary_websocket_survives_leader_loss(
     nodes: Nodes, end: Callable[[NodeProcess], object]
 ) -> None:
     made = start(nodes)
@@ -183,11 +183,11 @@ def test_a_binary_websocket_of_several_partitions_outlives_their_leader(
         client.join(DEADLINE_S)
 
 
-def test_lines_that_come_through_another_node_outlive_a_leader_that_stops(nodes: Nodes) -> None:
+def test_a_proxied_line_stream_survives_leader_shutdown(nodes: Nodes) -> None:
     made = start(nodes)
     home, other = made["one"], made["two"]
     until(lambda: publish(other, "t", "0").status_code < 300)
-    # It knows the topic.
+    # Make sure that the node knows the topic.
     until(lambda: stored(other))
 
     def lines() -> Iterator[bytes]:

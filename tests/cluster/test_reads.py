@@ -1,4 +1,4 @@
-"""Reads that any replica may answer, asked for at a node that holds nothing."""
+"""Replica selection for follower reads through a proxy node."""
 
 import signal
 import threading
@@ -17,7 +17,7 @@ READ = "/v1/topics/t/messages?read=follower"
 
 @contextmanager
 def slowed(node: NodeProcess) -> Iterator[None]:
-    """Lets a node run for a tenth of the time."""
+    """Throttle a node to run 10% of the time."""
     is_over = threading.Event()
 
     def hold_up() -> None:
@@ -37,7 +37,7 @@ def slowed(node: NodeProcess) -> Iterator[None]:
 
 
 @pytest.mark.long
-def test_a_slow_replica_is_spared_and_the_others_share_the_reads(nodes: Nodes) -> None:
+def test_reads_avoid_a_slow_replica(nodes: Nodes) -> None:
     first = nodes.start("one")
     publish(first, "t", "x")
     second, third = nodes.start("two", first), nodes.start("three", first)
@@ -51,7 +51,7 @@ def test_a_slow_replica_is_spared_and_the_others_share_the_reads(nodes: Nodes) -
     with httpx.Client(base_url=door.url, timeout=60) as client:
 
         def answered() -> dict[str, int]:
-            """How many of 60 reads each node answers."""
+            """Send 60 reads and return how many each node served."""
             before = delivered()
             for _ in range(60):
                 until(lambda: client.get(READ).status_code == 200)
@@ -60,6 +60,6 @@ def test_a_slow_replica_is_spared_and_the_others_share_the_reads(nodes: Nodes) -
 
         until(lambda: min(answered().get(name, 0) for name in ("one", "two", "three")) >= 10)
         with slowed(third):
-            # It may be too slow to say what it did: the others tell.
+            # The slow node may not report its count in time, so derive it from the others.
             until(lambda: sum(answered().get(name, 0) for name in ("one", "two")) >= 55)
             assert client.get(READ).json()["messages"][0]["payload"] == "x"

@@ -1,4 +1,4 @@
-"""Three nodes that hold the same slots: whoever is killed, or damaged, nothing that was acknowledged is lost."""
+"""Three replicas lose no acknowledged message to crashes or corruption."""
 
 import itertools
 import shutil
@@ -14,13 +14,13 @@ from tests.faults.node import NodeProcess
 
 
 def replicas(node: NodeProcess) -> set[int]:
-    """How many nodes hold the slots, by the table that this one knows."""
+    """Return the replica count in this node's slot table."""
     return {len(row["replicas"]) for row in ask(node, "/v1/slots")["slots"]}
 
 
 @pytest.fixture
 def three(nodes: Nodes) -> list[NodeProcess]:
-    """Three nodes, each of which holds every slot."""
+    """Start three nodes that each replicate every slot."""
     first = nodes.start("one")
     publish(first, "t", "before")
     made = [first, nodes.start("two", first), nodes.start("three", first)]
@@ -30,37 +30,37 @@ def three(nodes: Nodes) -> list[NodeProcess]:
 
 
 def stored(node: NodeProcess) -> int:
-    """Messages that the disk of a node has."""
+    """Return the number of messages on the node's disk."""
     count: int = ask(node, "/store")["disk"]["stored_messages"]
     return count
 
 
 def starts(node: NodeProcess) -> dict[str, int]:
-    """The last start of each member that this node knows."""
+    """Return each member's latest start count as this node sees it."""
     return {member["node_id"]: member["starts"] for member in ask(node, "/v1/cluster")["members"]}
 
 
 def home(node: NodeProcess) -> str | None:
-    """Who leads slot 0, as a node knows it."""
+    """Return the leader of slot 0 as this node sees it."""
     leader: str | None = ask(node, "/v1/slots")["slots"][0]["leader"]
     return leader
 
 
 def living_home(node: NodeProcess, killed: str) -> str | None:
-    """The same, once it is another one than the one that was killed."""
+    """Return the coordinator once it differs from the killed node."""
     name = home(node)
     return None if name == killed else name
 
 
 class Publisher:
-    """Publishes numbers, each until it is answered, and knows which were."""
+    """Publishes numbers with retries and tracks which were acknowledged."""
 
     def __init__(self) -> None:
         self.sent = ["before"]
         self._numbers = itertools.count()
 
     def publish(self, node: NodeProcess) -> bool:
-        """Whether the next one was acknowledged; its key makes it safe to publish it again."""
+        """Publish the next number with an idempotency key and return True if it was acknowledged."""
         number = str(next(self._numbers))
         key = {"Idempotency-Key": number}
 
@@ -75,7 +75,7 @@ class Publisher:
         return True
 
 
-def test_a_publish_is_answered_once_a_majority_has_it(three: list[NodeProcess]) -> None:
+def test_a_publish_is_acked_once_a_majority_has_it(three: list[NodeProcess]) -> None:
     receipt = publish(three[2], "t", "0")
     assert receipt.headers["Sprawl-Durability"] == "quorum-disk"
     assert receipt.json()["durability"] == {
@@ -94,8 +94,8 @@ def test_a_publish_is_answered_once_a_majority_has_it(three: list[NodeProcess]) 
 
 
 @pytest.mark.long
-def test_quorum_is_answered_before_disks_and_survives_who_leads(three: list[NodeProcess]) -> None:
-    # Whoever asks first gets more than that, until the cluster has agreed on it.
+def test_quorum_acks_precede_fsync_and_survive_leader_loss(three: list[NodeProcess]) -> None:
+    # Early requests get a stronger level until the cluster has enabled this one.
     first = publish(three[1], "t", "first", headers={"Sprawl-Durability": "quorum"})
     assert first.json()["durability"] == {
         "asked": "quorum",
@@ -145,10 +145,10 @@ def test_quorum_is_answered_before_disks_and_survives_who_leads(three: list[Node
 
 
 @pytest.mark.long
-def test_nothing_answered_at_quorum_goes_with_the_process_that_led(
+def test_a_leader_crash_loses_nothing_acked_at_quorum(
     three: list[NodeProcess],
 ) -> None:
-    """Clients publish all the time while it is killed, and again once it has caught up."""
+    """Kill the leader under continuous load, and repeat once it has caught up."""
     at_quorum = {"Sprawl-Durability": "quorum"}
     until(
         lambda: (
@@ -169,16 +169,16 @@ def test_nothing_answered_at_quorum_goes_with_the_process_that_led(
                     url = f"{node.url}/v1/topics/load/messages"
                     answer = client.post(url, content=payload)
                 except httpx.TransportError:
-                    # Nobody knows whether it is stored; its node is gone for a while.
+                    # The node is temporarily down, so the outcome is unknown.
                     is_over.wait(0.05)
                     continue
                 if answer.status_code == 201:
                     assert answer.headers["Sprawl-Durability"] == "quorum"
-                    # The next leader gives no offset away that was answered.
+                    # The new leader never reuses an acknowledged offset.
                     assert answered.setdefault(answer.json()["offset"], payload) == payload
 
     def missing(node: NodeProcess) -> dict[int, str]:
-        """What was answered, and is not where it was said to be."""
+        """Return the acknowledged messages that are not at their acknowledged offsets."""
         url, found = f"{node.url}/v1/topics/load/messages", dict[int, str]()
         at = 0
         while True:
@@ -214,7 +214,7 @@ def test_nothing_answered_at_quorum_goes_with_the_process_that_led(
         until(lambda: stored(leader) == stored(others[0]))  # noqa: B023
 
 
-def test_whoever_leads_is_killed_again_and_again(three: list[NodeProcess]) -> None:
+def test_repeated_leader_crashes_lose_nothing(three: list[NodeProcess]) -> None:
     publisher = Publisher()
     by_name = {"one": three[0], "two": three[1], "three": three[2]}
     for _ in range(3):
@@ -233,7 +233,7 @@ def test_whoever_leads_is_killed_again_and_again(three: list[NodeProcess]) -> No
 
 
 @pytest.mark.long
-def test_a_subscription_goes_on_where_it_was(three: list[NodeProcess]) -> None:
+def test_a_subscription_resumes_after_failover(three: list[NodeProcess]) -> None:
     first, second, _ = three
     made = {"topics": ["work"], "from": "earliest"}
     url = f"{second.url}/v1/subscriptions/jobs"
@@ -260,14 +260,14 @@ def test_a_subscription_goes_on_where_it_was(three: list[NodeProcess]) -> None:
 
 
 @pytest.mark.long
-def test_all_are_killed_at_once_and_come_back(three: list[NodeProcess]) -> None:
+def test_the_cluster_recovers_after_all_nodes_are_killed(three: list[NodeProcess]) -> None:
     publisher = Publisher()
     for node in three * 5:
         publisher.publish(node)
     for node in three:
         node.kill()
     for node in three:
-        # None is ready before a majority is there.
+        # No node is ready until a majority is running.
         node.spawn()
     until(lambda: all(node.is_ready() for node in three))
     for node in three:
@@ -276,7 +276,7 @@ def test_all_are_killed_at_once_and_come_back(three: list[NodeProcess]) -> None:
 
 
 @pytest.mark.long
-def test_who_is_needed_for_a_majority_is_not_removed(three: list[NodeProcess]) -> None:
+def test_a_node_needed_for_quorum_cannot_be_removed(three: list[NodeProcess]) -> None:
     one, two, three_ = three
     three_.kill()
     assert Publisher().publish(one)
@@ -286,15 +286,15 @@ def test_who_is_needed_for_a_majority_is_not_removed(three: list[NodeProcess]) -
         assert (refused.status_code, refused.json()["code"]) == (409, "no_majority")
         assert "node three at 127.0.0.1:" in refused.json()["detail"]
     for name in ("three", "one"):
-        # Who stays has all of it a moment later.
+        # The remaining nodes catch up shortly afterwards.
         path = f"{two.url}/v1/cluster/members/{name}:remove"
         until(lambda: httpx.post(path, timeout=60).is_success)  # noqa: B023 # it has run before the next
     assert Publisher().publish(two)
 
 
 @pytest.mark.long
-def test_the_last_of_three_founds_a_cluster_of_its_own(three: list[NodeProcess]) -> None:
-    """Two are lost for good: docs/clustering.md says what to do."""
+def test_the_last_of_three_bootstraps_a_new_cluster(three: list[NodeProcess]) -> None:
+    """Follow the documented procedure for permanent loss of two nodes."""
     publisher = Publisher()
     for node in three * 5:
         publisher.publish(node)
@@ -302,7 +302,7 @@ def test_the_last_of_three_founds_a_cluster_of_its_own(three: list[NodeProcess])
         node.kill()
     *others, last = three
     (last.directory / "raft").rename(last.directory / "raft.lost")
-    # A start that was killed before it had founded one leaves no more than this.
+    # This is all that an interrupted bootstrap leaves behind.
     (last.directory / "raft").mkdir(0o700)
     last.settings["SPRAWL_CLUSTER_SEEDS"] = ""
     last.start()
@@ -318,7 +318,7 @@ def test_the_last_of_three_founds_a_cluster_of_its_own(three: list[NodeProcess])
 
 
 @pytest.mark.long
-def test_a_leader_that_stops_in_order_is_missed_by_nobody(three: list[NodeProcess]) -> None:
+def test_graceful_leader_shutdown_does_not_affect_availability(three: list[NodeProcess]) -> None:
     publisher = Publisher()
     assert three[0].stop() == 0
     for node in three[1:] * 5:
@@ -329,7 +329,7 @@ def test_a_leader_that_stops_in_order_is_missed_by_nobody(three: list[NodeProces
 
 
 @pytest.mark.long
-def test_a_leader_that_stood_still_gives_up_what_only_it_has(three: list[NodeProcess]) -> None:
+def test_a_paused_leader_truncates_unreplicated_entries(three: list[NodeProcess]) -> None:
     publisher = Publisher()
     publisher.publish(three[1])
     three[0].signal(signal.SIGSTOP)
@@ -342,11 +342,11 @@ def test_a_leader_that_stood_still_gives_up_what_only_it_has(three: list[NodePro
 
 
 @pytest.mark.long
-def test_a_leader_without_power_is_given_up_by_nodes_that_start(three: list[NodeProcess]) -> None:
+def test_restarted_nodes_replace_an_unresponsive_leader(three: list[NodeProcess]) -> None:
     publisher = Publisher()
     first, *others = three
     publisher.publish(first)
-    # It refuses nothing, and answers nothing.
+    # The leader neither refuses connections nor responds.
     first.signal(signal.SIGSTOP)
     for node in others:
         node.kill()
@@ -357,7 +357,7 @@ def test_a_leader_without_power_is_given_up_by_nodes_that_start(three: list[Node
         assert payloads(node, "t") == publisher.sent
 
 
-def test_a_follower_answers_who_takes_its_word(three: list[NodeProcess]) -> None:
+def test_a_follower_serves_reads_that_allow_it(three: list[NodeProcess]) -> None:
     first, second, _ = three
     assert publish(second, "t", "late").status_code == 201
 
@@ -366,7 +366,7 @@ def test_a_follower_answers_who_takes_its_word(three: list[NodeProcess]) -> None
         return [message["payload"] for message in found]
 
     until(lambda: shown() == ["before", "late"])
-    # Whoever leads is not asked.
+    # The leader is not contacted.
     first.signal(signal.SIGSTOP)
     try:
         assert shown() == ["before", "late"]
@@ -375,7 +375,7 @@ def test_a_follower_answers_who_takes_its_word(three: list[NodeProcess]) -> None
 
 
 @pytest.mark.long
-def test_a_node_gets_from_disk_what_memory_let_go_of(nodes: Nodes) -> None:
+def test_a_replica_catches_up_from_disk_after_eviction(nodes: Nodes) -> None:
     first = nodes.start("one")
     publisher = Publisher()
     publish(first, "t", "before")
@@ -395,7 +395,7 @@ def test_a_node_gets_from_disk_what_memory_let_go_of(nodes: Nodes) -> None:
     third.start()
     publisher.publish(third)
     until(lambda: stored(third) == stored(first))
-    # With the second one gone, who was away is needed for a majority, and leads in the end.
+    # With the second node down, the returning node is needed for quorum and eventually leads.
     second.kill()
     publisher.publish(third)
     first.kill()
@@ -405,7 +405,7 @@ def test_a_node_gets_from_disk_what_memory_let_go_of(nodes: Nodes) -> None:
 
 
 @pytest.mark.long
-def test_a_log_older_than_its_retention_gets_replicas(nodes: Nodes) -> None:
+def test_a_log_older_than_its_retention_is_replicated(nodes: Nodes) -> None:
     first = nodes.start("one")
     publisher = Publisher()
     publisher.sent.clear()
@@ -428,7 +428,7 @@ def test_a_log_older_than_its_retention_gets_replicas(nodes: Nodes) -> None:
         return payloads(first, "gone") == []
 
     until(has_gone)
-    # A crash makes offsets be skipped that only this log knows of.
+    # A crash creates an offset gap that only this log records.
     first.kill()
     first.start()
     second, third = nodes.start("two", first), nodes.start("three", first)
@@ -450,32 +450,32 @@ def test_a_restart_keeps_what_retention_kept(three: list[NodeProcess]) -> None:
     kept = {"retention": {"count": 3}}
     assert httpx.put(f"{three[0].url}/v1/topics/t", json=kept, timeout=60).status_code == 200
     for node in three:
-        # From here on no window has anything, and retention goes on.
+        # From here on all windows are empty, but retention keeps running.
         assert httpx.post(f"{node.url}/store/compact", timeout=60).status_code == 200
     for node in three * 3:
         publisher.publish(node)
     until(lambda: all(payloads(node, "t") == publisher.sent[-3:] for node in three))
-    # That is written down by an orderly end.
+    # A graceful shutdown persists this state.
     for node in three:
         node.stop()
     for node in three:
         node.spawn()
     until(lambda: all(node.is_ready() for node in three))
-    # Whoever leads now may not have got to the last one before it stopped.
+    # The current leader may not have reached the last one before it stopped.
     until(lambda: [payloads(node, "t") for node in three] == [publisher.sent[-3:]] * 3)
     offset = publish(three[0], "t", "next").json()["offset"]
     assert offset == len(publisher.sent)
 
 
 def takes_part(nodes: list[NodeProcess], publisher: Publisher, node: NodeProcess) -> None:
-    """The node has all that was acknowledged: with it alone beside one other, that is still there."""
+    """Assert that all acknowledged messages survive with only this node and one other."""
 
     def has_all() -> bool:
         try:
             answer = httpx.get(f"{node.url}/store", timeout=60)
         except httpx.TransportError:
             return False
-        # It refuses requests, then connections, when it starts itself again.
+        # While restarting itself, the node rejects requests and then connections.
         is_there = answer.status_code == 200 and node.is_ready()
         return is_there and answer.json()["disk"]["stored_messages"] == stored(nodes[0])
 
@@ -486,7 +486,7 @@ def takes_part(nodes: list[NodeProcess], publisher: Publisher, node: NodeProcess
 
 
 @pytest.mark.long
-def test_a_replica_that_is_damaged_gets_everything_anew(three: list[NodeProcess]) -> None:
+def test_a_corrupt_replica_resyncs(three: list[NodeProcess]) -> None:
     publisher = Publisher()
     publish(three[0], "other", "here it is damaged")
     for node in three:
@@ -503,14 +503,14 @@ def test_a_replica_that_is_damaged_gets_everything_anew(three: list[NodeProcess]
 
 
 def damage(node: NodeProcess) -> None:
-    """Changes a letter of a message wherever the log of a dead node has it."""
+    """Corrupt one byte of every copy of a message in a stopped node's log."""
     for name in ("journal", "data.mdb"):
         file = node.directory / "log" / name
         file.write_bytes(file.read_bytes().replace(b"here it is damaged", b"here it is Damaged"))
 
 
 @pytest.mark.long
-def test_a_replica_that_meets_damage_gets_a_sound_log_once_it_can_be_spared(
+def test_a_replica_that_detects_corruption_resyncs_once_it_can_be_spared(
     three: list[NodeProcess],
 ) -> None:
     first, second, third = three
@@ -519,7 +519,7 @@ def test_a_replica_that_meets_damage_gets_a_sound_log_once_it_can_be_spared(
     publisher.publish(first)
     until(lambda: stored(third) == stored(first))
     assert third.stop() == 0
-    # Windows are sealed at once: a start looks at what is in none.
+    # Seal windows immediately, because startup verifies unsealed data.
     third.settings["SPRAWL_STORAGE_MEMORY_TO_DISK_AGE"] = "2"
     third.start()
     publisher.publish(third)
@@ -540,12 +540,12 @@ def test_a_replica_that_meets_damage_gets_a_sound_log_once_it_can_be_spared(
 
 
 def outrun(three: list[NodeProcess], publisher: Publisher) -> NodeProcess:
-    """Kills the third node and has the others let go of what it needs; gives who leads."""
+    """Kill the third node, make the others drop the entries it needs, and return the leader."""
     first, second, third = three
     kept = {"retention": {"count": 3}}
     assert httpx.put(f"{first.url}/v1/topics/t", json=kept, timeout=60).status_code == 200
     third.kill()
-    # Whoever leads lets go of what the third one needs.
+    # The leader drops the entries that the third node needs.
     leader = {"one": first, "two": second}[until(lambda: living_home(first, "three"))]
     for _ in range(2):
         for _ in range(5):
@@ -558,7 +558,7 @@ def outrun(three: list[NodeProcess], publisher: Publisher) -> NodeProcess:
 
 
 @pytest.mark.long
-def test_a_replica_that_was_away_for_too_long_gets_everything_anew(
+def test_a_replica_that_is_too_far_behind_installs_a_snapshot(
     three: list[NodeProcess],
 ) -> None:
     publisher, third = Publisher(), three[2]
@@ -569,13 +569,13 @@ def test_a_replica_that_was_away_for_too_long_gets_everything_anew(
 
 
 @pytest.mark.long
-def test_a_replica_that_was_away_for_too_long_is_needed(three: list[NodeProcess]) -> None:
+def test_a_replica_installs_a_snapshot_while_needed_for_quorum(three: list[NodeProcess]) -> None:
     publisher, third = Publisher(), three[2]
     leader = outrun(three, publisher)
     (other,) = {*three[:2]} - {leader}
     other.kill()
     third.spawn()
-    # Nothing is committed before it has its copy, and messages come all the time.
+    # Publishes keep arriving, but none can commit until the snapshot is installed.
     sent = [f"beside {number}" for number in range(20)]
     with ThreadPoolExecutor(len(sent)) as pool:
 

@@ -1,4 +1,4 @@
-"""Of more than three holders, three have each old message; all read it, and none is lost when holders change."""
+"""Larger clusters prune old messages to three copies, which stay readable as members change."""
 
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
@@ -22,7 +22,7 @@ Sent = dict[str, list[str]]
 def _holders(
     nodes: Nodes, count: int, program: str = "impatient", **settings: str
 ) -> list[NodeProcess]:
-    """So many nodes, once each counts for some slots."""
+    """Start the nodes and wait until each has replica assignments."""
     first = nodes.make("n0", **_YOUNG, **settings)
     made = [first, *(nodes.make(f"n{n}", first, **_YOUNG, **settings) for n in range(1, count))]
     for node in made:
@@ -37,7 +37,7 @@ def _told(node: NodeProcess, path: str) -> Any:
         try:
             return ask(node, path)
         except httpx.TransportError:
-            # It starts again with a copy of the log.
+            # The node is restarting to install a snapshot.
             return None
 
     return until(answer)
@@ -51,7 +51,7 @@ def _until_held_by(holders: Sequence[NodeProcess]) -> None:
 
 
 def _publish(node: NodeProcess, sent: Sent, topics: Sequence[str] = _TOPICS * 10) -> None:
-    """Messages of all topics in turns, so that they lie between each other."""
+    """Publish to all topics round-robin, so that their messages are interleaved."""
     with httpx.Client(timeout=60) as http:
         for topic in topics:
             key = f"{topic}-{len(sent.setdefault(topic, []))}"
@@ -67,13 +67,13 @@ def _disk(node: NodeProcess) -> dict[str, Any]:
 
 
 def _copies(holders: Iterable[NodeProcess], sent: Sent) -> float:
-    """On how many disks a message lies, as a mean; 0 while memory has some, or somebody lacks its share."""
+    """Return the mean disk copies per message, or 0 while any are in memory or need a refill."""
     disks = [_disk(node) for node in holders]
     count = sum(map(len, sent.values()))
     if any(disk["messages"] != count or disk["lacking_slots"] for disk in disks):
         return 0
     shed_bytes = sum(disk["shed_bytes"] for disk in disks)
-    # Envelope, batch and key add some 142 bytes.
+    # The entry header, batch header and key add about 142 bytes.
     return len(disks) - shed_bytes / (count * (_MESSAGE_BYTES + 142))
 
 
@@ -86,7 +86,7 @@ def _check(node: NodeProcess, sent: Sent) -> None:
 
 
 @pytest.mark.long
-def test_old_messages_lie_on_three_of_five_disks_and_outlive_the_loss_of_three_nodes_in_turn(
+def test_five_nodes_prune_to_three_copies_and_survive_three_successive_losses(
     nodes: Nodes,
 ) -> None:
     holders, sent = _holders(nodes, 5), Sent()
@@ -117,7 +117,7 @@ def test_old_messages_lie_on_three_of_five_disks_and_outlive_the_loss_of_three_n
 
 
 @pytest.mark.long
-def test_a_sixth_and_a_seventh_node_take_their_shares_and_no_vote(nodes: Nodes) -> None:
+def test_seven_nodes_prune_to_three_copies_and_have_five_voters(nodes: Nodes) -> None:
     holders, sent = _holders(nodes, 7), Sent()
     _publish(holders[0], sent)
     until(_are_three(holders, sent))
@@ -129,7 +129,7 @@ def test_a_sixth_and_a_seventh_node_take_their_shares_and_no_vote(nodes: Nodes) 
 
 
 @pytest.mark.long
-def test_a_new_holder_begins_with_a_log_that_has_shed_and_gets_its_share(nodes: Nodes) -> None:
+def test_a_new_node_installs_a_pruned_snapshot_and_fetches_its_history(nodes: Nodes) -> None:
     holders, sent = _holders(nodes, 4), Sent()
     _publish(holders[0], sent)
     until(_are_three(holders, sent))
@@ -151,7 +151,7 @@ def test_a_new_holder_begins_with_a_log_that_has_shed_and_gets_its_share(nodes: 
 
 
 @pytest.mark.long
-def test_the_last_copy_of_old_messages_is_given_up_by_force_alone_and_readers_are_told(
+def test_dropping_the_last_copy_requires_force_and_is_reported_to_readers(
     nodes: Nodes,
 ) -> None:
     holders, sent = _holders(nodes, 5, "reluctant"), Sent()
@@ -185,7 +185,7 @@ def test_the_last_copy_of_old_messages_is_given_up_by_force_alone_and_readers_ar
 
 @pytest.mark.needs("duckdb")
 @pytest.mark.long
-def test_a_leader_moves_what_it_has_shed_and_the_last_node_with_a_message_is_not_removed(
+def test_a_leader_uploads_pruned_data_and_the_last_copy_blocks_removal(
     nodes: Nodes, tmp_path: Path
 ) -> None:
     objects, moved, kept = tmp_path / "objects", Sent(), Sent()

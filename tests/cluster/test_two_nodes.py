@@ -1,4 +1,4 @@
-"""A second node beside the first: it joins, and answers everything."""
+"""A second node joins and serves the whole API."""
 
 import contextlib
 import json
@@ -28,7 +28,7 @@ from tests.faults.node import NodeProcess
 
 @pytest.fixture(scope="module")
 def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pair]:
-    """A first node, which leads everything, and a second one that joined it and holds everything, too."""
+    """Start a leader of all slots and a follower that replicates them."""
     nodes = Nodes(tmp_path_factory.mktemp("pair"))
     first = nodes.start("one")
     made = first, nodes.start("two", first)
@@ -37,14 +37,14 @@ def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pair]:
     nodes.close()
 
 
-def test_what_is_published_on_any_node_is_read_on_any(pair: Pair) -> None:
+def test_messages_published_on_any_node_are_readable_on_any_node(pair: Pair) -> None:
     for number, node in enumerate(pair):
         assert publish(node, "orders", str(number)).json()["offset"] == number
     for node in pair:
         assert payloads(node, "orders") == ["0", "1"]
 
 
-def test_the_routes_of_the_original_answer_on_any_node(pair: Pair) -> None:
+def test_legacy_routes_work_on_any_node(pair: Pair) -> None:
     first, second = pair
     message = {"topic": "alias", "payload": "x", "id": "mine"}
     routed = ask(second, "/metrics")["router"]["messages_routed"]
@@ -67,7 +67,7 @@ def test_lists_and_patterns_cover_everything_on_any_node(pair: Pair) -> None:
         assert sorted(payloads(node, "pattern.*")) == ["pattern.a", "pattern.b"]
 
 
-def test_a_subscription_is_worked_on_by_consumers_of_all_nodes(pair: Pair) -> None:
+def test_consumers_on_all_nodes_share_a_subscription(pair: Pair) -> None:
     first, second = pair
     made = {"topics": ["work"], "from": "earliest"}
     assert httpx.put(f"{second.url}/v1/subscriptions/jobs", json=made).status_code == 201
@@ -101,7 +101,7 @@ def test_groups_and_offsets_are_the_same_everywhere(pair: Pair) -> None:
 
 
 @pytest.mark.long
-def test_a_stream_on_one_node_brings_what_comes_on_the_other(pair: Pair) -> None:
+def test_a_stream_delivers_messages_published_on_the_other_node(pair: Pair) -> None:
     first, second = pair
     publish(first, "streamed", "0")
     url = f"{second.url}/v1/topics/streamed/messages"
@@ -116,7 +116,7 @@ def test_a_stream_on_one_node_brings_what_comes_on_the_other(pair: Pair) -> None
     assert seen == ["0", "1", "2"]
 
 
-def test_a_websocket_goes_through(pair: Pair) -> None:
+def test_a_websocket_is_proxied(pair: Pair) -> None:
     first, second = pair
     publish(first, "socket", "hello")
     address = f"ws://127.0.0.1:{second.port}/v1/topics/socket/messages"
@@ -125,7 +125,7 @@ def test_a_websocket_goes_through(pair: Pair) -> None:
         assert json.loads(socket.recv(60))["payload"] == "hello"
 
 
-def test_each_node_says_who_is_there_and_who_leads(pair: Pair) -> None:
+def test_each_node_reports_members_and_leaders(pair: Pair) -> None:
     for node, name in zip(pair, ("one", "two"), strict=True):
         until(lambda node=node: len(ask(node, "/v1/cluster")["members"]) == 2)
         status = ask(node, "/status")
@@ -149,7 +149,7 @@ def test_both_nodes_keep_everything(pair: Pair) -> None:
     assert stored[0] == stored[1] > 0
 
 
-def test_each_node_tells_what_both_have_to_do(pair: Pair) -> None:
+def test_each_node_reports_the_load_of_both(pair: Pair) -> None:
     publish(pair[1], "load", "x")
     for node in pair:
         first, second = loads(node)
@@ -160,12 +160,12 @@ def test_each_node_tells_what_both_have_to_do(pair: Pair) -> None:
 
 
 def ctl(node: NodeProcess, *words: str) -> "subprocess.CompletedProcess[str]":
-    """``sprawlctl`` against the node."""
+    """Run ``sprawlctl`` against the node."""
     command = [sys.executable, "-m", "sprawl.cli.ctl", "-n", node.url, *words]
     return subprocess.run(command, capture_output=True, text=True, check=False, timeout=120)
 
 
-def test_sprawlctl_shows_every_node_whichever_is_asked(pair: Pair) -> None:
+def test_sprawlctl_lists_all_nodes_through_any_node(pair: Pair) -> None:
     for node in pair:
         loads(node)
         head, *rows = ctl(node, "cluster").stdout.splitlines()
@@ -176,7 +176,7 @@ def test_sprawlctl_shows_every_node_whichever_is_asked(pair: Pair) -> None:
         ]
 
 
-def test_the_tests_of_sprawlctl_pass_against_both_nodes_at_once(pair: Pair) -> None:
+def test_sprawlctl_tests_pass_against_both_nodes_at_once(pair: Pair) -> None:
     done = ctl(pair[0], "test", "-n", pair[1].url)
     assert done.returncode == 0, done.stdout + done.stderr
     assert done.stdout.count("✅ Passed") == 3
@@ -184,14 +184,14 @@ def test_the_tests_of_sprawlctl_pass_against_both_nodes_at_once(pair: Pair) -> N
 
 
 @pytest.mark.long
-def test_the_tests_of_sprawlctl_fail_by_name_where_a_node_is_not_there(pair: Pair) -> None:
+def test_sprawlctl_tests_name_an_unreachable_node(pair: Pair) -> None:
     done = ctl(pair[0], "test", "-n", "http://127.0.0.1:1")
     assert done.returncode == 1
     assert done.stdout.count("❌ Failed: no connection to http://127.0.0.1:1") == 3
     assert "Traceback" not in done.stderr
 
 
-def test_the_live_view_counts_what_each_node_does(pair: Pair) -> None:
+def test_the_live_view_counts_activity_per_node(pair: Pair) -> None:
     first, second = pair
     command = [sys.executable, "-m", "sprawl.cli.ctl", "top", "-n", second.url]
     command += ["--interval=100ms", "-o", "ndjson"]
@@ -213,7 +213,7 @@ def test_the_live_view_counts_what_each_node_does(pair: Pair) -> None:
     assert first.is_running()
 
 
-def test_the_live_view_stays_in_its_place_on_a_terminal(pair: Pair) -> None:
+def test_the_live_view_redraws_in_place_on_a_terminal(pair: Pair) -> None:
     command = [sys.executable, "-m", "sprawl.cli.ctl", "top", "-n", pair[0].url]
     command += ["--interval=50ms", "--count=2"]
     environment = os.environ | {"COLUMNS": "200", "TERM": "xterm"}
@@ -224,18 +224,18 @@ def test_the_live_view_stays_in_its_place_on_a_terminal(pair: Pair) -> None:
     ):
         os.close(writer)
         shown = b""
-        # Linux ends the reading of a terminal that nobody writes to any more by an error.
+        # On Linux, reading a pty fails once its last writer has closed it.
         with contextlib.suppress(OSError):
             while piece := tty.read(65_536):
                 shown += piece
     assert top.returncode == 0
     first, *later = shown.decode().split("received_per_s")[1:]
     assert later
-    # The cursor goes up before the next one.
+    # The cursor moves up before each redraw.
     assert "\x1b[1A" in first
 
 
-def test_whoever_removes_a_node_hears_first_what_goes(pair: Pair) -> None:
+def test_node_removal_first_shows_its_consequences(pair: Pair) -> None:
     told = ctl(pair[1], "cluster", "remove", "one", "--dry-run", "-o", "json")
     effect = json.loads(told.stdout)["effect"]
     assert "1 other node has their acknowledged messages" in effect

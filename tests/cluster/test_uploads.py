@@ -32,7 +32,7 @@ def publish_and_move(node: NodeProcess, topics: Iterable[str], payload: str) -> 
 @pytest.mark.needs("duckdb")
 @pytest.mark.timeout(300)
 @pytest.mark.long
-def test_each_leader_uploads_and_a_home_without_its_store_gives_its_slots_away(
+def test_each_leader_uploads_and_a_coordinator_without_its_store_steps_down(
     nodes: Nodes, tmp_path: Path
 ) -> None:
     objects, empty = tmp_path / "objects", tmp_path / "empty"
@@ -51,7 +51,8 @@ def test_each_leader_uploads_and_a_home_without_its_store_gives_its_slots_away(
     until(lambda: cloud_of(home)["segments"] >= len(NAMES))
     assert all(cloud_of(node)["uploaded_bytes"] > 0 for node in made)
 
-    # As a share that is not mounted any more. The home has nothing to put, so only the commits of others fail.
+    # Simulate an unmounted network share. The coordinator has nothing to upload, so only the other
+    # nodes' commits fail.
     (tmp_path / "a.share").unlink()
     (tmp_path / "a.share").symlink_to(empty)
     publish_and_move(last, [TOPICS["b"], TOPICS["c"]], "second")
