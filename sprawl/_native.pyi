@@ -1,4 +1,9 @@
-"""Bindings of the Rust crate ``sprawl-core``; see the facades that own each type."""
+"""Type stubs for the Python bindings of the Rust crate ``sprawl-core``.
+
+An *envelope* is a log entry: a 64-byte header and a record batch. An *LSN* is a byte position in
+the local log, and a *window* is a sealed, indexed range of it. A *tick* is one event loop
+iteration, and a *mark* is the tick number that a response waits on for durability.
+"""
 
 import os
 from collections.abc import Iterable, Sequence
@@ -27,26 +32,27 @@ def encode_batch(
     codec: int = 0,
     producer: tuple[int, int, int] | None = None,
 ) -> bytes:
-    """One RecordBatch v2 of (key, value, headers, timestamp_ms), base offset and leader epoch 0.
+    """Encode (key, value, headers, timestamp_ms) tuples as one RecordBatch v2.
 
-    Headers named 0x01 (ttl, 4 bytes), 0x02 (idempotency key) and 0x03 (content type) are the
-    reserved ones and are checked as such. Codecs: 0 none, 1 gzip, 2 snappy, 3 lz4, 4 zstd; records
-    that a reader would refuse to inflate, or that do not shrink, are written as they are.
-    ``producer`` is (id, epoch, sequence of the first record). Raises SprawlError (``invalid_batch``,
+    Base offset and leader epoch are 0. The reserved headers 0x01 (TTL, 4 bytes), 0x02 (idempotency
+    key) and 0x03 (content type) are validated. Codecs are 0 none, 1 gzip, 2 snappy, 3 lz4 and 4
+    zstd; records stay uncompressed if they do not shrink or would exceed the ratio limit.
+    ``producer`` is (id, epoch, first sequence). Raises SprawlError (``invalid_batch``,
     ``too_large``, ``unsupported_media_type``).
     """
 
 def decode_batches(data: bytes) -> list[_Record]:
-    """The records of whole batches back to back; checksums hold, inflated sizes are bounded.
+    """Decode concatenated batches, checking checksums and decompression limits.
 
     Raises SprawlError (``invalid_batch``, ``bad_checksum``, ``too_large``,
     ``unsupported_media_type``).
     """
 
 def verify_batches(data: bytes) -> list[tuple[int, int, int | None, bool]]:
-    """(length, records, smallest ttl in seconds, is compressed) of whole producers' batches.
+    """Validate concatenated batches as a node does before appending them.
 
-    What passes here is appended by a node as it is. Raises SprawlError as ``decode_batches``.
+    Returns (length, records, smallest TTL in seconds, is compressed) for each. Raises the same
+    errors as ``decode_batches``.
     """
 
 def encode_envelope(
@@ -62,61 +68,65 @@ def encode_envelope(
     records_count: int,
     kind: int = ...,
 ) -> bytes:
-    """``batch`` behind its sealed envelope. Raises SprawlError for a kind or slot that is none."""
+    """Prefix a batch with an envelope header. Raises SprawlError for an invalid kind or slot."""
 
 def decode_envelopes(
     data: bytes,
 ) -> tuple[list[tuple[int, int, int, int, int, int, int, int, int, bytes]], int]:
-    """The whole envelopes at the start of ``data`` and the bytes they take; the rest is incomplete.
+    """Return the complete envelopes at the start of ``data`` and the number of bytes consumed.
 
     Each is (kind, slot, epoch, partition, sequence, topic_id, append_ns, expiry_ns, records_count,
-    batch). Raises SprawlError (``invalid_batch``) for bytes that can never become an envelope.
+    batch). Raises SprawlError (``invalid_batch``) for malformed input.
     """
 
 def slot_of(name: str, partition: int) -> int:
-    """The slot (0 to 4095) of a topic's partition; fixed for ever."""
+    """Return the hash slot (0 to 4095) of a partition. The mapping never changes."""
 
 def partition_of_key(key: bytes, partitions: int) -> int:
-    """The partition of a key among ``partitions`` (at least 1); fixed for ever."""
+    """Return a key's partition out of ``partitions`` (at least 1). The mapping never changes."""
 
 def topic_id_text(topic_id: int) -> str:
-    """A topic id as 13 characters of lowercase base32."""
+    """Format a topic id as 13 characters of lowercase base32."""
 
 def topic_id_parse(text: str) -> int | None:
-    """The id that ``topic_id_text`` wrote, or None."""
+    """Parse the output of ``topic_id_text``, or return None if it is invalid."""
 
 def check_topic(name: str) -> None:
-    """Raises SprawlError (``invalid_topic``) unless a client may name a topic so."""
+    """Raise SprawlError (``invalid_topic``) unless ``name`` is a valid client topic name."""
 
 def message_id(topic_id: int, partition: int, number: int, is_delayed: bool = False) -> str:
-    """``{topic id}-{partition}-{offset}``, or ``…-d{number}`` of a delayed message."""
+    """Format a message id as ``{topic id}-{partition}-{offset}``, or ``…-d{number}`` if delayed."""
 
 def message_id_parse(text: str) -> tuple[int, int, int, bool]:
-    """The arguments of ``message_id``. Raises SprawlError (``invalid_parameter``)."""
+    """Parse an id into the arguments of ``message_id``.
+
+    Raises SprawlError (``invalid_parameter``).
+    """
 
 def cursor_encode(entries: Sequence[tuple[int, int, int, int]]) -> str:
-    """The cursor over (topic_id, partition, epoch, next offset), at most 64, in any order.
+    """Encode (topic_id, partition, epoch, next offset) entries, in any order, as a cursor.
 
-    Raises SprawlError (``too_many_partitions``, ``invalid_cursor`` for a partition twice).
+    Raises SprawlError (``too_many_partitions``, or ``invalid_cursor`` for a repeated partition).
     """
 
 def cursor_decode(text: str) -> list[tuple[int, int, int, int]]:
-    """The entries by topic id and partition. Raises SprawlError (``invalid_cursor``)."""
+    """Decode a cursor into sorted entries. Raises SprawlError (``invalid_cursor``)."""
 
 # disk
 
 # Read-only and contiguous. A view into LMDB's map is valid until its transaction ends: the caller
 # keeps that from happening during a call, nothing is kept after it.
 _Buffer: TypeAlias = bytes | memoryview | Slice
-# base offset, position - the window's first, bytes of envelope and batch, records, append time
+# base offset, window-relative LSN, bytes of envelope and batch, records, append time
 _PartitionEntry: TypeAlias = tuple[int, int, int, int, int]
-# topic id, partition, base offset, records as a damaged envelope states them, all unverified
+# topic id, partition, base offset, records from a corrupt envelope, all unverified
 _Claim: TypeAlias = tuple[int, int, int, int]
 _ScanEvent: TypeAlias = tuple[
     Literal["whole", "damaged", "hole", "value", "torn"], int, int, str, _Claim | None
 ]
 
-# topic id, partition, offset, append time to begin at (0: at the offset), offset where memory begins, records that are enough (0: a page)
+# A page request: topic id, partition, offset, start time (0 to use the offset), first in-memory
+# offset, records needed (0 for a full page)
 _Want: TypeAlias = tuple[int, int, int, int, int, int]
 
 class _WindowHeader(TypedDict):
@@ -131,17 +141,17 @@ class _WindowHeader(TypedDict):
     has_lifetimes: bool
 
 def cut_log(lsn: int, parts: Sequence[_Buffer]) -> list[tuple[bytes, Slice]]:
-    """Keys and values of the database ``log`` for the log from ``lsn`` on.
+    """Split log bytes starting at ``lsn`` into key-value pairs for the ``log`` database.
 
-    ``parts`` are whole envelopes back to back, one at least, borders of parts anywhere. Values of
-    one call share one allocation. Runs without the interpreter from 64 KiB on. Raises
-    LogDamaged when the bytes are no whole envelopes: nothing may be written then.
+    ``parts`` may be split anywhere but must add up to one or more complete envelopes; otherwise
+    this raises LogDamaged. The values share one allocation. Releases the GIL from 64 KiB.
     """
 
 def thin_span(key: _Buffer, value: _Buffer, lsn: int) -> tuple[int, int, int | None] | None:
-    """Where a thin piece ends, up to where it goes on as at ``lsn``, and where in ``value`` that byte is.
+    """Locate ``lsn`` in a sparse log fragment.
 
-    The last is None where it was shed; all is None for another value, and for one whose table does not hold.
+    Returns the fragment's end LSN, the end LSN of the run or gap containing ``lsn``, and the byte
+    offset in ``value`` (None if pruned). Returns None if the value is not a valid sparse fragment.
     """
 
 def reshape_log(
@@ -150,72 +160,69 @@ def reshape_log(
     shed: bytes,
     fills: Sequence[tuple[int, _Buffer]],
 ) -> tuple[list[tuple[bytes, bytes]], int] | None:
-    """Keys and values for the positions of ``values``, and how many more of these are shed than before.
+    """Rewrite log values, pruning the batches of the ``shed`` slots and restoring ``fills``.
 
-    Inside of ``range``, which begins and ends between envelopes, they lack the batches of the slots ``shed`` (512
-    bytes, a bit each, little-endian), and have ``fills``: envelopes by ascending position. None: nothing would change.
-    Runs without the interpreter. Raises LogDamaged for what does not hold, and for a fill where nothing was shed.
+    ``range`` must be aligned to envelopes, ``shed`` is a 512-byte little-endian bitmap, and
+    ``fills`` are (LSN, envelope) pairs in order. Returns the new pairs and the net bytes pruned, or
+    None if nothing changes. Releases the GIL. Raises LogDamaged for corrupt input or a fill outside
+    a pruned gap.
     """
 
 @final
 class JournalFile:
-    """The journal's file, open for writing, which needs a file that is there.
-
-    Each call runs without the interpreter. Raises OSError.
-    """
+    """A writer for the write-ahead journal. Writes release the GIL and can raise OSError."""
 
     def __new__(cls, path: os.PathLike[str] | str, *, is_volatile: bool = False) -> Self:
-        """Opens a file that exists; one that ``is_volatile`` is never synced."""
+        """Open an existing file. With ``is_volatile``, writes skip fsync."""
 
     def write(self, at: int, data: _Buffer) -> None:
-        """Writes bytes at a place of the file; synced on return."""
+        """Write and fsync ``data`` at file offset ``at``."""
 
     def append(self, at: int, salt: int, lsn: int, parts: Sequence[_Buffer]) -> None:
-        """Writes the record that holds the log bytes of ``parts``, which begin at ``lsn``.
+        """Write and fsync a record with the log bytes ``parts``, which start at ``lsn``.
 
-        Synced on return, and marked as such on the page behind it; the mark itself is not synced.
+        Then write an end marker on the next page, without fsync.
         """
 
 @final
 class CommitSignal:
-    """What the loop and the committer's thread tell each other; each method may be called on any thread."""
+    """Thread-safe notifications between the event loop and the commit thread."""
 
     def __new__(cls) -> Self: ...
     def fileno(self) -> int:
-        """Readable while there is something for ``take_told``."""
+        """Return a descriptor that is readable while ``take_told`` has a result."""
 
     def ring(self) -> None:
-        """Something was appended."""
+        """Wake the commit thread because new data is ready."""
 
     def call(self) -> None:
-        """Something else is to be done: ends ``wait`` and ``Engine.commit_into``, or the next one at once."""
+        """Interrupt the current or next ``wait`` or ``Engine.commit_into`` for other work."""
 
     def wait(self, timeout_s: float) -> None:
-        """Sleeps until ``ring`` or ``call``, without the interpreter; at once when one came since the last time."""
+        """Block without the GIL until ``ring``, ``call`` or the timeout. Earlier signals count."""
 
     def take_told(self) -> tuple[int, int] | None:
-        """End and mark of the newest commit that ``Engine.commit_into`` has synced; None when that was taken."""
+        """Take (end LSN, mark) of the last commit synced by ``Engine.commit_into``, if any."""
 
     def counts(self) -> tuple[int, int, int, list[int]]:
-        """Commits that were told, their bytes, the time they took in ns, and how many took up to each power of two of ns."""
+        """Return the commit count, bytes, total ns, and a power-of-two latency histogram in ns."""
 
 def journal_begun(salt: int, data: _Buffer, at: int) -> int | None:
-    """Position of the record at ``data[at:]``, whole or not; None when none of this salt is there.
+    """Return the unverified LSN of the journal record at ``data[at:]``.
 
-    An empty one, which marks an end, is none.
+    Returns None for an end marker or a different salt.
     """
 
 def journal_read(salt: int, data: _Buffer, at: int) -> tuple[int, bytes] | None:
-    """Position and log bytes of the record at ``data[at:]``; no bytes when its head alone holds.
+    """Return the LSN and payload of the journal record at ``data[at:]``.
 
-    None when not even that does.
+    The payload is empty if only the header is valid. Returns None if the header is invalid too.
     """
 
 def check_log_value(key: _Buffer, value: _Buffer) -> int | None:
-    """Position of the first envelope that begins in a value of ``log``; None when none does.
+    """Validate a log fragment's header and return the LSN of its first envelope, if it has one.
 
-    The log bytes follow after 16 bytes; their envelopes are to be verified. Raises LogDamaged
-    when version, length or position do not hold.
+    The log bytes after the 16-byte header are not verified. Raises LogDamaged.
     """
 
 def build_window(
@@ -224,166 +231,168 @@ def build_window(
     verify: bool,
     skip: Sequence[tuple[int, int]] = ...,
 ) -> tuple[_WindowHeader, list[tuple[bytes, Slice]]]:
-    """The header of the window that begins at ``first_lsn`` and the keys and values of its block.
+    """Build a window's header and its index pairs, sorted by key.
 
-    ``parts`` are all bytes of the window, 1 to ``WINDOW_BYTES_MAX``, ending between envelopes.
-    ``skip`` names ranges of positions, ascending, that ``LogScan`` found damaged: something must
-    stand in their place (zeros for a hole) and is not read. ``verify`` checks envelopes and batches
-    (bytes from disk). The pairs are in the order of their keys, the header's is the first. Runs
-    without the interpreter from 64 KiB on. Raises LogDamaged when an envelope does not hold, or
-    offsets of a partition or sequences of a slot do not ascend.
+    ``parts`` holds the whole window: 1 to ``WINDOW_BYTES_MAX`` bytes ending on an envelope
+    boundary. ``skip`` lists ascending corrupt LSN ranges, which need filler bytes but are not read.
+    ``verify`` checks checksums. Releases the GIL from 64 KiB. Raises LogDamaged for a corrupt
+    envelope or out-of-order offsets or sequences.
     """
 
 def seal_window(
     first_lsn: int, parts: Sequence[_Buffer], keyed: _Buffer
 ) -> tuple[_WindowHeader, list[tuple[bytes, Slice]]]:
-    """As ``build_window`` of bytes that ``Engine.window`` gave, with its ``keyed``; nothing is verified."""
+    """Index the output of ``Engine.window`` like ``build_window``, without verifying it."""
 
 def find_key(parts: Sequence[_Buffer], keyed: _Buffer, key: str) -> list[tuple[int, int, int]]:
-    """(topic id, partition, offset) of the records with an idempotency key, in the order of the log.
+    """Find an idempotency key in the output of ``Engine.unindexed``.
 
-    ``parts`` and ``keyed`` are those of ``Engine.unindexed``. Runs without the interpreter from 64 KiB on.
+    Returns (topic id, partition, offset) tuples in log order. Releases the GIL from 64 KiB.
     """
 
 def key_hash(key: str) -> bytes:
-    """What section 6 has of an idempotency key: 16 bytes that sort as it does."""
+    """Return the 16-byte hash by which index section 6 sorts an idempotency key."""
 
 def find_key_entries(value: _Buffer, hash: bytes) -> tuple[list[tuple[int, int, int]], bool]:
-    """(topic id, partition, offset) of the records with an idempotency key in a value of section 6.
+    """Find an idempotency key hash in a value of index section 6.
 
-    The value is the one with the greatest key <= (window, 6, hash), or the first of the section. The flag:
-    the next value may have more. Raises LogDamaged.
+    Pass the value with the greatest key <= (window, 6, hash), or the section's first. Returns
+    (topic id, partition, offset) tuples and whether the next value may have more. Raises
+    LogDamaged.
     """
 
 def window_header(value: _Buffer) -> _WindowHeader:
-    """The header in the value of a key (window, 0). Raises LogDamaged."""
+    """Parse the window header stored under key (window, 0). Raises LogDamaged."""
 
 def join_views(parts: Sequence[_Buffer]) -> bytes:
-    """All parts in one; they are copied without the interpreter, also where the disk has to be read."""
+    """Concatenate buffers. Large copies release the GIL, since LMDB views can page-fault."""
 
 def check_index_value(key: _Buffer, value: _Buffer) -> None:
-    """Raises LogDamaged unless a value of ``index`` holds and lies under its own key."""
+    """Raise LogDamaged unless an index value is valid and matches its key."""
 
 def bloom_place(topic_id: int, partition: int, bloom_bytes: int) -> tuple[int, int] | None:
-    """(number of the value, byte after its head) of a partition's block in a Bloom filter.
+    """Return the (value ordinal, body offset) of a partition's Bloom filter block.
 
-    None for a filter of 0 bytes: the window has no batch.
+    Returns None for an empty filter, which means that the window has no batches.
     """
 
 def bloom_admits(value: _Buffer, topic_id: int, partition: int, bloom_bytes: int) -> bool:
-    """Whether a window may hold batches of a partition; False is certain.
+    """Return whether a window may contain a partition. There are no false negatives.
 
-    ``value`` is the one that ``bloom_place`` names. Raises LogDamaged.
+    Pass the value that ``bloom_place`` selects. Raises LogDamaged.
     """
 
 def find_entries(
     value: _Buffer, topic_id: int, partition: int, offset: int, bytes_max: int
 ) -> tuple[list[_PartitionEntry], bool]:
-    """Batches of a partition from the one on that holds ``offset`` or follows it, one at least.
+    """Return a partition's index entries from the batch that contains or follows ``offset``.
 
-    ``value`` is the one with the greatest key <= (window, 1, topic id, partition, offset), or the
-    first of section 1. They end before ``bytes_max`` bytes would be exceeded. The flag: the value
-    ended first, so the next one may hold more (or the first). Raises LogDamaged.
+    Pass the value with the greatest key <= (window, 1, topic id, partition, offset), or the first
+    of section 1. Stops before exceeding ``bytes_max``, but always includes the first match. The
+    flag says whether the next value may have more. Raises LogDamaged.
     """
 
 def find_entries_since(
     value: _Buffer, topic_id: int, partition: int, append_ns: int, bytes_max: int = 0
 ) -> tuple[list[_PartitionEntry], bool]:
-    """As ``find_entries``, from the first batch on that was appended at ``append_ns`` or later.
+    """Search like ``find_entries``, from the first batch appended at or after ``append_ns``.
 
-    The first value to look into is that of (window, 1, topic id, partition, 0).
+    Start with the value for key (window, 1, topic id, partition, 0).
     """
 
 def all_entries(value: _Buffer) -> list[tuple[int, int, int, int, int, int]]:
-    """(topic id, partition, base offset, records, position - the window's first, bytes) of each.
+    """List the batches in a partition index value. Raises LogDamaged.
 
-    Raises LogDamaged.
+    Each is (topic id, partition, base offset, records, window-relative LSN, bytes).
     """
 
 def entries_of_slots(
     value: _Buffer, slots: bytes
 ) -> list[tuple[int, int, int, int, int, int, int]]:
-    """(position - the window's first, bytes, slot, topic id, partition, base offset, records) of each in these.
+    """List the batches of an index value that are in the ``slots`` bitmap. Raises LogDamaged.
 
-    ``slots`` as with ``reshape_log``. Raises LogDamaged.
+    Each is (window-relative LSN, bytes, slot, topic id, partition, base offset, records).
     """
 
 def last_entries(value: _Buffer) -> list[tuple[int, int, int, int, int, int]]:
-    """(topic id, partition, slot, base offset, records, append time) of each partition's last batch.
+    """Return each partition's last batch in an index value. Raises LogDamaged.
 
-    That of the value's last partition may be in the next value. Raises LogDamaged.
+    Each is (topic id, partition, slot, base offset, records, append time). The final partition may
+    continue in the next value.
     """
 
 def find_sequences(
     value: _Buffer, slot: int, sequence: int, count_max: int
 ) -> tuple[list[tuple[int, int, int]], bool]:
-    """At most ``count_max`` (sequence, position - the window's first, epoch) of a slot.
+    """Return up to ``count_max`` batches of a slot, starting at ``sequence``.
 
-    From ``sequence`` on; ``value`` and the flag as with ``find_entries`` in section 2.
+    Each is (sequence, window-relative LSN, epoch). ``value`` and the flag work as in
+    ``find_entries``, but for section 2.
     """
 
 def last_sequences(value: _Buffer) -> list[tuple[int, int, int]]:
-    """(slot, sequence, epoch) of the last batch of each slot; as ``last_entries``."""
+    """Return (slot, sequence, epoch) for each slot's last batch in a slot index value."""
 
 def snapshot_entries(value: _Buffer) -> list[tuple[bytes, bytes | None]]:
-    """Keys and last states (None: forgotten) in a value of section 4, by key.
+    """Decode a snapshot value into sorted (key, state) pairs. Raises LogDamaged.
 
-    Raises LogDamaged.
+    A state of None is a tombstone.
     """
 
 def snapshot_pack(states: Sequence[tuple[_Buffer, _Buffer | None]]) -> list[Slice]:
-    """Values of section 4 with the last of each key's states, by key.
+    """Encode the latest state of each key into snapshot values, sorted by key.
 
-    Raises LogDamaged for a key above ``KEY_BYTES_MAX`` or empty, or a state above
+    Raises LogDamaged for an empty key, a key over ``KEY_BYTES_MAX``, or a state over
     ``TOPIC_STATE_BYTES_MAX``.
     """
 
 @final
 class Lifespans:
-    """How long records on disk live, by partition and offset."""
+    """The TTLs of on-disk records, by partition and offset."""
 
     def __new__(cls, values: Sequence[_Buffer]) -> Lifespans:
-        """Reads index values of section 5, or of section 1 of a window that is too old to have these.
+        """Load TTL index values (section 5), or section 1 for older windows without them.
 
-        Runs without the interpreter. Raises LogDamaged.
+        Releases the GIL from 64 KiB. Raises LogDamaged.
         """
 
 @final
 class LogScan:
-    """Reads the values of ``log`` in order and says what is whole.
+    """A recovery scan that classifies the values of the ``log`` database.
 
-    Events are (what, start, end, reason, claim) with half-open ranges of positions. ``whole``,
-    ``cleaned``, ``thin``, ``damaged`` and the final ``torn`` tile the log: ``whole`` are verified envelopes and ends
-    between two, ``damaged`` is to be fenced, ``torn`` is what follows the last whole envelope.
-    ``cleaned`` is what was needed no more and is gone, ``thin`` are verified envelopes and what was shed between them. ``hole`` (no value has these bytes) and ``value`` (one does not hold its form) say more about
-    what the others cover. Envelopes after damage are found by lengths and by what later values say
-    of their beginnings, never by searching inside batches.
+    Events are (kind, start LSN, end LSN, reason, unverified header fields). Five kinds cover the
+    log without gaps: ``whole`` (verified envelopes), ``thin`` (verified envelopes with pruned
+    gaps), ``cleaned`` (removed by the cleaner), ``damaged`` (corrupt) and ``torn`` (an incomplete
+    final write). ``hole`` (missing bytes) and ``value`` (a malformed value) add detail.
+
+    After corruption, the scan resynchronizes by lengths and recorded boundaries, never by searching
+    batch contents.
     """
 
     def __new__(cls, first_lsn: int, verify_batches: bool = ...) -> LogScan:
-        """A scan from ``first_lsn``, where an envelope begins.
+        """Start a scan at the envelope boundary ``first_lsn``.
 
-        Checksums of envelopes, which cover their batches, always hold; ``verify_batches`` adds
-        each batch's own, so that one that was damaged before it was stored is found too.
+        Envelope checksums are always verified. ``verify_batches`` adds each batch's CRC, which
+        detects corruption from before it was stored.
         """
 
     def feed(self, key: _Buffer, value: _Buffer) -> list[_ScanEvent]:
-        """The next value. Raises nothing: all damage is events."""
+        """Scan the next value in key order. Corruption is reported as events, not raised."""
 
     def finish(self) -> list[_ScanEvent]:
-        """The log ends here. Call once."""
+        """End the scan and return the remaining events. Call this once."""
 
     @property
     def batches(self) -> int:
-        """Whole envelopes so far."""
+        """The number of valid envelopes scanned."""
 
     @property
     def records(self) -> int:
-        """Records that they state."""
+        """The number of records in the valid envelopes."""
 
 # routing
 
-# leader (index of a member, None: nobody), epoch, replicas (indexes), bits of the replicas in sync
+# leader (member index or None), epoch, replicas (indexes), bits of the replicas in sync
 _SlotEntry: TypeAlias = tuple[int | None, int, list[int], int]
 # topic index, slot of partition 0, leader
 _Route: TypeAlias = tuple[int, int, int]
@@ -395,75 +404,75 @@ class SlotTable:
     def __new__(
         cls, members: Sequence[str], entries: Sequence[_SlotEntry], table_epoch: int
     ) -> SlotTable:
-        """One entry for each slot, in order. Raises ValueError naming the slot or member at fault."""
+        """Build a table from one entry per slot. Raises ValueError for a bad slot or member."""
 
     @staticmethod
     def single(member: str, epoch: int) -> SlotTable:
-        """The table of a cluster of one, whose epoch is the table's too."""
+        """Build a single-node table. ``epoch`` is both the slot epoch and the table epoch."""
 
     @staticmethod
     def decode(data: bytes) -> SlotTable:
-        """The table that ``encode`` wrote. Raises ValueError (version, checksum, invariants)."""
+        """Parse the output of ``encode``. Raises ValueError if it is invalid."""
 
     def encode(self) -> bytes:
-        """The table as in docs/design/routing.md, checksum included."""
+        """Serialize the table with a checksum."""
 
     def leader(self, slot: int) -> int | None:
-        """The index of the slot's leader. Raises IndexError from slot 4096 on."""
+        """Return the leader's member index, or None. Raises IndexError for an invalid slot."""
 
     def leader_id(self, slot: int) -> str | None:
-        """The node id of the slot's leader. Raises IndexError from slot 4096 on."""
+        """Return the leader's node id, or None. Raises IndexError for an invalid slot."""
 
     def epoch(self, slot: int) -> int:
-        """The epoch of the slot's leadership. Raises IndexError from slot 4096 on."""
+        """Return the slot's leader epoch. Raises IndexError for an invalid slot."""
 
     def replicas(self, slot: int) -> list[int]:
-        """The indexes of the nodes that hold the slot. Raises IndexError from slot 4096 on."""
+        """Return the replicas' member indexes. Raises IndexError for an invalid slot."""
 
     def entries(self) -> list[_SlotEntry]:
-        """All entries in order of slots."""
+        """Return all entries in slot order."""
 
     def groups(self) -> list[tuple[_SlotEntry, list[int]]]:
-        """Each entry that there is with its slots, in order of the first of them."""
+        """Group slots with identical entries, ordered by each group's first slot."""
 
     def without_leaders(self, slots: Sequence[int]) -> SlotTable:
-        """The same table, without leaders of some slots. Raises IndexError from slot 4096 on."""
+        """Return a copy in which ``slots`` have no leader. Raises IndexError for a bad slot."""
 
     def member(self, node_id: str) -> int | None:
-        """The index of a node id."""
+        """Return a node's member index, or None if it is not in the table."""
 
     @property
     def members(self) -> list[str]:
-        """The node ids that leaders and replicas are indexes of."""
+        """The node ids, by member index."""
 
     @property
     def table_epoch(self) -> int:
-        """Number of this snapshot; a later one is higher."""
+        """The table's version, which increases with each change."""
 
     def __eq__(self, other: object, /) -> bool: ...
     __hash__: ClassVar[None]  # type: ignore[assignment]
 
 @final
 class Replicas:
-    """The log of an engine in the hands of several nodes; peers are numbers that the user gives.
+    """The replication state machine of an engine's log. The caller chooses the peer numbers.
 
-    Messages are those of docs/design/replication.md; slots come with the epoch of their duty, which
-    the engine's table has already.
+    Install a slot table in the engine before assigning roles at its epochs. Messages are described
+    in docs/design/replication.md.
     """
 
     copies: int
-    """Write only: how many nodes hold each slot that this one leads, as answers say it."""
+    """Write only: the replication factor reported in receipts."""
     takes_quorum: bool
-    """Write only: whether the cluster takes level ``quorum``; until then it is kept as ``quorum-disk``."""
+    """Write only: whether level ``quorum`` is enabled. Until then it acts as ``quorum-disk``."""
 
     def __new__(cls, engine: Engine) -> Replicas: ...
     @property
     def is_volatile(self) -> bool:
-        """Whether the log is written and never synced."""
+        """Whether the log is written without fsync."""
 
     @property
     def misses_quorum(self) -> bool:
-        """Whether somebody has asked for it before."""
+        """Whether a client requested ``quorum`` before it was enabled."""
 
     @property
     def awaited_bytes(self) -> int:
@@ -472,163 +481,183 @@ class Replicas:
     def lead(
         self, slots: Sequence[tuple[int, int]], peers: Sequence[tuple[int, bool]], now_ns: int
     ) -> None:
-        """This node leads (slot, epoch) from now on.
+        """Become the leader of the given (slot, epoch) pairs.
 
-        ``peers`` follow it; the flag: they are replicas, of which a majority has to have what is answered.
+        ``peers`` lists each follower and whether it counts toward the quorum.
         """
 
     def follow(self, slots: Sequence[tuple[int, int]], leader: int, now_ns: int) -> None:
-        """That peer leads them from now on."""
+        """Follow peer ``leader`` for the given (slot, epoch) pairs."""
 
     def rest(self, slots: Sequence[tuple[int, int]], now_ns: int) -> None:
-        """Nobody leads them: nothing is taken or written."""
+        """Mark the given (slot, epoch) pairs as leaderless, which stops all writes to them."""
 
     def replay(self, bytes: _Buffer, was_clean: bool) -> None:
-        """Takes up at a start what no window has; raises LogDamaged, NotFound (a topic's record).
+        """Replay the unindexed log tail at startup.
 
-        Unless the last process ended in order, it may have had more: see ``doubtful``.
+        Unless ``was_clean``, the slots become ``doubtful``. Raises LogDamaged, or NotFound if a
+        topic record is missing.
         """
 
     def have(self, peer: int) -> bytes | None:
-        """Where the slots end that a peer leads and does not send yet."""
+        """Build a position report for the slots that ``peer`` leads but is not streaming yet."""
 
     def took(self, peer: int) -> bytes | None:
-        """What came of a peer's slots, and is synced, since the last call."""
+        """Build an ack for ``peer`` with the received and synced positions that have changed."""
 
     def feed(self, peer: int, bytes_max: int) -> bytes | None:
-        """The next envelopes for a peer, about so many bytes; None when it has all."""
+        """Build the next data message of about ``bytes_max`` bytes for a follower, if any."""
 
     def committed(self, peer: int) -> bytes | None:
-        """The high watermarks that a peer has not heard."""
+        """Build a message with the high watermarks not yet sent to a follower, if any."""
 
     def hear(
         self, peer: int, message: _Buffer, now_ns: int
     ) -> tuple[list[int], bool, bool, list[tuple[int, str]]]:
-        """Takes a message of a peer; raises InvalidRequest for what is none.
+        """Handle a replication message. Raises InvalidRequest if it is malformed.
 
-        Gives watched partitions that show more, whether the peer is to hear ``have`` at once, whether
-        there was no room, and for slots of which something was not taken, why.
+        Returns the partitions to wake, whether to send ``have`` now, whether memory was full, and
+        (slot, reason) for rejected envelopes.
         """
 
     def take_wants(self, peer: int) -> list[tuple[int, int, int]]:
-        """(Slot, first sequence, end) that a peer needs and memory does not have."""
+        """Take the (slot, first sequence, end) ranges to read from disk for a follower."""
 
     def feed_stored(
         self, peer: int, want: tuple[int, int, int], envelopes: _Buffer, next: int
     ) -> bytes | None:
-        """A message with what was read for a want, up to ``next``; None when nobody waits for it."""
+        """Build a message from the envelopes read for ``want``, and resume at sequence ``next``.
+
+        Returns None if the follower no longer needs them.
+        """
 
     def lose_peer(self, peer: int) -> None:
-        """What was on its way from or to a peer may be lost."""
+        """Reset replication with a peer after messages may have been lost."""
 
     def stands(
         self, slots: Sequence[int] | None = None
     ) -> list[tuple[int, int, int, int, int, int]]:
-        """Slot, epoch, epoch of its newest envelope, sequence behind it, behind what is synced, committed; of all, or of ``slots``."""
+        """Return this node's log position in ``slots``, or in all replicated slots.
+
+        Each is (slot, current epoch, last envelope's epoch, end sequence, synced sequence, high
+        watermark).
+        """
 
     def doubtful(self) -> list[int]:
-        """Slots of which a crash may have taken what this node had said that it has, and no leader gave it again."""
+        """Return the slots in which a crash may have lost data that this node acknowledged."""
 
     def count_doubts(self, count: int) -> None:
-        """So many slots got a leader that may lack what was answered at ``quorum``."""
+        """Count slots whose new leader may lack records acknowledged at ``quorum``."""
 
     def behind(self, peer: int) -> int:
-        """How many envelopes of the slots that this node leads a peer has not synced."""
+        """Return the number of envelopes that ``peer`` has not synced in the slots led here."""
 
     def lacks(self, peer: int, slots: Sequence[int]) -> bool:
-        """Whether a peer has not synced all of some slots that this node leads."""
+        """Return True unless this node leads all ``slots`` and ``peer`` has fully synced them."""
 
     def unconfirmed(self) -> list[int]:
-        """Slots that this node leads, and of which no majority has all that was there when its epoch began."""
+        """Return the led slots where no majority has yet synced all data from earlier epochs."""
 
     def lacking(self) -> int | None:
-        """How many committed envelopes of slots that others lead are not here; None while one does not send yet."""
+        """Return the number of committed envelopes that this node lacks as a follower.
+
+        Returns None if a leader has not started streaming.
+        """
 
     def carry_for(self, peer: int, now_ns: int) -> bool:
-        """Appends again what is not committed, so that windows can have all before it, for a peer that begins anew with these.
+        """Re-append uncommitted envelopes so that earlier data can be sealed for a snapshot.
 
-        False where that may have been answered by its word.
+        Returns False if that is unsafe, as when an ack from ``peer`` may have counted toward them.
         """
 
     def unsettled(self) -> list[int]:
-        """Slots that this node leads, and of which something is not committed that it found when it began."""
+        """Return the led slots that still have uncommitted envelopes from earlier epochs."""
 
     def give_up_answers(self, slots: Sequence[int]) -> None:
-        """Nobody leads these slots: answers of this node that wait for them are void, see ``void_mark``."""
+        """Abandon the responses waiting on slots that lost their leader. See ``void_mark``."""
 
     def void_mark(self) -> int | None:
-        """The oldest tick of which something was cut: nobody may get an answer of it, or of a later one."""
+        """Return the oldest tick with a truncated or abandoned write, if any.
+
+        The caller must fail the responses from that tick onward, then call ``pass_void``.
+        """
 
     def pass_void(self) -> None:
-        """Nobody waits for such an answer any more."""
+        """Unblock later responses after those from ``void_mark`` onward have been failed."""
 
     def take_told(self) -> list[tuple[bytes, bytes | None]]:
-        """Records of ``$sys.subscriptions`` that became committed since the last call, in whichever slot; None: forgotten.
+        """Take the ``$sys.subscriptions`` records committed since the last call.
 
-        Progress is among them only when somebody holds retention, or may.
+        A value of None is a tombstone. Progress is included only if there may be retention holds.
         """
 
     def unsealed_subscriptions(self) -> list[tuple[bytes, bytes | None]] | None:
-        """Of each key there the last committed record that no window has; None until this node holds all slots with others."""
+        """Return the latest committed subscription record per key in the unsealed log.
+
+        Returns None until all slots are replicated.
+        """
 
     def unsealed_in(
         self, slots: Sequence[int], kinds: Sequence[bytes]
     ) -> list[tuple[bytes, bytes | None]]:
-        """The same of the keys that name one of some slots, and go on behind it with one of ``kinds``."""
+        """Return ``unsealed_subscriptions`` records of ``slots`` with a key type in ``kinds``."""
 
     def knows_committed(self) -> bool:
-        """Whether all slots have leaders, and this node knows all that was committed when it began to lead or got level."""
+        """Return whether every slot has a leader and this node has its committed data."""
 
     def await_holders(self) -> None:
-        """Who holds retention is not known any more, as after ``replay``: it takes nothing."""
+        """Suspend retention until the retention holds are reloaded, as ``replay`` does."""
 
     def know_holders(self) -> None:
-        """All that hold retention were named: what nobody holds may go."""
+        """Resume retention once all retention holds are registered."""
 
 @final
 class RouteCache:
-    """Topic name → route, bounded; the one of a node is consulted inside the native append."""
+    """A bounded cache from topic name to route, as used by the native append path."""
 
     def __new__(cls, routes: int = ...) -> RouteCache:
-        """Room for so many routes, ROUTES_COUNT_MAX unless given. ValueError above that."""
+        """Create a cache. ``routes`` defaults to ROUTES_COUNT_MAX; more raises ValueError."""
 
     def get(self, name: bytes, name_hash: int, table_epoch: int) -> _Route | None:
-        """The route put under this epoch; ``name_hash`` is XXH3-64 of the name. Counted."""
+        """Look up a route for this epoch and count a hit or miss. ``name_hash`` is XXH3-64."""
 
     def put(self, name: bytes, name_hash: int, table_epoch: int, route: _Route) -> None:
-        """Keeps a route in place of the name's old one; may evict another."""
+        """Insert or replace a route, evicting another if necessary."""
 
     def remove(self, name: bytes, name_hash: int) -> bool:
-        """Forgets one name; whether it was there."""
+        """Remove a name's route and return whether it existed."""
 
     def invalidate(self, topic: int) -> int:
-        """Forgets all routes to a topic index; how many. Looks at the whole cache."""
+        """Scan the cache, remove all routes to a topic index, and return their number."""
 
     def __len__(self) -> int: ...
     @property
     def capacity(self) -> int:
-        """Routes it can hold."""
+        """The maximum number of routes."""
 
     @property
     def hits(self) -> int:
-        """Lookups answered."""
+        """The total number of cache hits."""
 
     @property
     def misses(self) -> int:
-        """Lookups not answered."""
+        """The total number of cache misses."""
 
 @final
 class HashRing:
-    """Consistent hashing of the 4096 slots with bounded loads; exact, so equal on every node."""
+    """Deterministic slot placement by consistent hashing with bounded loads."""
 
     def __new__(cls, members: Sequence[tuple[str, int]]) -> HashRing:
-        """Members as (id, weight 1 to 4096; 128 is an ordinary machine). Raises ValueError."""
+        """Build a ring from (id, weight) pairs. Raises ValueError.
+
+        Weights are 1 to 4096, where 128 is an ordinary machine.
+        """
 
     def placement(self, replicas: int, *, epsilon_permille: int) -> list[list[int]]:
-        """Per slot the indexes of its members, the preferred leader first.
+        """Return each slot's member indexes, preferred leader first.
 
-        No member holds more than ceil((1 + ε) × its fair share). Raises ValueError (replicas 1 to 7,
-        ε up to 10,000 ‰). Runs without the interpreter lock.
+        No member gets more than ceil((1 + ε) × its fair share). Releases the GIL. Raises ValueError
+        unless ``replicas`` is 1 to 7 and ε is at most 10,000 ‰.
         """
 
 @final
@@ -637,30 +666,31 @@ class TopicTrie:
 
     def __new__(cls) -> TopicTrie: ...
     def insert(self, items: Sequence[tuple[str, int]]) -> int:
-        """Adds (pattern, id) pairs; how many were new. ValueError: nothing was added."""
+        """Add (pattern, id) pairs and return how many were new. ValueError adds nothing."""
 
     def remove(self, items: Sequence[tuple[str, int]]) -> int:
-        """Takes (pattern, id) pairs away; how many were there."""
+        """Remove (pattern, id) pairs and return how many existed."""
 
     def matches(self, topics: Sequence[str]) -> list[list[int]]:
-        """Per topic the ascending ids whose patterns match; none for a name outside the grammar."""
+        """Return the sorted matching ids for each topic. An invalid name matches nothing."""
 
     def __len__(self) -> int: ...
     @property
     def node_count(self) -> int:
-        """Nodes in use, the root among them."""
+        """The number of trie nodes, including the root."""
 
 def valid_pattern(pattern: str) -> bool:
-    """Whether a pattern is within the grammar (api.md, Topics)."""
+    """Return whether a topic pattern is syntactically valid."""
 
 def pattern_matches(pattern: str, topic: str) -> bool:
-    """Whether the pattern matches; False when either is outside the grammar."""
+    """Return whether ``pattern`` matches ``topic``. False if either is invalid."""
 
 # engine
 
-# What a step needs: a request, a reader, a publish for several nodes, or bytes for one with its id.
+# A step's argument: a request, a reader, a split publish, or (node id, bytes) to forward.
 _Payload: TypeAlias = Request | Reader | Split | tuple[str, bytes] | None
-# Answer bytes; a step with its answers; True: answers wait for the disk; None: more must arrive.
+# Response bytes; (responses, step, payload, deadline); True if responses are waiting for
+# durability; or None if more input is needed.
 _Step: TypeAlias = bytes | tuple[bytes | None, int, _Payload, int] | Literal[True] | None
 
 @final
@@ -668,14 +698,14 @@ class Engine:
     """One node's log and the state its HTTP edge shares; times are ns since the Unix epoch."""
 
     is_draining: bool
-    """Write only: publishes are refused from now on."""
+    """Write only: reject publishes because the node is draining."""
 
     no_quorum: str | None
-    """Write only: why publishes are refused (``no_quorum``) until it is None again."""
+    """Write only: the detail with which to reject publishes as ``no_quorum``, or None."""
     shows_committed: bool
-    """Write only: whether reads of slots that nobody leads are answered by what is known here to be committed."""
+    """Write only: whether to serve reads of leaderless slots from locally committed data."""
     is_replaceable: bool
-    """Write only: whether others can elect a leader without this node, so that with ``no_quorum`` it refuses reads, too."""
+    """Write only: whether peers can elect a leader alone, so ``no_quorum`` rejects reads too."""
 
     levels: list[str]
     """The durability levels offered here, weakest first."""
@@ -696,82 +726,83 @@ class Engine:
         publish_rate_per_address: int = 0,
         publish_rate_per_topic: int = 0,
     ) -> Engine:
-        """``disk_lsn``: there is a disk tier, whose log goes on at this position.
+        """Create an engine. ``disk_lsn`` enables the disk tier and is where the log resumes.
 
-        The rates are messages per second, 0 for no bound.
+        Rates are in messages per second, with 0 for no limit.
         """
 
     def connection(self, number: int, is_hot: bool, address: str = "", hops: int = 0) -> Connection:
-        """A parser for a new connection; without ``is_hot`` every request is a cold one.
+        """Create the state for a new connection. Without ``is_hot``, Python handles all requests.
 
-        What comes on it counts against the rate of ``address``, and was forwarded ``hops`` times.
+        Requests count against the rate limit of ``address`` and have been forwarded ``hops`` times.
         """
 
     @property
     def slots_changes(self) -> int:
-        """How often ``set_slots`` was called."""
+        """The number of routing changes since startup."""
 
     def set_slots(self, table: SlotTable) -> None:
-        """Routes by this table from now on; requests for other members are given to the driver."""
+        """Install a slot table. Requests for other leaders are passed to the driver to forward."""
 
     def set_delivering(self, slots: Sequence[int], by_name: bool) -> None:
-        """This node has the subscriptions and groups of these slots; requests about those of others that it leads wait.
+        """Set the slots whose subscriptions and groups this node serves.
 
-        Unless ``by_name``, all such requests go to the home.
+        Requests for its other led slots wait. Unless ``by_name``, all go to the coordinator.
         """
 
     def expect_answers(self, nodes: Sequence[tuple[str, int]]) -> None:
-        """Other nodes that may be asked for reads that any replica answers, each with the nanoseconds until it does."""
+        """Set the peers eligible for replica reads, each with its expected response time in ns."""
 
     @property
     def is_in_sync(self) -> bool:
-        """Whether this node has all that is committed of what it holds with others, as far as it was told."""
+        """Whether all replicated slots have reached their last reported high watermark."""
 
     def reader(
         self, topic: str, query: bytes, form: str, last_event_id: str | None, now_ns: int
     ) -> Reader:
-        """A reader of a topic or pattern; raises SprawlError for what the read may not be."""
+        """Create a reader for a topic or pattern. Raises SprawlError for an invalid request."""
 
     def is_dirty(self) -> bool:
-        """Whether the tick must be ended."""
+        """Return whether ``end_tick`` has work to do."""
 
     def add_unsent(self, bytes: int) -> None:
-        """Counts bytes of large answers that clients left lying, or, negative, took after all."""
+        """Adjust the count of unsent bytes in large responses. Negative when clients read them."""
 
     def end_tick(self, now_ns: int) -> tuple[list[int], list[int], bool]:
-        """Seals everything appended: watched partitions that changed, topics that are new.
+        """Seal pending batches and end the tick.
 
-        What is for the disk becomes visible with ``synced``; the flag: there is something to take.
+        Returns the partitions to wake, the new topics, and whether a commit is ready. Durable
+        records become visible later, in ``synced``.
         """
 
     def topic_names(self, topics: list[int]) -> list[str]:
-        """Names of topics that ``end_tick`` gave."""
+        """Return the names for topic indexes from ``end_tick``."""
 
     def busiest(
         self, since: int, looks_max: int, count_max: int, watched: Sequence[str]
     ) -> tuple[list[tuple[str, int]], int]:
-        """Topics with most records appended from log position ``since`` on, with how many; where to go on.
+        """Return the busiest topics since LSN ``since`` with record counts, and the next LSN.
 
-        First the ``watched`` ones that are there and led by this node, then others. Of more than ``looks_max``
-        batches the first stand for all.
+        The ``watched`` topics led by this node come first. Counts are extrapolated from the first
+        ``looks_max`` batches.
         """
 
     def take_work(
         self, count_max: int, record_bytes: int
     ) -> tuple[list[tuple[int, int, int]], list[tuple[int, int, int]], tuple[int, int]]:
-        """What was appended since the last call: slots led here, slots led elsewhere, and all led here.
+        """Return and reset the append counts: led slots, followed slots, and the led total.
 
-        Slots with their records and bytes, up to ``count_max`` of each kind, those with most to do first:
-        ``record_bytes`` are as much as one record.
+        Each list has up to ``count_max`` (slot, records, bytes) tuples, busiest first. For ranking,
+        ``record_bytes`` bytes weigh as much as one record.
         """
 
     def mark(self) -> int:
-        """What an answer for everything up to now waits for; 0 without a disk tier."""
+        """Return the mark that covers everything appended so far, or 0 without a disk tier."""
 
     def take_commit(self, bytes_max: int) -> tuple[int, list[Slice], int, int] | None:
-        """First position, bytes, end position and mark of the next ended ticks, one at least.
+        """Take the next group commit as (first LSN, bytes, end LSN, mark), or None.
 
-        None when there are none. For the committer's thread.
+        It has at least one tick, even above ``bytes_max``. Called by the commit thread.
         """
 
     def commit_into(
@@ -784,98 +815,92 @@ class Engine:
     ) -> tuple[
         int, int, list[Slice], tuple[int, list[Slice], int, int] | None, tuple[int, str] | None
     ]:
-        """Appends what ``take_commit`` would give to a journal, as it comes, and tells each commit once it is synced.
+        """Write commits to the journal without the GIL, reporting each fsync through ``signal``.
 
-        ``place`` is where the next record begins, the end of the journal, and its salt. Runs without the
-        interpreter until somebody calls, nothing came for ``timeout_s``, or a commit has no room. Returns where the
-        next record begins; position and bytes of what was written; the commit that was not; errno and text.
+        ``place`` is (next record offset, journal size, salt). Stops on ``signal.call``, when idle
+        after ``timeout_s``, or when a commit does not fit. Returns the next record offset, the
+        first LSN and bytes written, any unwritten commit, and any (errno, message).
         """
 
     @property
     def synced_mark(self) -> int:
-        """Answers of ticks up to this one may leave.
-
-        They are on disk, and on a majority of the nodes that hold the slots.
-        """
+        """The latest tick that is fsynced locally and on a majority of replicas."""
 
     @property
     def spread_mark(self) -> int:
-        """The same for answers at ``quorum``, whose marks are above all others; it changes only while there are some."""
+        """The latest ``quorum`` mark that a majority has in memory.
+
+        These marks sort above all others. The value advances only while responses are waiting.
+        """
 
     def has_reached(self, mark: int) -> bool:
-        """Whether an answer that waits for this mark may leave."""
+        """Return whether a response waiting on ``mark`` can be sent."""
 
     def synced(self, end_lsn: int, mark: int) -> list[int]:
-        """What ``take_commit`` gave up to here is on disk: watched partitions that show more now."""
+        """Record that a commit is fsynced, and return the partitions whose readers should wake."""
 
     def set_disk_full(self, is_full: bool) -> None:
-        """Whether the disk takes nothing now: publishes at level disk are refused."""
+        """Set whether the disk is full, which rejects publishes at level ``disk``."""
 
     def window(self, bytes_min: int) -> tuple[int, list[Slice], int, bytes] | None:
-        """First position, bytes and end position of what is synced and in no window.
+        """Return the next window to seal, or None if it is smaller than ``bytes_min``.
 
-        With them where batches with idempotency keys begin, for ``seal_window``. None when it is less
-        than ``bytes_min`` bytes.
+        The result is (first LSN, bytes, end LSN, positions of keyed batches), for ``seal_window``.
         """
 
     def unindexed(self, below_lsn: int) -> tuple[int, list[Slice], bytes] | None:
-        """Bytes that hold batches with idempotency keys that no window names, for ``find_key``.
+        """Return the newest unindexed batches with idempotency keys below ``below_lsn``, if any.
 
-        The newest that begin below a position, a bounded number; with them where the first begins, and
-        where each does. None when there are none.
+        The result is one bounded page of (first LSN, bytes, batch positions), for ``find_key``.
         """
 
     def window_sealed(self, end_lsn: int) -> None:
-        """Memory may let go of what lies below ``end_lsn``."""
+        """Record that the log is indexed up to ``end_lsn``, which allows its eviction."""
 
     def end_chunk(self) -> None:
-        """Ends the chunk that is written to: what it has need not wait in memory for what comes."""
+        """Seal the active memory chunk so that it can be evicted before it fills."""
 
     def age_out(self, before_ns: int, end_lsn: int) -> bool:
-        """Lets go of chunks in which everything was appended before a time and is in a window.
+        """Run one step of evicting indexed chunks older than ``before_ns``.
 
-        One step of it: True when the next one is due at once. All have the ``head_lsn`` of the first as
-        ``end_lsn``: no chunk ends for what came since.
+        Returns True if another step is needed. Pass the initial ``head_lsn`` as ``end_lsn`` to
+        every step, so that newer appends do not seal chunks early.
         """
 
     def tail_lsn(self) -> int:
-        """Where memory begins: everything below has left it, and counts as on disk alone."""
+        """Return the LSN of the oldest byte in memory."""
 
     def head_lsn(self) -> int:
-        """Where the log ends: the next byte goes there."""
+        """Return the LSN of the next byte to be appended."""
 
     def settled_lsn(self) -> int:
-        """What lies below is synced, and committed where other nodes hold it, too; or it is void."""
+        """Return the LSN below which every envelope is synced and either committed or truncated."""
 
     def shared_lsn(self) -> int:
-        """Below this every replica has all that this node leads; 0 where one lacks more than memory can tell."""
+        """Return the LSN below which all followers have synced, or 0 if one lags beyond memory."""
 
     def record_manifests(
         self, slot: int, records: Sequence[tuple[bytes, bytes | None]], now_ns: int
     ) -> int:
-        """Appends records (key, value; None: forgotten) of ``$sys.manifest`` to a slot, as one batch.
+        """Append one batch to a slot's ``$sys.manifest`` and return its end LSN.
 
-        They are for the next commit whatever the disk's watermarks refuse; the log position after
-        them is given. Keys are not 8 bytes long, those are of topics; a value has
-        ``TOPIC_STATE_BYTES_MAX`` bytes at most. Raises InvalidRequest for these, for no record, for a
-        batch above 1 MiB and without a disk tier.
+        A value of None is a tombstone. The records bypass the disk limit. Raises InvalidRequest
+        without a disk tier, or for no records, an 8-byte key (reserved for topics), a value over
+        ``TOPIC_STATE_BYTES_MAX``, or a batch over 1 MiB.
         """
 
     def record_subscriptions(
         self, slot: int, records: Sequence[tuple[bytes, bytes | None]], now_ns: int
     ) -> int:
-        """The same for records of ``$sys.subscriptions``, in as few batches as take them.
-
-        Those of this version are of slot 0.
-        """
+        """Append to ``$sys.subscriptions`` like ``record_manifests``, splitting large batches."""
 
     def topics_for_segment(
         self, ids: Sequence[int]
     ) -> list[tuple[int, str | None, list[tuple[int, int]]]]:
-        """Topics as ``build_segments`` takes them; name None: the id is not known, or forgotten."""
+        """Return topic metadata for ``build_segments``. Unknown or purged topics have no name."""
 
     def topic_states(self, ids: Sequence[int]) -> list[tuple[bytes, bytes]]:
-        """Key and value of the present records in ``$sys.topics`` of those topics that are known."""
+        """Return the encoded ``$sys.topics`` key and value of each known topic."""
 
     def export_topics(
         self, after: tuple[int, int] | None, limit: int
@@ -887,52 +912,49 @@ class Engine:
         """
 
     def set_cold(self, is_on: bool) -> None:
-        """Whether ``tiers`` name the cloud though it holds nothing yet."""
+        """Set whether to report a cloud tier even while it is empty."""
 
     def cold_value(
         self, value: _Buffer, lifespans: Lifespans, oldest_ns: int, start: int
     ) -> int | None:
-        """What an index value names is in the cloud alone from now on. Raises LogDamaged.
+        """Move one step of an index value's batches from the disk totals to the cloud totals.
 
-        One step of it, from the batch ``start`` on: where the next one begins, None when all is done.
-        ``lifespans`` are those of its window, which lies below ``tail_lsn`` and is the oldest that is left; ``oldest_ns`` is the oldest
-        append time of what stays on disk. No sum over the tiers changes.
+        Starts at entry ``start`` and returns the next start, or None when done. The window must be
+        the oldest and below ``tail_lsn``. ``oldest_ns`` is the oldest append time remaining on
+        disk. Raises LogDamaged.
         """
 
     def restore_cold(self, piece: _Buffer, end_lsn: int) -> None:
-        """Takes up a manifest piece that a start found: after topics and lows, before batches.
+        """Recover cloud totals from a manifest piece. Raises LogDamaged.
 
-        Pieces of a partition come in the order of their offsets; what was seen before, lies below
-        the low offset or is of an unknown topic counts for nothing. ``end_lsn``: the log position
-        below which all of it was. Raises LogDamaged.
+        Call this in offset order, after topics and start offsets and before disk batches. Repeated
+        ranges, removed offsets and unknown topics are ignored. ``end_lsn`` is an upper bound on the
+        data's original LSNs.
         """
 
     def restore_topics(self, value: _Buffer) -> None:
-        """Topics of one snapshot value; records of manifests in it are left out. Raises LogDamaged."""
+        """Recover the topic records in a snapshot value. Raises LogDamaged."""
 
     def restore_batches(self, first_lsn: int, value: _Buffer, lifespans: Lifespans) -> None:
-        """Batches of one index value in partition order, with the lifetimes of their window.
-
-        Raises LogDamaged.
-        """
+        """Recover offsets and totals from a partition index value. Raises LogDamaged."""
 
     def restore_sequences(self, value: _Buffer) -> None:
-        """Slot sequences of one index value in slot order. Raises LogDamaged."""
+        """Recover sequences and epochs from a slot index value. Raises LogDamaged."""
 
     def restore_keys(self, value: _Buffer, now_ns: int) -> None:
-        """Idempotency keys of one index value, as far as they are still known. Raises LogDamaged.
+        """Recover the unexpired idempotency keys in an index value. Raises LogDamaged.
 
-        After all lapses are known; oldest window first.
+        Call this after all downtime is recorded, oldest window first.
         """
 
     def restore_producers(self, first_lsn: int, value: _Buffer) -> None:
-        """Numbered batches of one index value; after ``finish_restore``, oldest window first.
+        """Recover producer sequences from an index value. Raises LogDamaged.
 
-        Raises LogDamaged.
+        Call this after ``finish_restore``, oldest window first.
         """
 
     def remembered_since(self, now_ns: int) -> int:
-        """What was appended before this time need not be known when it comes again."""
+        """Return the earliest append time still within any topic's deduplication window."""
 
     def exempt_from_restore_jump(self, created_ns: int) -> None:
         """Keep a bucket restore's offset jump from applying to topics created after this time."""
@@ -940,28 +962,29 @@ class Engine:
     def finish_restore(
         self, unclean: Sequence[tuple[int, int]], damaged_lsns: Sequence[int]
     ) -> int | None:
-        """Ends the reading of a start; the id of a topic that has batches and no record.
+        """Finish recovery and return the id of a topic with batches but no record, if any.
 
-        ``unclean``: (end of the log, how often) of starts after a process without an orderly end;
-        ``damaged_lsns``: where bytes ended that hold no whole batch.
+        ``unclean`` lists (log end LSN, count) for unclean shutdowns, and ``damaged_lsns`` the ends
+        of corrupt ranges. Affected partitions skip offsets to avoid reusing them.
         """
 
     def restore_topic(self, key: _Buffer, state: _Buffer) -> None:
-        """A topic by its record in ``$sys.topics``. Raises LogDamaged."""
+        """Recover a topic from its ``$sys.topics`` record. Raises LogDamaged."""
 
     def restore_low(self, topic_id: int, partition: int, low: int) -> None:
-        """Nothing below this offset of a partition is retained."""
+        """Recover a partition's persisted log start offset."""
 
     def restore_sequence(self, slot: int, sequence: int, epoch: int) -> None:
-        """The newest sequence of a slot that was cut away, and the epoch that it was written under; 0: not known."""
+        """Recover a slot's last sequence in deleted windows. Epoch 0 means unknown."""
 
     def expire(self) -> bool:
-        """Counts out what is over, a bounded part; True: not all yet, and ``overdue`` gives nothing."""
+        """Run one bounded TTL pass. Return True if a backlog remains, which pauses ``overdue``."""
 
     def overdue(self, count_max: int) -> list[tuple[tuple[int, int], int, int, int, int, int, int]]:
-        """Partitions whose oldest below memory retention no longer covers; ``Overdue`` of retention.py.
+        """Return partitions whose disk or cloud data exceeds retention, in round-robin order.
 
-        A call goes on where the one before it ended.
+        Each is ((topic id, partition), start offset, first in-memory offset, age cutoff, excess
+        bytes, excess records, end of cloud data).
         """
 
     def retire(
@@ -970,10 +993,10 @@ class Engine:
         batches: Sequence[tuple[int, int, int, int]],
         lifespans: Lifespans,
     ) -> bool:
-        """Raises the low offset of (topic id, partition) over what lies on disk alone.
+        """Apply retention to the disk batches of ``place``, a (topic id, partition) pair.
 
-        ``batches`` follow the low offset: base offset, records, length, append time of each. As many
-        go as the topic's retention does not cover. True when all went: the next may have to go, too.
+        ``batches`` follow the start offset, as (base offset, records, length, append time). Returns
+        True if all were removed and the caller should continue.
         """
 
     def discard(
@@ -982,28 +1005,27 @@ class Engine:
         batches: Sequence[tuple[int, int, int, int]],
         lifespans: Lifespans,
     ) -> None:
-        """Raises the low offset over batches as ``retire`` takes them, whatever their topic keeps."""
+        """Advance the start offset past ``batches``, regardless of the topic's retention."""
 
     def stored_expiry(
         self, place: tuple[int, int], batch: tuple[int, int, int, int], lifespans: Lifespans
     ) -> int | None:
-        """What ``last_expiry`` says of such a batch, by its index alone."""
+        """Compute ``last_expiry`` for a batch from its index entries alone."""
 
     def retire_cold(self, spans: Sequence[_PartitionRange]) -> bool:
-        """The same over what lies in the cloud alone: ``spans`` of manifests, of one partition."""
+        """Apply retention to one partition's cloud ranges. Return True if more may follow."""
 
     def pass_over_cold(self, spans: Sequence[_PartitionRange]) -> None:
-        """Raises low offsets over whole spans in the cloud, whether they can be read or not."""
+        """Advance start offsets past whole cloud ranges, even if they are still readable."""
 
     def take_doubts(self, is_cloud: bool, count_max: int) -> list[tuple[int, int, int, int]]:
-        """Partitions whose oldest record on disk, or in the cloud, may be younger than they show.
+        """Dequeue partitions whose oldest-record time in a tier is stale, oldest first.
 
-        Topic id, partition, and offsets ``[from, end)`` among which it is; the oldest times first. Each
-        is to be looked for now: it is in doubt no longer.
+        Each is (topic id, partition, from, end). The caller must search those offsets.
         """
 
     def doubt_again(self, topic_id: int, partition: int, is_cloud: bool) -> None:
-        """The record of a partition that was in doubt was not found yet."""
+        """Requeue a partition whose oldest-record lookup did not finish."""
 
     def find_on_disk(
         self,
@@ -1011,106 +1033,105 @@ class Engine:
         batches: Sequence[tuple[int, int, int, int]],
         lifespans: Lifespans,
     ) -> bool:
-        """Looks for the oldest record of (topic id, partition) on disk; False: it is behind these batches.
+        """Search the next disk batches for a partition's oldest readable record.
 
-        ``batches`` are as for ``retire`` and follow what earlier looks passed.
+        Returns False if the search must continue. The arguments are as for ``retire``.
         """
 
     def find_in_cloud(self, page: Page) -> bool:
-        """The same in the cloud, with a page from there."""
+        """Search a cloud page for the oldest readable record. Return False to continue."""
 
     def is_cold(self, topic_id: int, partition: int) -> bool:
-        """Whether the cloud alone has offsets of a partition that are not below its low one."""
+        """Return whether a partition has retained offsets that are only in the cloud."""
 
     def discard_value(
         self, value: _Buffer, lifespans: Lifespans, oldest_ns: int, start: int
     ) -> int | None:
-        """Raises low offsets over all batches of an index value, with the lifetimes of its window.
+        """Advance start offsets past an index value's batches, regardless of retention.
 
-        One step of it, as ``cold_value``. Raises LogDamaged.
+        Works in steps like ``cold_value``. Raises LogDamaged.
         """
 
     def may_discard(self, value: _Buffer) -> bool:
-        """Whether all batches of an index value are not needed, or may go for want of room."""
+        """Return whether every batch in an index value can be dropped to free space."""
 
     def first_needed(
         self, value: _Buffer, start: int
     ) -> tuple[int, tuple[int, int, int], int, int] | None:
-        """The first batch of an index value, from an index on, that offsets do not give up.
+        """Find the first batch from entry ``start`` that extends past its log start offset.
 
-        Its index, (topic id, partition, end), position - the window's first, and length.
+        Returns its index, (topic id, partition, end offset), window-relative LSN and length.
         """
 
     def kept_ranges(self, value: _Buffer) -> tuple[list[tuple[int, int]], int]:
-        """(position - the window's first, bytes) of each batch of an index value that must stay.
+        """Return the batches of an index value that cleaning must keep, and the size of all.
 
-        That is what offsets do not give up, and records of ``$sys.topics`` and ``$sys.manifest``. Then
-        the bytes of all its batches. Raises LogDamaged.
+        Each is (window-relative LSN, length). Batches past the start offset are kept, as are
+        ``$sys.topics`` and ``$sys.manifest``. Raises LogDamaged.
         """
 
     def live_bytes(
         self, value: _Buffer, lifespans: Lifespans, start: int
     ) -> tuple[int, int | None]:
-        """Bytes of the batches of an index value that hold something to read, or stay as in ``kept_ranges``.
+        """Return the bytes of an index value's batches that cannot be deleted, and the next start.
 
-        Those of one step, and where the next one begins, as ``cold_value``. Raises LogDamaged.
+        Works in steps like ``cold_value``. Raises LogDamaged.
         """
 
     def pass_over(self, value: _Buffer, lifespans: Lifespans, start: int) -> int | None:
-        """Raises low offsets over batches of an index value of which all is over.
+        """Advance start offsets past the fully expired leading batches of an index value.
 
-        Only over the oldest of each partition, and where memory and cloud have none of it. One step
-        of it, as ``cold_value``. Raises LogDamaged.
+        Applies only to disk-only data. Works in steps like ``cold_value``. Raises LogDamaged.
         """
 
     def is_needed(self, topic_id: int, partition: int, end: int) -> bool:
-        """Whether a batch that ends there lies above the low offset of a known partition."""
+        """Return whether offset ``end`` is past the start offset of a known partition."""
 
     def is_known(self, topic_id: int) -> bool:
-        """Whether a topic is not forgotten."""
+        """Return whether a topic exists, or is deleted but not yet purged."""
 
     def last_expiry(self, bytes: _Buffer) -> int | None:
-        """When the last record of an envelope may go; None for never. Raises LogDamaged.
+        """Return when all records of an envelope can be deleted, or None for never.
 
-        That is its expiry and the lapses after its append that are known now.
+        This is the last expiry plus known downtime. Raises LogDamaged.
         """
 
     def add_lapse(self, start_ns: int, end_ns: int) -> None:
-        """Removal does not count this span of node time; the newest of all."""
+        """Record the latest downtime interval, which does not count toward data removal."""
 
     def newest_ns(self) -> int:
-        """The newest node time that the log knows, of this node or another one."""
+        """Return the latest time that the log has seen, locally or from a leader."""
 
     def lapses(self) -> list[tuple[int, int]]:
-        """The spans that removal does not count, oldest first."""
+        """Return the downtime intervals, oldest first."""
 
     def kept_until(self, since_ns: int, until_ns: int) -> int:
-        """When what was appended at ``since_ns`` and expires at ``until_ns`` may go."""
+        """Return the deadline ``until_ns``, extended by the downtime since ``since_ns``."""
 
     def take_lows(self, count_max: int) -> list[tuple[int, int, int]]:
-        """(topic id, partition, low offset) that rose since they were last taken."""
+        """Take changed log start offsets to persist, as (topic id, partition, offset)."""
 
     def take_forgotten(self) -> list[int]:
-        """Ids of topics that were forgotten since the last call."""
+        """Return the ids of topics purged since the last call."""
 
     def set_room(self, new_lsn: int, old_lsn: int) -> None:
-        """From which log positions on the disk's bound refuses: topics with discard=new, and all."""
+        """Set the LSNs from which to reject ``discard=new`` publishes and all publishes."""
 
     def sweep(self, now_ns: int) -> bool:
-        """Applies retention by age and forgets topics deleted long ago; once a second.
+        """Apply TTLs and retention, and purge deleted topics.
 
-        True when there was more to look at than one call does: the next one is due at once.
+        Call this once a second, and again at once if it returns True.
         """
 
     def watch(self, handle: int, waits: bool) -> None:
-        """One more (or less) reader waits for a partition."""
+        """Register (``waits``) or unregister a reader waiting on a partition."""
 
     def publish_json(
         self, topic: str, line: bytes, now_ns: int, address: str | None = None
     ) -> tuple[bytes, int]:
-        """Publishes one message written as a line of NDJSON: a receipt or a problem, as JSON.
+        """Publish one NDJSON line and return a JSON receipt or error, with its mark.
 
-        The second member is the mark that a receipt waits for, 0 when it may be given at once.
+        A mark of 0 means that the response can be sent immediately.
         """
 
     def publish_record(
@@ -1124,35 +1145,38 @@ class Engine:
         idempotency_key: str,
         now_ns: int,
     ) -> tuple[bytes, int]:
-        """Publishes one record of the node itself; the answer is that of ``publish_json``."""
+        """Publish a record generated by the node. The result is as for ``publish_json``."""
 
     def ask_quorum(self) -> bool:
-        """Whether topics can be kept at ``quorum``; if not, ``Replicas.misses_quorum`` is true from now on."""
+        """Return whether ``quorum`` is enabled. If it is not, set ``Replicas.misses_quorum``."""
 
     def topic_put(
         self, name: str, config: dict[str, object]
     ) -> Literal["created", "updated", "same"]:
-        """Creates or changes a topic; raises InvalidRequest, Conflict, RateLimited."""
+        """Create or update a topic. Raises InvalidRequest, Conflict or RateLimited."""
 
     def topic_get(self, name: str) -> TopicInfo | None:
-        """A topic with its partitions and configuration."""
+        """Return a topic's configuration and partitions, or None if it does not exist."""
 
     def topics_page(
         self, prefix: str, after: tuple[int, int] | None, limit: int, *, deleted: bool = False
     ) -> tuple[list[TopicSummary], tuple[int, int] | None]:
-        """Topics in the order of creation behind ``after``, a creation time and an id; a page may be short."""
+        """Return a page of topics in creation order, and the next ``after`` or None at the end.
+
+        ``after`` is a (creation time, id) pair. Any page may be short.
+        """
 
     leads_all: bool
-    """Whether no request is for another node."""
+    """Whether this node leads every slot."""
 
     has_all: bool
-    """Whether all slots have leaders, and it has all that these told it is committed."""
+    """Whether the log is unreplicated or ``is_in_sync``."""
 
     def leads_topic(self, name: str) -> bool:
-        """Whether this node takes all publishes to a topic: it leads its partitions, or would make it."""
+        """Return whether this node leads all of a topic's partitions, or would create the topic."""
 
     def topic_delete(self, name: str, now_ns: int) -> bool:
-        """Hides a topic; False when there is none."""
+        """Soft-delete a topic. Return False if it does not exist."""
 
     def topic_undelete(
         self, name: str, topic_id: str | None = None, *, rename: bool = False
@@ -1162,67 +1186,67 @@ class Engine:
     def message(
         self, topic_id: str, partition: int, offset: int, page: Page | None = None
     ) -> StoredMessage | _Want | None:
-        """One message, or what to read from disk for it and to give as ``page``.
+        """Return a message, or a page request if it was evicted; call again with that ``page``.
 
-        None when there is no such message; raises Expired when it is no longer retained.
+        Returns None if there is no such message. Raises Expired if it is no longer retained.
         """
 
     def message_by_key(self, key: str) -> tuple[str, int, int] | None:
-        """Topic id, partition and offset stored under an idempotency key, while it is known."""
+        """Return the (topic id, partition, offset) of an unexpired idempotency key, or None."""
 
     def memory_times(self) -> tuple[int, int] | None:
-        """Append times of the first and of the last batch in memory, None when it is empty."""
+        """Return the append times of the first and last batch in memory, or None if it is empty."""
 
     def stats(self) -> Stats:
-        """Counters and gauges."""
+        """Return the engine's counters and gauges."""
 
 @final
 class Connection:
-    """One connection's parser; steps are those of ``sprawl/_hot/protocol.pyx``."""
+    """The HTTP state machine of one connection, driven by ``sprawl/_hot/protocol.pyx``."""
 
     held: int
     inside: int
     is_away: bool
-    """Whether answers of another node are awaited."""
+    """Whether forwarded requests are awaiting responses from another node."""
 
     is_streaming: bool
-    """Whether the one that comes now may go on for ever."""
+    """Whether the current forwarded response is an unbounded stream."""
 
     is_consuming: bool
-    """Whether that is the events of a subscription."""
+    """Whether that stream delivers a subscription's messages."""
 
     awaits_receipt: bool
-    """Whether the oldest is to a request that changes something: it has a deadline."""
+    """Whether the oldest forwarded request is a write, which has a deadline."""
 
     def receive(self, data: bytes, now_ns: int) -> _Step:
-        """Takes what the socket gave: answers, and what the event loop has to do."""
+        """Process client bytes and return responses and the next action for the event loop."""
 
     def answered(self, data: bytes, now_ns: int) -> _Step:
-        """Takes what another node answered; goes on with requests that waited for it."""
+        """Process response bytes from another node and resume the requests queued behind them."""
 
     def lost(self, unseen: int, now_ns: int) -> _Step:
-        """The other node is gone; the last ``unseen`` bytes given to it did not reach it."""
+        """Handle an upstream disconnect. The last ``unseen`` request bytes never reached it."""
 
     def release(self, now_ns: int) -> _Step:
-        """Gives the answers that waited for the disk and may leave now; goes on parsing."""
+        """Return the responses that have become durable, and resume parsing."""
 
     def resume(self, now_ns: int) -> _Step:
-        """Goes on with the next request after an answer of the event loop."""
+        """Continue with the next request after the event loop has sent a response."""
 
     def time_out(self, now_ns: int) -> bytes | None:
-        """Ends a connection whose request did not arrive in time, with a 408."""
+        """End the connection with a 408 because its request did not arrive in time."""
 
     def give_up(self, now_ns: int) -> bytes | None:
-        """Ends a connection whose answers wait too long for the disk: a 504, outcome unknown."""
+        """End the connection with a 504 after a durability timeout. The outcome is unknown."""
 
     def part(self) -> bytes | None:
-        """What a client is still told whose connection ends because the node stops: how far its stream of lines has come."""
+        """Return the final bytes at shutdown, which report the progress of an NDJSON publish."""
 
     def forget(self) -> None:
-        """Gives back what a closed connection held."""
+        """Release the buffers of a closed connection."""
 
     def take_rest(self) -> bytes:
-        """Bytes after a request that upgraded the connection."""
+        """Take the bytes received after an upgrade request."""
 
 @final
 class Request:
@@ -1236,52 +1260,52 @@ class Request:
     http_version: str
     keep_alive: bool
     consumer_call: tuple[str, str] | None
-    """Subscription and verb, for a plain call of a consumer that takes and gives JSON."""
+    """The subscription and verb, if this is a plain JSON consumer request."""
 
 @final
 class Split:
-    """A publish whose messages belong to several leaders: a request for each, and their answers as one."""
+    """A publish split into one request per leader, whose responses are merged."""
 
     closes: bool
-    """Whether the connection closes behind the answer."""
+    """Whether to close the connection after the response."""
 
     is_done: bool
-    """Whether the answer is known."""
+    """Whether the merged response is ready."""
 
     def take_requests(self) -> list[tuple[str, bytes]]:
-        """The requests, each with the id of the node that it is for; their places number the shares."""
+        """Take the (node id, request) pairs. Their list indexes are the ``share`` numbers."""
 
     def answered(self, share: int, data: bytes) -> bool:
-        """Takes bytes that came back for a share; whether its answer is whole."""
+        """Process response bytes for one sub-request and return whether it is complete."""
 
     def lost(self, share: int, unseen: int) -> None:
-        """Nothing more will come for a share; the last ``unseen`` bytes of its request did not get there."""
+        """Fail a sub-request after a disconnect. Its last ``unseen`` bytes were not delivered."""
 
     def answer(self) -> bytes:
-        """The answer to the client; to be called once, when it is known."""
+        """Return the merged response. Call this once, when ``is_done``."""
 
 @final
 class Credit:
-    """What a consumer allows that grants more by and by.
+    """A consumer's flow-control credit in messages and bytes.
 
-    Grants add up. A member that was never granted does not limit once the other one was.
+    Grants accumulate. After the first grant, a unit that was never granted is unlimited.
     """
 
     def __new__(cls) -> Credit:
-        """Nothing is granted yet."""
+        """Start with no credit."""
 
     def grant(self, *, messages: int | None = None, bytes: int | None = None) -> None:
-        """Allows more."""
+        """Add credit."""
 
     def spend(self, messages: int, bytes: int) -> None:
-        """So much was given."""
+        """Deduct sent messages and bytes."""
 
     def left(self) -> tuple[int, int]:
-        """Messages and bytes that may be given now: nothing unless both are above 0, and then at least one message."""
+        """Return the message and byte balances. If both are positive, a message may be sent."""
 
 @final
 class Reader:
-    """A cursor over the log in one form; what it gives can be written as it is."""
+    """A log reader that returns messages already encoded in one response format."""
 
     cursor: str
     ended: bool
@@ -1289,39 +1313,42 @@ class Reader:
     handles: list[int]
     heartbeat: bytes | None
     awaited: list[str]
-    """Pattern or name of topics that may join later."""
+    """The pattern or name of topics that may be added to this read later."""
 
     keep_alive: bool
     messages: int
     more: bool
     want: _Want | None
-    """What it needs from disk before the next pull has something to give."""
+    """The page that must be loaded from disk or cloud before the next pull, if any."""
 
     def feed(self, page: Page) -> None:
-        """Takes the page that was read for ``want``."""
+        """Supply the page requested by ``want``."""
 
     def pull(self, bytes_max: int, messages_max: int, now_ns: int) -> bytes | None:
-        """What follows the cursor, at least one message when there is one."""
+        """Return the next encoded messages, at least one if any is available."""
 
     def stream(self, bytes_max: int, now_ns: int) -> bytes | tuple[bytes, Slice, bytes] | None:
-        """The next bytes of an HTTP stream, framed; parts are written one after another."""
+        """Return the next framed bytes of an HTTP stream. Write a tuple's parts in order."""
 
     def answer(self, now_ns: int, is_due: bool) -> bytes | None:
-        """The whole answer of a plain read, or ``None`` while it finds nothing and is not due.
+        """Return the full response to a non-streaming read, or None if empty and not yet due.
 
-        Then ``more`` says whether there is more to look at, or the read waits for a publish.
+        After None, ``more`` says whether to keep scanning or to wait for a publish.
         """
 
     def refuse(self, now_ns: int) -> bytes:
-        """The answer 503 to a plain read, for a colder tier that cannot be read now."""
+        """Return a 503 response because the disk or cloud tier is temporarily unreadable."""
 
     def label(self) -> int:
-        """Has each binary frame name its partition to the node that passes it on; the bytes that a message takes more."""
+        """Label binary frames with their partition for a proxy, and return the added bytes each."""
 
     def adopt(self, topics: list[int]) -> list[int]:
-        """Takes new topics of a pattern in; its handles when there were any. Above 64 partitions it has ``ended``."""
+        """Add new topics that match, and return all partition handles if any were added.
 
-# topic id, partition, offset, attempts, whether a consumer gave it up
+        The reader has ``ended`` if this exceeds the limits of one read.
+        """
+
+# topic id, partition, offset, attempts, whether a consumer terminated it
 _Dead: TypeAlias = tuple[int, int, int, int, bool]
 
 @final
@@ -1678,10 +1705,10 @@ class Page:
         *,
         is_cold: bool = False,
     ) -> Page:
-        """A page over ``[want's offset, end)`` from whole envelopes with their batches, in order.
+        """Build a page from ordered envelopes, covering the requested offset up to ``end``.
 
-        ``gaps`` are the offsets that are damaged. Raises ValueError for bytes that do not hold or
-        are of another partition. Runs without the interpreter.
+        ``gaps`` lists corrupt offset ranges. Releases the GIL. Raises ValueError for corrupt bytes
+        or another partition's data.
         """
 
 @final
@@ -1707,29 +1734,30 @@ def build_segments(
     covered: Sequence[tuple[int, int]] = ...,
     epoch: int = 0,
 ) -> tuple[list[_Cover], list[tuple[bytes, bytes]]]:
-    """The segments of a window: what it covers, and (manifest, Parquet file) of each.
+    """Convert a window to Parquet and return its coverage and (manifest, file) pairs.
 
-    ``parts`` are whole envelopes in the order of the log, cut anywhere; each is verified. ``topics``
-    name all topics in them: id, name (None: gone for good, left out), lifetimes of its records as
-    (from which append time in ns, seconds), ascending. A cover is (slot, highest epoch, first slot
-    sequence, last slot sequence), both ends included; it holds once all segments are durable. Left out
-    is what ``covered`` says of slots: the sequence up to which the cloud has them. The same input gives
-    the same bytes, and the same keys under one ``epoch`` of leadership (0: nobody led before). Runs without the interpreter from 64 KiB on. Raises
-    LogDamaged when an envelope does not hold, a topic is not named or offsets do not ascend.
+    ``parts`` holds envelopes in log order. ``topics`` must list each topic as (id, name, TTL
+    history); a name of None omits its records. ``covered`` gives the last uploaded sequence per
+    slot, up to which data is omitted. Coverage is (slot, highest epoch, first sequence, last
+    sequence), inclusive, and applies once all segments are durable.
+
+    The output is deterministic, and keys depend on the leader ``epoch`` (0 if there was no earlier
+    leader). Releases the GIL from 64 KiB. Raises LogDamaged for a corrupt envelope, an unlisted
+    topic or out-of-order offsets.
     """
 
 def sift_envelopes(rest: _Buffer, part: _Buffer, slots: Sequence[int]) -> tuple[bytes, bytes]:
-    """The envelopes of some slots in the next part of a log, and the ``rest`` for the next call: what there is of an incomplete one.
+    """Filter the next part of a log by slot, and return the envelopes and the remainder.
 
-    ``rest`` is empty at first. Runs without the interpreter from 64 KiB on. Raises LogDamaged when an envelope of
-    any slot does not hold.
+    Pass the remainder as ``rest`` to the next call; start with empty bytes. Releases the GIL from
+    64 KiB. Raises LogDamaged if an envelope of any slot is corrupt.
     """
 
 @final
 class SegmentManifest:
-    """What is said of one segment; the bytes are those of ``build_segments`` or a piece of ``slots``.
+    """A parsed segment manifest, from ``build_segments`` or ``slots``.
 
-    Raises LogDamaged when version, length or checksum do not hold.
+    Raises LogDamaged for a wrong version, length or checksum.
     """
 
     key: str
@@ -1746,24 +1774,23 @@ class SegmentManifest:
     partitions: list[_PartitionRange]
     def __new__(cls, data: _Buffer) -> SegmentManifest: ...
     def partition(self, topic_id: int, partition: int) -> _PartitionRange | None:
-        """The range of a partition.
+        """Return a partition's range in this segment, or None.
 
-        (topic id, partition, slot, first offset, last offset, records, oldest ns, newest ns, bytes of
-        the log that it was made of, when the last of its records is over in ns, 0: never).
+        The fields are topic id, partition, slot, first offset, last offset, records, oldest ns,
+        newest ns, original log bytes, and last expiry in ns (0 for never).
         """
 
     def spans(self, topic_id: int, partition: int) -> list[_PartitionRange]:
-        """The range of a partition in parts that are over in one second each, or never, by offset.
+        """Split a partition's range into spans that expire in the same second, in offset order.
 
-        In a manifest of version 1 it is one part, of which only the last record's end is known.
+        A version 1 manifest yields one span with the last record's expiry.
         """
 
     def slots(self, bytes_max: int) -> list[tuple[int, list[bytes]]]:
-        """For each slot of ``covers`` what concerns it, as manifests of at most ``bytes_max`` bytes.
+        """Split the manifest by covered slot into pieces of at most ``bytes_max`` bytes.
 
-        Split by partitions, a partition that is too large alone by row groups; the offsets of the
-        pieces ascend. None for a slot that has no partition here. Runs without the interpreter.
-        Raises LogDamaged when ``bytes_max`` is too small for any piece.
+        Offsets ascend across pieces, and a slot without partitions has none. Releases the GIL.
+        Raises LogDamaged if ``bytes_max`` is too small for any piece.
         """
 
     def locate(
@@ -1775,11 +1802,10 @@ class SegmentManifest:
         rows_max: int,
         bytes_max: int,
     ) -> tuple[int, int] | None:
-        """(first byte, bytes) of the one range of the file to fetch for a read.
+        """Return the (start, length) of the file range to fetch, or None if nothing matches.
 
-        It begins with the row group that holds ``offset`` or what follows it (``since_ns`` not 0:
-        what was appended from then on) and goes on until about ``rows_max`` records or ``bytes_max``
-        bytes, one row group at least. None: the segment holds nothing there.
+        It starts at the row group for ``offset``, or for a nonzero ``since_ns``. It covers about
+        ``rows_max`` records or ``bytes_max`` bytes, and at least one row group.
         """
 
     def page(
@@ -1794,10 +1820,10 @@ class SegmentManifest:
         records_max: int,
         bytes_max: int,
     ) -> tuple[bytes, int, int] | None:
-        """Envelopes of a partition from ``offset`` on, the offset after what was looked at, and their records.
+        """Decode a page and return its envelopes, the offset to continue at, and the record count.
 
-        ``footer`` is the file from ``footer_at`` on, ``data`` the file from ``at`` on: what
-        ``locate`` named. Ends after ``records_max`` records (0: no bound) or about ``bytes_max`` bytes of
-        envelopes, one record at least. Between ``offset`` and the returned offset the segment has no other record of the partition. Runs
-        without the interpreter. Raises LogDamaged when the bytes are not those of the manifest.
+        ``footer`` is the file from ``footer_at``, and ``data`` is the range from ``locate``,
+        starting at ``at``. Stops after ``records_max`` records (0 for no limit) or about
+        ``bytes_max`` bytes, but not before the first record. Releases the GIL. Raises LogDamaged if
+        the bytes do not match the manifest.
         """
