@@ -18,7 +18,7 @@ from websockets.sync.client import connect
 from sprawl.limits import MEMORY_BYTES_MIN
 from tests.contract.conftest import RunningNode as SharedNode
 from tests.contract.outside.running_node import RunningNode, until
-from tests.contract.test_compat_ai import answered
+from tests.contract.test_compat_ai import await_predictor
 from tests.contract.wire import Wire, chunked, exchange, request
 from tests.ports import free_ports
 
@@ -270,7 +270,7 @@ def test_unavailable_prediction_does_not_return_200(own_http: httpx.Client) -> N
         # Otherwise there are enough samples, but no CPU time was available.
         if "no answer" not in shown["error"]:
             assert (shown["points"] < 3, shown["needed"]) == (True, 3)
-    answered(lambda: own_http.post("/ai/train?resource=cpu,memory,message_rate"))
+    await_predictor(lambda: own_http.post("/ai/train?resource=cpu,memory,message_rate"))
     models = own_http.get("/ai/status").json()["models"]
     assert [name for name, is_trained in models.items() if is_trained] == [
         "cpu",

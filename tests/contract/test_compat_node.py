@@ -15,7 +15,7 @@ from prometheus_client.openmetrics.parser import text_string_to_metric_families 
 from prometheus_client.parser import text_string_to_metric_families as parse_text
 
 from tests.contract.conftest import RunningNode
-from tests.contract.test_compat_ai import answered
+from tests.contract.test_compat_ai import await_predictor
 from tests.contract.wire import Wire, chunked, exchange, json_of, request
 
 TIME = r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z"
@@ -44,7 +44,7 @@ def node_id(node: RunningNode) -> str:
 @pytest.mark.parametrize("path", GET_ROUTES.split())
 def test_get_routes_accept_head_and_trailing_slash(node: RunningNode, path: str) -> None:
     # Recommendations need a forecast, which a busy machine may delay. It is cached for a minute.
-    answered(lambda: httpx.get(f"{node.url}{path}", timeout=60))
+    await_predictor(lambda: httpx.get(f"{node.url}{path}", timeout=60))
     with Wire(node.port) as wire:
         shown = exchange(wire, request("GET", path))
         assert (shown.status, shown.headers["content-type"]) == (200, "application/json")
