@@ -35,7 +35,7 @@ from sprawl.predictor.models import Floats
 from sprawl.predictor.resources import RESOURCES
 from sprawl.predictor.samples import MINUTE, Samples
 from sprawl.predictor.storage import SAMPLES, write_atomically
-from sprawl.predictor.training import trained
+from sprawl.predictor.training import train_model
 from sprawl.predictor.work import PredictorWork
 from sprawl.worker.work import Call
 from tests.ports import free_port
@@ -69,7 +69,7 @@ def train(_folder: Path) -> dict[str, float]:
         series, spent = load_of(count), []
         for _ in range(6):
             began = time.process_time()
-            trained("cpu", series, MINUTE, SEASONS, 0)
+            train_model("cpu", series, MINUTE, SEASONS, 0)
             spent.append(time.process_time() - began)
         found.append(spent)
     few, many = found

@@ -18,7 +18,14 @@ from sprawl.limits import (
     LOSS_LOOKS_MAX,
     LOSS_SHOWN_MAX,
 )
-from sprawl.predictor.loss import Loss, Marks, Pace, lost_by_age, lost_by_room, span_pace
+from sprawl.predictor.loss import (
+    Loss,
+    PositionHistory,
+    RateEstimator,
+    average_rate,
+    lost_by_age,
+    lost_by_size,
+)
 
 # Work budget for each of the ten steps per second, and partitions inspected per batch.
 _LOOKS_MAX: Final = LOSS_LOOKS_MAX // 10
@@ -55,9 +62,9 @@ class LossMonitor:
         self._limits: dict[str, _Limits] = {}
         self._limits_ns = now_ns()
         # Publish rates of lagging partitions, by topic id and partition.
-        self._paces: dict[tuple[int, int], Pace] = {}
-        self._marks = Marks()
-        self._log_pace = Pace(0, now_ns(), 0.0)
+        self._paces: dict[tuple[int, int], RateEstimator] = {}
+        self._marks = PositionHistory()
+        self._log_pace = RateEstimator(0, now_ns(), 0.0)
         self._round: Iterator[None] = iter(())
         self._round_ns = 0
 
@@ -126,7 +133,7 @@ class LossMonitor:
         self,
         live: LiveSubscription,
         one: PartitionStats,
-        before: Mapping[tuple[int, int], Pace],
+        before: Mapping[tuple[int, int], RateEstimator],
         memory: _Memory | None,
     ) -> Iterator[Loss | None]:
         """Yield a prediction for each limit that threatens a lagging partition's oldest message."""
@@ -139,22 +146,22 @@ class LossMonitor:
         count = one.behind
         if not live.config.hold_retention and (limits.count_max or limits.bytes_max):
             place = (one.topic_id, one.partition)
-            mean_per_s = span_pace(count, since_ns, now_ns)
-            known = before.get(place) or Pace(one.end, now_ns, mean_per_s)
+            mean_per_s = average_rate(count, since_ns, now_ns)
+            known = before.get(place) or RateEstimator(one.end, now_ns, mean_per_s)
             pace = self._paces.setdefault(place, known)
-            pace.look(one.end, now_ns)
+            pace.update(one.end, now_ns)
             per_s = max(pace.per_s, mean_per_s)
             # Compression can bring the mean message size below one byte.
             size = max(one.bytes / max(one.backlog, 1), 1.0)
             if limits.count_max:
-                yield lost_by_room(count, limits.count_max, per_s, "count", now_ns)
+                yield lost_by_size(count, limits.count_max, per_s, "count", now_ns)
             if limits.bytes_max:
                 behind, per_s = int(count * size), per_s * size
-                yield lost_by_room(behind, limits.bytes_max, per_s, "bytes", now_ns, unit=size)
+                yield lost_by_size(behind, limits.bytes_max, per_s, "bytes", now_ns, unit=size)
         if memory is not None and limits.discards_old:
             behind = memory.end_lsn - self._marks.lsn(since_ns)
-            per_s = max(memory.per_s, span_pace(behind, since_ns, now_ns))
-            yield lost_by_room(behind, memory.bytes_max, per_s, "memory", now_ns)
+            per_s = max(memory.per_s, average_rate(behind, since_ns, now_ns))
+            yield lost_by_size(behind, memory.bytes_max, per_s, "memory", now_ns)
 
     def _limits_of(self, topic: str) -> _Limits:
         limits = self._limits.get(topic)
@@ -171,6 +178,6 @@ class LossMonitor:
         gauges, now_ns = self._engine.stats()["gauges"], self._now_ns()
         end_lsn = gauges["head_lsn"]
         self._marks.add(end_lsn, now_ns)
-        self._log_pace.look(end_lsn, now_ns)
+        self._log_pace.update(end_lsn, now_ns)
         room = max(gauges["memory_bytes_max"] - gauges["memory_bytes"], 0)
         return _Memory(end_lsn, gauges["log_bytes"] + room, self._log_pace.per_s)

@@ -46,7 +46,7 @@ from sprawl.limits import (
     SUBSCRIPTION_IN_FLIGHT_MAX,
 )
 from sprawl.predictor.predictor import Predictor
-from sprawl.security import Here
+from sprawl.security import LocalAddresses
 
 TICK_S: Final = 0.1
 """Interval of the periodic tick, which is the resolution of timeouts and heartbeats."""
@@ -130,7 +130,7 @@ class EdgeServer:
         """Start serving on sockets that are already bound."""
         main = self._port(is_health_port=False)
         main.listener.use_reserve(self._reserve.take)
-        main.listener.use_client_address(Here().client_address)
+        main.listener.use_client_address(LocalAddresses().client_address)
         self._subscriptions.attach(main.listener)
         self._disk.attach(main.listener)
         self._delivery.table.attach(main.listener)

@@ -223,7 +223,7 @@ _ADVICE: Final = Metric(
 )
 
 
-class ScalingFigures(Struct, frozen=True, kw_only=True):
+class ScalingStats(Struct, frozen=True, kw_only=True):
     """Scaling counters, effective thresholds, and the advice (-1, 0 or 1) for each resource."""
 
     adjustment_count: int
@@ -305,7 +305,7 @@ def families(
     sample: SystemSample,
     node: Mapping[str, str],
     uptime_s: float,
-    scaling: ScalingFigures | None = None,
+    scaling: ScalingStats | None = None,
     times_to_loss_s: Mapping[str, float] | None = None,
 ) -> Iterator[Family]:
     """Yield all metric families in exposition order.
@@ -332,7 +332,7 @@ def families(
     yield from _scaling(scaling)
 
 
-def _scaling(snapshot: ScalingFigures | None) -> Iterator[Family]:
+def _scaling(snapshot: ScalingStats | None) -> Iterator[Family]:
     if snapshot is None:
         # Declare the metrics without samples, because zeros would look like measurements.
         for metric in (_ADJUSTMENTS, _THRESHOLDS, _RECOMMENDATIONS, _OSCILLATIONS, _ADVICE):

@@ -13,7 +13,7 @@ from typing import Final, Literal
 from msgspec import Struct
 
 from sprawl.clock import SECOND_NS
-from sprawl.metrics.registry import ScalingFigures
+from sprawl.metrics.registry import ScalingStats
 from sprawl.predictor.forecast import Forecast
 from sprawl.predictor.thresholds import PAIRS, Thresholds
 
@@ -73,14 +73,14 @@ class Advisor:
         highest = (up + 100) / 2 if resource in {"cpu", "memory"} else up + margin
         return min(up + margin, highest), max(down - margin, down / 2)
 
-    def figures(self, now_ns: int) -> ScalingFigures:
+    def stats(self, now_ns: int) -> ScalingStats:
         """Return the values to export as metrics, omitting stale advice."""
         thresholds = {
             name: value
             for resource, names in PAIRS.items()
             for name, value in zip(names, self.bounds(resource), strict=True)
         }
-        return ScalingFigures(
+        return ScalingStats(
             adjustment_count=self.adjustment_count,
             recommendation_count=self.given_count,
             oscillation_count=self.oscillation_count,

@@ -42,7 +42,7 @@ class Loss(NamedTuple):
         return left_s <= LOSS_WARNING_S and self.share >= _NEAR
 
 
-class Pace:
+class RateEstimator:
     """An exponential moving average of a counter's per-second rate."""
 
     def __init__(self, count: int, now_ns: int, per_s: float) -> None:
@@ -51,7 +51,7 @@ class Pace:
         self._at_ns = now_ns
         self.per_s = per_s
 
-    def look(self, count: int, now_ns: int) -> None:
+    def update(self, count: int, now_ns: int) -> None:
         """Update the rate from the counter's current value."""
         elapsed_s = (now_ns - self._at_ns) / SECOND_NS
         if elapsed_s <= 0:
@@ -61,7 +61,7 @@ class Pace:
         self._count, self._at_ns = count, now_ns
 
 
-class Marks:
+class PositionHistory:
     """A sparse map from time to log end position, covering the time since startup."""
 
     def __init__(self) -> None:
@@ -83,7 +83,7 @@ class Marks:
         return self._ends[found - 1] if found else 0
 
 
-def span_pace(count: int, since_ns: int, now_ns: int) -> float:
+def average_rate(count: int, since_ns: int, now_ns: int) -> float:
     """Return the per-second rate of ``count`` arrivals since ``since_ns``."""
     return count / max((now_ns - since_ns) / SECOND_NS, _SPAN_S)
 
@@ -94,7 +94,7 @@ def lost_by_age(since_ns: int, until_ns: int, now_ns: int) -> Loss:
     return Loss(until_ns, "age", min(share, 1.0))
 
 
-def lost_by_room(
+def lost_by_size(
     behind: int, kept_max: int, per_s: float, cause: Cause, now_ns: int, unit: float = 1.0
 ) -> Loss | None:
     """Predict when a backlog of size ``behind`` will exceed the retention limit ``kept_max``.

@@ -41,7 +41,7 @@ from sprawl.predictor.storage import SAMPLES, SLOTS, read_if_exists, saved_model
 from sprawl.predictor.thresholds import PAIRS
 from sprawl.predictor.topics import TopicRates
 from sprawl.worker.host import BACKGROUND, URGENT, Worker
-from sprawl.worker.work import Answer
+from sprawl.worker.work import Response
 
 WORK_MODULE: Final = "sprawl.predictor.work"
 """The module that provides the predictor's handlers in the worker process."""
@@ -329,7 +329,7 @@ class Predictor:
 
     async def _call(
         self, name: str, resource: str, urgency: int, lookback_s: int | None = None
-    ) -> Answer:
+    ) -> Response:
         now_ns, step_s = self._now_ns(), self._step_s()
         # Include the current second, so that three samples yield three points.
         end_s = now_ns // SECOND_NS + (1 if step_s == SECOND else 0)

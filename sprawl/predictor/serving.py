@@ -18,7 +18,7 @@ from sprawl.predictor.models import Floats
 from sprawl.predictor.storage import write_atomically
 
 
-class Served:
+class LoadedModel:
     """A validated model with its inference session and metadata."""
 
     def __init__(self, data: bytes) -> None:
@@ -47,14 +47,14 @@ class Served:
         return middle, lower, upper
 
 
-def load(path: Path) -> Served:
+def load(path: Path) -> LoadedModel:
     """Load a model file. Raises ModelDamaged if it is unreadable or invalid."""
     try:
         if path.stat().st_size > PREDICTOR_MODEL_BYTES_MAX:
             raise ModelDamaged(
                 f"{path} exceeds predictor_model_bytes_max {PREDICTOR_MODEL_BYTES_MAX}"
             )
-        return Served(path.read_bytes())
+        return LoadedModel(path.read_bytes())
     except ModelDamaged:
         raise
     except OSError as error:

@@ -16,7 +16,7 @@ from sprawl.predictor.resources import RESOURCES
 from sprawl.predictor.selection import select_forecaster, warmup_forecaster
 
 
-def trained(
+def train_model(
     resource: str,
     series: Floats,
     step_s: int,

@@ -18,11 +18,11 @@ from sprawl.errors import ModelDamaged, StorageFull
 from sprawl.limits import PREDICTOR_REST_SHARE, PREDICTOR_STEPS_COUNT
 from sprawl.predictor.resources import RESOURCES
 from sprawl.predictor.samples import MINUTE
-from sprawl.worker.work import Answer, Call, Handler
+from sprawl.worker.work import Call, Handler, Response
 
 if TYPE_CHECKING:
     from sprawl.predictor.models import Floats
-    from sprawl.predictor.serving import Served
+    from sprawl.predictor.serving import LoadedModel
 
 _log: Final = logging.getLogger("sprawl.predictor")
 
@@ -62,7 +62,7 @@ class PredictorWork:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._models: dict[Path, Served] = {}
+        self._models: dict[Path, LoadedModel] = {}
 
     def handlers(self) -> Mapping[str, Handler]:
         """Return the handlers by request name."""
@@ -72,13 +72,13 @@ class PredictorWork:
             "predictor.peaks": _peaks,
         }
 
-    def train(self, call: Call) -> Answer:
+    def train(self, call: Call) -> Response:
         """Train and cache a model, and return its metadata."""
         request, series = _read(call)
         from sprawl.predictor import serving
-        from sprawl.predictor.training import trained
+        from sprawl.predictor.training import train_model
 
-        data = trained(
+        data = train_model(
             request.resource,
             series,
             request.step_s,
@@ -86,16 +86,16 @@ class PredictorWork:
             request.now_ns,
             _CpuThrottle(call).rest,
         )
-        model = serving.Served(data)
+        model = serving.LoadedModel(data)
         # Do not save warm-up models: they are cheap to retrain and could overwrite one trained on
         # days of data.
         if request.step_s == MINUTE:
             _try_save(request.path, data)
         with self._lock:
             self._models[request.path] = model
-        return Answer(model.metadata)
+        return Response(model.metadata)
 
-    def forecast(self, call: Call) -> Answer:
+    def forecast(self, call: Call) -> Response:
         """Return the per-step ``forecast``, ``lower`` and ``upper``, and the model's metadata."""
         request, series = _read(call)
         import numpy as np
@@ -119,7 +119,7 @@ class PredictorWork:
             raise ModelDamaged(f"{request.path} needs {model.length} values")
         middle, lower, upper = model.forecast(fill_gaps(series))
         assert len(middle) == PREDICTOR_STEPS_COUNT
-        return Answer(
+        return Response(
             {
                 "forecast": middle.tolist(),
                 "lower": lower.tolist(),
@@ -129,7 +129,7 @@ class PredictorWork:
         )
 
 
-def _peaks(call: Call) -> Answer:
+def _peaks(call: Call) -> Response:
     """Forecast slot peaks. The body holds ``count`` equal-length series, negative for gaps."""
     request = msgspec.convert(call.members, _PeaksRequest)
     _limit_blas_threads()
@@ -139,7 +139,7 @@ def _peaks(call: Call) -> Answer:
 
     series = np.frombuffer(call.body, np.float32).astype(np.float64).reshape(request.count, -1)
     series[series < 0] = np.nan
-    return Answer({"peaks": peaks(series, request.steps).round(1).tolist()})
+    return Response({"peaks": peaks(series, request.steps).round(1).tolist()})
 
 
 class _PeaksRequest(msgspec.Struct, frozen=True):

@@ -4,7 +4,7 @@ Only derived, single-purpose keys leave this package. Secrets are never sent or 
 """
 
 from sprawl.security.certificates import Certificates
-from sprawl.security.here import Here
 from sprawl.security.keyring import KeyRing
+from sprawl.security.local_addresses import LocalAddresses
 
-__all__ = ["Certificates", "Here", "KeyRing"]
+__all__ = ["Certificates", "KeyRing", "LocalAddresses"]

@@ -48,7 +48,7 @@ from sprawl.limits import (
     WORKER_STUCK_S,
 )
 from sprawl.worker.frames import Body, Frame, FrameReader, Kind, frame_start
-from sprawl.worker.work import SOME, SPARE, Answer, CpuShare
+from sprawl.worker.work import SOME, SPARE, CpuShare, Response
 
 _log: Final = logging.getLogger("sprawl.worker")
 
@@ -71,7 +71,7 @@ class _Request:
     body: tuple[Body, ...] = field(compare=False)
     body_bytes: int = field(compare=False)
     deadline_ns: int = field(compare=False)
-    response: "asyncio.Future[Answer]" = field(compare=False)
+    response: "asyncio.Future[Response]" = field(compare=False)
     hang_timer: asyncio.TimerHandle | None = field(compare=False, default=None)
     starvation_timer: asyncio.TimerHandle | None = field(compare=False, default=None)
     rest_s: float = field(compare=False, default=0.0)
@@ -130,7 +130,7 @@ class Worker:
         *body: Body,
         timeout_s: float,
         urgency: int = BACKGROUND,
-    ) -> Answer:
+    ) -> Response:
         """Send a request and return its response, re-raising any error from the handler.
 
         The ``body`` buffers must not change until the call returns. Raises Unavailable (``busy``)
@@ -233,7 +233,7 @@ class Worker:
             if frame.kind is Kind.RESPONSE:
                 members = head["members"]
                 assert isinstance(members, dict)
-                request.response.set_result(Answer(members, frame.body))
+                request.response.set_result(Response(members, frame.body))
             else:
                 request.response.set_exception(_error_of(head))
 

@@ -23,7 +23,7 @@ from sprawl.limits import (
     WORKER_THREADS_COUNT,
 )
 from sprawl.worker.frames import Body, Frame, FrameReader, Kind, frame_start
-from sprawl.worker.work import Answer, Call, Handler
+from sprawl.worker.work import Call, Handler, Response
 
 _log: Final = logging.getLogger("sprawl.worker")
 _MS_NS: Final = 1_000_000
@@ -179,7 +179,7 @@ class Queue:
             _log.exception("Worker request %s failed", job.name)
             self._send_error(job.id, InternalError(f"{job.name}: {type(error).__name__}"))
 
-    def _dispatch(self, job: _Job) -> Answer:
+    def _dispatch(self, job: _Job) -> Response:
         if job.call.left_s == 0:
             raise Timeout(f"worker request {job.name} expired before it started")
         handler = self._handlers.get(job.name)

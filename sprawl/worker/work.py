@@ -45,14 +45,14 @@ class Call:
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class Response:
     """A handler's response: JSON fields (``members``) and an optional body."""
 
     members: Mapping[str, object] = field(default_factory=dict)
     body: Body = b""
 
 
-Handler = Callable[[Call], Answer]
+Handler = Callable[[Call], Response]
 
 
 class Handlers(Protocol):

@@ -53,7 +53,7 @@ from sprawl.log.manifest_apply import learn
 from sprawl.log.store import LogStore
 from sprawl.log.windows import Window, Windows, window_of
 from sprawl.worker.frames import Body
-from sprawl.worker.work import Answer, Call
+from sprawl.worker.work import Call, Response
 from tests.sim.loop import Loop
 
 if TYPE_CHECKING:
@@ -184,8 +184,8 @@ class _Objects(ObjectWork):
         super().__init__()
         self._store = bucket
 
-    def load(self, call: Call) -> Answer:
-        return Answer()
+    def load(self, call: Call) -> Response:
+        return Response()
 
 
 class Shelf:
@@ -309,21 +309,21 @@ class _Worker:
         *body: Body,
         timeout_s: float,
         urgency: int = 0,
-    ) -> Answer:
+    ) -> Response:
         del urgency
         world, future = self._world, self._loop.create_future()
         call = Call(members, b"".join(body), lambda: timeout_s)
 
         def act() -> None:
             try:
-                answer: Answer | SprawlError = self._handlers[name](call)
+                answer: Response | SprawlError = self._handlers[name](call)
             except SprawlError as error:
                 answer = error
             world.at(self._host, 0, _settle, future, answer)
 
         is_slow = world.rng.random() < self._bucket.fault_rate / 2
         world.later(world.rng.uniform(1, 4) if is_slow else world.rng.uniform(0.001, 0.05), act)
-        answer: Answer = await future
+        answer: Response = await future
         return answer
 
 

@@ -42,7 +42,7 @@ from sprawl.log.cloud.permits import Permits
 from sprawl.log.cloud.recorder import Recorder
 from sprawl.log.cloud.segment_work import SegmentWork
 from sprawl.model import slots_of
-from sprawl.worker.work import Answer
+from sprawl.worker.work import Response
 from tests.sim import cloud, consumers, world
 from tests.unit.cluster.replication import nodes
 
@@ -342,7 +342,7 @@ def _removed_without_epoch() -> None:
 def _moved_unverified() -> None:
     """Uploaded objects are not verified."""
     cloud.share = 1
-    SegmentWork.check = lambda *_: Answer({"is_equal": True})  # type: ignore[method-assign]
+    SegmentWork.check = lambda *_: Response({"is_equal": True})  # type: ignore[method-assign]
 
 
 def _bucket_left() -> None:

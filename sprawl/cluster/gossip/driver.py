@@ -38,7 +38,7 @@ from sprawl.limits import (
     GOSSIP_REPORT_BYTES_MAX,
     GOSSIP_SEEDS_MAX,
 )
-from sprawl.security import Here, KeyRing
+from sprawl.security import KeyRing, LocalAddresses
 
 Spawn = Callable[[str, Coroutine[Any, Any, None]], object]
 Call = Callable[[str, bytes], Awaitable[bytes]]
@@ -79,7 +79,7 @@ class Gossip:
         meta: bytes = b"",
         timing: GossipTiming | None = None,
         is_insecure: bool = False,
-        here: Here | None = None,
+        here: LocalAddresses | None = None,
         call: Call | None = None,
         linked_boot: Callable[[str], int | None] = lambda _: None,
     ) -> None:
@@ -99,7 +99,7 @@ class Gossip:
         self._seeds: Final = tuple(seeds)
         self._is_insecure: Final = is_insecure
         self._keys = keys
-        self._here: Final = here or Here()
+        self._here: Final = here or LocalAddresses()
         self._rejection_log: Final = RejectionLog()
         boot = Boot(boot_counter, clock.now_ns())
         self._sealer: Final = Sealer(keys, node_id, boot)

@@ -43,7 +43,7 @@ from sprawl.limits import (
     MEMBERS_COUNT_MAX,
 )
 from sprawl.model import short_id
-from sprawl.security import Certificates, Here, KeyRing
+from sprawl.security import Certificates, KeyRing, LocalAddresses
 
 _log: Final = logging.getLogger("sprawl.links")
 
@@ -97,7 +97,7 @@ class Links:
         self._certificates: Final = certificates
         self._keys = ring.derive(PURPOSE)
         self._is_open_to_all = ring.is_secret or is_insecure
-        self._here: Final = Here()
+        self._here: Final = LocalAddresses()
         self._spawn = spawn
         self._rng = rng
         self._entropy = entropy

@@ -29,7 +29,7 @@ def get(call: Call) -> Response:
     view = call.view
     node = {"node_id": view.node_id, "version": view.version}
     predictor = call.context.predictor
-    scaling = None if predictor is None else predictor.scaling.advisor.figures(view.now_ns())
+    scaling = None if predictor is None else predictor.scaling.advisor.stats(view.now_ns())
     report = families(
         call.context.stats(),
         view.system(),

@@ -29,7 +29,7 @@ from sprawl.log.reads import ColdWant, Parts, Want
 from sprawl.log.stats import DamagedRange
 from sprawl.worker.frames import Body
 from sprawl.worker.host import BACKGROUND, URGENT
-from sprawl.worker.work import Answer
+from sprawl.worker.work import Response
 
 _log: Final = logging.getLogger("sprawl.log")
 T = TypeVar("T")
@@ -44,7 +44,7 @@ class WorkerCaller(Protocol):
         members: Mapping[str, object],
         *body: Body,
         urgency: int = BACKGROUND,
-    ) -> Answer:
+    ) -> Response:
         """Send the worker a request that needs the open store."""
 
 

@@ -18,7 +18,7 @@ from sprawl.errors import LogDamaged
 from sprawl.limits import COLD_CACHE_BYTES, COLD_FETCH_BYTES, SEGMENT_GROUP_ROWS_MAX
 from sprawl.log.cloud.cold_page import ByteRange, PageRequest, PageResponse
 from sprawl.log.cloud.work import ObjectWork, deadline_of
-from sprawl.worker.work import Answer, Call, Handler
+from sprawl.worker.work import Call, Handler, Response
 
 
 class SegmentReads:
@@ -33,7 +33,7 @@ class SegmentReads:
         """Return the handlers by request name."""
         return {"segments.page": self.page, "segments.ahead": self.ahead}
 
-    def page(self, call: Call) -> Answer:
+    def page(self, call: Call) -> Response:
         """Handle a ``PageRequest``. The body is a manifest, or its fragment for the partition."""
         request = msgspec.convert(call.members, PageRequest)
         manifest = SegmentManifest(memoryview(call.body).toreadonly())
@@ -66,13 +66,13 @@ class SegmentReads:
         is_next = then is not None and then[0] >= at[0] + at[1]
         ahead = (key, *then) if then is not None and is_next else None
         members = PageResponse(end, records, ahead, len(fetched), sum(fetched))
-        return Answer(msgspec.to_builtins(members), envelopes)
+        return Response(msgspec.to_builtins(members), envelopes)
 
-    def ahead(self, call: Call) -> Answer:
+    def ahead(self, call: Call) -> Response:
         """Prefetch the byte range ``place`` and respond with request and byte counts."""
         fetched: list[int] = []
         self._bytes(msgspec.convert(call.members["place"], ByteRange), call, fetched)
-        return Answer({"requests": len(fetched), "fetched_bytes": sum(fetched)})
+        return Response({"requests": len(fetched), "fetched_bytes": sum(fetched)})
 
     @staticmethod
     def _locate(

@@ -16,7 +16,7 @@ from sprawl.log.cloud.objects import ObjectInfo, Upload
 from sprawl.log.cloud.place import StorePlace
 from sprawl.worker.frames import Body
 from sprawl.worker.host import BACKGROUND, URGENT, Worker
-from sprawl.worker.work import Answer
+from sprawl.worker.work import Response
 
 WORK_MODULE: Final = "sprawl.log.cloud.segment_work"
 """The module from which the worker loads its handlers."""
@@ -113,7 +113,7 @@ class RemoteStore:
         members: Mapping[str, object],
         *body: Body,
         urgency: int = BACKGROUND,
-    ) -> Answer:
+    ) -> Response:
         return await self.call(f"objects.{name}", members, *body, urgency=urgency)
 
     async def call(
@@ -123,11 +123,11 @@ class RemoteStore:
         *body: Body,
         timeout_s: float | None = None,
         urgency: int = BACKGROUND,
-    ) -> Answer:
+    ) -> Response:
         """Call the worker, opening the store if needed. Raises like ``Worker.call``."""
         wait_s = self._timeout_s if timeout_s is None else timeout_s
 
-        async def call() -> Answer:
+        async def call() -> Response:
             return await self._worker.call(name, members, *body, timeout_s=wait_s, urgency=urgency)
 
         try:

@@ -17,7 +17,7 @@ from sprawl.errors import ObjectNotFound
 from sprawl.log.cloud.layout import SUBSCRIPTIONS_KEY, manifest_key, topics_key
 from sprawl.log.cloud.reading import SegmentReads
 from sprawl.log.cloud.work import ObjectWork, deadline_of
-from sprawl.worker.work import Answer, Call, Handler
+from sprawl.worker.work import Call, Handler, Response
 
 Topics = list[tuple[int, str | None, list[tuple[int, int]]]]
 """Per topic: id, name (None if purged), and TTL history as (effective from in ns, seconds)."""
@@ -50,7 +50,7 @@ class SegmentWork:
             "segments.check": self.check,
         }
 
-    def build(self, call: Call) -> Answer:
+    def build(self, call: Call) -> Response:
         """Build the objects of one window, replacing the previous build.
 
         The request body is the topics as JSON, topic states, subscription states and the log
@@ -87,26 +87,26 @@ class SegmentWork:
             "objects": [(key, len(data), sums[key]) for key, data in objects.items()],
             "manifests": [len(data) for data in manifests],
         }
-        return Answer(members, b"".join(manifests))
+        return Response(members, b"".join(manifests))
 
-    def put(self, call: Call) -> Answer:
+    def put(self, call: Call) -> Response:
         """Upload the build's object ``key`` under ``prefix``.
 
         Raises ObjectNotFound if the build has no such object or its hash differs from ``sha256``.
         """
         prefix, key, data, _ = self._object(call)
         self._objects.store.put(prefix + key, data, deadline_of(call, self._clock))
-        return Answer()
+        return Response()
 
-    def check(self, call: Call) -> Answer:
+    def check(self, call: Call) -> Response:
         """Download an object uploaded by ``put``, and report in ``is_equal`` whether it matches."""
         prefix, key, data, sha256 = self._object(call)
         try:
             stored = self._objects.store.get(prefix + key, deadline_of(call, self._clock))
         except ObjectNotFound:
-            return Answer({"is_equal": False})
+            return Response({"is_equal": False})
         is_equal = len(stored) == len(data) and hashlib.sha256(stored).hexdigest() == sha256
-        return Answer({"is_equal": is_equal})
+        return Response({"is_equal": is_equal})
 
     def _object(self, call: Call) -> tuple[str, str, bytes, str]:
         key = msgspec.convert(call.members["key"], str)

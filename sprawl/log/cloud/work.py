@@ -17,7 +17,7 @@ from sprawl.errors import Closed, ObjectDamaged
 from sprawl.log.cloud.folder import FolderStore
 from sprawl.log.cloud.objects import Deadline, ObjectInfo, Store, Upload
 from sprawl.log.cloud.place import StorePlace
-from sprawl.worker.work import Answer, Call, Handler
+from sprawl.worker.work import Call, Handler, Response
 
 # The fraction of the caller's timeout that the store may use.
 _STORE_SHARE: Final = 0.9
@@ -58,7 +58,7 @@ class ObjectWork:
             "objects.abort": self.abort,
         }
 
-    def load(self, call: Call) -> Answer:
+    def load(self, call: Call) -> Response:
         """Create the store client, unless its settings are unchanged. Sends no request."""
         place = msgspec.convert(call.members["place"], StorePlace)
         upload_bytes_per_s = msgspec.convert(call.members["upload_bytes_per_s"], int)
@@ -68,19 +68,19 @@ class ObjectWork:
                 # reference.
                 self._store = open_store(place, upload_bytes_per_s)
                 self._opened = (place, upload_bytes_per_s)
-        return Answer()
+        return Response()
 
-    def open(self, call: Call) -> Answer:
+    def open(self, call: Call) -> Response:
         """Create the store client and check the bucket, creating it if ``may_create`` is set."""
         self.load(call)
         self.store.prepare(self._deadline(call), may_create=call.members["may_create"] is True)
-        return Answer()
+        return Response()
 
-    def check_creatable(self, call: Call) -> Answer:
+    def check_creatable(self, call: Call) -> Response:
         """Create the store client and check that the bucket exists or can be created."""
         self.load(call)
         self.store.check_creatable(self._deadline(call))
-        return Answer()
+        return Response()
 
     @property
     def store(self) -> Store:
@@ -90,33 +90,33 @@ class ObjectWork:
             raise Closed("no object store is open in the worker")
         return store
 
-    def put(self, call: Call) -> Answer:
+    def put(self, call: Call) -> Response:
         """Store the request body under ``key``, honouring ``create_only``."""
         create_only = call.members["create_only"] is True
         deadline = self._deadline(call)
         return _info(self.store.put(_key(call), call.body, deadline, create_only=create_only))
 
-    def get(self, call: Call) -> Answer:
+    def get(self, call: Call) -> Response:
         """Respond with ``length`` bytes of ``key``, beginning at ``start``."""
         start = msgspec.convert(call.members["start"], int)
         length = msgspec.convert(call.members["length"], int | None)
         data = self.store.get(_key(call), self._deadline(call), start=start, length=length)
-        return Answer(body=data)
+        return Response(body=data)
 
-    def copy(self, call: Call) -> Answer:
+    def copy(self, call: Call) -> Response:
         """Copy ``key`` to ``target`` and read the copy back."""
         target, deadline = msgspec.convert(call.members["target"], str), self._deadline(call)
         data = self.store.get(_key(call), deadline)
         self.store.put(target, data, deadline)
         if self.store.get(target, deadline) != data:
             raise ObjectDamaged(f"{target} differs from what was uploaded")
-        return Answer()
+        return Response()
 
-    def head(self, call: Call) -> Answer:
+    def head(self, call: Call) -> Response:
         """Respond with the metadata of ``key``."""
         return _info(self.store.head(_key(call), self._deadline(call)))
 
-    def page(self, call: Call) -> Answer:
+    def page(self, call: Call) -> Response:
         """List up to ``limit`` objects under ``prefix`` with keys after ``after``."""
         found = self.store.page(
             msgspec.convert(call.members["prefix"], str),
@@ -124,24 +124,24 @@ class ObjectWork:
             after=msgspec.convert(call.members["after"], str),
             limit=msgspec.convert(call.members["limit"], int),
         )
-        return Answer({"objects": [msgspec.to_builtins(info) for info in found]})
+        return Response({"objects": [msgspec.to_builtins(info) for info in found]})
 
-    def delete(self, call: Call) -> Answer:
+    def delete(self, call: Call) -> Response:
         """Delete the object ``key``."""
         self.store.delete(_key(call), self._deadline(call))
-        return Answer()
+        return Response()
 
-    def uploads(self, call: Call) -> Answer:
+    def uploads(self, call: Call) -> Response:
         """List the unfinished uploads under ``prefix``."""
         prefix = msgspec.convert(call.members["prefix"], str)
         found = self.store.uploads(prefix, self._deadline(call))
-        return Answer({"uploads": [msgspec.to_builtins(upload) for upload in found]})
+        return Response({"uploads": [msgspec.to_builtins(upload) for upload in found]})
 
-    def abort(self, call: Call) -> Answer:
+    def abort(self, call: Call) -> Response:
         """Abort the unfinished ``upload``."""
         upload = msgspec.convert(call.members["upload"], Upload)
         self.store.abort(upload, self._deadline(call))
-        return Answer()
+        return Response()
 
     def _deadline(self, call: Call) -> Deadline:
         return deadline_of(call, self._clock)
@@ -156,5 +156,5 @@ def _key(call: Call) -> str:
     return msgspec.convert(call.members["key"], str)
 
 
-def _info(info: ObjectInfo) -> Answer:
-    return Answer(msgspec.to_builtins(info))
+def _info(info: ObjectInfo) -> Response:
+    return Response(msgspec.to_builtins(info))

@@ -7,8 +7,8 @@ import pytest
 
 from sprawl.predictor.growth import Growth, appended_bytes
 from sprawl.predictor.samples import MINUTE
-from sprawl.predictor.serving import Served
-from sprawl.predictor.training import trained
+from sprawl.predictor.serving import LoadedModel
+from sprawl.predictor.training import train_model
 from tests.unit.log.test_cleaning import SECOND, House
 
 _BOUND = 1 << 24
@@ -70,7 +70,7 @@ async def _refused(directory: Path, *, has_forecasts: bool) -> int:
         assert await _publish(house)
         growth.add(1)
     past = [_count(minute) / MINUTE for minute in range(_BEGIN)]
-    model = Served(trained("message_rate", np.array(past), MINUTE, (60,), 0))
+    model = LoadedModel(train_model("message_rate", np.array(past), MINUTE, (60,), 0))
     refused = 0
     for minute in range(_BEGIN, _END):
         for _ in range(_count(minute)):

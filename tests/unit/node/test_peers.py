@@ -15,7 +15,7 @@ from sprawl.node.peers import (
     cluster_secrets,
     secret_warnings,
 )
-from sprawl.security.here import own_addresses
+from sprawl.security.local_addresses import own_addresses
 from sprawl.settings import load, parse_flags
 from tests.faults.command import run
 from tests.faults.spaces import Network

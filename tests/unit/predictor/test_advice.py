@@ -32,7 +32,7 @@ def forecast(peak: float, confidence: float = 0.9, resource: str = "cpu") -> For
     )
 
 
-def verdicts(advisor: Advisor, peaks: list[float], start: int = 0) -> list[str]:
+def actions(advisor: Advisor, peaks: list[float], start: int = 0) -> list[str]:
     found = []
     for minute, peak in enumerate(peaks, start):
         advisor.update({"cpu": forecast(peak)}, {"cpu": 50.0}, minute * MINUTE_NS)
@@ -45,7 +45,7 @@ def advisor(**given: Value) -> Advisor:
 
 
 def test_advice_stays_until_the_forecast_is_past_the_hysteresis() -> None:
-    found = verdicts(advisor(), [79, 80, 73, 71.9, 73, 20, 21.9, 22.1])
+    found = actions(advisor(), [79, 80, 73, 71.9, 73, 20, 21.9, 22.1])
     assert found == [
         "maintain",
         "scale_up",
@@ -60,16 +60,16 @@ def test_advice_stays_until_the_forecast_is_past_the_hysteresis() -> None:
 
 def test_metrics_export_current_advice() -> None:
     subject = advisor()
-    assert subject.figures(0).advice == {}
-    verdicts(subject, [81])
-    figures = subject.figures(0)
-    assert (figures.advice, figures.recommendation_count) == ({"cpu": 1}, 1)
-    assert figures.thresholds["cpu_scale_up_threshold"] == 80
-    assert figures.thresholds["msg_rate_scale_down_threshold"] == 500
-    verdicts(subject, [10])
-    assert subject.figures(4 * MINUTE_NS).advice == {"cpu": -1}
+    assert subject.stats(0).advice == {}
+    actions(subject, [81])
+    stats = subject.stats(0)
+    assert (stats.advice, stats.recommendation_count) == ({"cpu": 1}, 1)
+    assert stats.thresholds["cpu_scale_up_threshold"] == 80
+    assert stats.thresholds["msg_rate_scale_down_threshold"] == 500
+    actions(subject, [10])
+    assert subject.stats(4 * MINUTE_NS).advice == {"cpu": -1}
     # Advice that was not refreshed is stale.
-    assert subject.figures(5 * MINUTE_NS).advice == {}
+    assert subject.stats(5 * MINUTE_NS).advice == {}
 
 
 def test_low_confidence_suppresses_advice() -> None:
@@ -99,14 +99,14 @@ def test_network_thresholds_are_relative_to_capacity() -> None:
 
 def test_oscillation_widens_thresholds_temporarily() -> None:
     subject = advisor()
-    verdicts(subject, [81, 60] * 5)
+    actions(subject, [81, 60] * 5)
     up, down = subject.bounds("cpu")
     assert up > 81
     assert down < 20
     assert subject.oscillation_count > 0
     assert subject.adjustment_count > 0
-    assert verdicts(subject, [81] * 5, 20) == ["maintain"] * 5
-    verdicts(subject, [50] * 6_000, 30)
+    assert actions(subject, [81] * 5, 20) == ["maintain"] * 5
+    actions(subject, [50] * 6_000, 30)
     assert subject.bounds("cpu") == (80, 20)
 
 
@@ -118,6 +118,6 @@ def test_each_adjustment_can_be_disabled(switch: str) -> None:
         advisor(enable_dynamic_adjustment=False, bad_threshold_detection_enabled=False),
     )
     for subject in (both, one, none):
-        verdicts(subject, [99, 60] * 3)
+        actions(subject, [99, 60] * 3)
     assert none.bounds("cpu") == (80, 20)
     assert 80 < one.bounds("cpu")[0] < both.bounds("cpu")[0]

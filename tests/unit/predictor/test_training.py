@@ -20,8 +20,8 @@ from sprawl.predictor.models import (
     ridge_candidates,
 )
 from sprawl.predictor.selection import fill_gaps, select_forecaster
-from sprawl.predictor.serving import Served, load, save
-from sprawl.predictor.training import trained
+from sprawl.predictor.serving import LoadedModel, load, save
+from sprawl.predictor.training import train_model
 
 SEASONS = (60, 1_440, 10_080)
 
@@ -53,7 +53,7 @@ def fitted(candidate: Candidate, series: Floats, horizon: int) -> Fitted:
 def test_onnx_output_matches_the_ensemble(count: int) -> None:
     series = wave(count)
     found = select_forecaster(series, 60, SEASONS)
-    served = Served(serialize_model(found, (-np.inf, np.inf), {"a": "b"}))
+    served = LoadedModel(serialize_model(found, (-np.inf, np.inf), {"a": "b"}))
     middle, lower, upper = served.forecast(series)
     expected = found.forecast(series)
     np.testing.assert_allclose(middle, expected, rtol=1e-9)
@@ -80,7 +80,7 @@ def test_onnx_output_matches_every_candidate() -> None:
         one = type(whole)((model,), whole.below, whole.above, 0, 0, 0, 0)
         data = serialize_model(one, (-np.inf, np.inf), {})
         onnx.checker.check_model(onnx.load_model_from_string(data), full_check=True)
-        served = Served(data)
+        served = LoadedModel(data)
         np.testing.assert_allclose(served.forecast(series)[0], one.forecast(series), rtol=1e-9)
 
 
@@ -157,7 +157,7 @@ def test_forecast_succeeds_with_arbitrary_gaps(count: int, seed: int) -> None:
     series = wave(count, seed=seed)
     start = int(rng.integers(3, count))
     series[start : start + int(rng.integers(count))] = np.nan
-    served = Served(trained("cpu", series, 60, SEASONS, 7))
+    served = LoadedModel(train_model("cpu", series, 60, SEASONS, 7))
     for output in served.forecast(fill_gaps(series)):
         assert np.isfinite(output).all()
 
@@ -173,7 +173,7 @@ def test_short_rise_selects_the_drift_model() -> None:
 )
 def test_percentage_forecast_stays_in_range(count: int, step_s: int) -> None:
     series = np.clip(90 + 0.01 * np.arange(count), 0, 100)
-    served = Served(trained("cpu", series, step_s, SEASONS, 7))
+    served = LoadedModel(train_model("cpu", series, step_s, SEASONS, 7))
     middle, lower, upper = served.forecast(series)
     assert len(middle) == 60
     assert (lower >= 0).all()
@@ -188,14 +188,14 @@ def test_percentage_forecast_stays_in_range(count: int, step_s: int) -> None:
 @pytest.mark.parametrize("value", [0.0, 3.0])
 def test_constant_load_has_a_constant_forecast(value: float) -> None:
     series = np.full(500, value)
-    served = Served(trained("message_rate", series, 60, SEASONS, 7))
+    served = LoadedModel(train_model("message_rate", series, 60, SEASONS, 7))
     for output in served.forecast(series):
         np.testing.assert_allclose(output, value, atol=1e-6)
 
 
 def test_two_points_are_too_few() -> None:
     with pytest.raises(Conflict) as refused:
-        trained("cpu", np.array([np.nan, 1.0, np.nan, 2.0]), 1, SEASONS, 7)
+        train_model("cpu", np.array([np.nan, 1.0, np.nan, 2.0]), 1, SEASONS, 7)
     assert refused.value.code == "not_enough_points"
     assert refused.value.members == {"points": 2, "needed": 3}
 
@@ -232,7 +232,7 @@ def test_unsupported_model_file_is_rejected(tmp_path: Path, data: bytes, why: st
 
 
 def test_a_file_with_one_flipped_bit_is_never_run(tmp_path: Path) -> None:
-    path, data = tmp_path / "cpu.onnx", trained("cpu", wave(60), 60, SEASONS, 7)
+    path, data = tmp_path / "cpu.onnx", train_model("cpu", wave(60), 60, SEASONS, 7)
     save(path, data)
     assert load(path).metadata["points"] == "60"
     places = [*range(0, len(data), len(data) // 400), *range(len(data) - 30, len(data))]
@@ -257,7 +257,7 @@ def test_onnxruntime_errors_are_reported_as_model_corruption(tmp_path: Path) -> 
 
 
 def test_model_with_external_data_is_rejected(tmp_path: Path) -> None:
-    found = onnx.load_model_from_string(trained("cpu", np.ones(9), 1, SEASONS, 7))
+    found = onnx.load_model_from_string(train_model("cpu", np.ones(9), 1, SEASONS, 7))
     onnx.external_data_helper.set_external_data(found.graph.initializer[0], "/etc/passwd")
     (tmp_path / "cpu.onnx").write_bytes(append_checksum(found.SerializeToString()))
     with pytest.raises(ModelDamaged, match="unexpected field 13"):
@@ -278,7 +278,7 @@ def test_log_model_trained_without_zeros_rejects_zero_input() -> None:
     whole = select_forecaster(series, 60)
     model = fitted(Candidate("ridge", cycles=1, lags=24, offset=0.0), series, 60)
     one = type(whole)((model,), whole.below, whole.above, 0, 0, 0, 0)
-    served = Served(serialize_model(one, (0, np.inf), {}))
+    served = LoadedModel(serialize_model(one, (0, np.inf), {}))
     assert np.isfinite(served.forecast(series)[0]).all()
     series[-1] = 0
     with pytest.raises(ModelDamaged, match="outside the range the model was trained on"):

@@ -10,66 +10,66 @@ from pathlib import Path
 
 from sprawl.errors import ObjectNotFound
 from sprawl.limits import WORKER_BACKGROUND_MAX
-from sprawl.worker.work import Answer, Call, Handler
+from sprawl.worker.work import Call, Handler, Response
 
 _gate = threading.Semaphore(0)
 
 
-def echo(call: Call) -> Answer:
-    return Answer({"got": dict(call.members), "pid": os.getpid()}, call.body)
+def echo(call: Call) -> Response:
+    return Response({"got": dict(call.members), "pid": os.getpid()}, call.body)
 
 
-def reject(call: Call) -> Answer:
+def reject(call: Call) -> Response:
     raise ObjectNotFound("no such thing", members={"key": call.members["key"]})
 
 
-def fail(call: Call) -> Answer:
+def fail(call: Call) -> Response:
     raise ZeroDivisionError("a bug")
 
 
-def unserializable(call: Call) -> Answer:
-    return Answer({"what": object()})
+def unserializable(call: Call) -> Response:
+    return Response({"what": object()})
 
 
-def die(call: Call) -> Answer:
+def die(call: Call) -> Response:
     os._exit(3)
 
 
-def hold(call: Call) -> Answer:
+def hold(call: Call) -> Response:
     """Block until ``release`` is called or the request is cancelled."""
     while not _gate.acquire(timeout=0.01):
         if call.is_cancelled:
-            return Answer()
-    return Answer()
+            return Response()
+    return Response()
 
 
-def release(call: Call) -> Answer:
+def release(call: Call) -> Response:
     _gate.release(WORKER_BACKGROUND_MAX)
-    return Answer()
+    return Response()
 
 
-def hang(call: Call) -> Answer:
+def hang(call: Call) -> Response:
     time.sleep(3600)
-    return Answer()
+    return Response()
 
 
-def rest(call: Call) -> Answer:
+def rest(call: Call) -> Response:
     call.rest(3600)
-    return Answer()
+    return Response()
 
 
-def say(call: Call) -> Answer:
+def say(call: Call) -> Response:
     logging.getLogger("sprawl.test").warning("said %s", call.members["what"])
-    return Answer()
+    return Response()
 
 
-def mark(call: Call) -> Answer:
+def mark(call: Call) -> Response:
     Path(str(call.members["path"])).touch()
-    return Answer()
+    return Response()
 
 
-def modules(call: Call) -> Answer:
-    return Answer({"modules": sorted(sys.modules)})
+def modules(call: Call) -> Response:
+    return Response({"modules": sorted(sys.modules)})
 
 
 def handlers() -> Mapping[str, Handler]:

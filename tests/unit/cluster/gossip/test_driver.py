@@ -15,20 +15,20 @@ from sprawl.clock import SystemClock
 from sprawl.cluster.gossip import LAN, LOCAL, Gossip, Member
 from sprawl.cluster.gossip.messages import encoded_state
 from sprawl.errors import Unavailable
-from sprawl.security import Here, KeyRing
+from sprawl.security import KeyRing, LocalAddresses
 from tests.ports import free_ports
 
 SECRET = KeyRing([b"a secret of this test"])
 
 
-class Elsewhere(Here):
+class Elsewhere(LocalAddresses):
     """Treats every address as remote."""
 
     def has(self, address: str, now_ns: int) -> bool:
         return False
 
 
-class OneAddress(Here):
+class OneAddress(LocalAddresses):
     """Treats only 127.0.0.1 as local."""
 
     def has(self, address: str, now_ns: int) -> bool:

@@ -39,7 +39,7 @@ from sprawl.limits import (
     LINK_STRANGERS_MAX,
     LINK_UNANSWERED_LOOKS_MAX,
 )
-from sprawl.security import Here, KeyRing
+from sprawl.security import KeyRing, LocalAddresses
 from tests.unit.cluster.links.in_memory import KEYS, ONE, key_material
 from tests.unit.cluster.links.nodes import SECRET, Node, T, until
 
@@ -560,7 +560,7 @@ async def test_only_local_peers_are_admitted_without_a_secret(
     none = KeyRing()
     one, two = await make("one", ring=none), await make("two", ring=none)
     assert await one.call_address(two) == b"one:hello"
-    monkeypatch.setattr(Here, "has", lambda *_: False)
+    monkeypatch.setattr(LocalAddresses, "has", lambda *_: False)
     assert reason(await one.call_address(two)) == "no_secret"
     secret = await make("three", ring=SECRET)
     assert reason(await secret.call_address(two)) == "no_secret"

@@ -11,7 +11,7 @@ from sprawl.errors import ObjectNotFound
 from sprawl.log.cloud.layout import SUBSCRIPTIONS_KEY, manifest_key, pack_values, topics_key
 from sprawl.log.cloud.place import StorePlace, parse_place
 from sprawl.log.cloud.segment_work import handlers
-from sprawl.worker.work import Answer, Call, Handler
+from sprawl.worker.work import Call, Handler, Response
 from tests.models import segment
 from tests.models.bucket import DAY_NS, topic_record
 
@@ -29,10 +29,10 @@ class Work:
         members = {"place": {name: getattr(place, name) for name in StorePlace.__slots__}}
         self.call("objects.open", members | {"upload_bytes_per_s": 0, "may_create": True})
 
-    def call(self, name: str, members: dict[str, object], body: bytes = b"") -> Answer:
+    def call(self, name: str, members: dict[str, object], body: bytes = b"") -> Response:
         return self._handlers[name](Call(members, body, lambda: 20.0))
 
-    def build(self, window: bytes) -> Answer:
+    def build(self, window: bytes) -> Response:
         topics = msgspec.json.encode(segment.topics())
         records = [(key.to_bytes(8, "big"), topic_record(n)) for key, n in segment.TOPICS.items()]
         states = pack_values(bytes(value) for value in snapshot_pack(records))

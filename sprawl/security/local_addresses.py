@@ -30,7 +30,7 @@ def own_addresses() -> frozenset[str]:
     )
 
 
-class Here:
+class LocalAddresses:
     """A cache of this host's addresses, refreshed on a miss at most every five seconds."""
 
     def __init__(self, addresses: Callable[[], frozenset[str]] = own_addresses) -> None:
