@@ -4,8 +4,7 @@ Only one process may use a directory. An unreadable directory raises StartError 
 as empty. ``node.json`` is replaced atomically, and only after the startup checks pass.
 
 The directory contains ``LOCK`` (held with flock; the pid in it is informational), ``node.json``
-(format 2), ``log/`` (the disk tier) and
-``old.N/`` (stale data archived before a resync).
+(format 2), ``log/`` (the disk tier) and ``old.N/`` (stale data archived before a resync).
 """
 
 import contextlib

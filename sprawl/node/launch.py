@@ -61,16 +61,16 @@ async def _run_node(loaded: Loaded, clock: SystemClock, reload: Callable[[], Loa
             # Check the directory first, because the store check may create a bucket.
             with inspect_directory(settings.directory, settings.bind_port) as (path, _):
                 require_usable(path, has_cloud=settings.has_cloud)
-        contact = None
+        store_check = None
         if settings.has_cloud:
-            from sprawl.node.first_contact import FirstContact
-            from sprawl.node.rooms import load_rooms
+            from sprawl.node.components import preload_components
+            from sprawl.node.store_check import StoreCheck
 
-            contact = FirstContact(settings, clock)
-            stack.push_async_callback(contact.stop)
+            store_check = StoreCheck(settings, clock)
+            stack.push_async_callback(store_check.stop)
             # Overlap the imports with the startup of the worker process.
-            await asyncio.to_thread(load_rooms)
-            await contact.wait()
+            await asyncio.to_thread(preload_components)
+            await store_check.wait()
         directory = stack.enter_context(_open_directory(settings))
         place = file_system_warning(directory.path) if settings.has_disk else ""
         warnings = (
@@ -81,11 +81,15 @@ async def _run_node(loaded: Loaded, clock: SystemClock, reload: Callable[[], Loa
         )
         _log_settings(loaded, (*warnings, *([place] if place else [])))
 
+        from sprawl.node.components import build_components
         from sprawl.node.node import Node
-        from sprawl.node.rooms import build_rooms
 
         freeze_imports()
-        build = build_rooms if contact is None else partial(build_rooms, contact=contact)
+        build = (
+            build_components
+            if store_check is None
+            else partial(build_components, store_check=store_check)
+        )
         node = Node(
             settings,
             ports,

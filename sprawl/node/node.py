@@ -21,6 +21,15 @@ from sprawl.limits import SAMPLE_INTERVAL_S
 from sprawl.metrics.system import SystemLoad
 from sprawl.node import logs
 from sprawl.node.banner import banner_lines, tiers_line
+from sprawl.node.components import (
+    Build,
+    ClusterService,
+    Components,
+    NewCluster,
+    PredictorService,
+    build_components,
+    load_cluster,
+)
 from sprawl.node.directory import Directory
 from sprawl.node.heap import HeapTrimmer, held_bytes
 from sprawl.node.ports import Ports
@@ -29,15 +38,6 @@ from sprawl.node.process import (
     freeze_startup_objects,
     raise_file_limit,
     shorten_gil_interval,
-)
-from sprawl.node.rooms import (
-    Build,
-    Clustering,
-    Learning,
-    NewCluster,
-    Rooms,
-    build_rooms,
-    load_cluster,
 )
 from sprawl.node.tasks import Tasks
 from sprawl.node.view import LiveView
@@ -61,7 +61,7 @@ class Node:
         *,
         clock: Clock,
         version: str,
-        build: Build = build_rooms,
+        build: Build = build_components,
         reload: Callable[[], Loaded] | None = None,
     ) -> None:
         self.view: Final = LiveView(settings, directory, ports, clock, version)
@@ -71,8 +71,8 @@ class Node:
         self._clock = clock
         self._build = build
         self._reload = reload
-        self._rooms: Rooms | None = None
-        self._cluster: Clustering | None = None
+        self._components: Components | None = None
+        self._cluster: ClusterService | None = None
         self._joining: asyncio.Task[None] | None = None
         self._stop_requested = asyncio.Event()
         self._abort_drain = asyncio.Event()
@@ -98,42 +98,42 @@ class Node:
         if shortage := raise_file_limit(settings.connections_max):
             is_asked = settings.is_given("connections_max")
             _log.log(logging.WARNING if is_asked else logging.DEBUG, shortage)
-        rooms = self._rooms = self._build(settings, view, self.tasks, self._directory)
+        components = self._components = self._build(settings, view, self.tasks, self._directory)
         # The log has already recorded this boot, so a crash here leaves it ahead of node.json.
         self._directory.record_start(with_log=settings.has_disk)
         view.load = SystemLoad(
             self._clock,
             view.disk_path,
-            lambda: rooms.engine.stats()["counters"],
+            lambda: components.engine.stats()["counters"],
             lambda: 0 if self._cluster is None else self._cluster.traffic_bytes,
             lambda: len(self.tasks),
         )
         shorten_gil_interval()
-        await rooms.edge.start(self._ports.http, self._ports.health)
+        await components.edge.start(self._ports.http, self._ports.health)
         self._announce_ports()
-        self.tasks.start("node.sample-load", self._sample_load(view.load, rooms.predictor))
-        if rooms.predictor is not None:
-            self.tasks.start("predictor.run", rooms.predictor.run())
-            self.tasks.start("predictor.thresholds", rooms.predictor.follow_thresholds())
-        heap = HeapTrimmer(lambda: held_bytes(rooms.engine.stats()["gauges"]))
+        self.tasks.start("node.sample-load", self._sample_load(view.load, components.predictor))
+        if components.predictor is not None:
+            self.tasks.start("predictor.run", components.predictor.run())
+            self.tasks.start("predictor.thresholds", components.predictor.follow_thresholds())
+        heap = HeapTrimmer(lambda: held_bytes(components.engine.stats()["gauges"]))
         self.tasks.start("node.heap", self._every_second(heap.tick))
-        if rooms.clock is not None:
-            self.tasks.start("node.clock", self._every_second(rooms.clock.tick))
-        if rooms.disk is not None:
-            self.tasks.start("log.tick", self._every_second(rooms.disk.tick))
-            self.tasks.start("log.keep", self._every_second(rooms.disk.maintain))
-            self.tasks.start("log.scrub", rooms.disk.scrubber.run())
-        if rooms.cloud is not None:
-            contact = await _run_until(self._stop_requested, rooms.cloud.open())
+        if components.clock is not None:
+            self.tasks.start("node.clock", self._every_second(components.clock.tick))
+        if components.disk is not None:
+            self.tasks.start("log.tick", self._every_second(components.disk.tick))
+            self.tasks.start("log.keep", self._every_second(components.disk.maintain))
+            self.tasks.start("log.scrub", components.disk.scrubber.run())
+        if components.cloud is not None:
+            contact = await _run_until(self._stop_requested, components.cloud.open())
             if contact is None:
                 return
             contact.result()
-            self.tasks.start("log.move", rooms.cloud.run())
-        if rooms.disk is not None:
+            self.tasks.start("log.move", components.cloud.run())
+        if components.disk is not None:
             # Started after the cloud tier, which it reads from.
-            self.tasks.start("log.oldest", self._every_second(rooms.disk.oldest_times.look))
-        new_cluster = rooms.new_cluster
-        if new_cluster is not None and not rooms.is_alone:
+            self.tasks.start("log.oldest", self._every_second(components.disk.oldest_times.look))
+        new_cluster = components.new_cluster
+        if new_cluster is not None and not components.is_alone:
             joined = await _run_until(self._stop_requested, self._join(new_cluster))
             if joined is None:
                 return
@@ -141,32 +141,32 @@ class Node:
         freeze_startup_objects()
         view.state = "ready"
         self._announce()
-        if new_cluster is not None and rooms.is_alone:
+        if new_cluster is not None and components.is_alone:
             # A standalone node leads every slot, so defer clustering until a peer connects.
             self._joining = self.tasks.start("cluster.start", self._join_on_connection(new_cluster))
 
     async def stop(self, *, drain: bool) -> None:
         """Optionally drain for ``drain_timeout_s``, then release all resources. Idempotent."""
-        if self._rooms is not None:
+        if self._components is not None:
             self.view.state = "draining"
             if self._cluster is not None and drain:
                 # Transfer leadership before rejecting any client.
                 await self._cluster.leave()
-            await self._drain(self._rooms, self.view.settings.drain_timeout_s if drain else 0)
+            await self._drain(self._components, self.view.settings.drain_timeout_s if drain else 0)
             if self._joining is not None:
                 self._joining.cancel()
                 await asyncio.wait({self._joining})
             if self._cluster is not None:
                 await self._cluster.stop(leaves=drain)
-            if self._rooms.predictor is not None:
-                await self._rooms.predictor.stop()
-            if self._rooms.cloud is not None:
+            if self._components.predictor is not None:
+                await self._components.predictor.stop()
+            if self._components.cloud is not None:
                 if drain:
-                    await _seal_for_snapshot(self._rooms)
-                await self._rooms.cloud.stop()
+                    await _seal_for_snapshot(self._components)
+                await self._components.cloud.stop()
             await self.tasks.stop()
-            is_flushed = self._rooms.disk is None or await self._rooms.disk.stop()
-            self._rooms = None
+            is_flushed = self._components.disk is None or await self._components.disk.stop()
+            self._components = None
             if drain and is_flushed:
                 self._record_clean_stop()
             _log.info("node stopped", extra={"uptime_s": round(self.view.uptime_s(), 1)})
@@ -223,10 +223,10 @@ class Node:
         logs.configure(log_format=settings.log_format, level=settings.log_level, clock=self._clock)
         _log.info("settings reloaded", extra={"changed_count": len(applied)})
 
-    async def _drain(self, rooms: Rooms, timeout_s: float) -> None:
+    async def _drain(self, components: Components, timeout_s: float) -> None:
         """Wait for in-flight requests, until the timeout or a second stop request."""
         _log.info("draining", extra={"drain_timeout_s": timeout_s})
-        work = rooms.edge.stop(timeout_s)
+        work = components.edge.stop(timeout_s)
         drained = await _run_until(self._abort_drain, work, timeout_s + _DRAIN_GRACE_S)
         if drained is None:
             _log.warning("closing with requests still in flight")
@@ -261,7 +261,7 @@ class Node:
             await asyncio.sleep(1.0)
             await act()
 
-    async def _sample_load(self, load: SystemLoad, predictor: Learning | None) -> None:
+    async def _sample_load(self, load: SystemLoad, predictor: PredictorService | None) -> None:
         is_known = True
         while True:
             if predictor is not None:
@@ -339,10 +339,10 @@ def _is_loopback(address: str) -> bool:
     return address in _LOOPBACK or address.startswith("127.")
 
 
-async def _seal_for_snapshot(rooms: Rooms, timeout_s: float = 2.0) -> None:
+async def _seal_for_snapshot(components: Components, timeout_s: float = 2.0) -> None:
     """Seal a standalone log, so that the last metadata snapshot has current subscriptions."""
-    if rooms.disk is not None and not rooms.disk.replica.is_replica:
+    if components.disk is not None and not components.disk.replica.is_replica:
         # If the disk is full or slow, the snapshot keeps the previously sealed state.
         with contextlib.suppress(SprawlError, TimeoutError):
             async with asyncio.timeout(timeout_s):
-                await rooms.disk.sealer.seal_until_now()
+                await components.disk.sealer.seal_until_now()

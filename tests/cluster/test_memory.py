@@ -158,4 +158,4 @@ def test_a_replica_does_not_change_to_disks_unnoticed(three: list[NodeProcess]) 
     del node.settings["SPRAWL_STORAGE_DISK_ENABLED"]
     node.spawn()
     assert node.wait(30) == 1
-    assert "it had that without a disk tier" in node.log.read_text()
+    assert "last ran without a disk tier" in node.log.read_text()

@@ -40,7 +40,7 @@ def test_a_secret_is_replaced_without_a_failed_request(nodes: Nodes, tmp_path: P
         sent.append(secrets)
         assert publish(second, "kept", secrets).status_code == 201
     file.write_text("")
-    until(lambda: "holds no cluster secret; the secrets from before stay" in first.log.read_text())
+    until(lambda: "holds no cluster secret; keeping the previous secrets" in first.log.read_text())
     file.write_text(NEW)
     third = nodes.start("three", first, **named)
     assert payloads(third, "kept") == sent

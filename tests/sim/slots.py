@@ -17,7 +17,7 @@ from sprawl.cluster.control import consensus, state_machine
 from sprawl.cluster.replication import leadership, reassignment, replica_placement, serving
 from sprawl.delivery import ownership
 from sprawl.limits import SLOTS_COUNT
-from sprawl.node import held_log
+from sprawl.node import replica_storage
 
 COUNT: Final = 64
 Entry = tuple[int | None, int, list[int], int]
@@ -152,7 +152,7 @@ def few() -> None:
         leadership,
         replica_placement,
         serving,
-        held_log,
+        replica_storage,
         tiering_rpc,
         ownership,
     ):

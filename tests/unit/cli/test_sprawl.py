@@ -15,7 +15,7 @@ import pytest
 
 from tests.ports import free_ports
 
-FAKE_SPRAWL = Path(__file__).parents[1] / "node/twin_sprawl.py"
+FAKE_SPRAWL = Path(__file__).parents[1] / "node/fake_sprawl.py"
 Running = subprocess.Popen[str]
 # A process that takes longer than this is considered hung.
 DEADLINE_S = 60

@@ -14,7 +14,7 @@ from sprawl.delivery.ownership import Ownership
 from sprawl.delivery.records import Records
 from sprawl.delivery.subscriptions import Subscriptions
 from sprawl.limits import SLOTS_COUNT
-from sprawl.node.held_log import replay
+from sprawl.node.replica_storage import replay
 
 NAMES: Final = ("a", "b", "c")
 START_NS: Final = 1_700_000_000 * SECOND_NS

@@ -27,7 +27,7 @@ from sprawl.log.pruning.remote_fetch import Asked, Envelopes
 from sprawl.log.pruning.state import Batch, batches_of, plan_step
 from sprawl.log.tier import DiskTier
 from sprawl.model import ALL_SLOTS, Absence, Slots
-from sprawl.node.held_log import HeldLog
+from sprawl.node.replica_storage import ReplicaStorage
 from tests.unit.log.test_cleaning import NOW, SECOND, House
 from tests.unit.log.test_copies import feed
 
@@ -109,13 +109,13 @@ class StorageNode(House):
         return self.tier
 
     def kept_ends(self) -> dict[int, int]:
-        return HeldLog.kept_ends(cast(HeldLog, self))
+        return ReplicaStorage.kept_ends(cast(ReplicaStorage, self))
 
     async def lend(self, asked: Asked) -> Sequence[bytes | Absence]:
         return await self.tier.remote_fetcher.lend(asked)
 
     async def lend_stream(self, slot: int, first: int, end: int) -> Envelopes | Absence:
-        return await HeldLog.lend_stream(cast(HeldLog, self), slot, first, end)
+        return await ReplicaStorage.lend_stream(cast(ReplicaStorage, self), slot, first, end)
 
     async def round(self) -> None:
         """Advance time past any retry delay and run one pruning round."""

@@ -39,7 +39,7 @@ from sprawl.log.store import PIECE_HEAD_BYTES, Cleaned, LogStore, counter_of, ep
 from sprawl.log.tier import DiskTier
 from sprawl.log.tiering_source import TieringSource
 from sprawl.log.windows import Window, Windows, window_of
-from sprawl.node.held_log import replay
+from sprawl.node.replica_storage import replay
 from tests.models import envelope
 from tests.models.log import TOPIC, envelopes
 

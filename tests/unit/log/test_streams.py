@@ -8,7 +8,7 @@ import pytest
 from sprawl._native import Replicas, slot_of
 from sprawl.log.starts import Starts
 from sprawl.log.startup import open_tier
-from sprawl.node.held_log import replay
+from sprawl.node.replica_storage import replay
 from tests.unit.log import test_cleaning as cleaning
 
 

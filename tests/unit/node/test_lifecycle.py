@@ -13,16 +13,16 @@ from sprawl.clock import SystemClock
 from sprawl.errors import SettingsError, StartError
 from sprawl.model import start_of
 from sprawl.node.banner import banner_lines
+from sprawl.node.components import Components
 from sprawl.node.directory import Directory, open_directory
 from sprawl.node.logs import JsonFormatter, TextFormatter
 from sprawl.node.node import Node
 from sprawl.node.ports import bind_ports
-from sprawl.node.rooms import Rooms
 from sprawl.node.tasks import Tasks
 from sprawl.node.view import LiveView
 from sprawl.settings import Loaded, Settings, load, parse_flags
 from tests.ports import free_ports
-from tests.unit.node import twin_rooms
+from tests.unit.node import fake_components
 
 
 class Harness:
@@ -41,8 +41,8 @@ class Harness:
         self.reloaded: Loaded | SettingsError | None = None
         self.drain_s = 0.0
         self.start_error: Exception | None = None
-        self.cloud: twin_rooms.FakeCloud | None = None
-        self.cluster: twin_rooms.FakeCluster | None = None
+        self.cloud: fake_components.FakeCloud | None = None
+        self.cluster: fake_components.FakeCluster | None = None
         self.is_alone = True
         settings = load(parse_flags(self.argv), {}).settings
         self.ports = bind_ports(settings)
@@ -59,15 +59,15 @@ class Harness:
 
     def build(
         self, _settings: Settings, view: LiveView, _tasks: Tasks, _directory: Directory
-    ) -> Rooms:
+    ) -> Components:
         self.events.append("build")
-        edge = twin_rooms.FakeServer(view, self.events)
+        edge = fake_components.FakeServer(view, self.events)
         edge.drain_s = self.drain_s
         if self.start_error is not None:
             raise self.start_error
         cluster = self.cluster
-        return Rooms(
-            twin_rooms.FakeEngine(),
+        return Components(
+            fake_components.FakeEngine(),
             edge,
             cloud=self.cloud,
             new_cluster=None if cluster is None else lambda _: cluster,
@@ -112,7 +112,7 @@ async def test_failed_start_releases_resources_without_draining(tmp_path: Path) 
 
 async def test_standalone_node_starts_clustering_on_the_first_connection(tmp_path: Path) -> None:
     harness = Harness(tmp_path)
-    cluster = harness.cluster = twin_rooms.FakeCluster(harness.events)
+    cluster = harness.cluster = fake_components.FakeCluster(harness.events)
     await harness.node.start()
     assert harness.node.view.state == "ready"
     assert "cluster start" not in harness.events
@@ -131,7 +131,7 @@ async def test_standalone_node_starts_clustering_on_the_first_connection(tmp_pat
 
 async def test_standalone_node_stops_without_starting_clustering(tmp_path: Path) -> None:
     harness = Harness(tmp_path)
-    harness.cluster = twin_rooms.FakeCluster(harness.events)
+    harness.cluster = fake_components.FakeCluster(harness.events)
     await harness.node.start()
     await harness.node.stop(drain=True)
     assert harness.events == ["build", "edge start", "edge stop 10"]
@@ -140,7 +140,7 @@ async def test_standalone_node_stops_without_starting_clustering(tmp_path: Path)
 
 async def test_cluster_member_joins_during_startup(tmp_path: Path) -> None:
     harness = Harness(tmp_path)
-    harness.cluster, harness.is_alone = twin_rooms.FakeCluster(harness.events), False
+    harness.cluster, harness.is_alone = fake_components.FakeCluster(harness.events), False
     await harness.node.start()
     assert harness.events == ["build", "edge start", "cluster start"]
     await harness.node.stop(drain=False)
@@ -148,7 +148,7 @@ async def test_cluster_member_joins_during_startup(tmp_path: Path) -> None:
 
 async def test_http_is_served_while_the_object_store_is_unresponsive(tmp_path: Path) -> None:
     harness = Harness(tmp_path)
-    cloud = harness.cloud = twin_rooms.FakeCloud(harness.events)
+    cloud = harness.cloud = fake_components.FakeCloud(harness.events)
     running = asyncio.ensure_future(harness.node.run())
     await cloud.is_opening.wait()
     url = f"http://127.0.0.1:{harness.ports.http_port}/"
@@ -164,7 +164,7 @@ async def test_http_is_served_while_the_object_store_is_unresponsive(tmp_path: P
 
 async def test_object_store_rejection_shuts_down_cleanly(tmp_path: Path) -> None:
     harness = Harness(tmp_path)
-    cloud = harness.cloud = twin_rooms.FakeCloud(harness.events)
+    cloud = harness.cloud = fake_components.FakeCloud(harness.events)
     cloud.open_error = StartError("another log's bucket")
     cloud.may_open.set()
     with pytest.raises(StartError, match="another log's bucket"):
@@ -176,7 +176,7 @@ async def test_object_store_rejection_shuts_down_cleanly(tmp_path: Path) -> None
 
 async def test_stop_does_not_wait_for_the_object_store(tmp_path: Path) -> None:
     harness = Harness(tmp_path)
-    cloud = harness.cloud = twin_rooms.FakeCloud(harness.events)
+    cloud = harness.cloud = fake_components.FakeCloud(harness.events)
     running = asyncio.ensure_future(harness.node.run())
     await cloud.is_opening.wait()
     harness.node.request_stop()

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from sprawl.clock import ManualClock
+from sprawl.node.components import build_components
 from sprawl.node.directory import Directory, open_directory
 from sprawl.node.ports import bind_ports
-from sprawl.node.rooms import build_rooms
 from sprawl.node.tasks import Tasks
 from sprawl.node.view import LiveView
 from sprawl.settings import load, parse_flags
@@ -43,7 +43,7 @@ async def test_wall_clock_step_does_not_move_node_time(
     clock = ManualClock(5 * SECOND_NS)
     with _opened(tmp_path, clock) as (view, directory):
         assert view.now_ns() == 5 * SECOND_NS
-        build_rooms(view.settings, view, Tasks(lambda _failure: None), directory)
+        build_components(view.settings, view, Tasks(lambda _failure: None), directory)
         first = view.now_ns()
         clock.step(-3_600 * SECOND_NS)
         await asyncio.sleep(0)

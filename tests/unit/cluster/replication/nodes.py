@@ -25,7 +25,7 @@ from sprawl.cluster.control.state_machine import Machine
 from sprawl.cluster.links import Channel
 from sprawl.cluster.replication.effects import ReadRange
 from sprawl.cluster.replication.replicator import Replicator
-from sprawl.node.held_log import replay
+from sprawl.node.replica_storage import replay
 
 NAMES = ("a", "b", "c")
 # How many of these nodes start as storage nodes or candidates.

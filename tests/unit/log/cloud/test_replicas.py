@@ -24,7 +24,7 @@ from sprawl.log.cloud.recorder import Recorder
 from sprawl.log.cloud.tier import CloudTier
 from sprawl.log.cloud.uploader import Uploader
 from sprawl.log.snapshot.receive import install_copy
-from sprawl.node.held_log import HeldLog
+from sprawl.node.replica_storage import ReplicaStorage
 from sprawl.worker.host import Worker
 from tests.unit.log.cloud.conftest import new_store
 from tests.unit.log.cloud.test_tier import _cloud_tier
@@ -150,9 +150,9 @@ async def test_node_with_a_different_bucket_cannot_become_a_replica(
     await house.tier.stop()
 
 
-def _held(house: House, cloud: CloudTier | None) -> HeldLog:
+def _held(house: House, cloud: CloudTier | None) -> ReplicaStorage:
     unused = Mock()
-    return HeldLog(house.engine, house.tier, unused, cloud=cloud, start_again=lambda _: None)
+    return ReplicaStorage(house.engine, house.tier, unused, cloud=cloud, start_again=lambda _: None)
 
 
 @pytest.mark.parametrize("state", [{}, {BINDING_STATE: bytes(32)}, {CLUSTER_STATE: bytes(16)}])

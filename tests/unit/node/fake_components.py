@@ -9,9 +9,9 @@ from sprawl.broker.engine import Stats
 from sprawl.cluster.balance import Plan
 from sprawl.cluster.load import Load
 from sprawl.errors import StartError
+from sprawl.node.components import Components
 from sprawl.node.directory import Directory
 from sprawl.node.heap import BUFFER_GAUGES
-from sprawl.node.rooms import Rooms
 from sprawl.node.tasks import Tasks
 from sprawl.node.view import LiveView
 from sprawl.settings import Settings
@@ -135,6 +135,8 @@ class FakeCluster:
         raise NotImplementedError
 
 
-def twin_rooms(_settings: Settings, view: LiveView, _tasks: Tasks, _directory: Directory) -> Rooms:
+def fake_components(
+    _settings: Settings, view: LiveView, _tasks: Tasks, _directory: Directory
+) -> Components:
     """Build fake components whose events are discarded."""
-    return Rooms(FakeEngine(), FakeServer(view, []))
+    return Components(FakeEngine(), FakeServer(view, []))

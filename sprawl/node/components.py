@@ -1,7 +1,6 @@
-"""The rooms a node is built of, as the root sees them.
+"""Construct and connect a node's components, without starting them.
 
-In: settings, the view of the node, its tasks. Out: ``Rooms``, constructed and not started.
-Invariant: this is the only place that constructs a service, so a test can hand the node others.
+``Node`` depends on the protocols defined here, so tests can substitute fakes.
 """
 
 import asyncio
@@ -45,107 +44,107 @@ if TYPE_CHECKING:
     from sprawl.edge.interfaces import Listener as Listening
     from sprawl.log.cloud.tier import CloudTier
     from sprawl.log.tier import DiskTier
-    from sprawl.node.first_contact import FirstContact
-    from sprawl.node.held_log import HeldLog
+    from sprawl.node.replica_storage import ReplicaStorage
+    from sprawl.node.store_check import StoreCheck
     from sprawl.predictor.predictor import Predictor
     from sprawl.predictor.slots import SlotForecasts
     from sprawl.security import KeyRing
     from sprawl.worker.host import Worker
 
 _log: Final = logging.getLogger("sprawl.node")
-_SECRETS_LOOK_S: Final = 2.0
+_SECRETS_POLL_S: Final = 2.0
 
 
-class Counting(Protocol):
-    """The log and its topics, as far as the root needs them."""
+class StatsSource(Protocol):
+    """The part of the engine that ``Node`` uses."""
 
     def stats(self) -> Stats:
-        """Counters, gauges and histograms."""
+        """Return counters, gauges and histograms."""
 
 
-class Serving(Protocol):
-    """What answers on the ports."""
+class EdgeService(Protocol):
+    """The server for the HTTP and health ports."""
 
     async def start(
         self, http_sockets: Sequence[socket.socket], health_sockets: Sequence[socket.socket] = ()
     ) -> None:
-        """Serves on bound sockets; after return a client is answered."""
+        """Start serving on the bound sockets."""
 
     async def stop(self, timeout_s: float) -> None:
-        """Takes nothing new, waits for what is open at most ``timeout_s``, closes the rest."""
+        """Stop accepting, wait up to ``timeout_s`` for open requests, then close."""
 
 
-class Clustering(Protocol):
-    """This node's part in its cluster, as far as the root and its answers need it."""
+class ClusterService(Protocol):
+    """The lifecycle of this node's cluster membership."""
 
     @property
     def traffic_bytes(self) -> int:
-        """Bytes from and to the other nodes since the start."""
+        """Bytes exchanged with peers since startup."""
 
     async def start(self) -> None:
-        """Finds the cluster; raises StartError when the node cannot be in the one there is."""
+        """Join or bootstrap the cluster. Raise StartError if the node cannot join."""
 
     async def leave(self) -> None:
-        """Has others lead what this node leads, where somebody can; it goes on forwarding."""
+        """Transfer leadership away where possible, and keep forwarding requests."""
 
     async def stop(self, *, leaves: bool) -> None:
-        """Ends it; with ``leaves`` the others are told before."""
+        """Stop the service, notifying peers first if ``leaves`` is set."""
 
     def use_ring(self, ring: "KeyRing") -> None:
-        """Seals and opens with these secrets from now on."""
+        """Switch to a new set of cluster secrets."""
 
 
-class Moving(Protocol):
-    """The cloud tier, as far as the root needs it."""
+class CloudService(Protocol):
+    """The lifecycle of the cloud tier."""
 
     async def open(self) -> None:
-        """First contact; raises for what nobody but a person can change."""
+        """Connect to the store. Raise only for errors that need an operator."""
 
     async def run(self) -> None:
-        """Moves windows until it is cancelled."""
+        """Upload windows until cancelled."""
 
     async def stop(self) -> None:
-        """Ends the reads that are under way and the worker process."""
+        """Stop in-flight reads and the worker process."""
 
 
-class Learning(Protocol):
-    """The predictor, as far as the root needs it."""
+class PredictorService(Protocol):
+    """The lifecycle of the predictor."""
 
     def observe(self, sample: SystemSample) -> None:
-        """Takes the load of this second."""
+        """Record a one-second load sample."""
 
     async def run(self) -> None:
-        """Learns on its own until it is cancelled."""
+        """Train periodically until cancelled."""
 
     async def follow_thresholds(self) -> None:
-        """Takes up changes of the thresholds file until it is cancelled."""
+        """Watch the thresholds file until cancelled."""
 
     async def stop(self) -> None:
-        """Keeps what it has seen, and ends its worker process."""
+        """Save the collected samples and stop the worker process."""
 
 
-NewCluster = Callable[[Sequence[socket.socket]], Clustering]
+NewCluster = Callable[[Sequence[socket.socket]], ClusterService]
 
 
-class Rooms(Struct, frozen=True):
-    """In the order in which they depend on each other; a tier that is off is None.
+class Components(Struct, frozen=True):
+    """A node's components in dependency order. Disabled components are None.
 
-    ``clock`` is looked at once a second where there is one. ``new_cluster`` makes the cluster out of
-    the sockets of its port, once the edge runs and ``load_cluster`` was called; with ``is_alone`` the
-    node can serve before that, and needs it only when another one asks for it.
+    ``new_cluster`` creates the cluster service from the cluster port's sockets; call it after the
+    edge has started and ``load_cluster`` has run. If ``is_alone``, the node can serve without that
+    service until a peer connects.
     """
 
-    engine: Counting
-    edge: Serving
+    engine: StatsSource
+    edge: EdgeService
     disk: "DiskTier | None" = None
-    cloud: Moving | None = None
-    predictor: Learning | None = None
+    cloud: CloudService | None = None
+    predictor: PredictorService | None = None
     clock: NodeClock | None = None
     new_cluster: NewCluster | None = None
     is_alone: bool = True
 
 
-Build = Callable[[Settings, LiveView, Tasks, Directory], Rooms]
+Build = Callable[[Settings, LiveView, Tasks, Directory], Components]
 
 
 _LOADED: Final = (
@@ -156,30 +155,29 @@ _LOADED: Final = (
 )
 
 
-def load_rooms() -> None:
-    """Imports the most of what ``build_rooms`` will; on any thread, while a start waits for others."""
+def preload_components() -> None:
+    """Preload most modules that ``build_components`` needs. Safe on any thread."""
     for name in _LOADED:
         import_module(name)
 
 
 def load_cluster() -> None:
-    """Imports what a cluster needs; on any thread."""
+    """Import the cluster modules. Safe on any thread."""
     import_module("sprawl.cluster.membership")
 
 
-def build_rooms(
+def build_components(
     settings: Settings,
     view: LiveView,
     tasks: Tasks,
     directory: Directory,
     *,
-    contact: "FirstContact | None" = None,
-) -> Rooms:
-    """The real rooms; the compiled modules are loaded here and nowhere before.
+    store_check: "StoreCheck | None" = None,
+) -> Components:
+    """Build the production components, loading the extensions and recovering the log.
 
-    ``contact`` has the worker process of a cloud tier that is on.
-
-    With a disk tier the log is read and taken up here. Raises StartError and LogDamaged.
+    ``store_check`` supplies the worker process if the cloud tier is enabled. Raises StartError or
+    LogDamaged if the stored data is unusable.
     """
     from sprawl._hot.listener import Listener
     from sprawl._hot.timing import NodeTime
@@ -229,7 +227,7 @@ def build_rooms(
     is_new = not has_volatile(directory.path) and is_alone(directory.path)
     seeds = directory.seeds(settings.seeds)
     if is_volatile and is_new and not seeds:
-        # It never had company, so it needs no log: one begins with the first other node.
+        # A memory-only node needs no replication log until its first peer joins.
         engine = new_engine()
 
         async def add_lapse(start_ns: int, end_ns: int) -> None:
@@ -239,35 +237,35 @@ def build_rooms(
         records = Records(engine, has_disk=False, now_ns=view.now_ns)
         delivery = Subscriptions(engine, {}, records, now_ns=view.now_ns)
         groups = Groups({}, records, engine, now_ns=view.now_ns)
-        records_held = partial(user_records, engine, delivery, groups)
+        describe_records = partial(user_records, engine, delivery, groups)
         predictor = _predictor(settings, view, tasks, directory, engine)
         slots = None if predictor is None else predictor.slots
-        joining = _Joining(
-            settings, view, tasks, directory, engine, records_held, delivery, caps, slots
+        lazy_cluster = _LazyCluster(
+            settings, view, tasks, directory, engine, describe_records, delivery, caps, slots
         )
         edge = new_edge(
             engine,
             delivery=delivery,
             pushing=new_pushing(delivery),
             groups=groups,
-            connected=joining.use,
-            peers=joining,
+            connected=lazy_cluster.use,
+            peers=lazy_cluster,
             predictor=predictor,
         )
-        return Rooms(
+        return Components(
             engine,
             edge,
             predictor=predictor,
             clock=clock,
-            new_cluster=joining.new,
-            is_alone=joining.is_alone,
+            new_cluster=lazy_cluster.new,
+            is_alone=lazy_cluster.is_alone,
         )
 
     from sprawl.delivery.legacy_records import load_standalone
     from sprawl.delivery.ownership import Ownership
     from sprawl.log.starts import Starts
     from sprawl.log.startup import open_tier
-    from sprawl.node.held_log import HeldLog, replay
+    from sprawl.node.replica_storage import ReplicaStorage, replay
 
     identity = directory.identity
     number = identity.boot_counter
@@ -302,8 +300,8 @@ def build_rooms(
         record_volatile_start(place.path, number)
     clock.use_log(disk.add_lapse, engine.lapses, engine.newest_ns)
     cloud = None
-    if contact is not None:
-        worker = contact.hand_over(tasks)
+    if store_check is not None:
+        worker = store_check.hand_over(tasks)
         cloud = _cloud_tier(
             settings,
             view,
@@ -311,16 +309,16 @@ def build_rooms(
             identity.cluster_id,
             engine,
             disk,
-            lambda: joining.moves,
+            lambda: lazy_cluster.moves,
             may_join=bool(seeds) or has_joined(directory.path),
         )
     records = Records(engine, has_disk=True, now_ns=view.now_ns)
-    # Those of a replica are loaded by who leads their slot.
+    # In a replicated log, each slot's leader loads that slot's subscriptions.
     found = {} if disk.replica.is_replica else load_standalone(disk.subscriptions, records)
     served = range(0 if disk.replica.is_replica else limits.SLOTS_COUNT)
     delivery = Subscriptions(engine, found, records, now_ns=view.now_ns, slots=served)
     groups = Groups(found, records, engine, now_ns=view.now_ns)
-    records_held = partial(user_records, engine, delivery, groups)
+    describe_records = partial(user_records, engine, delivery, groups)
     pushing = new_pushing(delivery)
     succession = Ownership(
         engine,
@@ -331,7 +329,7 @@ def build_rooms(
         note_slots=disk.note_slots,
         changed=pushing.follow,
     )
-    held = HeldLog(
+    storage = ReplicaStorage(
         engine,
         disk,
         succession,
@@ -343,24 +341,24 @@ def build_rooms(
     if predictor is not None:
         growth = predictor.growth
         disk.use_forecast(lambda: growth.ahead_bytes)
-    joining = _Joining(
+    lazy_cluster = _LazyCluster(
         settings,
         view,
         tasks,
         directory,
         engine,
-        records_held,
+        describe_records,
         delivery,
         caps,
         None if predictor is None else predictor.slots,
-        held,
+        storage,
         cloud,
     )
 
     def connected(listener: "Listening") -> None:
         disk.start(listener)
-        held.use(listener)
-        joining.use(listener)
+        storage.use(listener)
+        lazy_cluster.use(listener)
 
     edge = new_edge(
         engine,
@@ -371,24 +369,24 @@ def build_rooms(
         tier=None if is_volatile else disk,
         find_key=disk.lookups.find_key,
         cloud=cloud,
-        peers=joining,
+        peers=lazy_cluster,
         upgrade=succession,
         predictor=predictor,
     )
-    return Rooms(
+    return Components(
         engine,
         edge,
         disk,
         cloud,
         predictor,
         clock,
-        joining.new,
-        joining.is_alone,
+        lazy_cluster.new,
+        lazy_cluster.is_alone,
     )
 
 
-class _Joining:
-    """What the cluster needs of the other rooms, until it is made."""
+class _LazyCluster:
+    """Creates the cluster service on demand, and serves cluster queries until it exists."""
 
     def __init__(
         self,
@@ -401,10 +399,10 @@ class _Joining:
         delivery: "Subscriptions",
         caps: "ConnectionCaps",
         forecasts: "SlotForecasts | None",
-        held: "HeldLog | None" = None,
+        storage: "ReplicaStorage | None" = None,
         cloud: "CloudTier | None" = None,
     ) -> None:
-        self._held = held
+        self._storage = storage
         self._cloud = cloud
         self._settings = settings
         self._view = view
@@ -426,30 +424,30 @@ class _Joining:
             forecasts,
             delivery.metrics.take_delivered,
         )
-        is_replica = held is not None and held.is_replica
+        is_replica = storage is not None and storage.is_replica
         self._seeds: Final = directory.seeds(settings.seeds)
         self.is_alone: Final = not self._seeds and not is_replica and is_alone(directory.path)
         if not self.is_alone:
-            # Nothing is served before it is known who leads.
+            # Serve no slot until the leaders are known.
             from sprawl._native import SlotTable
 
-            nobody = SlotTable([view.node_id], [(None, 1, [0], 0)] * limits.SLOTS_COUNT, 1)
-            engine.set_slots(nobody)
+            leaderless = SlotTable([view.node_id], [(None, 1, [0], 0)] * limits.SLOTS_COUNT, 1)
+            engine.set_slots(leaderless)
             view.show_cluster(view.alone(leads=False))
 
     def use(self, listener: "Listening") -> None:
-        """The port whose requests others answer, and that answers for others."""
+        """Attach the listener used for request forwarding, and start the background tasks."""
         self._listener = listener
         self._tasks.start("cluster.meter", self._meter.run(self._report))
         if self._settings.cluster_secret_file:
             self._tasks.start("cluster.secrets", self._renew_secrets())
 
-    def new(self, sockets: Sequence[socket.socket]) -> Clustering:
-        """The cluster, not started."""
+    def new(self, sockets: Sequence[socket.socket]) -> ClusterService:
+        """Create the cluster service without starting it."""
         from sprawl.cluster.membership import Cluster, LocalNode
         from sprawl.security import KeyRing
 
-        assert self._listener is not None, "the edge is there before the cluster"
+        assert self._listener is not None, "the edge must start before the cluster"
         if self._forecasts is not None:
             self._tasks.start("predictor.slots", self._forecasts.run())
         settings, view = self._settings, self._view
@@ -476,7 +474,7 @@ class _Joining:
             load=self._load,
             on_view=view.show_cluster,
             on_fatal=self._tasks.fail,
-            log=self._held,
+            log=self._storage,
             restart_with_log=self._begin_log,
             restart=self._tasks.start_again,
             cloud=self._cloud,
@@ -497,17 +495,17 @@ class _Joining:
         self._tasks.start_again(why)
 
     async def _renew_secrets(self) -> None:
-        """Takes up other ones by itself: whoever replaces them may only reach the file."""
-        told = ""
+        """Poll the secret file, since the tool that rotates it may be unable to send a signal."""
+        last_error = ""
         while True:
-            await asyncio.sleep(_SECRETS_LOOK_S)
+            await asyncio.sleep(_SECRETS_POLL_S)
             try:
                 secrets = cluster_secrets(self._settings)
-                told = ""
+                last_error = ""
             except StartError as error:
-                if error.detail != told:
-                    _log.error("%s; the secrets from before stay", error.detail)
-                told = error.detail
+                if error.detail != last_error:
+                    _log.error("%s; keeping the previous secrets", error.detail)
+                last_error = error.detail
                 continue
             if secrets != self._secrets:
                 self._use_secrets(secrets)
@@ -522,7 +520,7 @@ class _Joining:
 
     @property
     def moves(self) -> "TieringRpc | None":
-        """What the cloud tier needs of other nodes; None where there are none."""
+        """The cloud tier's RPC interface to peers, or None on a standalone node."""
         if self._cluster is None:
             if not self.is_alone:
                 raise Unavailable("this node has not joined a cluster yet", retry_after_s=1)
@@ -531,22 +529,22 @@ class _Joining:
 
     @property
     def missing_quorum(self) -> str | None:
-        """Why this node refuses publishes for want of others; None while it does not."""
+        """Why publishes are rejected for lack of a quorum, or None."""
         return None if self._cluster is None else self._cluster.missing_quorum
 
     @property
     def obstacle(self) -> str:
-        """Why this node has no cluster yet."""
+        """Why this node has not joined a cluster yet."""
         return "" if self._cluster is None else self._cluster.not_ready_reason
 
     async def topics(self) -> tuple[int, Sequence[str]]:
-        """Those of the cluster; of this node while it has none."""
+        """List the cluster's topics, or the local ones if there is no cluster."""
         if self._cluster is None:
             return listed_topics(self._engine)
         return await self._cluster.admin.topics()
 
     async def loads(self) -> Mapping[str, Load]:
-        """What each member has to do."""
+        """Return the load of each member."""
         if self._cluster is None:
             return {
                 self._view.node_id: structs.replace(self._load(), slots=self._meter.rates.slots)
@@ -572,16 +570,16 @@ class _Joining:
         )
 
     async def let_go(self) -> None:
-        """Has memory of all other nodes let go of what it has now."""
+        """Ask all peers to evict their memory tiers."""
         if self._cluster is not None:
             await self._cluster.admin.evict_peers()
 
     async def finish_upgrade(self) -> bool:
-        """Has more than three holders keep three copies from now on."""
+        """Enable pruning to three copies in clusters of more than three storage nodes."""
         return self._cluster is not None and await self._cluster.admin.finish_upgrade()
 
     def rebalance(self, *, is_dry: bool) -> Plan:
-        """As the home: which slots would get another leader, or do."""
+        """Plan leadership transfers on the coordinator, and start them unless ``is_dry``."""
         if self._cluster is None:
             if not self.is_alone:
                 raise Unavailable("this node has not joined a cluster yet", retry_after_s=1)
@@ -589,15 +587,15 @@ class _Joining:
         return self._cluster.admin.rebalance(is_dry=is_dry)
 
     async def remove(self, node_id: str, *, is_forced: bool = False) -> None:
-        """Takes a member out for good."""
-        await self._joined(node_id).admin.remove(node_id, is_forced=is_forced)
+        """Permanently remove a member."""
+        await self._require_cluster(node_id).admin.remove(node_id, is_forced=is_forced)
 
     async def drain(self, node_id: str) -> None:
-        """Has others lead what a member leads."""
-        await self._joined(node_id).admin.drain(node_id)
+        """Transfer leadership away from a member."""
+        await self._require_cluster(node_id).admin.drain(node_id)
 
-    def _joined(self, node_id: str) -> "Cluster":
-        """The cluster, where a member may be another node."""
+    def _require_cluster(self, node_id: str) -> "Cluster":
+        """Return the cluster for an operation on ``node_id``, or raise if there is none."""
         if self._cluster is None:
             if not self.is_alone:
                 raise Unavailable("this node has not joined a cluster yet", retry_after_s=1)
@@ -608,7 +606,7 @@ class _Joining:
 
 
 def _require_same_tier(directory: Directory, clock: Clock, *, has_disk: bool) -> None:
-    """Refuses to start a member of a cluster with a disk tier that had none, or the other way: others count on its log."""
+    """Reject toggling the disk tier of a cluster member, because peers depend on its log."""
     if is_alone(directory.path):
         return
     from sprawl.log.volatile import has_volatile, was_replica
@@ -621,8 +619,9 @@ def _require_same_tier(directory: Directory, clock: Clock, *, has_disk: bool) ->
     if is_other:
         node_id = directory.identity.node_id
         raise StartError(
-            f"other nodes count on what this one has, and it had that {had}: start it so or, to change that, say "
-            f"sprawlctl cluster remove {node_id}, and start it with an empty -diskStoragePath",
+            f"this cluster member last ran {had}, and its peers depend on its data: "
+            f"restore that setting, or run sprawlctl cluster remove {node_id}, and start "
+            "it with an empty -diskStoragePath",
             code="cannot_join",
         )
 
@@ -634,7 +633,7 @@ def _predictor(
     directory: Directory,
     engine: "Engine",
 ) -> "Predictor | None":
-    """With a worker process of its own, which starts when it is needed."""
+    """Build the predictor if it is enabled. Its worker process starts on demand."""
     if not settings.enable_ai:
         return None
     from sprawl.predictor.growth import Growth, appended_bytes
@@ -689,7 +688,7 @@ def _cloud_tier(
     from sprawl.log.cloud.tier import CloudTier
     from sprawl.log.tiering_source import TieringSource
 
-    assert disk.catalogue is not None, "the disk tier knows of the cloud"
+    assert disk.catalogue is not None, "the disk tier must have a cloud catalogue"
     remote = disk.backups.bucket = RemoteStore(
         worker,
         object_store(settings),
@@ -712,7 +711,7 @@ def _cloud_tier(
         locate=disk.reader.read_unverified,
         positions=Replicas(engine).stands,
         peers=others,
-        # One that may join a cluster gives up the bucket of its own for that of the cluster.
+        # An empty node that may join a cluster must not claim a prefix; it adopts the cluster's.
         may_claim=lambda: not may_join or engine.head_lsn() > 0,
     )
     disk.use_cloud(cloud.reads.read, cloud.make_room)

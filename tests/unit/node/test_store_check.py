@@ -13,8 +13,8 @@ from sprawl.clock import SystemClock
 from sprawl.errors import StoreUnreachable
 from sprawl.log.cloud.place import StorePlace
 from sprawl.log.cloud.remote import RemoteStore
-from sprawl.node import first_contact
-from sprawl.node.first_contact import FirstContact, reach
+from sprawl.node import store_check
+from sprawl.node.store_check import StoreCheck, reach
 from sprawl.settings import load, parse_flags
 from tests.ports import free_port
 
@@ -35,14 +35,14 @@ async def test_folder_store_is_reachable() -> None:
 async def test_closed_port_fails_immediately(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(first_contact, "CLOUD_REACH_TIMEOUT_S", 3_600)
+    monkeypatch.setattr(store_check, "CLOUD_REACH_TIMEOUT_S", 3_600)
     with pytest.raises(StoreUnreachable, match="refused"):
         await reach(place_at(free_port()))
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="elsewhere a full queue refuses")
 async def test_unresponsive_host_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(first_contact, "CLOUD_REACH_TIMEOUT_S", 0.05)
+    monkeypatch.setattr(store_check, "CLOUD_REACH_TIMEOUT_S", 0.05)
     with socket.socket() as listener, socket.socket() as first:
         listener.bind(("127.0.0.1", 0))
         listener.listen(0)
@@ -60,7 +60,7 @@ def test_hung_dns_lookup_does_not_block_loop_shutdown(monkeypatch: pytest.Monkey
         has_said.set()
         return []
 
-    monkeypatch.setattr(first_contact, "CLOUD_REACH_TIMEOUT_S", 0.05)
+    monkeypatch.setattr(store_check, "CLOUD_REACH_TIMEOUT_S", 0.05)
     monkeypatch.setattr(socket, "getaddrinfo", look_up)
     place = StorePlace("http://minio:9000", "bucket", host="minio:9000")
     with pytest.raises(StoreUnreachable):
@@ -85,7 +85,7 @@ async def test_unreachable_store_ends_the_wait_for_the_worker(
         "MINIO_SECRET_KEY": "secret",
     }
     settings = load(parse_flags([f"-diskStoragePath={tmp_path}/data"]), environment).settings
-    contact = FirstContact(settings, SystemClock())
+    contact = StoreCheck(settings, SystemClock())
     async with asyncio.timeout(60):
         await contact.wait()
     await contact.stop()

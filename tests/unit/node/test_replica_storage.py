@@ -8,7 +8,7 @@ import pytest
 
 from sprawl._native import Engine, Replicas, SlotTable
 from sprawl.limits import SLOTS_COUNT
-from sprawl.node.held_log import HeldLog
+from sprawl.node.replica_storage import ReplicaStorage
 from tests.unit.log.test_cleaning import House
 
 _SLOTS = [(slot, 1) for slot in range(SLOTS_COUNT)]
@@ -31,7 +31,7 @@ async def test_replica_with_little_memory_accepts_large_messages(tmp_path: Path,
     )
     first, second = Replicas(leader), Replicas(house.engine)
     unused = Mock()
-    storage = HeldLog(house.engine, house.tier, unused, cloud=None, start_again=unused)
+    storage = ReplicaStorage(house.engine, house.tier, unused, cloud=None, start_again=unused)
     storage.use(Mock())
     table = SlotTable(["n"], [(0, 1, [0], 1)] * SLOTS_COUNT, 1)
     for engine in (leader, house.engine):

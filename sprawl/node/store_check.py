@@ -29,7 +29,7 @@ from sprawl.settings import Settings
 from sprawl.worker.host import Worker
 
 
-class FirstContact:
+class StoreCheck:
     """Runs the check in a worker process. Create it on a running loop and ``stop`` it on exit."""
 
     def __init__(self, settings: Settings, clock: Clock) -> None:
