@@ -36,7 +36,7 @@ def _lib(path: str, function: str) -> subprocess.CompletedProcess[str]:
 
 
 @pytest.mark.parametrize(
-    ("programs", "said"),
+    ("programs", "expected"),
     [
         ({}, "no working rustc and cargo on PATH"),
         ({"cargo": "exit 0", "rustc": "echo 'rustc 1.63.0 (4b91a6ea7 2022-08-08)'"}, "1.63.0"),
