@@ -1,4 +1,4 @@
-"""Three nodes without a disk tier: a majority has each message in memory, and whoever is killed comes back by itself."""
+"""Three diskless nodes: a majority holds each message, and killed nodes recover automatically."""
 
 import shutil
 import time
@@ -12,25 +12,25 @@ from tests.faults.node import NodeProcess
 
 
 def lose_memory(node: NodeProcess) -> None:
-    """As if its machine had been started again."""
+    """Simulate a reboot of the node's machine."""
     (node.directory / "memory" / "machine").write_text("another-run 1\n")
-    # What it says from now on counts.
+    # Only log output from here on is relevant.
     node.log.write_text("")
 
 
 def has_recalled(node: NodeProcess) -> bool:
-    """Whether it counts again as one that has all: before that the others wait for who else may have it."""
+    """Return True once the node has recovered its log. Until then, failover waits for others."""
     return "Recovered the lost in-memory log" in node.log.read_text()
 
 
 def lose_directory(node: NodeProcess) -> None:
-    """As a container does that has no volume."""
+    """Simulate restarting a container that has no volume."""
     shutil.rmtree(node.directory)
 
 
 @pytest.fixture
 def three(nodes: Nodes) -> list[NodeProcess]:
-    """Three nodes, each of which holds every slot."""
+    """Start three nodes that each replicate every slot."""
     first = nodes.make("one", **DOOR)
     made = [first, nodes.make("two", first, **DOOR), nodes.make("three", first, **DOOR)]
     for node in made:
@@ -41,19 +41,19 @@ def three(nodes: Nodes) -> list[NodeProcess]:
 
 
 def leader(three: list[NodeProcess]) -> NodeProcess:
-    """Who leads all slots."""
+    """Return the leader of all slots."""
     name = home(three[0])
     return next(node for node in three if node.node_id == name)
 
 
 def has_all(node: NodeProcess, publisher: Publisher) -> bool:
-    """Whether a node has everything itself, whoever answers for it."""
+    """Return True if the node stores every message locally."""
     count: int = ask(node, "/store")["memory"]["messages"]
     return count == len(publisher.sent)
 
 
 @pytest.mark.long
-def test_quorum_is_the_default_and_survives_who_leads(three: list[NodeProcess]) -> None:
+def test_quorum_is_the_default_and_survives_leader_loss(three: list[NodeProcess]) -> None:
     receipt = publish(three[1], "other", "0")
     assert receipt.headers["Sprawl-Durability"] == "quorum"
     assert receipt.json()["durability"] == {
@@ -81,13 +81,13 @@ def test_quorum_is_the_default_and_survives_who_leads(three: list[NodeProcess]) 
 
 @pytest.mark.parametrize("lose", [lose_memory, lose_directory])
 @pytest.mark.long
-def test_who_lost_everything_gets_it_from_the_others_and_counts_again(
+def test_a_wiped_node_recovers_from_its_peers_and_rejoins_the_quorum(
     three: list[NodeProcess], lose: Callable[[NodeProcess], None]
 ) -> None:
     publisher = Publisher()
     for number in range(30):
         publisher.publish(three[number % 3])
-    # The first one asks nobody for a cluster, and one without a directory has to.
+    # The first node has no seeds, and a node without a directory needs them.
     lost = three[1]
     lost.kill()
     lose(lost)
@@ -96,14 +96,16 @@ def test_who_lost_everything_gets_it_from_the_others_and_counts_again(
     until(lambda: replicas(three[0]) == {3} and has_all(lost, publisher))
     until(lambda: lose is lose_directory or has_recalled(lost))
     until(lambda: all(member["voter"] for member in ask(three[0], "/v1/cluster")["members"]))
-    # Without another one there is a majority with it.
+    # The recovered node is needed for a majority once another node fails.
     three[0].kill()
     publisher.publish(lost)
     assert payloads(lost, "t") == publisher.sent
 
 
 @pytest.mark.long
-def test_when_all_lost_their_memory_they_go_on_with_nothing(three: list[NodeProcess]) -> None:
+def test_the_cluster_restarts_empty_when_all_nodes_lose_their_memory(
+    three: list[NodeProcess],
+) -> None:
     for node in three:
         node.kill()
         lose_memory(node)
@@ -122,19 +124,19 @@ def test_when_all_lost_their_memory_they_go_on_with_nothing(three: list[NodeProc
 
 
 @pytest.mark.long
-def test_the_last_one_that_is_left_founds_a_cluster_with_its_messages(
+def test_the_last_survivor_bootstraps_a_cluster_with_its_messages(
     three: list[NodeProcess],
 ) -> None:
     until(lambda: ask(three[0], "/store")["memory"]["messages"] == 1)
     for node in three:
         node.kill()
-    # As docs/clustering.md says it where the others are lost for good.
+    # Follow the documented procedure for permanent loss of the other nodes.
     shutil.rmtree(three[0].directory / "raft")
     three[0].start()
     assert payloads(three[0], "t") == ["before"]
 
 
-def test_what_was_there_before_the_others_stays_on_one_node_until_that_starts_again(
+def test_messages_from_before_a_join_stay_unreplicated_until_restart(
     nodes: Nodes,
 ) -> None:
     first = nodes.start("one", **DOOR)
@@ -152,7 +154,7 @@ def test_what_was_there_before_the_others_stays_on_one_node_until_that_starts_ag
 
 
 @pytest.mark.long
-def test_a_replica_does_not_change_to_disks_unnoticed(three: list[NodeProcess]) -> None:
+def test_a_diskless_replica_cannot_silently_switch_to_disk(three: list[NodeProcess]) -> None:
     node = three[2]
     node.stop()
     del node.settings["SPRAWL_STORAGE_DISK_ENABLED"]

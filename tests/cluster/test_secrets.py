@@ -1,4 +1,4 @@
-"""The secret of a cluster is replaced while it works."""
+"""Online rotation of the cluster secret."""
 
 from functools import partial
 from pathlib import Path
@@ -12,9 +12,9 @@ OLD, NEW = "the first secret\n", "the next secret\n"
 
 
 def renew(nodes: list[NodeProcess], file: Path, secrets: str) -> None:
-    """All nodes go on with these secrets on return."""
+    """Write the secrets and wait until all nodes have reloaded them."""
     known = [len(node.log.read_text()) for node in nodes]
-    # As Kubernetes does: whoever reads meanwhile finds one or the other.
+    # Replace the file atomically, as Kubernetes does.
     (other := file.with_suffix(".new")).write_text(secrets)
     other.rename(file)
     for node, since in zip(nodes, known, strict=True):
@@ -22,12 +22,12 @@ def renew(nodes: list[NodeProcess], file: Path, secrets: str) -> None:
 
 
 def has_renewed(node: NodeProcess, since: int) -> bool:
-    """Whether the log says so behind that many characters."""
+    """Return True if the log reports a reload after the given character offset."""
     return "cluster secrets read again" in node.log.read_text()[since:]
 
 
 @pytest.mark.long
-def test_a_secret_is_replaced_without_a_failed_request(nodes: Nodes, tmp_path: Path) -> None:
+def test_secret_rotation_fails_no_requests(nodes: Nodes, tmp_path: Path) -> None:
     file, old = tmp_path / "secret", tmp_path / "old"
     file.write_text(OLD)
     old.write_text(OLD)
@@ -44,7 +44,7 @@ def test_a_secret_is_replaced_without_a_failed_request(nodes: Nodes, tmp_path: P
     file.write_text(NEW)
     third = nodes.start("three", first, **named)
     assert payloads(third, "kept") == sent
-    # It knows the new secret alone: gossip that went on with the old one would be refused, both ways.
+    # This node has only the new secret, so gossip with the old one would fail in both directions.
     until_all_vote((first, second, third))
     for node in (first, second, third):
         log = node.log.read_text()
@@ -56,15 +56,15 @@ def test_a_secret_is_replaced_without_a_failed_request(nodes: Nodes, tmp_path: P
 
 
 def are_in_sync(nodes: list[NodeProcess]) -> bool:
-    """Whether each of them knows that all hold everything."""
+    """Return True if every node reports all nodes as full replicas."""
     slots = [slot for node in nodes for slot in ask(node, "/v1/slots")["slots"]]
     return all(len(slot["isr"]) == len(nodes) for slot in slots)
 
 
 @pytest.mark.long
-def test_a_secret_is_replaced_by_restarts_one_after_another(nodes: Nodes) -> None:
+def test_a_secret_is_rotated_by_rolling_restart(nodes: Nodes) -> None:
     one = nodes.start("one", SPRAWL_CLUSTER_SECRET=OLD)
-    # They got the next one already.
+    # These nodes already have the next secret.
     two, three = (nodes.start(n, one, SPRAWL_CLUSTER_SECRET=OLD + NEW) for n in ("two", "three"))
     made = [one, two, three]
     until(lambda: are_in_sync(made))

@@ -1,6 +1,8 @@
-"""``python -m tests.faults check FILE``: checks a history; ends with 1 when it is broken.
+"""Command line for the history checker.
 
-``python -m tests.faults good FILE --publishes 1000000`` makes a good one, to see how long that takes.
+``python -m tests.faults check FILE`` checks a history and exits with 1 on a violation.
+
+``python -m tests.faults good FILE --publishes 1000000`` generates a valid one for timing.
 """
 
 import argparse
@@ -14,7 +16,7 @@ from tests.faults.history import read_records, write_events
 
 
 def main() -> int:
-    """Runs the command."""
+    """Run the command."""
     parser = argparse.ArgumentParser(prog="python -m tests.faults", description=__doc__)
     commands = parser.add_subparsers(dest="command", required=True)
     checking = commands.add_parser("check", help="check a history")

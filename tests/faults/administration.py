@@ -1,9 +1,10 @@
-"""Decides whether what administrators were told of topics, groups and the slot table keeps what is promised.
+"""Check the recorded admin operations on topics, groups and the slot table.
 
-In: their records of a history. Out: findings and figures. The promise: changes of a topic or a group are linearizable, with what
-they answer, and so is the last read, when all is healed. Any other read, and the 404 of a deletion, is answered by a leader
-without asking anybody: it may be stale, or show a change that is never committed, but nothing that was refused or never asked for.
-Each node shows the slot table as far as it has got in one sequence of tables, in which no epoch falls or has two leaders.
+Changes to a topic or group, with their responses, are linearizable, as is the final read after all
+faults have healed. A leader serves other reads, and a delete's 404, without a quorum. These may be
+stale or show a change that never commits, but never one that was rejected or not requested.
+
+All nodes follow one sequence of slot tables, in which no epoch decreases or has two leaders.
 """
 
 from collections import Counter, defaultdict
@@ -14,7 +15,7 @@ from typing import Final
 from tests.faults.history import Administered, Content, Table
 from tests.faults.linearizable import unexplained
 
-# `ttl_s` and `dedup_window_s` of a topic that was made without them.
+# Default `ttl_s` and `dedup_window_s` of a topic.
 _DEFAULTS: Final = (0, 600)
 CHANGES: Final = "changes of topics and groups"
 
@@ -22,7 +23,7 @@ CHANGES: Final = "changes of topics and groups"
 def check_objects(
     records: Iterable[Administered], figures: Counter[str]
 ) -> Iterator[tuple[str, str, str]]:
-    """Check, object and text of each finding."""
+    """Report (check, object, description) for each violation on a topic or group."""
     objects: dict[str, list[Administered]] = defaultdict(list)
     for record in records:
         if record.outcome != "fail":
@@ -42,7 +43,7 @@ def check_objects(
 
 
 def check_tables(tables: Iterable[Table]) -> Iterator[tuple[str, str, str]]:
-    """The same of slot tables, whoever showed them, and whenever."""
+    """Report violations among the slot tables returned by any node at any time."""
     leaders: dict[tuple[int, int], str] = {}
     ordered = sorted(tables, key=lambda table: table.epoch)
     for table in ordered:
@@ -60,14 +61,14 @@ def _is_change(op: Administered) -> bool:
 
 
 def _step(state: Content | None, op: Administered) -> list[Content | None]:
-    """What the object is afterwards; nothing where it would have answered otherwise."""
+    """Return the object's next state, or nothing if the response contradicts the model."""
     after = {"put": _put(state, op), "delete": None, "get": state}[op.verb]
     is_so = (op.was_there, op.shown) == (state is not None, after)
     return [after] if is_so or not op.is_answered else []
 
 
 def _put(state: Content | None, op: Administered) -> Content:
-    """A group is replaced and counts that; of a topic stays what is not named."""
+    """Apply a put. A group is replaced and its generation rises; a topic keeps omitted fields."""
     if op.kind == "group":
         return op.value, 1 if state is None else state[1] + 1
     first, second = state or _DEFAULTS

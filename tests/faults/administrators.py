@@ -1,7 +1,8 @@
-"""Clients that make, change, delete and read the same few topics and groups through all nodes, and look at the slot table.
+"""Clients that create, update, delete and read shared topics and groups through all nodes.
 
-In: the space and the port of each node, a history. Out: events for ``administration``. Invariants: no two puts of an object have the same value, so each one is a
-change; an object is left for a new one after a bounded number of operations, and of those without an answer, so the search for their order ends soon.
+They also read the slot table, and record events for ``administration``. Every put of an object has
+a unique value. Clients switch to a new object after a bounded number of operations and unknown
+outcomes, which keeps the linearizability search short.
 """
 
 import random
@@ -19,7 +20,7 @@ from tests.faults.spaces import Space
 
 _CLIENTS_OF_NODE: Final = 2
 _PAUSE_S_MAX: Final = 0.2
-# Longer than a change of leaders takes: what a leader answers after it was replaced is heard.
+# Longer than a failover, so that responses from a deposed leader are recorded.
 _ANSWER_S: Final = 5
 _RETRY_S: Final = 0.05
 _OPERATIONS_MAX: Final = 200
@@ -28,13 +29,13 @@ _VERBS: Final = ("put", "put", "put", "put", "delete", "delete", "get")
 _TABLE_SHARE: Final = 0.1
 _PATHS: Final = {"topic": "/v1/topics", "group": "/consumer-groups"}
 _MEMBERS: Final = ("ttl_s", "dedup_window_s")
-# Above the defaults of both.
+# Greater than both defaults.
 _VALUES_FROM: Final = 1_000
 
 
 @dataclass(slots=True)
 class _Object:
-    """A topic or a group, and how much was done to it."""
+    """A topic or group with its operation counts."""
 
     kind: str
     name: str
@@ -43,7 +44,7 @@ class _Object:
 
 
 class Administrators:
-    """At work from when they are made until ``stop``; their groups are of ``topic``, and of tables they note ``slots``."""
+    """Admin clients that run until ``stop``. Groups use ``topic``; table reads record ``slots``."""
 
     def __init__(
         self,
@@ -69,17 +70,17 @@ class Administrators:
         threads.shutdown(wait=False)
 
     def stop(self) -> None:
-        """Ends all clients; raises what one of them died of."""
+        """Stop all clients and re-raise any client's exception."""
         self._stop.set()
         for client in self._clients:
             client.result()
 
     def abandon(self) -> None:
-        """Tells all clients to end and waits for none; a test has failed."""
+        """Signal all clients to stop without waiting. Used after a test failure."""
         self._stop.set()
 
     def final_read(self, url: str, patience_s: float) -> None:
-        """Reads every object that there ever was; for so long nobody may answer."""
+        """Read every object ever used, retrying until the timeout."""
         with httpx.Client(base_url=url, timeout=_ANSWER_S) as http:
             for target in self._objects:
                 end_s = time.monotonic() + patience_s
@@ -89,7 +90,7 @@ class Administrators:
                 self._history.write(event | {"final": True})
 
     def _work(self, space: Space, port: int, draw: random.Random) -> None:
-        # Only clients on its own host may have a node delete a topic.
+        # Only local clients may delete a topic.
         space.enter()
         with httpx.Client(base_url=f"http://127.0.0.1:{port}", timeout=_ANSWER_S) as http:
             while not self._stop.wait(draw.uniform(0, _PAUSE_S_MAX)):
@@ -104,7 +105,7 @@ class Administrators:
                 self._history.write(event)
 
     def _next(self, kind: str) -> tuple[_Object, int]:
-        """The object that all work on, and a value that it never had."""
+        """Return the current object and an unused value for it."""
         with self._lock:
             target = self._current.get(kind)
             if (
@@ -147,7 +148,7 @@ class Administrators:
         try:
             table = http.get("/v1/slots").json()
         except httpx.TransportError:
-            # The node is dead, and shows nothing.
+            # The node is down, so there is nothing to record.
             return
         slots = [
             (slot, row["epoch"], row["leader"])

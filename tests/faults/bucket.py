@@ -1,7 +1,4 @@
-"""What a bucket holds, read with no node running.
-
-In: the folder of a directory store. Out: what a query over its one cluster finds. Needs the extra ``sql``.
-"""
+"""Query a single-cluster directory store while no node is running. Needs the ``sql`` extra."""
 
 from collections import defaultdict
 from collections.abc import Sequence
@@ -18,7 +15,7 @@ from tests.faults.files import Ranges
 
 BUCKET: Final = "messages"
 
-# Offsets of a partition that follow each other differ from their places in it by the same.
+# Within a run of consecutive offsets, offset minus row number is constant.
 _RANGES: Final = """
     select topic_id, partition, min("offset"), max("offset") + 1 from (
         select topic_id, partition, "offset",
@@ -29,7 +26,7 @@ _RANGES: Final = """
 
 
 def settings_of(objects: Path) -> dict[str, str]:
-    """Of a node whose cloud tier lies in that folder."""
+    """Return the settings for a node whose cloud tier is in this folder."""
     return {
         "SPRAWL_STORAGE_CLOUD_ENABLED": "true",
         "SPRAWL_STORAGE_CLOUD_BUCKET": BUCKET,
@@ -38,7 +35,7 @@ def settings_of(objects: Path) -> dict[str, str]:
 
 
 def rows_of(objects: Path, query: str) -> list[Sequence[object]]:
-    """What a query over the messages finds."""
+    """Run a query over the messages and return its rows."""
     clock = SystemClock()
     store = FolderStore(parse_place(f"file://{objects}", bucket=BUCKET, region=""))
     cluster_id = choose_cluster(store, clock, "", "the bucket")
@@ -47,7 +44,7 @@ def rows_of(objects: Path, query: str) -> list[Sequence[object]]:
 
 
 def moved_offsets(objects: Path) -> dict[tuple[int, int], Ranges]:
-    """The offsets of each partition that the bucket has."""
+    """Return the offsets in the bucket, by partition."""
     found: dict[tuple[int, int], Ranges] = defaultdict(list)
     for topic_id, partition, first, end in rows_of(objects, _RANGES):
         assert isinstance(topic_id, str) and isinstance(partition, int)

@@ -1,10 +1,11 @@
-"""Decides whether a history keeps the guarantees: one pass over its events, partition by partition.
+"""Check a history against the documented guarantees, partition by partition.
 
-In: records of ``history``. Out: a ``Report`` of findings and figures. Invariants: a check never
-passes for want of evidence (a partition with acknowledged messages and no whole final read is a
-finding); time and memory are linear in events, but for sorting what is almost sorted. A million
-publishes with two readers are a matter of seconds, so what is done for each of them is spelled out.
-Source: Jepsen's set, queue and kafka checkers; the definitions are those of the guarantees page.
+Takes records from ``history`` and returns a ``Report``. Missing evidence never passes: a partition
+with acknowledged messages and no complete final read is a violation. Time and memory are linear in
+the events, apart from sorting nearly sorted data. Per-message work is inlined so that a million
+publishes with two readers take seconds.
+
+Modelled on Jepsen's set, queue and kafka checkers.
 """
 
 import gc
@@ -35,16 +36,16 @@ from tests.faults.history import (
 )
 
 SECOND: Final = 1_000_000_000
-# Seconds that a delivery may come after its time to live, and a leader may not know of its successor.
+# Grace periods for delivery after the TTL and for a leader to learn of its successor.
 LATE_S: Final = 1
 STALE_S: Final = 2
 EXAMPLES_MAX: Final = 5
-# The figure that says under how many epochs publishes were acknowledged, in the slot that has most.
+# Name of the stat for the most epochs under which any one slot acknowledged publishes.
 EPOCHS: Final = "epochs of a slot"
 WARNINGS: Final = frozenset({"late-delivery"})
-# How strong a level is; what is asked for must have been reached.
+# Durability levels by strength. An ack must reach at least the requested level.
 STRENGTH: Final = {"memory": 0, "disk": 1, "quorum": 1, "quorum-disk": 2, "cloud": 3}
-# Faults that end a process, and what of the levels they may take with them.
+# Faults that kill a process, and the durability levels at which they may lose data.
 _CRASHES: Final = frozenset(
     {"Kill9", "PowerCut", "SyscallKill", "SyscallError", "Restart", "BitFlip", "Truncate"}
 )
@@ -53,7 +54,7 @@ _ALLOWED_GAPS: Final = frozenset({"retention", "expired", "deleted", "compacted"
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """One broken promise."""
+    """One violation of a guarantee."""
 
     check: str
     where: str
@@ -66,7 +67,7 @@ class Finding:
 
 @dataclass(slots=True)
 class Report:
-    """What was found; ``counts`` has every finding, ``findings`` the first few of each check."""
+    """Check results. ``counts`` covers all violations; ``findings`` has the first few per check."""
 
     findings: list[Finding] = field(default_factory=list)
     counts: Counter[str] = field(default_factory=Counter)
@@ -85,7 +86,7 @@ class Report:
             self.findings.append(Finding(check, where, text))
 
     def lines(self) -> list[str]:
-        """The report as text, the verdict last."""
+        """Format the report, ending with the overall result."""
         found = [f"{f.check}: {f.where}: {f.text}" for f in self.findings]
         more = [
             f"{check}: {count} in all"
@@ -102,7 +103,7 @@ class Report:
 
 @dataclass(slots=True)
 class _Partition:
-    """The records of one partition, in the order of the file."""
+    """One partition's records in file order."""
 
     publishes: list[Publish] = field(default_factory=list)
     polls: list[Poll] = field(default_factory=list)
@@ -114,7 +115,7 @@ class _Partition:
 
 @dataclass(slots=True)
 class _Input:
-    """A whole history, sorted out; ``answered`` in the order of the answers."""
+    """A history grouped for checking. ``answered`` is ordered by response time."""
 
     partitions: dict[tuple[str, int], _Partition] = field(
         default_factory=lambda: defaultdict(_Partition)
@@ -127,7 +128,7 @@ class _Input:
 
     @property
     def deaths(self) -> list[Death]:
-        """Each time that a process was ended."""
+        """Return every process kill."""
         crashes = [fault for fault in self.faults if fault.fault in _CRASHES]
         begins = [fault.t for fault in crashes if fault.phase == "start"]
         ends = [fault.t for fault in crashes if fault.phase == "done"]
@@ -146,8 +147,8 @@ class _Input:
 
 
 def check(records: Iterable[Record], *, allows_damage: bool = False) -> Report:
-    """Checks a whole history; with ``allows_damage`` a loss that a gap names as damage is none."""
-    # Millions of small objects and no cycles: the collector would look at them again and again.
+    """Check a history. With ``allows_damage``, losses reported as corruption gaps are allowed."""
+    # The garbage collector would repeatedly scan millions of small objects that have no cycles.
     was_collecting = gc.isenabled()
     gc.disable()
     try:
@@ -160,7 +161,7 @@ def check(records: Iterable[Record], *, allows_damage: bool = False) -> Report:
 def _check(records: Iterable[Record], allows_damage: bool) -> Report:
     report = Report()
     history = _sort_out(records, report)
-    # Until a process is dead it acknowledges, also after the decision to end it.
+    # A process can still acknowledge between the start of a kill and its exit.
     crashes = [f.t for f in history.faults if f.fault in _CRASHES and f.phase == "done"]
     last_crash = max(crashes, default=-1)
     reasons = _ALLOWED_GAPS | ({"damaged"} if allows_damage else set())
@@ -178,7 +179,7 @@ def _check(records: Iterable[Record], allows_damage: bool) -> Report:
 def _sort_out(records: Iterable[Record], report: Report) -> _Input:
     history = _Input()
     partitions, outcomes = history.partitions, dict.fromkeys(("ok", "fail", "unknown"), 0)
-    # Many readers see one message: it is kept once.
+    # Store each message once, however many readers see it.
     entries: dict[Seen, Seen] = {}
     for record in records:
         kind = type(record)
@@ -226,7 +227,7 @@ def _sort_out(records: Iterable[Record], report: Report) -> _Input:
 
 @dataclass(slots=True)
 class _Check:
-    """All checks of one partition, in the order in which they build on each other."""
+    """Runs all checks for one partition in dependency order."""
 
     where: str
     partition: _Partition
@@ -242,7 +243,7 @@ class _Check:
     gaps: list[tuple[int, int]] = field(default_factory=list)
     lost_tails: list[tuple[int, int]] = field(default_factory=list)
     t_final: int = -1
-    # What was read at an offset before ``t_known``.
+    # The message read at an offset before ``t_known``.
     known: dict[int, Seen] = field(default_factory=dict)
     t_known: int = -1
 
@@ -288,7 +289,7 @@ class _Check:
                 )
 
     def _place(self, offset: int, publish: Publish) -> None:
-        """Offset to message is a function, and so is message to offset."""
+        """Check that offsets and messages map one to one."""
         msg_id = publish.msg_id
         there = self.at.setdefault(offset, publish).msg_id
         if there != msg_id:
@@ -300,7 +301,7 @@ class _Check:
         by_id, at, offset_of = self.by_id, self.at, self.offset_of
         seen, known, t_ret = poll.seen, self.known, poll.t_ret
         if t_ret >= self.t_known:
-            # Without those that were seen before, just so, and found in order then.
+            # Skip observations identical to ones already validated.
             seen = [entry for entry in seen if known.get(entry[0]) != entry]
         for entry in seen:
             offset, msg_id, content, attempt = entry
@@ -315,7 +316,7 @@ class _Check:
                 and attempt == 1
                 and not publish.ttl_s
             ):
-                # Just what was acknowledged: so it is with nearly all of them.
+                # Fast path: nearly every message matches its ack exactly.
                 known[offset] = entry
                 continue
             publish = by_id.get(msg_id)
@@ -353,7 +354,7 @@ class _Check:
 
     @staticmethod
     def _is_late(publish: Publish, poll: Poll) -> bool:
-        """The latest append is the answer; without one it may have been any time later."""
+        """Check lateness against the ack time. Without an ack, the append time is unbounded."""
         if publish.outcome != "ok":
             return False
         end = publish.t_ret + (publish.ttl_s + LATE_S) * SECOND
@@ -394,7 +395,7 @@ class _Check:
         self._say(check, f"{publish.msg_id} acknowledged at {publish.reached}, {publish.offset}")
 
     def _order(self) -> None:
-        """A message is above every one that was acknowledged before it was sent."""
+        """Check that each message follows all messages acknowledged before it was sent."""
         if self._is_ordered():
             return
         offset_of = self.offset_of
@@ -418,7 +419,7 @@ class _Check:
                 before = next(later, None)
             offset = publish.offset if publish.offset >= 0 else offset_of[publish.msg_id]
             if offset >= highest:
-                # So it is above the last one of its own producer, too.
+                # This implies per-producer order.
                 continue
             if is_strict or publish.reached.startswith("quorum"):
                 self._say(
@@ -431,7 +432,7 @@ class _Check:
                 )
 
     def _is_ordered(self) -> bool:
-        """True when, from the end downwards, none was sent after one above it was answered."""
+        """Return True if no message was sent after one with a higher offset was acknowledged."""
         if len(self.at) != len(self.offset_of):
             return False
         downwards = [self.at[offset] for offset in sorted(self.at, reverse=True)]
@@ -439,7 +440,7 @@ class _Check:
         return all(map(ge, answers, map(attrgetter("t_inv"), downwards)))
 
     def _readers(self) -> None:
-        """Every reader goes up, and over nothing that is there."""
+        """Check that every reader advances monotonically and skips no stored message."""
         positions: dict[tuple[Any, ...], int] = {}
         readable = sorted(self.final)
         rank = {offset: place for place, offset in enumerate(readable)}
@@ -474,7 +475,8 @@ class _Check:
         committed: dict[str, int] = {}
         ordered = sorted(
             chain(self.partition.polls, self.partition.moves),
-            # What was read before a commit was sent may be in it; a commit counts when it is answered.
+            # A commit may cover anything read before it was sent, and counts once it is
+            # acknowledged.
             key=lambda e: (e.t_ret, False) if isinstance(e, Poll) else (e.t_inv, True),
         )
         for event in ordered:
@@ -501,7 +503,7 @@ class _Check:
                 committed[group] = offset
 
     def _deliveries(self) -> None:
-        """What each subscription gave of the messages that are there at the end, but for short-lived ones."""
+        """Check each subscription's deliveries against the final log, ignoring expiring messages."""
         for name, of in self.partition.deliveries.items():
             stored = ((offset, self.at[offset]) for offset in sorted(self.final & self.at.keys()))
             lasting = ((offset, publish) for offset, publish in stored if not publish.ttl_s)
@@ -510,7 +512,7 @@ class _Check:
                 self._say(check, f"{name}: {text}")
 
     def _audits(self) -> None:
-        """What the files hold is at least what was answered before they were looked at."""
+        """Check that the files hold everything acknowledged before the audit."""
         for audit in self.partition.audits:
             ranges = sorted(audit.ranges)
             begins = [first for first, _ in ranges]
@@ -524,7 +526,7 @@ class _Check:
                     self._say("overstated", f"{publish.msg_id} {publish.reached}, not in the files")
 
     def _epochs(self) -> None:
-        """Gives each acknowledged publish its slot, and the epoch that it was stored under: no receipt names one."""
+        """Attach the slot and stored epoch to each acknowledged publish. Receipts carry no epoch."""
         if (epochs := self.partition.epochs) is None:
             return
         begins = [first for first, _, _ in epochs.runs]
@@ -540,10 +542,10 @@ class _Check:
 
 
 def _check_epochs(answered: list[Publish], report: Report) -> None:
-    """No answer of a leader after one of its successor was seen, slot by slot.
+    """Check, per slot, that no leader acknowledges a publish after its successor has done so.
 
-    Only what was first sent after that answer had come counts. So neither an answer that was long on its way is a finding, nor
-    the receipt of a duplicate, which has the epoch of an earlier try.
+    Only publishes first sent after the successor's ack count. This excludes delayed responses and
+    duplicate receipts, which carry the epoch of an earlier attempt.
     """
     if max(map(attrgetter("epoch"), answered), default=-1) < 0:
         return
@@ -579,7 +581,7 @@ def _measure(history: _Input, report: Report) -> None:
     begins = [f.t for f in history.faults if f.phase == "start"]
     report.figures["faults"] = len(begins)
     for begin in begins:
-        # Recovered is who is answered on what was sent after the fault.
+        # Recovery ends with the first ack for a request sent after the fault.
         after = (answered[at] for at in range(bisect_left(ends, begin), len(ends)))
         recovered = next((p.t_ret for p in after if p.t_inv > begin), begin)
         report.slowest_recovery_s = max(report.slowest_recovery_s, (recovered - begin) / SECOND)

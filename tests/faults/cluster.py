@@ -1,8 +1,8 @@
-"""Three nodes or five that hold the same slots, each in a network namespace of its own, with clients, a history and a verdict.
+"""Fault test harness for a cluster with one network namespace per node.
 
-In: a folder, a directory for each node, a seed, the program that they run. Out: a ``Cluster``. Invariants: every node has clients of its own,
-which reach it whatever is cut between nodes; ``verdict`` looks at what the files of a majority hold, then reads every partition by each
-node, also once whoever led is gone. A history in which a slot got another leader, and whose publishes show one epoch, is not good.
+Each node has its own clients, which can reach it during any partition. ``verdict`` audits the files
+of a majority, then reads every partition through every node, and again without the leader. A
+history fails if a slot changed leader but its publishes show only one epoch.
 """
 
 import random
@@ -33,21 +33,21 @@ from tests.faults.spaces import Network, Space
 from tests.faults.workload import Plan, Workload
 
 LEVEL: Final = "quorum-disk"
-# For whatever is waited for: leaders change, and nodes start, on a machine that has much else to do.
+# Allows for elections and restarts on a busy machine.
 _PATIENCE_S: Final = 180
-# So that three nodes and their clients leave a machine of two processors time for what the nodes do besides.
+# Pace the clients to leave CPU for background work on a two-core machine.
 _PACE_S: Final = 0.02
-# A client asks anew when a node that is cut off does not answer.
+# Clients retry when a partitioned node does not respond.
 _ANSWER_S: Final = 20
 _NAMES: Final = ("one", "two", "three", "four", "five", "six", "seven")
 _REPLICAS_COUNT: Final = 3
-# A node that may refuse is asked so often, by so many at once, and has so long for an answer.
+# Interval, concurrency and timeout for probing a node that should reject publishes.
 _ASK_S: Final = 0.1
 _ASKED_MAX: Final = 40
 _TAKEN_S: Final = 3
-# What is refused only after so long has waited for a link or a leader first.
+# A rejection slower than this first waited for a connection or a leader.
 _HELD_S: Final = 0.9
-# What is promised: who has lost its majority refuses, and after a single fault publishes go on (G11, G12).
+# Guaranteed bounds for rejecting after quorum loss and resuming after one fault (G11, G12).
 REFUSES_S: Final = 2
 RESUMES_S: Final = 5
 ASIDE: Final = "aside"
@@ -80,16 +80,16 @@ class Cluster:
         self._workloads: Final[dict[str, Workload]] = {}
         self._administrators: Administrators | None = None
         self._topic_ids: Final[dict[str, int]] = {}
-        # The slots of the partitions that are published to.
+        # Slots of the workload's partitions.
         self._places: Final[dict[tuple[str, int], int]] = {}
-        # Each of these with everybody who led it all through a wait for publishes.
+        # Each of those slots with the nodes that led it throughout a wait for acks.
         self._led: Final[set[tuple[int, str]]] = set()
-        # Making a client takes longer than a question; no connection is kept, since nodes die.
+        # Creating a client costs more than a request. Keep-alive is off because nodes get killed.
         self._http: Final = httpx.Client(timeout=60, headers={"Connection": "close"})
-        # Seconds after which each node refused that ``time_refusals`` was asked of.
+        # Seconds until rejection for each node passed to ``time_refusals``.
         self.refusals_s: Final[list[float]] = []
         self._objects: Path | None = None
-        # Messages that the bucket had when the nodes were dead.
+        # Messages in the bucket after the nodes were killed.
         self.moved_count = 0
 
     def _make(
@@ -107,21 +107,21 @@ class Cluster:
         return node
 
     def add_bucket(self, objects: Path) -> None:
-        """The nodes shall move messages to this folder, as soon as they may; to be called before ``begin``."""
+        """Make the nodes upload to this folder as early as possible. Call before ``begin``."""
         self._objects = objects
         at_once = dict.fromkeys(_AGES, "0")
         for node in self.nodes:
             node.settings.update(settings_of(objects) | at_once)
 
     def begin(self, **plan: Any) -> None:
-        """Starts the nodes; on return each holds every slot, and the clients are at work."""
+        """Start the nodes, wait for replication and start the clients."""
         self.start_all()
         chosen = Plan(
             **{"level": LEVEL, "producers": 2, "pace_s": _PACE_S, "answer_s": _ANSWER_S, **plan},
             repeats=True,
         )
         for number, node in enumerate(self.nodes):
-            # The checker knows groups of one member.
+            # The checker supports only single-member groups.
             own = replace(chosen, group=chosen.group and f"{chosen.group}-{node.name}")
             self._workloads[node.name] = Workload(
                 node.port, self.history, own, number, node.address
@@ -131,17 +131,17 @@ class Cluster:
             workload.start()
 
     def administer(self) -> None:
-        """From now on topics and groups are made, changed and deleted through all nodes, and the verdict is of that, too."""
+        """Start admin clients on all nodes and include their operations in the check."""
         nodes = [(self.spaces[node.name], node.port) for node in self.nodes]
         slots = sorted(self._places.values())
         self._administrators = Administrators(nodes, self.history, self.seed, ASIDE, slots)
 
     def others(self, node: NodeProcess) -> list[NodeProcess]:
-        """All but this one."""
+        """Return all nodes except this one."""
         return [other for other in self.nodes if other is not node]
 
     def home(self) -> NodeProcess:
-        """Who leads slot 0, once somebody does that lives."""
+        """Wait for a live leader of slot 0 and return it."""
         found: list[NodeProcess] = []
 
         def is_led() -> bool:
@@ -154,7 +154,7 @@ class Cluster:
         return found[0]
 
     def raft_leader(self) -> NodeProcess:
-        """Who leads the agreement, once all nodes name the same one."""
+        """Return the Raft leader once all nodes agree on it."""
         named: set[str | None] = set()
 
         def is_agreed() -> bool:
@@ -166,7 +166,7 @@ class Cluster:
         return next(node for node in self.nodes if node.node_id in named)
 
     def leader(self) -> NodeProcess:
-        """Who leads a slot that is published to, once somebody does."""
+        """Wait for a leader of one of the workload's slots and return it."""
         found: set[tuple[int, str]] = set()
 
         def is_led() -> bool:
@@ -177,7 +177,7 @@ class Cluster:
         return next(node for node in self.nodes if node.node_id == min(found)[1])
 
     def can_publish(self, nodes: Sequence[NodeProcess]) -> bool:
-        """Whether these nodes alone can agree, and hold the majority of a slot that is published to."""
+        """Return True if these nodes have a Raft quorum and a majority of a workload slot."""
         names = {node.node_id for node in nodes}
         members = httpx.get(f"{nodes[0].url}/v1/cluster", timeout=60).json()["members"]
         voters = {member["node_id"] for member in members if member["voter"]}
@@ -188,7 +188,7 @@ class Cluster:
         )
 
     def wait_for(self, count: int, nodes: Iterable[NodeProcess] | None = None) -> None:
-        """Returns when each of the nodes has acknowledged ``count`` publishes more."""
+        """Wait until each node has acknowledged ``count`` more publishes."""
         chosen = list(nodes or self.nodes)
         led = self._leaders(chosen[0])
         workloads = [self._workloads[node.name] for node in chosen]
@@ -200,10 +200,11 @@ class Cluster:
     def wait_until_refused(
         self, node: NodeProcess, *, is_alone: bool = False, watched_s: float = 0
     ) -> float:
-        """Returns once the node refuses what is published to a topic that has no part in the history: seconds until it did.
+        """Return the seconds until the node rejects publishes to a topic outside the history.
 
-        One that ``is_alone`` has no majority for any slot, and may acknowledge none of it. For ``watched_s`` it is asked in any case,
-        and a refusal does not count after which it took a publish again within these, or kept one waiting.
+        With ``is_alone``, the node has no majority for any slot and must acknowledge nothing.
+        Probing lasts at least ``watched_s``. A rejection does not count if the node accepts or
+        stalls a later publish within that period.
         """
         url = f"{node.url}/v1/topics/{ASIDE}/messages"
         began_s = time.monotonic()
@@ -215,7 +216,7 @@ class Cluster:
                 try:
                     answer = self._http.post(url, content=b"", timeout=_TAKEN_S)
                 except httpx.TimeoutException:
-                    # It was taken, and waits for others.
+                    # The publish was accepted and is waiting for replicas.
                     return None
                 assert not (is_alone and answer.is_success), f"{node.name} is alone: {answer.text}"
                 return time.monotonic() - began_s if answer.status_code == 503 else None
@@ -239,17 +240,17 @@ class Cluster:
     def time_refusals(
         self, nodes: Sequence[NodeProcess], *, is_alone: bool = False, watched_s: float = 0
     ) -> None:
-        """Returns once all these refuse, which have just lost their majority, and notes how long each took."""
+        """Record how long each node takes to reject publishes after losing its majority."""
         with ThreadPoolExecutor(len(nodes)) as threads:
             wait = partial(self.wait_until_refused, is_alone=is_alone, watched_s=watched_s)
             self.refusals_s.extend(threads.map(wait, nodes))
 
     def pauses_s(self) -> list[float]:
-        """Of each fault until now, how long it held up the partition that it held up longest."""
+        """Return the longest pause of any partition for each fault so far."""
         return pauses_s(read_records(self.history.path))
 
     def start_all(self, nodes: Sequence[NodeProcess] = ()) -> None:
-        """Starts those that do not run; on return all are ready, which none is without a majority, and replicas."""
+        """Start all stopped nodes, then wait until all are ready replicas, which needs a majority."""
         chosen = nodes or self.nodes
         for node in chosen:
             if not node.is_running():
@@ -258,24 +259,24 @@ class Cluster:
         self.wait_until(lambda: all(self._is_replica(node) for node in chosen))
 
     def wait_until_agreed(self) -> None:
-        """Returns when all nodes show the same slot table, which they never do again once two make different things of a command."""
+        """Wait until all slot tables match. This times out if the state machines have diverged."""
         self.wait_until(lambda: len({str(self._slots(node)) for node in self.nodes}) == 1)
 
     def wait_until(self, condition: Callable[[], bool]) -> None:
-        """Returns when the condition holds."""
+        """Wait until the condition holds."""
         end_s = time.monotonic() + _PATIENCE_S
         while not condition():
             assert time.monotonic() < end_s, f"not so within {_PATIENCE_S} s"
             time.sleep(0.05)
 
     def deaths(self) -> list[str]:
-        """What the nodes wrote when they held another one for dead."""
+        """Return the log lines in which a node declared a peer dead."""
         written = "".join(node.log.read_text() for node in self.nodes)
         return [line for line in written.splitlines() if any(death in line for death in _DEATHS)]
 
     @staticmethod
     def is_heard(nodes: Iterable[NodeProcess], name: str) -> bool:
-        """Whether gossip of all these nodes holds a member for alive: who has a link lives even if it does not."""
+        """Return True if gossip on all these nodes sees the member as alive, ignoring connections."""
         for node in nodes:
             written = node.log.read_text()
             last_death = max(written.rfind(f"Node {name} {death}") for death in _DEATHS)
@@ -285,7 +286,7 @@ class Cluster:
 
     @staticmethod
     def believe(nodes: Iterable[NodeProcess], name: str, liveness: str) -> bool:
-        """Whether these nodes believe that of a member."""
+        """Return True if these nodes report the given state for a member."""
         for node in nodes:
             members = httpx.get(f"{node.url}/v1/cluster", timeout=60).json()["members"]
             if liveness not in {m["liveness"] for m in members if m["node_id"] == name}:
@@ -293,14 +294,14 @@ class Cluster:
         return True
 
     def judge(self, row: str, title: str, count: int, **more: object) -> Report:
-        """Fails unless the history is good, and notes what it counted."""
+        """Assert that the history is valid and record its stats."""
         report = self.verdict()
         assert report.is_good, report.lines()
         self.note(row, title, report, times=count, **more, lost=0)
         return report
 
     def note(self, row: str, title: str, report: Report, **figures: object) -> None:
-        """Writes what a row of the matrix counted."""
+        """Record the stats for a row of the fault matrix."""
         if self.program in {"restless", "roaming"}:
             row, title = f"{row}-slots", f"{title}, while slots change their leaders"
         named = {name.replace("_", " "): figure for name, figure in figures.items()}
@@ -315,16 +316,17 @@ class Cluster:
         note_result(row, title, self.seed, named)
 
     def rest(self) -> None:
-        """Ends the clients."""
+        """Stop the clients."""
         if self._administrators is not None:
             self._administrators.stop()
         for workload in self._workloads.values():
             workload.stop()
 
     def verdict(self, damage: Callable[[], None] | None = None) -> Report:
-        """Ends the clients and the nodes, reads everything that there is once these run again, and judges.
+        """Stop the clients, restart the nodes, read everything and check the history.
 
-        With ``damage``, which changes files meanwhile, what a gap names as damaged is not lost.
+        ``damage`` modifies files while the nodes are down. Reported corruption gaps are then
+        allowed.
         """
         self.rest()
         for node in self.nodes:
@@ -337,7 +339,7 @@ class Cluster:
             self._final_read(node)
         for (topic, partition), slot in self._places.items():
             self._workloads[_NAMES[0]].read_epochs(topic, partition, slot, _PATIENCE_S)
-        # What the next leader has is what another replica has.
+        # Reading from the next leader checks a second replica.
         leader = self.home()
         leader.kill()
         for node in self.others(leader):
@@ -353,14 +355,14 @@ class Cluster:
         return report
 
     def _final_read(self, node: NodeProcess) -> None:
-        # Now and then a slot has no leader.
+        # A slot can be briefly leaderless.
         self._workloads[node.name].final_read(_PATIENCE_S)
 
     def _make_topics(self, plan: Plan) -> None:
         made = {"partitions": plan.partitions, "durability": LEVEL}
         for topic in {ASIDE, *(topic for topic, _ in plan.all_partitions())}:
             url = f"{self.nodes[0].url}/v1/topics/{topic}"
-            # Now and then a slot has no leader.
+            # A slot can be briefly leaderless.
             self.wait_until(lambda: httpx.put(url, json=made, timeout=60).status_code != 503)  # noqa: B023 # it has run before the next
             self.wait_until(lambda: self._knows(topic, httpx.get(url, timeout=60)))  # noqa: B023 # as above
         group = {"topics": sorted({topic for topic, _ in plan.all_partitions()})}
@@ -379,12 +381,12 @@ class Cluster:
         return True
 
     def _audit(self) -> None:
-        """Notes which offsets the files of a majority hold, or the bucket."""
+        """Record the offsets held by a majority of disks or by the bucket."""
         held = [held_offsets(node.directory / "log") for node in self.nodes]
         if self._objects is not None:
             moved = moved_offsets(self._objects)
             self.moved_count = sum(end - first for of in moved.values() for first, end in of)
-            # It counts for two.
+            # The bucket counts as two replicas.
             held += [moved, moved]
         ended = now()
         audit = {"op": "audit", "t_inv": ended, "t_ret": ended, "level": LEVEL}
@@ -394,13 +396,13 @@ class Cluster:
             self.history.write(audit | {"topic": topic, "partition": number, "ranges": ranges})
 
     def _is_replica(self, node: NodeProcess) -> bool:
-        """Whether it knows that three nodes count for every slot, or both of two, and itself for some."""
+        """Return True if the node sees every slot fully replicated and has assignments itself."""
         rows = [row["replicas"] for row in self._slots(node)]
         is_whole = all(len(replicas) == min(_REPLICAS_COUNT, len(self.nodes)) for replicas in rows)
         return is_whole and any(node.node_id in replicas for replicas in rows)
 
     def _leaders(self, node: NodeProcess) -> set[tuple[int, str]]:
-        """The slots that are published to, each with who leads it as far as the node knows."""
+        """Return the workload's slots with their leaders, as this node sees them."""
         return {
             (slot, row["leader"])
             for row in self._slots(node)
@@ -409,7 +411,7 @@ class Cluster:
         }
 
     def _slots(self, node: NodeProcess) -> list[dict[str, Any]]:
-        """The slot table as the node knows it; nothing while it starts itself again."""
+        """Return the node's slot table, or nothing while it restarts."""
         try:
             answer = self._http.get(f"{node.url}/v1/slots")
         except httpx.TransportError:
@@ -442,16 +444,16 @@ class Cluster:
 
 
 def assert_in_time(times_s: Sequence[float], bound_s: float) -> None:
-    """Of all in the long form. The short one shares the machine with other runs, which may hold up a node at any time: there of the median."""
+    """Bound every sample in long mode, but only the median in short mode on a shared machine."""
     assert times_s, "nothing was timed"
     print(f"within {bound_s} s: {[round(time_s, 2) for time_s in times_s]}")  # noqa: T201
     judged_s = max(times_s) if FORM == "long" else statistics.median_low(times_s)
-    # The form ``test`` has one of each, and one alone says nothing.
+    # The ``test`` mode takes a single sample, which is not meaningful.
     assert FORM == "test" or judged_s <= bound_s, times_s
 
 
 def held_by_two(replicas: Iterable[Ranges]) -> Ranges:
-    """Offsets that at least two of the replicas hold, as ranges; what one holds twice counts once."""
+    """Return the offset ranges held by at least two distinct replicas."""
     counts: Counter[int] = Counter()
     for ranges in replicas:
         counts.update({offset for first, end in ranges for offset in range(first, end)})

@@ -1,10 +1,10 @@
-"""Runs the programs of the machine that faults are made with."""
+"""Run the system commands used for fault injection."""
 
 import subprocess
 
 
 def run(*command: str) -> str:
-    """What it writes; raises OSError with its complaint, FileExistsError where that says so."""
+    """Return a command's stdout. On failure, raise OSError or FileExistsError with its stderr."""
     done = subprocess.run(command, capture_output=True, text=True, timeout=300, check=False)
     if done.returncode:
         kind = FileExistsError if "File exists" in done.stderr else OSError

@@ -1,7 +1,7 @@
-"""Consumers that share a subscription while its node is broken under them, and write down what they were given and said.
+"""Consumers that share a single-partition subscription during faults.
 
-In: a node's URL, a history, a topic of one partition. Out: events ``give`` and ``ack``, each written before the consumer's next step. Each consumer is a
-thread that pulls, then says that all of it is done; both go on through deaths of the node.
+Each is a thread that pulls and acknowledges messages and keeps running across node crashes. It
+records every ``give`` (delivery) and ``ack`` event before its next step.
 """
 
 import json
@@ -13,14 +13,14 @@ import httpx
 from tests.faults.history import Event, History, content_hash, now
 from tests.faults.workload import ANSWER_S, ID_HEADER, entry_of, receipt_of
 
-# A consumer that finds nobody asks again after this time; no outcome depends on it.
+# Reconnect delay. No result depends on it.
 _RETRY_S: Final = 0.05
-# What a node answers while the slot of the subscription changes its leader.
+# Statuses returned while the subscription's slot changes leader.
 _LEADERLESS: Final = (503, 504)
 
 
 class Consumers:
-    """So many threads on one subscription, each pulls ``pull_count`` messages for ``lease_s``."""
+    """Threads on one subscription that each lease ``pull_count`` messages for ``lease_s``."""
 
     def __init__(
         self,
@@ -47,12 +47,12 @@ class Consumers:
         ]
 
     def start(self) -> None:
-        """Starts all."""
+        """Start all consumers."""
         for thread in self._threads:
             thread.start()
 
     def stop(self) -> None:
-        """Ends all; raises what one of them died of."""
+        """Stop all consumers and re-raise any consumer's exception."""
         self._is_over.set()
         for thread in self._threads:
             thread.join()
@@ -60,7 +60,7 @@ class Consumers:
             raise self._errors[0]
 
     def settled(self) -> int:
-        """Asks how far the subscription has come, and writes it down; 0 when nobody says."""
+        """Fetch and record the settled offset. Return 0 if it is unavailable."""
         begin = now()
         answer = httpx.get(f"{self._url}{self._path}", timeout=ANSWER_S)
         if answer.status_code in _LEADERLESS:
@@ -77,10 +77,10 @@ class Consumers:
                     try:
                         self._work(client, proc)
                     except httpx.TransportError:
-                        # The node is dead, or dies: what was under way has no answer.
+                        # The node is down, so the request in flight has no response.
                         self._is_over.wait(_RETRY_S)
         except BaseException as error:  # noqa: BLE001
-            # Raised again by stop, in the test's own thread.
+            # stop() re-raises this in the test's thread.
             self._errors.append(error)
 
     def _work(self, client: httpx.Client, proc: str) -> None:
@@ -110,7 +110,7 @@ class Consumers:
 def publish_keyed(
     client: httpx.Client, history: History, topic: str, numbers: range, keys: int
 ) -> None:
-    """Publishes one message a number, with that modulo ``keys`` as its key; all of them are acknowledged on return."""
+    """Publish one message per number, keyed by number modulo ``keys``, and wait for all acks."""
     messages: list[dict[str, Any]] = [
         {
             "key": f"k{number % keys}",

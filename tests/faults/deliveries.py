@@ -1,8 +1,10 @@
-"""Whether a subscription has kept its promises in one partition.
+"""Check a subscription's delivery guarantees for one partition.
 
-In: what its consumers were given and said, what the partition held at the end. Out: findings. Invariants: what is in the log was given and is done;
-of a key a message is given only after somebody has begun to say of the one before that it is done, since that was given last; none is given again without a reason, which is a
-death of the node or a lease that is over. The subscription reads from the beginning, by key, and its consumers say nothing but that they are done.
+Every message in the final log must be delivered and acknowledged. A message may be delivered only
+after an ack was sent for the latest delivery of the previous message with its key. Redelivery
+requires a node crash or an expired lease.
+
+Assumes a key-ordered subscription that starts at the beginning, and consumers that only ack.
 """
 
 from collections import Counter, defaultdict
@@ -16,15 +18,15 @@ from tests.faults.history import Ack, Give, Publish, Settled
 _SECOND: Final = 1_000_000_000
 
 Death = tuple[int, int]
-"""When somebody decided to end a process, and when it was dead."""
+"""The times at which a process kill started and completed."""
 
 Finding = tuple[str, str]
-"""The check that failed, and on what."""
+"""The failed check and its details."""
 
 
 @dataclass(slots=True)
 class Deliveries:
-    """What one subscription shows of one partition, in the order of the file."""
+    """One subscription's events for one partition, in file order."""
 
     gives: list[Give] = field(default_factory=list)
     acks: list[Ack] = field(default_factory=list)
@@ -33,7 +35,7 @@ class Deliveries:
 
 @dataclass(slots=True)
 class _Message:
-    """What became of one message: its gives by time, acks that may have had an effect, those that had."""
+    """One message's deliveries in time order, and its possible and confirmed acks."""
 
     gives: list[Give] = field(default_factory=list)
     begun: list[int] = field(default_factory=list)
@@ -46,7 +48,7 @@ def check_deliveries(
     deaths: Sequence[Death],
     figures: Counter[str],
 ) -> Iterator[Finding]:
-    """Judges what was ``stored`` at the end, by offset."""
+    """Check deliveries against ``stored``, the final messages by offset."""
     messages = _messages(of)
     end = max((settled.offset for settled in of.settled), default=0)
     before: dict[str, tuple[int, _Message]] = {}
@@ -85,9 +87,9 @@ def _messages(of: Deliveries) -> Mapping[int, _Message]:
 
 
 def _was_open(message: _Message, other: Give, deaths: Sequence[Death]) -> bool:
-    """Whether a message was somebody's when ``other`` was given: nobody had begun to say that it is done since it was given last.
+    """Return True if the message was in flight, with no ack sent, when ``other`` was delivered.
 
-    A death may take with it that it was done. What is given again after it came later than ``other`` then.
+    A crash can lose an ack. The resulting redelivery then comes later than ``other``.
     """
     given = (
         give.t_inv
@@ -105,7 +107,7 @@ def _check_again(
     deaths: Sequence[Death],
     figures: Counter[str],
 ) -> Iterator[Finding]:
-    """Every time but the first needs a reason, and none is one after an ack that was answered."""
+    """Check that every redelivery has a cause and that none follows a confirmed ack."""
     for first, second in pairwise(message.gives):
         if any(begin <= second.t_ret and first.t_inv <= end for begin, end in deaths):
             figures["given again after a death"] += 1

@@ -1,9 +1,9 @@
-"""Everything that is done to a node: one class a fault, with ``start(target)`` and ``stop()``.
+"""Fault injectors: one class per fault, with ``start(target)`` and ``stop()``.
 
-In: a target (a process, a volume, files). Out: damage, and three lines in the history with their
-times. Invariants: ``start`` returns when the fault has happened or is armed; ``stop`` takes it away
-where it can be taken away, and twice does nothing; no fault syncs what it is about to lose; what a
-process acknowledged before it died was sent before the line ``done``, whatever came after ``start``.
+A target is a process, volume or file. Each fault records start, done and stop events. ``start``
+returns once the fault has happened or is armed. ``stop`` reverts it where possible and is
+idempotent. No fault syncs the data that it is about to discard. Everything that a killed process
+acknowledged was sent before the ``done`` event, though possibly after ``start``.
 """
 
 import contextlib
@@ -32,7 +32,8 @@ from tests.faults.spaces import RESET, Space
 from tests.faults.volume import Volume
 from tests.needs import monotone_clock
 
-# Where another node is away, a removal is refused until others have taken its places: that begins a minute after its link has ended.
+# While another node is offline, removal is rejected until its replicas are reassigned, which starts
+# a minute after it disconnects.
 _REMOVAL_S: Final = 180
 _STRACE_END_S: Final = 15
 _PAGE_BYTES: Final = 4_096
@@ -44,10 +45,7 @@ T = TypeVar("T")
 
 
 class Fault(Generic[T]):
-    """What all faults share: their lines in the history.
-
-    One that ``is_armed`` may happen at any time until it is taken away.
-    """
+    """Base class that records fault events. An ``is_armed`` fault can fire until it is stopped."""
 
     is_armed = False
 
@@ -56,7 +54,7 @@ class Fault(Generic[T]):
         self._name = ""
 
     def start(self, target: T) -> None:
-        """Does it."""
+        """Inject the fault."""
         self._name = getattr(target, "name", None) or str(target)
         self._note("start")
         self._begin(target)
@@ -64,7 +62,7 @@ class Fault(Generic[T]):
             self._note("done")
 
     def stop(self) -> None:
-        """Takes it away."""
+        """Revert the fault."""
         if self._name:
             self._end()
             if self.is_armed:
@@ -74,7 +72,7 @@ class Fault(Generic[T]):
 
     @contextlib.contextmanager
     def active(self, target: T) -> Iterator[None]:
-        """It is there inside the block, and gone behind it, whatever happened."""
+        """Inject the fault for the duration of the block."""
         self.start(target)
         try:
             yield
@@ -88,18 +86,18 @@ class Fault(Generic[T]):
         raise NotImplementedError
 
     def _end(self) -> None:
-        """Nothing to take away."""
+        """By default there is nothing to revert."""
 
 
 class Kill9(Fault[NodeProcess]):
-    """SIGKILL, now; the caller draws the moment."""
+    """Send SIGKILL immediately. The caller chooses the timing."""
 
     def _begin(self, target: NodeProcess) -> None:
         target.kill()
 
 
 class LostDisk(Fault[NodeProcess]):
-    """The process dies, and all that it had on disk is gone for good."""
+    """Kill the process and delete its data."""
 
     def _begin(self, target: NodeProcess) -> None:
         target.kill()
@@ -107,7 +105,7 @@ class LostDisk(Fault[NodeProcess]):
 
 
 class Pause(Fault[NodeProcess]):
-    """The process stands still, until it is taken away."""
+    """Suspend the process."""
 
     is_armed = True
 
@@ -120,10 +118,7 @@ class Pause(Fault[NodeProcess]):
 
 
 class SlowProcessor(Fault[NodeProcess]):
-    """The process has this share of a processor, with all that it started, until it is taken away.
-
-    ``halts_count`` says then how often it was held up.
-    """
+    """Limit a process tree to a CPU fraction. ``stop`` sets ``halts_count`` (times throttled)."""
 
     is_armed = True
     halts_count = 0
@@ -141,21 +136,21 @@ class SlowProcessor(Fault[NodeProcess]):
     def _end(self) -> None:
         figures = (self._group / "cpu.stat").read_text().split()
         self.halts_count = int(figures[figures.index("nr_throttled") + 1])
-        # Back to all others, whom nothing bounds.
+        # Move the processes back to the unlimited cgroup.
         for pid in (self._group / _MEMBERS).read_text().split():
             (self._group.parent / _MEMBERS).write_text(pid)
         self._group.rmdir()
 
 
 class Removal(Fault[NodeProcess]):
-    """Another node takes it out of their cluster, for good; its process has ended on return."""
+    """Remove the node from the cluster through a peer and wait for its process to exit."""
 
     def __init__(self, history: History, by: NodeProcess) -> None:
         super().__init__(history)
         self._by = by
 
     def _begin(self, target: NodeProcess) -> None:
-        # Only clients on its own host may ask for that.
+        # Only local clients may request this.
         url = f"http://127.0.0.1:{self._by.port}"
         command = [*self._by.run_by, sys.executable, "-m", "sprawl.cli.ctl", "cluster", "remove"]
         was_running = target.is_running()
@@ -166,9 +161,9 @@ class Removal(Fault[NodeProcess]):
                 break
             except OSError as error:
                 if "is not a member" in str(error):
-                    # The answer to an earlier try was lost.
+                    # The response to an earlier attempt was lost.
                     break
-                # Now and then nobody leads the agreement, or a replica has yet to get something.
+                # There may be no Raft leader, or a replica may still be catching up.
                 if time.monotonic() > end_s:
                     raise
         if was_running:
@@ -176,14 +171,14 @@ class Removal(Fault[NodeProcess]):
 
 
 class Reset(Fault[Space]):
-    """Every TCP connection of a space ends by a reset, at both of its ends; who listens goes on."""
+    """Reset both ends of every TCP connection in a namespace. Listeners are unaffected."""
 
     def _begin(self, target: Space) -> None:
         run(*target.command, *RESET, "state", "established")
 
 
 class LostDatagrams(Fault[Path]):
-    """Of what a ``muddled`` node gossips this share is lost, until it is taken away; the target is the file that says so."""
+    """Drop a fraction of a lossy-gossip node's datagrams. The target is its loss rate file."""
 
     is_armed = True
 
@@ -200,9 +195,10 @@ class LostDatagrams(Fault[Path]):
 
 
 class Partition(Fault[Space]):
-    """Cuts a space off from ``others``, until it is taken away.
+    """Partition a namespace from ``others``.
 
-    ``silence``: what either sends is lost; ``mute``: what it sends; ``deaf``: what it would hear; ``refusal``: each is reset.
+    ``silence`` drops both directions, ``mute`` drops outgoing packets, ``deaf`` drops incoming
+    packets and ``refusal`` resets connections.
     """
 
     is_armed = True
@@ -231,7 +227,7 @@ class Partition(Fault[Space]):
 
 
 class ClockStep(Fault[Path]):
-    """The wall clock of a program under libfaketime is off; the target is its timestamp file."""
+    """Offset a process's wall clock. The target is its libfaketime timestamp file."""
 
     def __init__(self, history: History, offset_s: int) -> None:
         super().__init__(history)
@@ -246,7 +242,7 @@ class ClockStep(Fault[Path]):
 
 
 class ClockStrobe(Fault[Path]):
-    """The same, ahead, right and behind in turns, until it is taken away."""
+    """Cycle the wall clock between ahead, correct and behind."""
 
     is_armed = True
 
@@ -273,21 +269,21 @@ class ClockStrobe(Fault[Path]):
 
 
 def set_clock(file: Path, offset_s: int) -> None:
-    """What libfaketime adds to the machine's time from now on."""
+    """Set the libfaketime clock offset."""
     put_text(file, f"{offset_s:+d}\n")
 
 
 def put_text(file: Path, text: str) -> None:
-    """A file holds this from now on; nobody ever reads half of it."""
+    """Replace a file's contents atomically."""
     new = file.with_suffix(".new")
     new.write_text(text)
     new.replace(file)
 
 
 class PowerCut(Fault[NodeProcess]):
-    """The machine's power fails under a living node: its volume first, then its process.
+    """Simulate a power failure: shut down the volume, then kill the process.
 
-    On return the volume is mounted again and holds what a disk would hold.
+    On return the volume is remounted with only the data that reached the disk.
     """
 
     def __init__(self, history: History, volume: Volume) -> None:
@@ -302,9 +298,9 @@ class PowerCut(Fault[NodeProcess]):
 
 
 class Reboot(Fault[NodeProcess]):
-    """The machine starts again under a node: its monotone clock begins elsewhere, ``ahead_s`` from now.
+    """Simulate a reboot that shifts the monotonic clock by ``ahead_s``.
 
-    The node is down on return, and its next start is one of the new boot.
+    The node is down on return and uses the new clock at its next start.
     """
 
     def __init__(self, history: History, ahead_s: int) -> None:
@@ -317,9 +313,9 @@ class Reboot(Fault[NodeProcess]):
 
 
 class _Traced(Fault[NodeProcess]):
-    """strace on a running process; its output is in ``trace``.
+    """Attach strace to a running process and write its output to ``trace``.
 
-    ``paths`` restricts it to calls on these files: LMDB writes by ``writev``, and so do sockets.
+    ``paths`` limits tracing to those files, because both LMDB and sockets use ``writev``.
     """
 
     is_armed = True
@@ -338,7 +334,7 @@ class _Traced(Fault[NodeProcess]):
         command += [f"--trace-path={path}" for path in self._paths] + ["-p", str(target.pid)]
         self._strace = strace = subprocess.Popen(command, stderr=subprocess.PIPE, text=True)
         assert strace.stderr is not None
-        # Its first line comes when it holds all threads there are, or when it ends.
+        # strace prints its first line once it has attached to all threads, or when it exits.
         line = strace.stderr.readline()
         while "Requested path" in line:
             line = strace.stderr.readline()
@@ -354,14 +350,15 @@ class _Traced(Fault[NodeProcess]):
         try:
             self._strace.communicate(timeout=_STRACE_END_S)
         except subprocess.TimeoutExpired:
-            # Where the process is killed while strace lets go of it, that waits for the first thread, and this for the others that it holds.
+            # If the process is killed during detach, strace waits for the main thread, which waits
+            # for the threads that strace still holds.
             self._strace.kill()
             self._strace.communicate()
         self._strace = None
 
 
 class _Injected(_Traced):
-    """strace that changes what ``calls`` do, as its ``inject`` option says."""
+    """Alter ``calls`` with strace's ``inject`` option."""
 
     def __init__(
         self, history: History, trace: Path, calls: str, change: str, paths: Sequence[Path]
@@ -375,9 +372,9 @@ class _Injected(_Traced):
 
 
 class SyscallKill(_Injected):
-    """SIGKILL when the ``nth`` of these calls is entered, of each kind and thread.
+    """Send SIGKILL on entry to the ``nth`` call, counted per syscall and thread.
 
-    ``watched`` are calls that are in the trace beside them.
+    ``watched`` lists additional syscalls to trace.
     """
 
     def __init__(
@@ -397,7 +394,7 @@ class SyscallKill(_Injected):
 
 
 class SyscallError(_Injected):
-    """An error from calls, as ``EIO`` from ``fdatasync``; ``when`` as strace counts them."""
+    """Fail syscalls, for example ``fdatasync`` with ``EIO``. ``when`` uses strace syntax."""
 
     def __init__(
         self,
@@ -412,22 +409,22 @@ class SyscallError(_Injected):
 
 
 class SyscallDelay(_Injected):
-    """Calls that take ``delay_ms`` longer, as ``fdatasync`` does on a disk that is busy."""
+    """Delay syscalls by ``delay_ms``, like ``fdatasync`` on a busy disk."""
 
     def __init__(self, history: History, trace: Path, calls: str, delay_ms: int) -> None:
         super().__init__(history, trace, calls, f"delay_enter={1_000 * delay_ms}", ())
 
 
 class SyscallTrace(_Traced):
-    """No fault: all writes, syncs and answers, for ``order``."""
+    """Trace writes, syncs and responses for ``order`` without injecting a fault."""
 
     CALLS: Final = (
         "openat,close,pwrite64,pwritev,pwritev2,fdatasync,fsync,sync_file_range,msync,"
         "write,writev,sendto,sendmsg"
     )
 
-    # Of one buffer. On a busy machine all producers wait for the same commit, so a write may hold a
-    # message of each; what is not shown of it would not count as written.
+    # Bytes traced per buffer. On a busy machine one write can hold a message from every producer,
+    # and truncated messages would not count as written.
     BYTES_MAX: Final = 16 << 20
 
     def _options(self) -> list[str]:
@@ -436,7 +433,7 @@ class SyscallTrace(_Traced):
 
 
 class DiskFull(Fault[Volume]):
-    """A filler takes all but ``leave_bytes`` of a volume; ``take`` takes more of what is left."""
+    """Fill a volume except for ``leave_bytes``. ``take`` fills more of it."""
 
     def __init__(self, history: History, leave_bytes: int = 0) -> None:
         super().__init__(history)
@@ -450,7 +447,7 @@ class DiskFull(Fault[Volume]):
         self.take(max(0, target.free_bytes() - self._leave_bytes))
 
     def take(self, count: int) -> None:
-        """Takes up to ``count`` bytes more, in pieces, until the filesystem has no more."""
+        """Allocate up to ``count`` more bytes, stopping when the filesystem is full."""
         assert self._filler is not None
         piece = 1 << 20
         handle = os.open(self._filler, os.O_WRONLY)
@@ -475,7 +472,7 @@ class DiskFull(Fault[Volume]):
 
 
 class SlowDisk(Fault[Volume]):
-    """A volume takes so many bytes a second, until it is taken away."""
+    """Limit a volume's write rate."""
 
     is_armed = True
 
@@ -492,7 +489,7 @@ class SlowDisk(Fault[Volume]):
 
 
 class HangingDisk(Fault[Volume]):
-    """A volume takes nothing and fails nothing, until it is taken away."""
+    """Block all writes to a volume without failing them."""
 
     def _begin(self, target: Volume) -> None:
         self._volume = target
@@ -503,7 +500,7 @@ class HangingDisk(Fault[Volume]):
 
 
 class StoreBroken(Fault[S3Proxy]):
-    """The object store answers what a rule makes of it, until it is taken away; ``what`` says how."""
+    """Apply a proxy rule to object store requests. ``what`` describes the fault."""
 
     is_armed = True
 
@@ -527,7 +524,7 @@ class StoreBroken(Fault[S3Proxy]):
 
 
 class _Damage(Fault[Path]):
-    """A change of one file; ``stop`` puts the file back as it was."""
+    """Base class for corrupting one file. ``stop`` restores it."""
 
     def __init__(self, history: History) -> None:
         super().__init__(history)
@@ -536,7 +533,7 @@ class _Damage(Fault[Path]):
 
     def _begin(self, target: Path) -> None:
         self._file = target
-        # Beside the history: the directory holds what the node put there and nothing else.
+        # Keep the backup next to the history, outside the node's directory.
         self._kept = self._history.path.with_name(f"{target.name}.kept")
         copy_sparse(target, self._kept)
         self._change(target)
@@ -551,7 +548,7 @@ class _Damage(Fault[Path]):
 
 
 class BitFlip(Fault[Path]):
-    """One bit at ``bit`` of a file, or anywhere in its written ranges; ``stop`` flips it back."""
+    """Flip the bit at ``bit``, or a random written bit. ``stop`` flips it back."""
 
     def __init__(self, history: History, draw: random.Random, bit: int | None = None) -> None:
         super().__init__(history)
@@ -584,7 +581,7 @@ class BitFlip(Fault[Path]):
 
 
 class Truncate(_Damage):
-    """Cuts a file at ``size`` bytes; below zero counts from the end."""
+    """Truncate a file to ``size`` bytes. A negative size counts from the end."""
 
     def __init__(self, history: History, size: int) -> None:
         super().__init__(history)
@@ -610,7 +607,7 @@ class ZeroTail(_Damage):
 
 
 class Swap(_Damage):
-    """Two files change places, or two pages of one file."""
+    """Swap two files, or two pages of one file."""
 
     def __init__(self, history: History, other: Path | None = None) -> None:
         super().__init__(history)
@@ -646,7 +643,7 @@ class Swap(_Damage):
 
 
 class OldCopy(_Damage):
-    """A file is again what it was when ``copy`` was made of it."""
+    """Replace a file with its earlier ``copy``."""
 
     def __init__(self, history: History, copy: Path) -> None:
         super().__init__(history)
@@ -657,7 +654,7 @@ class OldCopy(_Damage):
 
 
 def copy_sparse(source: Path, target: Path) -> None:
-    """A copy in which holes stay holes."""
+    """Copy a file, preserving holes."""
     with source.open("rb") as reading, target.open("wb") as writing:
         for start, end in written_ranges(source):
             first = start
@@ -670,7 +667,7 @@ def copy_sparse(source: Path, target: Path) -> None:
 
 
 def written_ranges(file: Path) -> list[tuple[int, int]]:
-    """Where a file holds data, as ``[first, end)``; what lies between are holes."""
+    """Return the ``[first, end)`` ranges of a file that are not holes."""
     size = file.stat().st_size
     handle = os.open(file, os.O_RDONLY | os.O_CLOEXEC)
     ranges = []

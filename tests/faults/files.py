@@ -1,8 +1,8 @@
-"""What the files of a dead node hold, read without anything of the node.
+"""Independent, read-only parser for a stopped node's ``log`` folder.
 
-In: the folder ``log`` of its directory. Out: offsets by (topic id, partition), and which bytes of its files mean anything. Invariants: nothing is
-changed; offsets are those of envelopes that are whole and have the checksum that the format says (docs/design/disk.md, log-format.md); what a crash cut
-off is none. Bytes of LMDB's pages are told by its format 0.9: those that its newest meta page leads to, without the room that is left in them.
+Reports the offsets per (topic id, partition) and the live bytes of each file. Only complete entries
+with a valid checksum count (docs/design/formats.md). For LMDB format 0.9, live bytes are the used
+parts of the pages reachable from the newest meta page.
 """
 
 import struct
@@ -43,18 +43,18 @@ _JOURNAL_HEAD_BYTES: Final = 36
 
 
 def held_offsets(log: Path) -> dict[tuple[int, int], Ranges]:
-    """The offsets of each partition that the files hold whole."""
+    """Return the offsets of complete entries, by partition."""
     held: dict[tuple[int, int], Ranges] = defaultdict(list)
     rest, end_lsn = b"", -1
     for lsn, first, data in _pieces(log):
-        # Where something is missing before it, it begins inside of an envelope, or with one.
+        # After a gap, a fragment may start in the middle of an entry.
         rest = _take(rest + data if lsn == end_lsn else data[first:], held)
         end_lsn = lsn + len(data)
     return held
 
 
 def _take(data: bytes, held: dict[tuple[int, int], Ranges]) -> bytes:
-    """Notes the envelopes that are whole, and gives what is left behind them."""
+    """Record the complete entries and return the remaining bytes."""
     at = 0
     while len(data) >= at + envelope.LENGTH:
         length = int.from_bytes(data[at : at + 4], "little")
@@ -72,7 +72,7 @@ def _take(data: bytes, held: dict[tuple[int, int], Ranges]) -> bytes:
 
 
 def _pieces(log: Path) -> Iterator[tuple[int, int, bytes]]:
-    """Position, where in them the first envelope begins, and log bytes: of the store, then of the journal."""
+    """Yield (position, first entry offset, bytes) from the store and then the journal."""
     end_lsn = 0
     with (
         lmdb.open(str(log), readonly=True, lock=False, create=False, max_dbs=1) as store,
@@ -82,7 +82,7 @@ def _pieces(log: Path) -> Iterator[tuple[int, int, bytes]]:
             kind, length, lsn = _PIECE.unpack_from(value)
             end_lsn = lsn + length
             if kind & 0xFF == _LOG_BYTES:
-                # Behind its end, where none begins in it.
+                # Points past the end if no entry starts in this fragment.
                 yield lsn, kind >> 8, value[_PIECE.size : _PIECE.size + length]
             elif kind & 0xFF == _THIN:
                 yield from ((begin, 0, run) for begin, run in disk.thin_runs(value))
@@ -92,7 +92,7 @@ def _pieces(log: Path) -> Iterator[tuple[int, int, bytes]]:
 
 
 def _journal(content: bytes) -> Iterator[tuple[int, bytes]]:
-    """Position and log bytes of the records of the last start, up to the first that does not hold."""
+    """Yield (position, bytes) for the latest run's journal records, up to the first invalid one."""
     salt, at = content[16:24], _PAGE_BYTES
     while at + _RECORD.size <= len(content) and content[at + 8 : at + 16] == salt:
         digest, _, lsn, length, _ = _RECORD.unpack_from(content, at)
@@ -104,9 +104,9 @@ def _journal(content: bytes) -> Iterator[tuple[int, bytes]]:
 
 
 def live_ranges(file: Path) -> Ranges:
-    """The bytes of a file of a node that ended in order that mean anything, as ``[first, end)``.
+    """Return the live ``[first, end)`` byte ranges of a file after a clean shutdown.
 
-    After such an end the journal holds nothing that the store has not; of other files all counts.
+    The journal is redundant at that point. Files other than it and the store are entirely live.
     """
     if file.name == "journal":
         return [(0, _JOURNAL_HEAD_BYTES)]
@@ -129,7 +129,7 @@ def _live_pages(content: bytes) -> Iterator[tuple[int, int]]:
 
 
 def _live_page(content: bytes, at: int, more: list[int]) -> Iterator[tuple[int, int]]:
-    """The bytes in use of a page of a tree, and of values that it has elsewhere; adds pages below it to ``more``."""
+    """Return the used bytes of a tree page and its overflow values. Add child pages to ``more``."""
     flags, head_end, _ = _PAGE.unpack_from(content, at)
     yield at + _FLAGS_AT, at + head_end
     for place in range(at + _PAGE_HEAD_BYTES, at + head_end, 2):
@@ -144,7 +144,7 @@ def _live_page(content: bytes, at: int, more: list[int]) -> Iterator[tuple[int, 
         if kind & _ON_OTHER_PAGES:
             yield node, value + 8
             first = int.from_bytes(content[value : value + 8], "little") * _PAGE_BYTES
-            # Nobody looks at the number and the flags of such a page.
+            # The page number and flags of such a page are never read.
             yield first + _PAGES_COUNT_AT, first + _PAGE_HEAD_BYTES + size
         else:
             yield node, value + size

@@ -1,8 +1,7 @@
-"""Makes histories that keep every guarantee, of any size, from a seed.
+"""Generate valid histories of any size from a seed.
 
-In: a seed and counts. Out: events in the order in which clients would have written them: several
-producers that publish at once, refusals and unknown outcomes (some stored, some not), two readers
-a partition, a group that commits, messages that expire, a crash, the final read.
+They include concurrent producers, rejections, unknown outcomes (stored or not), two readers per
+partition, group commits, expiring messages, a crash and the final read.
 """
 
 import random
@@ -21,7 +20,7 @@ GROUP: Final = "group"
 
 @dataclass(slots=True)
 class _Log:
-    """One partition as the node has it."""
+    """The node's state for one partition."""
 
     topic: str
     partition: int
@@ -65,7 +64,7 @@ def good_history(
             now += SECOND
             events.append({"t": now, "fault": "Kill9", "target": "node", "phase": "stop"})
             for log in logs:
-                # A node goes on above what it may have promised.
+                # After a crash the node skips any offsets that it may have acknowledged.
                 log.end += draw.randint(0, 5)
     for log in logs:
         for reader in _READERS:
@@ -119,7 +118,7 @@ def _publish(
 def _poll(log: _Log, reader: str, now: int, count: int) -> list[Event]:
     begin = log.positions.get(reader, 0)
     seen = [[*entry, 1] for entry in log.entries[begin : begin + count]]
-    # The log keeps entries in the order of their offsets, so a place in it is a position.
+    # Entries are sorted by offset, so a list index serves as the read position.
     log.positions[reader] = begin + len(seen)
     poll: Event = {
         "t_inv": now,

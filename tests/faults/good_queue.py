@@ -1,7 +1,6 @@
-"""Makes histories of a subscription that keep every guarantee, from a seed.
+"""Generate valid subscription histories from a seed.
 
-In: a seed and counts. Out: events in the order in which clients would have written them: messages with keys, consumers that share them, leases that run
-out, deaths of the node with acks under way, the end.
+They include keyed messages, competing consumers, expired leases and crashes with acks in flight.
 """
 
 import random
@@ -16,7 +15,7 @@ _QUEUE: Final = {**_PLACE, "subscription": "work"}
 
 
 def good_queue(seed: int, messages: int = 200, keys: int = 10, consumers: int = 4) -> list[Event]:
-    """A history of so many messages, all of them done at its end."""
+    """Generate a history in which every message is eventually acknowledged."""
     draw = random.Random(seed)
     now = 1_000 * LEASE_S * 1_000 * _STEP_NS
     events = [_publish(draw, offset, keys, now + offset) for offset in range(messages)]
@@ -48,7 +47,7 @@ def good_queue(seed: int, messages: int = 200, keys: int = 10, consumers: int = 
             results = [[offset, result] for offset, *_ in give["seen"]]
             told = {"t_inv": now, "t_ret": now + _STEP_NS, "proc": give["proc"]}
             events.append({**_QUEUE, **told, "op": "ack", "results": results})
-            # An ack without an answer may have had its effect, all of it or nothing.
+            # An ack with no response was applied either completely or not at all.
             if fate == "ack" or (fate == "death" and draw.random() < 0.5):
                 left = [offset for offset in left if [offset, result] not in results]
         now += 2 * _STEP_NS

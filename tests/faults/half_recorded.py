@@ -1,4 +1,4 @@
-"""A node that is killed by itself between the manifest records of a move and their states."""
+"""A node that kills itself after appending an upload's manifest records, before applying them."""
 
 import os
 import signal

@@ -1,25 +1,29 @@
-"""What clients saw of a node, one JSON line per event, written before the client's next step.
+"""Record client observations as JSON lines for ``checker``.
 
-In: events as they end. Out: a file that ``checker`` reads. Invariants: times are nanoseconds of one
-machine's monotonic clock; a line is in the file when ``write`` returns, whole or not at all, also
-when several processes write to one file; an outcome is ``ok`` only for an answer that says so,
-``fail`` only for one that says that nothing was stored, ``unknown`` for everything else.
+Clients write each event before their next step. Times are monotonic nanoseconds on one machine.
+Each line is written atomically before ``write`` returns, even with several writing processes. An
+outcome is ``ok`` for a success response, ``fail`` if the response guarantees that nothing was
+stored, and ``unknown`` otherwise.
 
-Events, absent members are unknown or do not apply:
+Operation fields, omitted if unknown or not applicable: t_inv, t_ret, proc, op, topic, partition,
+slot, producer, seq, msg_id, hash, level, reached, outcome, offset, epoch, node, status, ttl_s, key,
+seen, gaps, group, generation, assignment, final, tries, duplicate, up_to_date, ranges, runs,
+subscription, lease_s, results.
 
-    {t_inv, t_ret, proc, op, topic, partition, slot, producer, seq, msg_id, hash, level, reached,
-     outcome, offset, epoch, node, status, ttl_s, key, seen, gaps, group, generation, assignment, final,
-     tries, duplicate, up_to_date, ranges, runs, subscription, lease_s, results}
-    {t, fault, target, phase}
+``op`` is pub, poll, commit, committed, seek, sub, admin, audit or epochs; give, ack or settled for
+subscriptions; and object or table for admin clients (see ``Administered`` and ``Table``).
 
-``op`` is pub, poll, commit, committed, seek, sub, admin, audit (``ranges`` holds what the files held of
-a partition at ``t_inv``, at ``level``), epochs (``runs`` is ``[[first, end, epoch], …]``: under which epoch of its ``slot`` each offset was stored), or of a subscription give, ack, settled (all below ``offset``).
-Of administrators it is object or table, with the members of ``Administered`` and ``Table``.
-``results`` is ``[[offset, "ok" | "stale" | "unknown"], …]``, what became of each ack. ``seen`` is ``[[offset, msg_id, hash, attempt], …]``,
-``gaps`` is ``[[first, end, reason], …]``, ``assignment`` counts the times a reader began anew,
-``final`` marks the last read of all, ``up_to_date`` that it came to the end of the partition.
-``tries`` counts how often a publish was sent, ``duplicate`` says that its receipt was that of an earlier try.
-``phase`` is start, done (it has happened: a process that it ended is dead) or stop.
+``ranges`` lists the offsets that an audit found at ``t_inv`` and ``level``. ``runs`` lists
+``[first, end, epoch]``, the epochs of ``slot`` under which offsets were stored. ``results`` lists
+``[offset, "ok" | "stale" | "unknown"]`` per ack. ``seen`` lists ``[offset, msg_id, hash,
+attempt]``, and ``gaps`` lists ``[first, end, reason]``.
+
+``assignment`` counts reader restarts. ``final`` marks the final read, and ``up_to_date`` a read
+that reached the end of the partition. ``tries`` counts publish attempts, and ``duplicate`` marks a
+receipt for an earlier attempt.
+
+Fault fields: t, fault, target, phase. ``phase`` is start, done (the fault has taken effect and any
+killed process has exited) or stop.
 """
 
 import os
@@ -39,9 +43,9 @@ Level = Literal["memory", "disk", "quorum", "quorum-disk", "cloud"]
 Seen = tuple[int, str, str, int]
 """Offset, message id, hash and attempt of a message that was read."""
 Content = tuple[int, int]
-"""Of a topic ``ttl_s`` and ``dedup_window_s``, of a group its metadata and its generation."""
+"""A topic's ``ttl_s`` and ``dedup_window_s``, or a group's metadata and generation."""
 
-# Statuses after which certainly nothing is stored; 409 says so of its own call only.
+# Statuses that guarantee nothing was stored. A 409 covers only its own request.
 REFUSED: Final = frozenset(
     {400, 401, 403, 404, 405, 408, 409, 410, 411, 412, 413, 415, 416, 422, 429, 431, 501, 503, 507}
 )
@@ -53,12 +57,12 @@ def now() -> int:
 
 
 def content_hash(value: bytes) -> str:
-    """What stands for a value in a history: XXH3-64 in hexadecimal."""
+    """Return the hexadecimal XXH3-64 hash that represents a value in a history."""
     return xxhash.xxh3_64_hexdigest(value)
 
 
 def outcome_of(status: int | None) -> str:
-    """What a client may conclude of a publish; None is a connection without an answer."""
+    """Map a publish status to an outcome. None means no response."""
     if status in (200, 201):
         return "ok"
     return "fail" if status in REFUSED else "unknown"
@@ -72,20 +76,20 @@ class History:
         self._handle = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o644)
 
     def write(self, event: Event) -> None:
-        """Appends one event; the kernel has it on return."""
+        """Append one event without buffering."""
         self.write_all([event])
 
     def write_all(self, events: Iterable[Event]) -> None:
-        """Appends events that one answer told; the kernel has them on return."""
+        """Append the events of one response without buffering."""
         lines = b"".join(orjson.dumps(e, option=orjson.OPT_APPEND_NEWLINE) for e in events)
         assert os.write(self._handle, lines) == len(lines), "the history's disk is full"
 
     def fault(self, fault: str, target: str, phase: str) -> None:
-        """Appends that a fault began (``start``), has happened (``done``) or ended (``stop``)."""
+        """Record that a fault started (``start``), took effect (``done``) or ended (``stop``)."""
         self.write({"t": now(), "fault": fault, "target": target, "phase": phase})
 
     def close(self) -> None:
-        """Closes the file; twice does nothing."""
+        """Close the file. Idempotent."""
         if self._handle >= 0:
             os.close(self._handle)
             self._handle = -1
@@ -103,7 +107,7 @@ class History:
 
 
 class Publish(msgspec.Struct, gc=False):
-    """One attempt to publish; -1 and the empty text are unknown."""
+    """One publish attempt. -1 and the empty string mean unknown."""
 
     msg_id: str
     t_inv: int
@@ -144,14 +148,14 @@ class Poll(msgspec.Struct, gc=False):
 
 
 class Give(Poll, kw_only=True):
-    """Messages that a consumer of a subscription was given, each for ``lease_s``."""
+    """Messages delivered to a consumer, each leased for ``lease_s``."""
 
     subscription: str
     lease_s: float
 
 
 class Ack(msgspec.Struct):
-    """What a consumer said is done; ``stale`` had no effect, ``unknown`` had no answer."""
+    """A consumer's acks. ``stale`` had no effect; ``unknown`` got no response."""
 
     t_inv: int
     t_ret: int
@@ -162,7 +166,7 @@ class Ack(msgspec.Struct):
 
 
 class Settled(msgspec.Struct):
-    """How far a subscription has come: everything below ``offset`` is settled."""
+    """Subscription progress: everything below ``offset`` is settled."""
 
     t_inv: int
     topic: str
@@ -172,7 +176,7 @@ class Settled(msgspec.Struct):
 
 
 class Move(msgspec.Struct):
-    """A commit, or a reset (``seek``), of a group's place; or what a node says is ``committed``."""
+    """A group's offset commit, reset (``seek``) or lookup (``committed``)."""
 
     op: Literal["commit", "committed", "seek"]
     t_inv: int
@@ -185,7 +189,7 @@ class Move(msgspec.Struct):
 
 
 class Audit(msgspec.Struct):
-    """What the files held."""
+    """The offsets found in the files."""
 
     t_inv: int
     topic: str
@@ -195,7 +199,7 @@ class Audit(msgspec.Struct):
 
 
 class Epochs(msgspec.Struct):
-    """Under which epoch the offsets of a partition were stored: ``(first, end, epoch)``, ascending."""
+    """The epochs under which offsets were stored, as ascending ``(first, end, epoch)``."""
 
     topic: str
     partition: int
@@ -204,7 +208,7 @@ class Epochs(msgspec.Struct):
 
 
 class Administered(msgspec.Struct):
-    """One request about a topic or a group: a put makes that ``member`` of its content ``value``; the answer has ``shown`` the content."""
+    """A topic or group request. A put sets ``member`` to ``value``; ``shown`` is the response."""
 
     t_inv: int
     t_ret: int
@@ -225,7 +229,7 @@ class Administered(msgspec.Struct):
 
 
 class Table(msgspec.Struct):
-    """The slot table of this ``epoch`` as a node showed it: of some slots ``(slot, epoch, leader)``."""
+    """A node's slot table at ``epoch``, as ``(slot, epoch, leader)`` for selected slots."""
 
     epoch: int
     slots: list[tuple[int, int, str | None]]
@@ -233,7 +237,7 @@ class Table(msgspec.Struct):
 
 
 class Happened(msgspec.Struct):
-    """A line of a fault."""
+    """A fault event."""
 
     t: int
     fault: str
@@ -242,7 +246,7 @@ class Happened(msgspec.Struct):
 
 
 class Other(msgspec.Struct):
-    """An operation that is not judged."""
+    """An operation that the checker ignores."""
 
     op: str
 
@@ -264,13 +268,14 @@ _KINDS: Final[dict[str, type[Record]]] = {
     "object": Administered,
     "table": Table,
 }
-# The many lines are decoded at once: a quote inside a string is escaped, so these can only be the member itself.
+# Fast path for the most common lines. Quotes inside strings are escaped, so these patterns match
+# only the field itself.
 _PUBLISH_MARK: Final = b'"op":"pub"'
 _POLL_MARK: Final = b'"op":"poll"'
 
 
 def record_of(event: Event) -> Record:
-    """An event with types; ValueError for one that is none."""
+    """Convert an event to a typed record. Raise ValueError if it is invalid."""
     if "fault" in event:
         return msgspec.convert(event, Happened)
     if "op" not in event:
@@ -279,7 +284,7 @@ def record_of(event: Event) -> Record:
 
 
 def read_records(path: Path) -> Iterator[Record]:
-    """The events of a file with types; ValueError with the line's number for one that is no event."""
+    """Read typed records. Raise ValueError with the line number for an invalid event."""
     publish = msgspec.json.Decoder(Publish).decode
     poll = msgspec.json.Decoder(Poll).decode
     with path.open("rb") as lines:
@@ -303,7 +308,7 @@ def _event_of(line: bytes) -> Event:
 
 
 def read_events(path: Path) -> Iterator[Event]:
-    """The events of a file; ValueError with the line's number for one that is no event."""
+    """Read raw events. Raise ValueError with the line number for an invalid event."""
     with path.open("rb") as lines:
         for number, line in enumerate(lines, 1):
             try:
@@ -313,6 +318,6 @@ def read_events(path: Path) -> Iterator[Event]:
 
 
 def write_events(path: Path, events: Iterable[Event]) -> None:
-    """Makes a file of events that are already there."""
+    """Write existing events to a new file."""
     with path.open("wb") as lines:
         lines.writelines(orjson.dumps(e, option=orjson.OPT_APPEND_NEWLINE) for e in events)

@@ -1,9 +1,11 @@
-"""Whether operations on one object may have happened one after another, each at a moment between its call and its answer.
+"""Linearizability checker for operations on one object.
 
-In: operations with their times, and a model of the object. Out: nothing, or the operations of which none can be next. Invariants: one
-that had no answer may happen at any time after its call, or never; no set of operations is tried twice with the same state. Time is
-exponential in how many are open at once, so a caller keeps these few.
-Source: Wing and Gong, Testing and verifying concurrent objects (1993); Lowe, Testing for linearizability (2017).
+An operation with no response may take effect at any time after its call, or never. Each (operation
+set, state) pair is visited once. Time is exponential in the number of concurrent operations, so
+callers must keep that small.
+
+Source: Wing and Gong, Testing and verifying concurrent objects (1993); Lowe, Testing for
+linearizability (2017).
 """
 
 from collections.abc import Callable, Hashable, Iterable, Sequence
@@ -11,7 +13,7 @@ from typing import Protocol, TypeVar
 
 
 class Operation(Protocol):
-    """Called at ``t_inv`` and, if it ``is_answered``, over at ``t_ret``."""
+    """An operation invoked at ``t_inv`` and, if ``is_answered``, completed at ``t_ret``."""
 
     t_inv: int
     t_ret: int
@@ -27,11 +29,11 @@ State = TypeVar("State", bound=Hashable)
 def unexplained(
     operations: Sequence[Op], first: State, step: Callable[[State, Op], Iterable[State]]
 ) -> list[Op]:
-    """Nothing when they are linearizable; else the answered ones that were due where the longest order ends.
+    """Return the completed operations that block the longest linearization, if any.
 
-    ``step`` gives the state after an operation, and none where the object would have answered otherwise.
+    ``step`` returns the state after an operation, or nothing if the response contradicts the model.
     """
-    # The last one that is put on the stack is tried first: those without an answer are needed least.
+    # The stack is LIFO. Try operations with no response last, as they are least often needed.
     ordered = sorted(operations, key=lambda op: (op.is_answered, -op.t_inv))
     start = (frozenset(range(len(ordered))), first)
     stack, tried = [start], {start}

@@ -1,14 +1,14 @@
-"""The smallest node that keeps its word at ``disk``, and every way in which it might not.
+"""A minimal node with ``disk`` durability and optional bugs, used to validate the fault tests.
 
-In: the flags that ``NodeProcess`` gives, ``PLANTED_BUG`` in the environment. Out: publish and read
-over HTTP, a file ``log``. Invariants, when nothing is planted: an answer leaves after the bytes and
-the mark are synced; what is not durable is not visible; damage inside what the mark covers is named
-by a gap; nothing is ever started over. It is what the fault tests are tried on: they must pass it
-as it is and fail it with each bug of ``planted.MODEL_BUGS``.
+The tests must pass on this node and fail for each ``PLANTED_BUG`` in ``planted.MODEL_BUGS``. It
+takes the flags of ``NodeProcess`` and serves publish and read over HTTP.
 
-    log:     mark (synced by its own descriptor): length u64 | boot u64 | CRC-32 u32, in 4,096 bytes
-             then lines, each: CRC-32 in hexadecimal, blank, JSON
-    node.json: {"boot", "clean", "length"}; ``length`` is that of a clean end
+Without a bug, it responds only after syncing the data and the commit marker, exposes only durable
+data, reports corruption of committed data as a gap, and never discards its log.
+
+``log`` starts with a 4,096-byte marker (length u64, boot u64, CRC-32 u32), synced through its own
+descriptor. Each following line is a hexadecimal CRC-32, a space and JSON. ``node.json`` holds
+``boot``, ``clean`` and the ``length`` at a clean shutdown.
 """
 
 import asyncio
@@ -39,12 +39,12 @@ Line = dict[str, Any]
 
 
 class Refused(Exception):
-    """The directory cannot be used; the text says why."""
+    """The directory is unusable."""
 
 
 @dataclass(slots=True)
 class Partition:
-    """Records by offset, how many of them are visible, and what is known to be gone."""
+    """Records by offset, the visible count and known gaps."""
 
     records: list[Line] = field(default_factory=list)
     end: int = 0
@@ -54,7 +54,7 @@ class Partition:
 
 @dataclass(slots=True)
 class Waiting:
-    """A line that waits for its commit, and who waits for it."""
+    """An uncommitted line and its waiter."""
 
     data: bytes
     done: asyncio.Future[int]
@@ -62,7 +62,7 @@ class Waiting:
 
 
 class Store:
-    """The file."""
+    """The log file."""
 
     def __init__(self, directory: Path) -> None:
         self._identity = directory / "node.json"
@@ -80,7 +80,7 @@ class Store:
         self._mark = os.open(self._path, flags | os.O_DSYNC)
         self.length = _LINES_AT if is_new else self._marked()[0]
         self.boot = known["boot"] + 1
-        # The mark goes first: a log that is one start ahead is known, one that is behind is old.
+        # Write the marker first: a log one start ahead is valid, but one that is behind is stale.
         os.ftruncate(self.handle, self.length)
         self.put_mark()
         self.put_identity(is_clean=False)
@@ -131,7 +131,7 @@ class Store:
         os.close(folder)
 
     def append(self, data: bytes) -> None:
-        """Durable on return; OSError when it is not, and then the length is the old one."""
+        """Append durably. On OSError the committed length is unchanged."""
         done = 0
         while done < len(data):
             done += os.pwrite(self.handle, data[done:], self.length + done)
@@ -145,7 +145,7 @@ class Store:
         self.put_mark()
 
     def lines(self) -> list[Line | None]:
-        """What the mark covers; None for a damaged line."""
+        """Return the committed lines, with None for a corrupt line."""
         data = os.pread(self.handle, self.length, _LINES_AT)[: self.length - _LINES_AT]
         found: list[Line | None] = []
         *rows, rest = data.split(b"\n")
@@ -189,13 +189,13 @@ class Node:
         is_damaged = None in lines
         sound = [line for line in lines if line is not None and "o" in line]
         if is_damaged:
-            # Damage may have moved whole pages.
+            # Corruption may have swapped whole pages.
             sound.sort(key=lambda line: line["o"])
         for line in sound:
             self._take(line, is_damaged=is_damaged)
         for part in chain.from_iterable(self._topics.values()):
             if is_damaged and BUG != "damage-unnamed":
-                # How much of its end is gone nobody knows: offsets go on far above it.
+                # The size of the lost tail is unknown, so skip far ahead.
                 part.gaps.append((part.end, part.end + _LOST_TAIL))
                 part.end += _LOST_TAIL
             if BUG == "offset-again-after-restart" and part.end:
@@ -208,7 +208,7 @@ class Node:
         partitions.extend(Partition() for _ in range(count - len(partitions)))
 
     def _take(self, line: Line, *, is_damaged: bool) -> None:
-        # A damaged line may have been the one that made this topic.
+        # A corrupt line may have been the one that created this topic.
         self._make(line["t"], line["p"] + 1)
         part = self._topics[line["t"]][line["p"]]
         if line["o"] > part.end and is_damaged and BUG != "damage-unnamed":
@@ -225,7 +225,7 @@ class Node:
         return status
 
     async def publish(self, name: str, number: int, msg_id: str, body: bytes) -> tuple[int, int]:
-        """Status and offset."""
+        """Publish a message and return the status and offset."""
         self._publishes += 1
         part = self._topics[name][number]
         if BUG == "refused-but-stored" and self._publishes % 50 == 0:
@@ -257,7 +257,7 @@ class Node:
         return await waiting.done
 
     async def run(self) -> None:
-        """Commits what waits, for ever; OSError when the disk has failed."""
+        """Commit pending lines forever. Raise OSError on disk failure."""
         loop = asyncio.get_running_loop()
         while True:
             await self._bell.wait()
@@ -294,7 +294,7 @@ class Node:
     async def read(
         self, name: str, number: int, first: int, limit: int, wait_s: float
     ) -> Line | None:
-        """The answer's members; None for an unknown topic."""
+        """Return the response fields, or None for an unknown topic."""
         if name not in self._topics:
             return None
         part = self._topics[name][number]
@@ -348,7 +348,7 @@ async def _serve(node: Node, reader: asyncio.StreamReader, writer: asyncio.Strea
             writer.write(content)
             await writer.drain()
     except (asyncio.IncompleteReadError, ConnectionError):
-        # The client has gone.
+        # The client disconnected.
         writer.close()
 
 
@@ -391,7 +391,7 @@ async def _run(port: int, directory: Path) -> int:
     if commits.done():
         sys.stderr.write(f"the disk has failed: {commits.exception()}\n")
         sys.stderr.flush()
-        # At once: who waits for an answer gets none.
+        # Exit immediately, without responding to pending requests.
         os._exit(1)
     store.put_identity(is_clean=True)
     return 0

@@ -1,6 +1,7 @@
-"""A node whose gossip goes by a bad network: datagrams take 100 to 300 ms, so they overtake each other, come twice, or never.
+"""A node whose gossip datagrams are delayed by 100 to 300 ms, reordered, duplicated or dropped.
 
-``GOSSIP_LOSS`` names a file with the share that is lost, which may change at any time; ``GOSSIP_SEED`` is what all is drawn from.
+``GOSSIP_LOSS`` names a file with the loss rate, which can change at runtime. ``GOSSIP_SEED`` is the
+random seed.
 """
 
 import asyncio

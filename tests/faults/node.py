@@ -1,9 +1,8 @@
-"""A node that is killed and started again: its own process, fixed ports, a directory that stays.
+"""A restartable node process with fixed ports and a persistent directory.
 
-In: a directory, settings for its environment. Out: a ``NodeProcess``. Invariants: ``start`` returns when the
-node is ready or raises with what it wrote; ``close`` leaves no process; only the process that was
-started here is ever signalled. ``program`` is the product, or one of the files here that stand for
-it; with ``planted`` the node has one of the defects of ``planted.py``.
+``start`` waits for readiness or raises with the node's output. ``close`` leaves no process behind,
+and only the process started here is ever signalled. ``program`` selects the product or a test
+variant, and ``planted`` injects a bug from ``planted.py``.
 """
 
 import os
@@ -28,11 +27,11 @@ _TABLES: Final = f"*/{TABLE_NAME}"
 _ROOT: Final = Path(__file__).resolve().parents[2]
 _PROGRAMS: Final = {
     "sprawl": ["-c", "from sprawl.cli.node import main; raise SystemExit(main())"],
-    # Slots change their leaders all the time.
+    # Transfers slot leadership continuously.
     "restless": ["-m", "tests.cluster.apart"],
-    # Each of three nodes leads a third of them.
+    # Each of three nodes leads a third of the slots.
     "spread": ["-c", "from tests.cluster.apart import spread; raise SystemExit(spread())"],
-    # The same, and without contact to the bucket it gives them away after seconds, not after a minute.
+    # As above, but steps down seconds after losing the bucket instead of a minute.
     "spread and yielding": [
         "-c",
         (
@@ -40,7 +39,7 @@ _PROGRAMS: Final = {
             "from tests.cluster.apart import spread; raise SystemExit(spread())"
         ),
     ],
-    # Who is away for two seconds, not for a minute, gives its places to others.
+    # Reassigns an offline node's replicas after two seconds instead of a minute.
     "impatient": [
         "-c",
         (
@@ -49,7 +48,8 @@ _PROGRAMS: Final = {
             "from sprawl.cli.node import main; raise SystemExit(main())"
         ),
     ],
-    # It sheds only once an upgrade is finished, gets back only what it moves to the cloud, and drops at once what is there.
+    # Prunes only after an upgrade is finished, backfills only for uploads, and drops uploaded data
+    # immediately.
     "reluctant": [
         "-c",
         (
@@ -60,8 +60,8 @@ _PROGRAMS: Final = {
             "from sprawl.cli.node import main; raise SystemExit(main())"
         ),
     ],
-    # The janitor comes every second, not every hour, and not minutes after another node led.
-    # Released segments have no grace period.
+    # Runs the janitor every second, even after a leader change. Released segments have no grace
+    # period.
     "brisk": [
         "-c",
         (
@@ -70,7 +70,7 @@ _PROGRAMS: Final = {
             "from sprawl.cli.node import main; raise SystemExit(main())"
         ),
     ],
-    # Both: slots change their leaders, and the janitor comes every second.
+    # Transfers leadership continuously and runs the janitor every second.
     "roaming": [
         "-c",
         (
@@ -79,7 +79,7 @@ _PROGRAMS: Final = {
             "import runpy; runpy.run_module('tests.cluster.apart', run_name='__main__')"
         ),
     ],
-    # Looks for damage as soon as it has started, not after a minute.
+    # Scrubs at startup instead of after a minute.
     "wary": [
         "-c",
         (
@@ -87,8 +87,8 @@ _PROGRAMS: Final = {
             "from sprawl.cli.node import main; raise SystemExit(main())"
         ),
     ],
-    # Gives a call to the object store up after seconds, so that a fault that stays is soon told; a
-    # worker that is starved, not stuck, lives on.
+    # Uses short object store timeouts, so that persistent faults are reported quickly. A long
+    # worker timeout tolerates CPU starvation.
     "hasty": [
         "-c",
         (
@@ -99,7 +99,7 @@ _PROGRAMS: Final = {
             "from sprawl.cli.node import main; raise SystemExit(main())"
         ),
     ],
-    # Lets the object store refuse a start early, however busy the machine is.
+    # Waits long enough for an object store error to fail startup, even on a busy machine.
     "asking": [
         "-c",
         (
@@ -108,7 +108,7 @@ _PROGRAMS: Final = {
             "from sprawl.cli.node import main; raise SystemExit(main())"
         ),
     ],
-    # Begins to serve without a word of the object store, and waits an hour for it.
+    # Starts serving before the object store responds, and waits an hour for it.
     "patient": [
         "-c",
         (
@@ -117,7 +117,7 @@ _PROGRAMS: Final = {
             "from sprawl.cli.node import main; raise SystemExit(main())"
         ),
     ],
-    # Its machine's wall clock is a day ahead.
+    # The wall clock is a day ahead.
     "ahead": [
         "-c",
         (
@@ -126,7 +126,7 @@ _PROGRAMS: Final = {
             "from sprawl.cli.node import main; raise SystemExit(main())"
         ),
     ],
-    # The same, and it leads all the same.
+    # As above, but does not step down because of the skew.
     "ahead and sure": [
         "-c",
         (
@@ -136,7 +136,7 @@ _PROGRAMS: Final = {
             "from sprawl.cli.node import main; raise SystemExit(main())"
         ),
     ],
-    # What it says by gossip is lost, once it knows two others.
+    # Drops outgoing gossip once it knows two peers.
     "muted": [
         "-c",
         (
@@ -145,7 +145,7 @@ _PROGRAMS: Final = {
             "from sprawl.cli.node import main; raise SystemExit(main())"
         ),
     ],
-    # The first time that it shall give up what it leads it does not, as while a move is under way.
+    # Ignores the first request to step down, as if a transfer were in progress.
     "hesitant": [
         "-c",
         (
@@ -154,11 +154,11 @@ _PROGRAMS: Final = {
             "from sprawl.cli.node import main; raise SystemExit(main())"
         ),
     ],
-    # Learns one by one what was agreed on before it came.
+    # Applies one Raft entry per tick.
     "plodding": ["-m", "tests.cluster.plodding"],
-    # Is killed on its way back from an old disk.
+    # Crashes while resyncing from a stale disk.
     "stumbling": ["-m", "tests.cluster.stumbling"],
-    # Says after a moment, not after half a minute, that it has found nobody.
+    # Warns about missing peers after one second instead of thirty.
     "lonely": [
         "-c",
         (
@@ -166,7 +166,7 @@ _PROGRAMS: Final = {
             "from sprawl.cli.node import main; raise SystemExit(main())"
         ),
     ],
-    # Speaks to other nodes in a version that this one does not know.
+    # Uses an unsupported peer protocol version.
     "later": [
         "-c",
         (
@@ -175,15 +175,15 @@ _PROGRAMS: Final = {
             "from sprawl.cli.node import main; raise SystemExit(main())"
         ),
     ],
-    # The version before, and the next one.
+    # Emulate the previous and next versions.
     "former": ["-c", "from tests.faults.versions import former; raise SystemExit(former())"],
     "following": [
         "-c",
         "from tests.faults.versions import following; raise SystemExit(following())",
     ],
-    # Its gossip is late, lost, sent twice and out of order.
+    # Delays, drops, duplicates and reorders gossip.
     "muddled": ["-m", "tests.faults.muddled_node"],
-    # Dies when the manifest records of a move are durable and nothing that follows from them is.
+    # Crashes after an upload's manifest records are durable, before applying them.
     "half-recorded": ["-m", "tests.faults.half_recorded"],
     # Write and open the frozen data in tests/compat.
     "release": [str(_ROOT / "tests/compat/release_node.py")],
@@ -191,12 +191,12 @@ _PROGRAMS: Final = {
     "planted": ["-m", "tests.faults.planted_node"],
     "model": ["-m", "tests.faults.model_node"],
 }
-# What these change may have been imported before.
+# These programs' patches still work when the modules are already imported.
 _FORKED: Final = {"sprawl", "impatient", "brisk", "wary"}
 
 
 class StartFailed(Exception):
-    """The node ended before it was ready; ``status`` is its exit status, ``text`` what it wrote."""
+    """The node exited before it was ready, with exit code ``status`` and output ``text``."""
 
     def __init__(self, status: int | None, text: str) -> None:
         super().__init__(f"exit status {status}: {text[-2_000:]}")
@@ -205,7 +205,7 @@ class StartFailed(Exception):
 
 
 class NodeProcess:
-    """One node over its lives; use it as a context manager."""
+    """One node across restarts. Use it as a context manager."""
 
     def __init__(
         self,
@@ -220,30 +220,30 @@ class NodeProcess:
         self.directory: Final = directory
         self.log: Final = log
         self.port: Final = free_port()
-        # Of the next start.
+        # Applies to the next start.
         self.settings: Final = dict(settings or {})
-        # In histories.
+        # Identifies the node in histories.
         self.name: Final = self.settings.get("SPRAWL_NODE_ID", "node")
         self.address: Final = address
-        # Of the next start, too: where others connect to, the program, and the sources that it runs.
+        # The peer address, program and source tree also apply to the next start.
         self.bind_address = address
         self.program = program
         self.root = _ROOT
-        # The command that runs the next start, if it is not run as it is.
+        # Optional wrapper command for the next start.
         self.run_by: Sequence[str] = ()
-        # Where it is forked, if it can be; None: each start is that of a new interpreter.
+        # Fork server to use where possible. With None, each start runs a new interpreter.
         self.nursery: Nursery | None = None
         self._planted = planted
         self.bind_port: Final = bind_port or free_port()
         self._health_port = free_port()
         self._process: subprocess.Popen[bytes] | Forked | None = None
         self.ready_s: float = 0
-        # What its lives had in the machine's memory: a killed one leaves that to the next start.
+        # Shared memory from earlier runs. A killed node leaves it for the next start to remove.
         self._tables: set[Path] = set()
 
     @property
     def pid(self) -> int:
-        """The process that runs now."""
+        """The current process id."""
         assert self._process is not None
         return self._process.pid
 
@@ -253,7 +253,7 @@ class NodeProcess:
 
     @property
     def node_id(self) -> str:
-        """Of the next start; ``name`` stays, whoever is at its address."""
+        """The node id for the next start. Changing it does not change ``name``."""
         return self.settings.get("SPRAWL_NODE_ID", self.name)
 
     def is_running(self) -> bool:
@@ -261,7 +261,7 @@ class NodeProcess:
         return self._process is not None and self._process.poll() is None
 
     def start(self, path: str = "/ready") -> None:
-        """Starts it; raises StartFailed when it ends, or ``path`` is not 200 within ``READY_S``."""
+        """Start the node. Raise StartFailed if it exits or ``path`` is not 200 within ``READY_S``."""
         began = self.log.stat().st_size if self.log.exists() else 0
         begin = time.monotonic()
         process = self.spawn()
@@ -269,7 +269,7 @@ class NodeProcess:
             if process.poll() is not None:
                 break
             try:
-                # A client for each try would take a tenth of what the start does.
+                # Creating a client per attempt would add 10% to the startup time.
                 socket.create_connection((self.address, self.port), timeout=10).close()
                 if httpx.get(f"{self.url}{path}", timeout=10).status_code == 200:
                     self.ready_s = time.monotonic() - begin
@@ -277,17 +277,17 @@ class NodeProcess:
                     self._tables |= {link.readlink() for link in links if link.is_symlink()}
                     return
             except (OSError, httpx.TransportError):
-                # Not listening yet; the process is watched, so this ends.
+                # Not listening yet. The loop also checks for process exit.
                 time.sleep(0.02)
         status = process.poll()
         self.kill()
         raise StartFailed(status, self.log.read_bytes()[began:].decode("utf-8", "replace"))
 
     def spawn(self) -> subprocess.Popen[bytes] | Forked:
-        """Starts it and does not wait."""
+        """Start the node without waiting."""
         assert not self.is_running()
         command = [*self.run_by, sys.executable, *_PROGRAMS[self.program]]
-        # In a network of its own all of it is its own, and some answers are for its own host only.
+        # In a private namespace, listen on all addresses: some endpoints accept only local clients.
         http_address = "127.0.0.1" if self.address == "127.0.0.1" else "0.0.0.0"
         command += [f"-httpAddr={http_address}", f"-httpPort={self.port}"]
         command += [f"-bindAddr={self.bind_address}", f"-bindPort={self.bind_port}"]
@@ -306,7 +306,7 @@ class NodeProcess:
         return self._process
 
     def _can_be_forked(self) -> bool:
-        # Other variables may be for the loader or the interpreter; the libraries of macOS do not outlive a fork.
+        # Other variables may affect the loader or interpreter. macOS libraries are not fork-safe.
         is_plain = (
             all(name.startswith(("SPRAWL_", "MINIO_")) for name in self.settings)
             and not self.run_by
@@ -323,29 +323,29 @@ class NodeProcess:
             return False
 
     def signal(self, number: signal.Signals) -> None:
-        """Sends it to the process."""
+        """Send a signal to the process."""
         assert self._process is not None
         self._process.send_signal(number)
 
     def kill(self) -> None:
-        """SIGKILL; the process is gone on return."""
+        """Send SIGKILL and wait for the process to exit."""
         if self._process is not None:
             self._process.kill()
             self._process.wait(READY_S)
 
     def stop(self) -> int:
-        """SIGTERM, and its exit status."""
+        """Send SIGTERM and return the exit status."""
         assert self._process is not None
         self._process.send_signal(signal.SIGTERM)
         return self._process.wait(READY_S)
 
     def wait(self, timeout_s: float) -> int:
-        """Its exit status, when it ends by itself within the time."""
+        """Wait for the process to exit and return its status."""
         assert self._process is not None
         return self._process.wait(timeout_s)
 
     def close(self) -> None:
-        """Ends it, if it runs, and removes what it left outside of its directory."""
+        """Kill the node if it is running and remove its files outside the data directory."""
         if self.is_running():
             self.kill()
         for table in self._tables:

@@ -1,9 +1,10 @@
-"""Starts nodes by forking a process that has imported them: imports are most of what a start costs.
+"""Fork nodes from preloaded parent processes, because imports dominate startup time.
 
-In: what ``python -c`` would be given, an environment, a log. Out: a ``Forked``, which is watched and signalled as a ``Popen`` is.
-Invariants: a process id is not given away before ``Forked`` has told of its end; nodes that start one after another come from
-different parents, so their hashes of strings differ as they would; a parent ends with whoever began it. What depends on the
-order of imports, or measures a start or a node's memory, must not start here.
+A ``Forked`` process behaves like a ``Popen``, and its pid is not reused before it reports the exit.
+Consecutive nodes come from different parents, so their string hashes differ. Parents exit with the
+process that started them.
+
+Do not use this for tests that depend on import order or measure startup or memory.
 """
 
 import gc
@@ -25,7 +26,7 @@ from typing import BinaryIO, Final
 
 _ROOT: Final = Path(__file__).resolve().parents[2]
 _PARENTS_COUNT: Final = 5
-"""As many as the largest clusters have nodes."""
+"""One parent per node of the largest test cluster."""
 _NUMBER: Final = struct.Struct("i")
 _PARENT: Final = "from tests.faults.nursery import serve; exec(serve(), {'__name__': '__main__'})"
 _IMPORTED: Final = (
@@ -42,7 +43,7 @@ _IMPORTED: Final = (
 
 
 class Nursery:
-    """The parents; each is begun when it is first needed."""
+    """A pool of lazily started parent processes."""
 
     def __init__(self) -> None:
         self._parents: dict[int, tuple[subprocess.Popen[bytes], socket.socket]] = {}
@@ -61,14 +62,14 @@ class Nursery:
         return Forked(command, line)
 
     def close(self) -> None:
-        """Ends the parents, not their nodes."""
+        """Stop the parents, leaving their nodes running."""
         for process, orders in self._parents.values():
             orders.close()
             process.wait()
 
 
 class Forked:
-    """A node that another process waits for, which tells its id and then its exit status."""
+    """A forked node whose watcher process reports its pid and exit status."""
 
     def __init__(self, command: Sequence[str], line: socket.socket) -> None:
         self._command = command
@@ -78,18 +79,18 @@ class Forked:
         self.pid: Final = self._number()
 
     def poll(self) -> int | None:
-        """Its exit status, the negative number of a signal that ended it, or None while it runs."""
+        """Return the exit status, a negated signal number, or None while the node is running."""
         with self._lock:
             if self._status is None and self._has_ended():
                 self._status = self._number()
-                # The other end closes once the process is no more.
+                # The watcher closes its end once the process is gone.
                 self._line.shutdown(socket.SHUT_WR)
                 self._line.recv(1)
                 self._line.close()
             return self._status
 
     def wait(self, timeout: float) -> int:
-        """The same once it has ended. Raises TimeoutExpired."""
+        """Wait for the exit status. Raise TimeoutExpired on timeout."""
         end_s = time.monotonic() + timeout
         while (status := self.poll()) is None:
             if time.monotonic() > end_s:
@@ -98,13 +99,13 @@ class Forked:
         return status
 
     def send_signal(self, number: int) -> None:
-        """Nothing once it has ended."""
+        """Send a signal unless the process has exited."""
         with self._lock:
             if self.poll() is None:
                 os.kill(self.pid, number)
 
     def kill(self) -> None:
-        """SIGKILL."""
+        """Send SIGKILL."""
         self.send_signal(signal.SIGKILL)
 
     def _has_ended(self) -> bool:
@@ -133,14 +134,14 @@ def _begin_parent() -> tuple[subprocess.Popen[bytes], socket.socket]:
 
 
 def serve() -> str:
-    """Is a parent until its stdin is closed; returns in each node alone, with the code that this is to run."""
+    """Serve fork requests until stdin closes. Return only in a child, with the code to run."""
     orders = socket.socket(fileno=os.dup(0))
     with Path(os.devnull).open("rb") as nothing:
         os.dup2(nothing.fileno(), 0)
     for name in _IMPORTED:
         import_module(name)
     assert threading.active_count() == 1, "a fork would lose a thread that an import began"
-    # A collection would have each node copy all pages.
+    # A garbage collection would trigger copy-on-write of every page in each node.
     gc.freeze()
     watchers: list[int] = []
     while descriptors := socket.recv_fds(orders, 1, 2)[1]:
@@ -156,7 +157,7 @@ def serve() -> str:
 
 
 def _fork_node(line_descriptor: int, stderr: int) -> str:
-    """Returns in the node; this process stays to watch it."""
+    """Fork and return in the node. The calling process becomes its watcher."""
     os.dup2(stderr, 2)
     os.close(stderr)
     with socket.socket(fileno=line_descriptor) as line:
@@ -167,13 +168,13 @@ def _fork_node(line_descriptor: int, stderr: int) -> str:
     os.environ.clear()
     os.environ.update(env)
     _, _, code, *arguments = command
-    # A node that begins again runs the command that it takes for its own.
+    # A node restarts itself by re-executing this command line.
     sys.orig_argv, sys.argv = command, ["-c", *arguments]
     return str(code)
 
 
 def _watch(pid: int, line: socket.socket) -> None:
-    """Tells what ``Forked`` reads, and ends this process."""
+    """Report the pid and exit status to ``Forked``, then exit."""
     try:
         line.sendall(_NUMBER.pack(pid))
         end = os.waitid(os.P_PID, pid, os.WEXITED | os.WNOWAIT)

@@ -1,12 +1,11 @@
-"""Proves from a syscall trace that no message left the node before it was synced.
+"""Verify from ``strace -f -y -ttt`` output that no message left the node before it was synced.
 
-In: the output of ``strace -f -y -ttt``, the descriptors that were open for synchronous writing when
-it began, and which stored message became which message id. Out: an ``Order``. Invariants: a
-message is durable when a write that held it had ended before a sync of that file began which
-returned 0, and, where the file has a descriptor of its own for synchronous writes (LMDB's meta
-page), when the next write to that one has returned as well; a message whose write comes after its
-answer left early, one whose write is not in the trace at all is counted, never taken for good. Lines of a trace are in the order of the stops of all
-threads, so their place is their time.
+A message is durable once a successful sync of its file started after its write completed. If the
+file also has a synchronous descriptor (LMDB's meta page), the next write to that must have returned
+too. A message written after its response left early. One whose write is missing from the trace is
+counted separately and never assumed durable.
+
+strace orders lines across threads, so line numbers serve as timestamps.
 """
 
 import re
@@ -19,7 +18,7 @@ _LINE: Final = re.compile(r"^(\d+)\s+[\d.]+ (.*)$", re.DOTALL)
 _CALL: Final = re.compile(r"^(\w+)\((\d+)<([^>]*)>")
 _RESUMED: Final = re.compile(r"^<\.\.\. (\w+) resumed>")
 _RESULT: Final = re.compile(r"\)\s+= (-?\d+|\?)")
-# It begins with a letter: a digit would run into the octal number of a byte before it.
+# Starts with a letter, because a digit would merge with a preceding octal escape.
 _MARK: Final = re.compile(r"(m\d+-\d+-\d+) [0-9a-f]{8}")
 _ANSWERED: Final = re.compile(r'\\"id\\":\\"([a-z2-7]{13}-\d+-\d+)\\"')
 _WRITES: Final = frozenset({"pwrite64", "pwritev", "pwritev2", "write", "writev"})
@@ -30,7 +29,7 @@ _DSYNC: Final = 0o10000
 
 @dataclass(slots=True)
 class Order:
-    """What a trace shows; ``early`` are messages that left before they were durable."""
+    """Trace results. ``early`` lists messages that were sent before they were durable."""
 
     checked_count: int = 0
     syncs_count: int = 0
@@ -40,7 +39,7 @@ class Order:
 
 @dataclass(slots=True)
 class _File:
-    """What is on its way into one file."""
+    """Writes to one file that are not yet durable."""
 
     has_mark: bool
     written: set[str] = field(default_factory=set)
@@ -49,12 +48,12 @@ class _File:
 
 @dataclass(slots=True)
 class _Trace:
-    """The trace up to a line."""
+    """Parser state at the current trace line."""
 
     dsync: Mapping[int, str]
     files: dict[str, _File] = field(default_factory=dict)
     durable: set[str] = field(default_factory=set)
-    # By thread, the call that has begun: its name, descriptor, path, text, and what it will make durable.
+    # Each thread's unfinished call: name, descriptor, path, text and the messages that it syncs.
     begun: dict[str, tuple[str, int, str, str, frozenset[str]]] = field(default_factory=dict)
     syncs_count: int = 0
 
@@ -73,7 +72,7 @@ def dsync_files(pid: int) -> dict[int, str]:
 def check_order(
     lines: Iterable[str], messages: Mapping[str, str], dsync: Mapping[int, str]
 ) -> Order:
-    """Follows a trace; ``messages`` maps the id in an answer to the mark in the stored bytes."""
+    """Check a trace. ``messages`` maps response ids to markers in the stored bytes."""
     trace = _Trace(dsync)
     order = Order()
     waiting = dict(messages)
@@ -104,7 +103,7 @@ def check_order(
 
 
 def _leave(order: Order, waiting: dict[str, str], trace: _Trace, text: str) -> None:
-    """Bytes go to a client: what they name must be durable. Each message counts once."""
+    """Check that the messages in a response are durable, counting each once."""
     for message in _ANSWERED.findall(text):
         mark = waiting.pop(message, None)
         if mark is None:
@@ -120,7 +119,7 @@ def _leave(order: Order, waiting: dict[str, str], trace: _Trace, text: str) -> N
 
 
 def _about_to_be_synced(trace: _Trace, name: str, handle: int, path: str) -> frozenset[str]:
-    """What had been written when this call began, and so is covered by it."""
+    """Return the writes that completed before this sync started."""
     file = trace.files.get(path)
     if file is None:
         return frozenset()

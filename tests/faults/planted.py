@@ -1,8 +1,7 @@
-"""The defects that the fault tests must find, and the scenario that finds each.
+"""Injected bugs that the fault tests must detect, and the scenario that detects each.
 
-In: a name. Out: for the model, code behind ``PLANTED_BUG`` in ``model_node``; for the product,
-``plant`` patches one method of the running program before it starts. Invariant: nothing of this is
-in the product; ``planted_node`` alone calls ``plant``.
+Model bugs live behind ``PLANTED_BUG`` in ``model_node``. For the product, ``planted_node`` calls
+``plant`` to patch the process before startup. The product contains none of this code.
 """
 
 import contextlib
@@ -15,7 +14,7 @@ from typing import Any, Final
 from sprawl import errors
 from tests.models.disk import journal_record
 
-# Defect: the scenario that finds it, and a part of what that scenario then says.
+# Maps each bug to its scenario and a pattern for the expected failure.
 MODEL_BUGS: Final[dict[str, tuple[str, str]]] = {
     "answer-before-sync": ("order", "early"),
     "visible-before-durable": ("order", "early"),
@@ -38,7 +37,7 @@ MODEL_BUGS: Final[dict[str, tuple[str, str]]] = {
 
 
 def _put_all() -> None:
-    """Every commit is put by the code that the defects are in: what makes small ones durable is compiled."""
+    """Route all commits through the patched Python code instead of the native fast path."""
     from sprawl._native import CommitSignal
     from sprawl.log.committer import Commit
     from sprawl.log.tier import Source
@@ -55,14 +54,14 @@ def _put_all() -> None:
 
 
 def _answer_before_sync() -> None:
-    """Answers are let go when a commit begins, and have left when it goes on."""
+    """Send responses before the commit is written."""
     from sprawl.log.committer import Commit, Committer
 
     put = Committer._put
 
     def early(self: Committer, commit: Commit) -> None:
         self._call(self._on_durable, commit.end_lsn, commit.tick)
-        # What the loop does for them is done in this turn of it or in the next.
+        # The event loop sends the responses in this iteration or the next.
         for _ in range(2):
             turned = threading.Event()
             self._call(turned.set)
@@ -73,7 +72,7 @@ def _answer_before_sync() -> None:
 
 
 def _tick_ahead() -> None:
-    """A commit tells one tick more durable than it holds."""
+    """Report one more tick as durable than the commit contains."""
     from sprawl.log.committer import Commit, Committer
 
     put = Committer._put
@@ -85,9 +84,9 @@ def _tick_ahead() -> None:
 
 
 def _commit_halved() -> None:
-    """Of what the journal holds at a start the last records are passed over.
+    """Skip the last two journal records during recovery.
 
-    Two: a kill in the middle of a commit leaves one that nobody was answered for.
+    One is not enough, because a kill during a commit leaves an unacknowledged record.
     """
     from sprawl.log import write_ahead
 
@@ -100,7 +99,7 @@ def _commit_halved() -> None:
 
 
 def _commit_skipped() -> None:
-    """Every 20th record of the journal is told durable and never written."""
+    """Report every 20th journal record as durable without writing it."""
     from sprawl.log.journal import Journal
 
     append, count = Journal.append, 0
@@ -115,7 +114,7 @@ def _commit_skipped() -> None:
 
 
 def _no_journal_sync() -> None:
-    """Records of the journal are written and not synced."""
+    """Write journal records without syncing them."""
     import os
 
     from sprawl.log import journal
@@ -141,17 +140,17 @@ def _no_journal_sync() -> None:
 
 
 def _no_sync() -> None:
-    """The environment is opened without syncs."""
+    """Open LMDB with syncing disabled."""
     _with_lmdb_options(sync=False, metasync=False)
 
 
 def _no_meta_sync() -> None:
-    """Pages are synced, the page that names them is not."""
+    """Sync data pages but not the meta page."""
     _with_lmdb_options(metasync=False)
 
 
 def _with_lmdb_options(**options: bool) -> None:
-    """Before the store is imported, which keeps ``lmdb.open`` as a default."""
+    """Patch ``lmdb.open``. Call before importing the store, which binds it as a default."""
     import lmdb
 
     open_as_ever = lmdb.open
@@ -163,14 +162,14 @@ def _with_lmdb_options(**options: bool) -> None:
 
 
 def _sync_error_ignored() -> None:
-    """A commit that failed is told durable, as if the next one would make up for it."""
+    """Report a failed commit as durable."""
     from sprawl.log.write_ahead import WriteAhead
 
     _ignore(WriteAhead, "put", errors.DiskFailed)
 
 
 def _full_acknowledged() -> None:
-    """A commit without room is told durable; none goes into the journal, which has its room already."""
+    """Report commits as durable on a full disk, bypassing the preallocated journal."""
     from sprawl.log.journal import Journal
     from sprawl.log.store import LogStore
 
@@ -192,7 +191,7 @@ def _ignore(owner: Any, name: str, error: type[Exception]) -> None:
 
 
 def _stuck_after_full() -> None:
-    """A disk that was full once is never tried again."""
+    """Never retry writes after the disk has been full."""
     from sprawl.log.store import LogStore
 
     put, was_full = LogStore.put_commit, False
@@ -211,7 +210,7 @@ def _stuck_after_full() -> None:
 
 
 def _drop_tail() -> None:
-    """Recovery ends one piece of the log too early."""
+    """Skip the last log fragment during recovery."""
     from sprawl.log.store import LogStore
 
     iterate = LogStore.iter_log
@@ -224,7 +223,7 @@ def _drop_tail() -> None:
 
 
 def _twice_at_recovery() -> None:
-    """Recovery takes the last piece of the log twice."""
+    """Replay the last log fragment twice during recovery."""
     from sprawl.log.store import LogStore
 
     iterate = LogStore.iter_log
@@ -237,7 +236,7 @@ def _twice_at_recovery() -> None:
 
 
 def _start_empty() -> None:
-    """A log that is refused is thrown away and begun anew."""
+    """Discard a log that fails to open and start empty."""
     import shutil
 
     from sprawl.log import starts, startup, store
@@ -258,7 +257,7 @@ def _start_empty() -> None:
 
 
 def _move_unchecked() -> None:
-    """What was put into the bucket is not read back before its window goes."""
+    """Delete a window without verifying its upload."""
     from sprawl.log.cloud.builder import SegmentBuilder
 
     async def believed(self: SegmentBuilder, built: object) -> bool:
@@ -267,7 +266,7 @@ def _move_unchecked() -> None:
     SegmentBuilder.verify = believed  # type: ignore[method-assign]
 
 
-# The same as in the model, where the product has the seam for it.
+# The model's bugs, where the product has a place to inject them.
 PRODUCT_BUGS: Final[dict[str, tuple[Callable[[], None], str]]] = {
     "answer-before-sync": (_answer_before_sync, "order"),
     "no-journal-sync": (_no_journal_sync, "power"),
@@ -285,15 +284,15 @@ PRODUCT_BUGS: Final[dict[str, tuple[Callable[[], None], str]]] = {
     "start-empty": (_start_empty, "harms"),
 }
 
-# Those of moves; test_object_store finds them.
+# Upload bugs, detected by test_object_store.
 CLOUD_BUGS: Final[dict[str, Callable[[], None]]] = {"move-unchecked": _move_unchecked}
 
-# Those of replicas, which the simulation finds as well; test_cluster finds them in real nodes.
+# Replication bugs shared with the simulation, detected on real nodes by test_cluster.
 REPLICAS_BUGS: Final = ("answer-before-quorum",)
 
 
 def plant(name: str) -> None:
-    """Patches one defect into this process; KeyError for an unknown one."""
+    """Patch a bug into this process. Raise KeyError for an unknown name."""
     if name in CLOUD_BUGS:
         CLOUD_BUGS[name]()
     elif name in REPLICAS_BUGS:
@@ -301,6 +300,6 @@ def plant(name: str) -> None:
 
         planted.plant(name)
     else:
-        # The defect first: some have to be there before a module of the log is imported.
+        # Inject the bug first: some must be in place before the log modules are imported.
         PRODUCT_BUGS[name][0]()
         _put_all()

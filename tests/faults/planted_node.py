@@ -1,4 +1,4 @@
-"""``sprawl`` with one defect of ``planted.PRODUCT_BUGS``, named by ``PLANTED_BUG``."""
+"""Run ``sprawl`` with the injected bug named by ``PLANTED_BUG``."""
 
 import os
 import sys

@@ -1,7 +1,6 @@
-"""A share of a processor for some processes, by control groups of the first version.
+"""CPU quotas using cgroup v1. Requires root.
 
-In: the share. Out: a group's folder, in whose ``cgroup.procs`` processes are put. Needs root. With the standard library alone:
-``tests/needs.py`` asks before anything is installed.
+Uses only the standard library, because ``tests/needs.py`` imports it before installation.
 """
 
 import os
@@ -12,7 +11,7 @@ _PROCESSORS: Final = Path("/sys/fs/cgroup/cpu")
 
 
 def new_quota(share: float) -> Path:
-    """A control group whose processes have this share of a processor together. Raises OSError."""
+    """Create a cgroup limited to ``share`` of one CPU and return its path. May raise OSError."""
     group = _PROCESSORS / f"sprawl-faults-{os.getpid()}"
     group.mkdir()
     period_us = int((group / "cpu.cfs_period_us").read_text())

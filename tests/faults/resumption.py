@@ -1,6 +1,6 @@
-"""How long publishing paused after each fault of a history (G12).
+"""Measure how long publishing paused after each fault in a history (G12).
 
-In: records of ``history``. Out: seconds. Invariant: each partition counts for itself, so those that go on hide none that waits.
+Partitions are measured separately, so an available one cannot hide a stalled one.
 """
 
 from bisect import bisect_left
@@ -13,7 +13,7 @@ from tests.faults.history import Happened, Publish, Record
 
 
 def pauses_s(records: Iterable[Record]) -> list[float]:
-    """Of each fault, in their order, the longest time between two successes in a partition that ended before the next fault began."""
+    """Return each fault's longest ack gap in a partition that ends before the next fault."""
     begins: list[int] = []
     answers: dict[tuple[str, int], list[int]] = defaultdict(list)
     for record in records:

@@ -1,11 +1,9 @@
-"""A proxy before an S3 server that breaks chosen requests in chosen ways.
+"""An S3 proxy that injects faults into requests that match rules.
 
-In: rules. Out: what the server answers, or what the rule makes of it. Each request takes one
-connection (``Connection: close`` both ways), so that a fault hurts no other. It runs on a thread
-with a loop of its own, as the client under test blocks.
+Each request uses its own connection (``Connection: close`` both ways) to isolate faults. The proxy
+runs an event loop in its own thread, because the client under test blocks.
 
-    with S3Proxy("127.0.0.1", port) as proxy:
-        rule = proxy.add(Rule(status(503), method="PUT", count=2))
+Example: ``proxy.add(Rule(status(503), method="PUT", count=2))``.
 """
 
 import asyncio
@@ -24,7 +22,7 @@ _HEAD_BYTES_MAX = 64 * 1024
 
 @dataclass
 class Exchange:
-    """One request; ``forward`` asks the server and gives its whole answer: head and body."""
+    """One request. ``forward`` sends it upstream and returns the response head and body."""
 
     method: str
     path: str
@@ -38,7 +36,7 @@ Fault = Callable[[Exchange], Awaitable[None]]
 
 @dataclass
 class Rule:
-    """Breaks the first ``count`` requests that match (None: all), after leaving out ``skip``."""
+    """Applies a fault to ``count`` matching requests (None for all) after skipping ``skip``."""
 
     fault: Fault
     method: str = ".*"
@@ -48,7 +46,7 @@ class Rule:
     hits: int = field(default=0, init=False)
 
     def takes(self, method: str, path: str) -> bool:
-        """Whether this request is broken; counts it."""
+        """Count the request and return True if the fault applies to it."""
         if not re.fullmatch(self.method, method) or not re.fullmatch(self.path, path):
             return False
         if self.skip:
@@ -61,7 +59,7 @@ class Rule:
 
 
 def status(code: int, s3_code: str = "", headers: str = "") -> Fault:
-    """Answers an error that the server never saw; with a document when it has an S3 code."""
+    """Return an error without forwarding, with an XML body if an S3 code is given."""
 
     async def answer(exchange: Exchange) -> None:
         document = f"<Error><Code>{s3_code}</Code><Message>m</Message></Error>" if s3_code else ""
@@ -75,7 +73,7 @@ def status(code: int, s3_code: str = "", headers: str = "") -> Fault:
 
 
 def stall(seconds: float = 3600) -> Fault:
-    """Takes the request and answers late, or never within a test."""
+    """Accept the request and respond late or never."""
 
     async def answer(exchange: Exchange) -> None:
         await asyncio.sleep(seconds)
@@ -85,7 +83,7 @@ def stall(seconds: float = 3600) -> Fault:
 
 
 def held(until: threading.Event) -> Fault:
-    """Forwards the request once a test says so."""
+    """Hold the request until the test releases it."""
 
     async def answer(exchange: Exchange) -> None:
         while not until.is_set():
@@ -96,7 +94,7 @@ def held(until: threading.Event) -> Fault:
 
 
 async def hang_after_head(exchange: Exchange) -> None:
-    """Sends the true head and nothing after it."""
+    """Send the real response headers, then hang."""
     head, _ = await exchange.forward()
     exchange.writer.write(head)
     await exchange.writer.drain()
@@ -104,13 +102,13 @@ async def hang_after_head(exchange: Exchange) -> None:
 
 
 async def half_body(exchange: Exchange) -> None:
-    """Closes the connection in an orderly way in the middle of the body."""
+    """Close the connection cleanly halfway through the body."""
     head, body = await exchange.forward()
     exchange.writer.write(head + body[: len(body) // 2])
 
 
 def reset_at(byte_count: int) -> Fault:
-    """RST after so many bytes of the answer; 0: before the request reached the server."""
+    """Reset after the given number of response bytes. With 0, reset before forwarding."""
 
     async def answer(exchange: Exchange) -> None:
         if byte_count:
@@ -125,7 +123,7 @@ def reset_at(byte_count: int) -> Fault:
 
 
 def answer_lost() -> Fault:
-    """The server does it; its answer never arrives."""
+    """Forward the request and drop the response."""
 
     async def answer(exchange: Exchange) -> None:
         await exchange.forward()
@@ -135,27 +133,27 @@ def answer_lost() -> Fault:
 
 
 async def wrong_etag(exchange: Exchange) -> None:
-    """The server's answer with another ETag."""
+    """Replace the response's ETag."""
     head, body = await exchange.forward()
     other = re.sub(rb'(?im)^(etag:\s*)"[^"]*"', rb'\1"00000000000000000000000000000000"', head)
     exchange.writer.write(other + body)
 
 
 async def flipped_byte(exchange: Exchange) -> None:
-    """The answer with the first byte of its body changed."""
+    """Corrupt the first byte of the response body."""
     head, body = await exchange.forward()
     exchange.writer.write(head + bytes([body[0] ^ 1]) + body[1:])
 
 
 async def swallowed(exchange: Exchange) -> None:
-    """200 for a put that the server never saw: a get of it finds nothing."""
+    """Return 200 for a PUT without forwarding it."""
     exchange.writer.write(
         b'HTTP/1.1 200 OK\r\nETag: "0"\r\nContent-Length: 0\r\nConnection: close\r\n\r\n'
     )
 
 
 async def forgotten(exchange: Exchange) -> None:
-    """As ``swallowed``, with the ETag that says that all is well."""
+    """Like ``swallowed``, but with the correct ETag."""
     etag = hashlib.md5(exchange.body, usedforsecurity=False).hexdigest()
     exchange.writer.write(
         f'HTTP/1.1 200 OK\r\nETag: "{etag}"\r\nContent-Length: 0\r\n'
@@ -164,23 +162,23 @@ async def forgotten(exchange: Exchange) -> None:
 
 
 class StaleAnswers:
-    """Remembers the first answer and gives it for every later request: a list that is behind."""
+    """Replays the first response for all later requests, to simulate a stale listing."""
 
     def __init__(self) -> None:
         self._first: bytes | None = None
 
     async def __call__(self, exchange: Exchange) -> None:
-        """The fault."""
+        """Apply the fault."""
         if self._first is None:
             self._first = b"".join(await exchange.forward())
         exchange.writer.write(self._first)
 
 
 class S3Proxy:
-    """Listens on a free loopback port while it is entered; ``endpoint`` is its address.
+    """Context manager that listens on a free loopback port, available as ``endpoint``.
 
-    It accepts by itself: a server of asyncio may lose a connection that comes while it is closed
-    (python/cpython#109564), and a lost socket fails whichever test runs when it is collected.
+    It has its own accept loop, because an asyncio server can leak a connection that arrives during
+    close (python/cpython#109564). Collecting that socket would fail an unrelated test.
     """
 
     name = "object store"
@@ -195,16 +193,16 @@ class S3Proxy:
         self.requests: list[tuple[str, str]] = []
 
     def add(self, rule: Rule) -> Rule:
-        """The rule is asked before those that were added later."""
+        """Add a rule. Earlier rules take precedence."""
         self._rules.append(rule)
         return rule
 
     def remove(self, rule: Rule) -> None:
-        """It breaks nothing from now on, but what it has under way."""
+        """Remove a rule. Requests already in progress are still affected."""
         self._rules.remove(rule)
 
     def clear(self) -> None:
-        """Breaks nothing from now on."""
+        """Remove all rules."""
         self._rules.clear()
 
     def __enter__(self) -> Self:
@@ -226,7 +224,7 @@ class S3Proxy:
         task = self._loop.create_task(self._serve(accepted))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
-        # Also when the task was ended before it began.
+        # Also covers a task that is cancelled before it starts.
         task.add_done_callback(lambda _: accepted.close())
 
     async def _close(self) -> None:
@@ -236,14 +234,14 @@ class S3Proxy:
         for task in running:
             task.cancel()
         await asyncio.gather(*running, return_exceptions=True)
-        # Transports close their sockets one turn of the loop later.
+        # Transports close their sockets in the next loop iteration.
         await asyncio.sleep(0)
 
     async def _serve(self, accepted: socket.socket) -> None:
         accepted.setblocking(False)
         reader, writer = await asyncio.open_connection(sock=accepted, limit=_HEAD_BYTES_MAX)
         try:
-            # A side that resets its connection: the other sees it closed.
+            # If one side resets its connection, close the other.
             with contextlib.suppress(ConnectionError, asyncio.IncompleteReadError):
                 await self._exchange(reader, writer)
                 writer.close()

@@ -1,7 +1,7 @@
-"""What every fault test is made of: a node, its clients, a history, and the verdict at the end.
+"""Single-node fault test harness: a node, its clients and a history.
 
-In: a folder, the node's directory, a seed. Out: a ``Scene``. Invariant: ``verdict`` starts the node again, reads everything
-that its files have, and judges the whole history, kept beside the log of the node until the test's folder goes.
+``verdict`` restarts the node, reads all stored data and checks the history, which is kept next to
+the node's log in the test's folder.
 """
 
 import datetime
@@ -29,7 +29,7 @@ PROGRAM: Final = os.environ.get("SPRAWL_FAULTS_PROGRAM", "sprawl")
 
 
 def per_form(test: int, short: int, long: int) -> int:
-    """One of three figures, by how long the tests may run."""
+    """Select the value for the current mode: test, short or long."""
     return {"test": test, "short": short, "long": long}[FORM]
 
 
@@ -77,7 +77,7 @@ class Scene:
         self._workloads: list[Workload] = []
 
     def begin(self, **plan: Any) -> Workload:
-        """Starts the node, makes the topics; on return the clients are at work."""
+        """Start the node, create the topics and start the clients."""
         self.node.start()
         workload = self.clients(**plan)
         workload.make_topics()
@@ -85,14 +85,14 @@ class Scene:
         return workload
 
     def clients(self, **plan: Any) -> Workload:
-        """Clients that have not begun; the ids of each workload are its own."""
+        """Create a workload with unique message ids, without starting it."""
         chosen = Plan(**{"level": LEVEL, **plan})
         workload = Workload(self.node.port, self.history, chosen, len(self._workloads))
         self._workloads.append(workload)
         return workload
 
     def verdict(self, workload: Workload, *, allows_damage: bool = False) -> Report:
-        """Ends the clients and the node, reads everything there is once it runs again, and judges."""
+        """Stop the clients, restart the node, read everything and check the history."""
         workload.stop()
         self._restart(workload)
         workload.final_read()
@@ -101,12 +101,12 @@ class Scene:
         return report
 
     def _restart(self, workload: Workload) -> None:
-        """After it all that is read comes from the files, and the history has what these held.
+        """Restart the node so that reads come from disk, and record an audit of its files.
 
-        What was acknowledged at disk needs no orderly end. One at memory does, and may then ask for it.
+        Only messages acknowledged at ``memory`` need a graceful shutdown.
         """
         log, topics = self.directory / "log", dict[str, int]()
-        # The model of a node has another log, and what moved to a bucket is not here.
+        # The model node has a different log format, and uploaded data is not on disk.
         if log.is_dir() and "SPRAWL_STORAGE_CLOUD_ENABLED" not in self.node.settings:
             topics = {topic: self._topic_id(topic) for topic, _ in workload.plan.all_partitions()}
         if any(known.plan.level == "memory" for known in self._workloads):

@@ -1,9 +1,10 @@
-"""Network namespaces on one bridge: a machine of its own for each node, as far as the others see it.
+"""Network namespaces on one bridge, so that each node appears to have its own machine.
 
-In: how many. Out: a ``Network`` of ``Space``s, which whoever made it reaches all the time, whatever is cut between them.
-Invariants: packets are lost or refused one direction at a time; namespaces, bridge and addresses are gone after ``close``.
-Needs root, iproute2 and util-linux, and no module of a firewall: what is lost goes to a hardware address that nobody has, and
-what is refused to the sender's own loopback device, where the kernel answers it with a reset.
+The test process can always reach every namespace. Packets are dropped or rejected per direction.
+``close`` removes the namespaces, bridge and addresses.
+
+Requires root, iproute2 and util-linux, but no firewall module. Dropped packets go to an unused MAC
+address. Rejected packets go to the sender's loopback device, where the kernel resets them.
 """
 
 import contextlib
@@ -17,53 +18,53 @@ from typing import Final, Self
 from tests.faults.command import run
 
 RESET: Final = ("ss", "--kill", "--tcp")
-"""Ends the connections that the rest of the command names."""
+"""Kills the connections that match the remaining arguments."""
 
 _NOBODY: Final = "02:00:00:00:00:00"
 _BRIDGES_COUNT: Final = 250
 _CLONE_NEWNET: Final = 0x4000_0000
-# Answers for an address on the device that has it alone: one that is refused lies on another one.
+# Reply to ARP only on the device that owns the address: rejected addresses are on loopback.
 _OWN_ADDRESSES_ONLY: Final = "echo 1 >/proc/sys/net/ipv4/conf/all/arp_ignore"
 
 
 @dataclass(frozen=True, slots=True)
 class Space:
-    """One namespace; ``name`` is its own in this machine."""
+    """A network namespace whose ``name`` is unique on this machine."""
 
     name: str
     address: str
 
     @property
     def command(self) -> list[str]:
-        """What runs a program in it."""
+        """Return the command prefix that runs a program in this namespace."""
         return ["nsenter", f"--net=/run/netns/{self.name}"]
 
     def enter(self) -> None:
-        """The thread that calls is in it for the rest of its life."""
+        """Move the calling thread into this namespace permanently."""
         with Path("/run/netns", self.name).open("rb") as file:
             if ctypes.CDLL(None, use_errno=True).setns(file.fileno(), _CLONE_NEWNET):
                 raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), self.name)
 
     def lose(self, to: "Space") -> None:
-        """What goes from here to there is lost, and nobody is told."""
+        """Silently drop packets to the other namespace."""
         peer = [to.address, "lladdr", _NOBODY, "dev", "eth0", "nud", "permanent"]
         run("ip", "-n", self.name, "neigh", "replace", *peer)
 
     def find(self, to: "Space") -> None:
-        """It arrives again."""
+        """Stop dropping packets to the other namespace."""
         run("ip", "-n", self.name, "neigh", "del", to.address, "dev", "eth0")
 
     def refuse(self, to: "Space") -> None:
-        """What goes from here to there is answered by a reset; what comes from there is lost."""
+        """Reset connections to the other namespace and drop packets from it."""
         run("ip", "-n", self.name, "address", "add", f"{to.address}/32", "dev", "lo")
 
     def accept(self, to: "Space") -> None:
-        """It is taken again."""
+        """Stop rejecting traffic to the other namespace."""
         run("ip", "-n", self.name, "address", "del", f"{to.address}/32", "dev", "lo")
 
 
 class Network:
-    """Spaces that reach each other; use it as a context manager."""
+    """A set of connected namespaces. Use it as a context manager."""
 
     def __init__(self, count: int) -> None:
         self.spaces: Final[list[Space]] = []
@@ -79,7 +80,7 @@ class Network:
             raise
 
     def _new_bridge(self) -> int:
-        """Makes the first one that nobody has, and gives its number."""
+        """Create a bridge with the first unused number and return that number."""
         for number in range(_BRIDGES_COUNT):
             name = f"sprawl{number}"
             try:
@@ -87,7 +88,7 @@ class Network:
             except FileExistsError:
                 continue
             self._made.callback(run, "ip", "link", "del", name)
-            # 198.18.0.0/15 is for tests of networks: nobody has it.
+            # 198.18.0.0/15 is reserved for network testing.
             run("ip", "address", "add", f"198.18.{number}.1/24", "dev", name)
             run("ip", "link", "set", name, "up")
             return number
@@ -106,7 +107,7 @@ class Network:
             run("ip", "-n", space.name, "link", "set", device, "up")
 
     def close(self) -> None:
-        """Takes all away; twice does nothing."""
+        """Remove the namespaces and the bridge. Idempotent."""
         self._made.close()
 
     def __enter__(self) -> Self:

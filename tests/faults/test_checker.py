@@ -1,4 +1,4 @@
-"""The checker itself: a good history passes, and every mutation of one is found by its check."""
+"""The checker accepts valid histories and detects each mutation with the expected check."""
 
 import random
 import subprocess
@@ -56,7 +56,7 @@ def final_of(events: list[Event], publish: Event) -> Event:
 
 
 def forget(events: list[Event], publish: Event) -> None:
-    """As if it had never been in the log."""
+    """Remove a message as if it had never been stored."""
     for event in events:
         if event.get("op") == "poll":
             event["seen"] = [entry for entry in event["seen"] if entry[1] != publish["msg_id"]]
@@ -142,7 +142,7 @@ def flip_a_hash_at_a_reader(events: list[Event], draw: random.Random) -> None:
 
 
 def swap(first: Event, second: Event, events: list[Event]) -> None:
-    """Two messages change places, for every reader alike."""
+    """Swap two messages consistently for all readers."""
     places = {first["msg_id"]: second, second["msg_id"]: first}
     first["offset"], second["offset"] = second["offset"], first["offset"]
     found = {e["msg_id"]: e for e in (first, second)}
@@ -206,7 +206,7 @@ def commit_back(events: list[Event], draw: random.Random) -> None:
 
 
 def forget_a_commit(events: list[Event], draw: random.Random) -> None:
-    """As a node that asks its disk after a death and finds an older one."""
+    """Simulate a node that recovers an older commit after a crash."""
     last = draw.choice([e for e in events if e.get("op") == "commit"])
     late = {"t_inv": last["t_ret"] + 1, "t_ret": last["t_ret"] + 2, "offset": last["offset"] - 1}
     events.append(last | late | {"op": "committed"})
@@ -221,7 +221,7 @@ def answer_from_an_old_leader(events: list[Event], draw: random.Random) -> None:
 
 
 def note_epochs(events: list[Event], runs: list[list[int]]) -> None:
-    """As in a cluster: receipts name no epoch, and the stored batches of partition 0 do."""
+    """Record epochs as in a cluster: on the stored batches of partition 0, not on receipts."""
     for event in acked(events):
         del event["epoch"]
     topic = acked(events)[0]["topic"]
@@ -303,7 +303,7 @@ MUTATIONS: list[tuple[Mutation, str]] = [
     producers=st.integers(1, 6),
 )
 @settings(max_examples=40, deadline=None)
-def test_a_good_history_passes(seed: int, publishes: int, partitions: int, producers: int) -> None:
+def test_a_valid_history_passes(seed: int, publishes: int, partitions: int, producers: int) -> None:
     report = check(good_history(seed, publishes, partitions, producers))
     assert report.is_good, report.lines()
     assert not report.counts, report.lines()
@@ -317,7 +317,7 @@ def test_a_mutation_is_found_by_its_check(mutate: Mutation, found: str, seed: in
     assert found in check(events).counts
 
 
-def test_a_loss_at_memory_is_allowed_by_a_crash_after_it_alone_and_in_a_gap() -> None:
+def test_loss_at_memory_level_requires_a_later_crash_and_a_reported_gap() -> None:
     events = good_history(1, level="memory")
     crash = next(e["t"] for e in events if e.get("phase") == "done")
     before = next(e for e in acked(events) if e["t_ret"] < crash)
@@ -333,7 +333,7 @@ def test_a_loss_at_memory_is_allowed_by_a_crash_after_it_alone_and_in_a_gap() ->
     assert "lost-middle" in check(events).counts
 
 
-def test_what_is_acknowledged_between_the_decision_to_kill_and_death_may_be_lost() -> None:
+def test_messages_acked_during_a_kill_may_be_lost() -> None:
     events = good_history(1, level="memory")
     done = next(e for e in events if e.get("phase") == "done")
     late = max((e for e in acked(events) if e["t_ret"] < done["t"]), key=lambda e: e["t_inv"])
@@ -346,7 +346,7 @@ def test_what_is_acknowledged_between_the_decision_to_kill_and_death_may_be_lost
     assert report.figures["lost at memory, allowed"] == 1
 
 
-def test_a_gap_excuses_what_it_names_and_damage_only_when_allowed() -> None:
+def test_a_gap_excuses_only_its_range_and_corruption_only_when_allowed() -> None:
     events = good_history(2)
     lost = next(e for e in acked(events) if e["offset"] > 3)
     forget(events, lost)
@@ -358,8 +358,8 @@ def test_a_gap_excuses_what_it_names_and_damage_only_when_allowed() -> None:
     assert check(events).is_good
 
 
-def test_an_old_epoch_may_be_answered_late_when_it_was_sent_in_time() -> None:
-    """So it is with an answer that was long on its way, and with the receipt of a duplicate."""
+def test_a_late_ack_from_an_old_epoch_is_valid_if_sent_in_time() -> None:
+    """This covers delayed responses and duplicate receipts."""
     events = good_history(3, level="quorum-disk")
     late = next(e for e in acked(events) if e["partition"] == 0 and e["offset"] > 3)
     late["t_ret"] += 1_000 * SECOND
@@ -383,7 +383,7 @@ def test_a_late_delivery_is_a_warning() -> None:
         *((500, "unknown"), (504, "unknown"), (None, "unknown")),
     ],
 )
-def test_only_an_answer_that_says_so_is_certain(status: int | None, outcome: str) -> None:
+def test_only_explicit_responses_have_a_definite_outcome(status: int | None, outcome: str) -> None:
     assert outcome_of(status) == outcome
 
 
@@ -399,7 +399,7 @@ def test_a_line_is_in_the_file_when_write_returns(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("line", [b'{"op":', b"[]", b"{}", b""])
-def test_a_line_that_is_no_event_is_refused_with_its_number(tmp_path: Path, line: bytes) -> None:
+def test_an_invalid_line_is_rejected_with_its_number(tmp_path: Path, line: bytes) -> None:
     path = tmp_path / "history"
     path.write_bytes(b'{"op":"admin"}\n' + line + b"\n")
     with pytest.raises(ValueError, match=r"history:2: "):
@@ -407,7 +407,7 @@ def test_a_line_that_is_no_event_is_refused_with_its_number(tmp_path: Path, line
 
 
 @pytest.mark.parametrize(("mutate", "status"), [(None, 0), (invent, 1)])
-def test_the_command_ends_with_the_verdict(
+def test_the_exit_status_reflects_the_result(
     tmp_path: Path, mutate: Mutation | None, status: int
 ) -> None:
     events = good_history(4)

@@ -1,7 +1,7 @@
-"""Rows T1 and T2: the machine's wall clock jumps, while a node runs and over its restarts.
+"""Rows T1 and T2: wall clock jumps at runtime and across restarts.
 
-The node runs under libfaketime, whose timestamp file moves its wall clock and nothing else. Messages have a lifetime of an
-hour, and topics a retention of an hour, of which a few seconds pass: whatever the clock says, all of them stay.
+libfaketime shifts only the wall clock. TTL and retention are one hour and only seconds really pass,
+so no message may be removed.
 """
 
 import time
@@ -21,7 +21,7 @@ pytestmark = [pytest.mark.fault, pytest.mark.timeout(600), pytest.mark.needs("fa
 _HOUR_S = 3_600
 _DAY_S = 86_400
 _COUNT = 20
-# A condition that no loaded machine takes so long for.
+# Long enough for a heavily loaded machine.
 _PATIENCE_S = 60
 
 
@@ -49,7 +49,7 @@ class Node:
         self.put("retention", {"retention": {"age_s": _HOUR_S}})
 
     def put(self, topic: str, config: dict[str, Any]) -> None:
-        """Makes a topic that holds ``_COUNT`` messages, and lets memory go of them."""
+        """Create a topic with ``_COUNT`` messages and evict them from memory."""
         self.ask("PUT", f"/v1/topics/{topic}", json=config)
         body = {"messages": [{"payload": str(number)} for number in range(_COUNT)]}
         kind = {"content-type": "application/vnd.sprawl.messages+json"}
@@ -57,7 +57,7 @@ class Node:
         self.ask("POST", "/store/tiers", json={"topic": topic, "tier": "disk"})
 
     def restart(self) -> None:
-        """After an orderly stop or without one."""
+        """Restart after a graceful shutdown or a kill."""
         if self._draw.random() < 0.5:
             assert self._node.stop() == 0
         else:
@@ -70,11 +70,11 @@ class Node:
         return answer.json()
 
     def held(self, topic: str) -> int:
-        """How many messages can be read once retention and cleaning have run."""
+        """Return the number of readable messages after retention and cleaning."""
         self.ask("POST", "/store/compact")
         count, begin, is_at_end = 0, "earliest", False
         while not is_at_end:
-            # A read that looks for longer than a second answers with where it has come to.
+            # A read that scans for over a second returns its current position.
             found = self.ask("GET", f"/v1/topics/{topic}/messages?from={begin}")
             count += len(found["messages"])
             begin, is_at_end = f"cursor:{found['cursor']}", found["up_to_date"]
@@ -100,7 +100,7 @@ def node(scene: Scene, clock: Path) -> Iterator[Node]:
 
 
 @pytest.mark.T2
-def test_a_clock_that_is_years_ahead_over_restarts_takes_nothing(
+def test_a_clock_years_ahead_across_restarts_removes_nothing(
     scene: Scene, clock: Path, node: Node
 ) -> None:
     with ClockStep(scene.history, 5 * 365 * _DAY_S).active(clock):
@@ -126,7 +126,9 @@ def test_a_jump_that_looks_like_a_downtime_removes_nothing(
 
 
 @pytest.mark.T2
-def test_an_accepted_jump_removes_nothing_and_lasts(scene: Scene, clock: Path, node: Node) -> None:
+def test_an_accepted_jump_removes_nothing_and_persists(
+    scene: Scene, clock: Path, node: Node
+) -> None:
     with ClockStep(scene.history, 5 * 365 * _DAY_S).active(clock):
         node.wait(lambda: node.clock()["suspect"])
         node.ask("POST", "/v1/node/clock:accept")

@@ -1,7 +1,7 @@
-"""Rows K2, P2, P3, N1, N4 and N5: three nodes that are killed, cut off, stopped, removed, and lose their power.
+"""Rows K2, P2, P3, N1, N4 and N5: crashes, partitions, pauses, removals and power failures.
 
-Each is a real node in a network namespace of its own. Every test runs with one leader of all slots, and with slots that change their leaders
-all the time.
+Three real nodes run in separate network namespaces. Every test runs both with a single leader and
+with continuous leadership transfers.
 """
 
 import itertools
@@ -38,24 +38,24 @@ from tests.faults.volume import Volume
 pytestmark = [pytest.mark.fault, pytest.mark.timeout(3_600), pytest.mark.needs("namespaces")]
 
 _SHAPES: Final[tuple[Shape, ...]] = ("silence", "refusal", "mute", "deaf")
-# Acknowledged by each node that can, between two steps of a fault.
+# Acks required from each available node between fault steps.
 _ACKS: Final = 20
 _STAGGER_S: Final = 0.2
 _EPOCH_MAX: Final = (1 << 31) - 1
 
 
 def misses_majority(node: NodeProcess) -> bool:
-    """Whether it knows that, and does not only miss a leader."""
+    """Return True if the node reports quorum loss rather than just a missing leader."""
     answer = httpx.post(f"{node.url}/v1/topics/{ASIDE}/messages", timeout=60)
     return bool(answer.json().get("code") == "no_quorum")
 
 
 def cut_off(cluster: Cluster, nodes_count: int, rounds: int = 1) -> None:
-    """Cuts so many nodes off from the others, one after another, then judges."""
+    """Partition nodes one at a time, then check the history."""
     cluster.begin()
     cluster.administer()
     shapes = cluster.draw.sample(_SHAPES, len(_SHAPES))
-    # Each node in turn; twelve are each node in every way.
+    # Twelve rounds cover every node with every partition type.
     cuts = list(zip(cluster.nodes * len(shapes), shapes * len(cluster.nodes), strict=True))
     cuts = cuts[:nodes_count] * rounds
     for node, shape in cuts:
@@ -65,7 +65,7 @@ def cut_off(cluster: Cluster, nodes_count: int, rounds: int = 1) -> None:
         with cut.active(cluster.spaces[node.name]):
             cluster.time_refusals([node], is_alone=True)
             cluster.wait_for(_ACKS, others)
-            # Whatever it led, others lead under a later epoch by now.
+            # Its slots now have other leaders with a later epoch.
             cluster.wait_until_refused(node, is_alone=True)
             cluster.wait_until(partial(misses_majority, node))
             assert not node.is_ready()
@@ -79,13 +79,13 @@ def cut_off(cluster: Cluster, nodes_count: int, rounds: int = 1) -> None:
 
 
 @pytest.mark.N1
-def test_whoever_is_cut_off_is_not_missed(cluster: Cluster) -> None:
+def test_partitioning_any_one_node_keeps_the_cluster_available(cluster: Cluster) -> None:
     cut_off(cluster, per_form(1, 3, 12), per_form(1, 1, 10))
 
 
 @pytest.mark.N1
 @pytest.mark.skipif(FORM != "long", reason="make faults")
-def test_a_leader_that_hears_of_its_successor_and_is_not_heard_goes_on_refusing(
+def test_a_deposed_leader_that_cannot_send_keeps_rejecting(
     cluster: Cluster,
 ) -> None:
     cluster.begin()
@@ -105,9 +105,9 @@ def test_a_leader_that_hears_of_its_successor_and_is_not_heard_goes_on_refusing(
 @pytest.mark.N1
 @pytest.mark.skipif(FORM != "long", reason="make faults")
 @pytest.mark.parametrize("bug", REPLICAS_BUGS)
-def test_a_planted_bug_of_replicas_is_found(tmp_path: Path, seed: int, bug: str) -> None:
+def test_an_injected_replication_bug_is_detected(tmp_path: Path, seed: int, bug: str) -> None:
     directories = [tmp_path / name for name in ("one", "two", "three")]
-    # Messages are lost, or nothing is answered any more once the replicas differ.
+    # Either messages are lost, or acks stop once the replicas diverge.
     says = r"lost-|inconsistent|not-linearizable|overstated|is alone|not in \d+ s"
     with (
         Cluster(tmp_path, directories, seed, "planted", bug) as cluster,
@@ -118,7 +118,7 @@ def test_a_planted_bug_of_replicas_is_found(tmp_path: Path, seed: int, bug: str)
 
 @pytest.mark.N1
 @pytest.mark.skipif(FORM == "test", reason="a longer form")
-def test_two_that_do_not_hear_each_other_have_a_third_one(cluster: Cluster) -> None:
+def test_the_cluster_survives_a_partition_between_two_of_three_nodes(cluster: Cluster) -> None:
     cluster.begin()
     count = per_form(0, 1, 60)
     for _ in range(count):
@@ -129,7 +129,7 @@ def test_two_that_do_not_hear_each_other_have_a_third_one(cluster: Cluster) -> N
             cluster.wait_for(_ACKS, [third])
         for _ in range(3):
             with cut.active(cluster.spaces[one.name]):
-                # Not a wait: the link comes and goes each second.
+                # Flap the link once a second.
                 time.sleep(1)
             time.sleep(1)
     cluster.wait_for(_ACKS)
@@ -137,7 +137,7 @@ def test_two_that_do_not_hear_each_other_have_a_third_one(cluster: Cluster) -> N
 
 
 @pytest.mark.N1
-def test_both_of_a_pair_refuse_when_they_are_cut_apart(tmp_path: Path, seed: int) -> None:
+def test_both_nodes_of_a_partitioned_pair_reject_publishes(tmp_path: Path, seed: int) -> None:
     with Cluster(tmp_path, [tmp_path / "one", tmp_path / "two"], seed) as pair:
         pair.start_all()
         one, other = pair.nodes
@@ -153,7 +153,7 @@ def test_both_of_a_pair_refuse_when_they_are_cut_apart(tmp_path: Path, seed: int
 
 
 def is_taken_by_both(node: NodeProcess) -> bool:
-    """Whether a node of a pair answers a publish, and only once both have it."""
+    """Return True if a publish is acknowledged after reaching both nodes."""
     answer = httpx.post(f"{node.url}/v1/topics/{ASIDE}/messages", content=b"", timeout=60)
     return answer.headers.get("Sprawl-Durability") == LEVEL
 
@@ -174,12 +174,12 @@ def test_leaders_and_whole_clusters_are_killed(cluster: Cluster) -> None:
         cluster.start_all()
     cluster.wait_for(_ACKS)
     cluster.judge("K2", "kill -9 of the leader, then of all three nodes", 2 * count)
-    # The kills of all nodes are no single fault.
+    # Killing all nodes does not count as a single fault.
     assert_in_time(cluster.pauses_s()[:: 1 + len(cluster.nodes)], RESUMES_S)
 
 
 def at_once(cluster: Cluster, do: Callable[[NodeProcess], None]) -> None:
-    """Does it to all nodes beside each other."""
+    """Apply an action to all nodes concurrently."""
     with ThreadPoolExecutor(len(cluster.nodes)) as threads:
         list(threads.map(do, cluster.nodes))
 
@@ -199,10 +199,10 @@ def on_volumes(
 
 
 def cut_all_power(cluster: Cluster, volumes: Mapping[str, Volume]) -> None:
-    """Of one node after another, within a moment."""
+    """Cut power to all nodes in quick succession."""
 
     def cut_power(node: NodeProcess) -> None:
-        # Not a wait: the moment at which this one's power fails.
+        # Randomize when this node loses power.
         time.sleep(cluster.draw.uniform(0, _STAGGER_S))
         PowerCut(cluster.history, volumes[node.name]).start(node)
 
@@ -210,7 +210,7 @@ def cut_all_power(cluster: Cluster, volumes: Mapping[str, Volume]) -> None:
 
 
 def publish_at_quorum(node: NodeProcess, name: str, answered: list[str]) -> None:
-    """Publishes to a topic that has no part in the history, until the node is gone."""
+    """Publish to a topic outside the history until the node dies."""
     url, asked = f"{node.url}/v1/topics/{ASIDE}/messages", {"Sprawl-Durability": "quorum"}
     with httpx.Client(headers=asked, timeout=60) as http, suppress(httpx.TransportError):
         for payload in (f"{name}-{number}" for number in itertools.count()):
@@ -220,7 +220,7 @@ def publish_at_quorum(node: NodeProcess, name: str, answered: list[str]) -> None
 
 
 def read_aside(cluster: Cluster) -> set[str]:
-    """The payloads of that topic."""
+    """Return the payloads of the topic outside the history."""
     found, place = set[str](), "earliest"
 
     def is_read() -> bool:
@@ -240,7 +240,7 @@ def read_aside(cluster: Cluster) -> set[str]:
 @pytest.mark.P2
 @pytest.mark.needs("power-cut")
 def test_all_nodes_lose_their_power(tmp_path: Path, seed: int, program: str) -> None:
-    """What was answered at `quorum` may be lost by that, and is counted."""
+    """Messages acknowledged at `quorum` may be lost here, and are counted."""
     with on_volumes(tmp_path, seed, program) as (cluster, volumes), ThreadPoolExecutor() as threads:
         cluster.begin()
         count, hasty = per_form(1, 1, 50), list[str]()
@@ -253,7 +253,7 @@ def test_all_nodes_lose_their_power(tmp_path: Path, seed: int, program: str) -> 
             finally:
                 cut_all_power(cluster, volumes)
             client.result()
-            # Two of them go on before the third one has said what it has.
+            # Two nodes resume before the third reports its log position.
             last = cluster.draw.choice(cluster.nodes)
             cluster.start_all(cluster.others(last))
             cluster.wait_for(_ACKS, cluster.others(last))
@@ -266,10 +266,10 @@ def test_all_nodes_lose_their_power(tmp_path: Path, seed: int, program: str) -> 
 @pytest.mark.P3
 @pytest.mark.needs("power-cut")
 @pytest.mark.skipif(FORM != "long", reason="make faults")
-def test_pauses_choose_who_goes_on_after_a_power_failure(
+def test_pauses_during_recovery_from_a_power_failure_lose_nothing(
     tmp_path: Path, seed: int, program: str
 ) -> None:
-    """Who led stands still as it comes back, then one of those that went on without it."""
+    """Pause the former leader as it restarts, then one of the nodes that continued without it."""
     with on_volumes(tmp_path, seed, program) as (cluster, volumes):
         cluster.begin()
         count = 25
@@ -281,7 +281,7 @@ def test_pauses_choose_who_goes_on_after_a_power_failure(
             for node in others:
                 node.spawn()
             leader.start("/metrics")
-            # Not a wait: the moment of its pause, before the first election or within it.
+            # Randomize the pause to fall before or during the first election.
             time.sleep(cluster.draw.uniform(0, 1))
             first, second = Pause(cluster.history), Pause(cluster.history)
             with first.active(leader):
@@ -300,11 +300,12 @@ def test_pauses_choose_who_goes_on_after_a_power_failure(
 @pytest.mark.D2
 @pytest.mark.needs("power-cut")
 @pytest.mark.parametrize("kind", [DiskFull, HangingDisk], ids=["full", "hangs"])
-def test_others_lead_when_the_disk_of_the_leader_takes_nothing(
+def test_leadership_moves_when_the_leader_cannot_write(
     tmp_path: Path, seed: int, kind: type[DiskFull | HangingDisk]
 ) -> None:
     with on_volumes(tmp_path, seed) as (cluster, volumes):
-        # What a disk holds up is answered after 15 s: clients that wait for that do not see when others lead.
+        # Requests blocked on the disk time out after 15 s. Waiting that long would hide the
+        # failover.
         cluster.begin(answer_s=1)
         count = per_form(1, 2, 20)
         for _ in range(count):
@@ -320,8 +321,8 @@ def test_others_lead_when_the_disk_of_the_leader_takes_nothing(
 
 @pytest.mark.D1
 @pytest.mark.needs("power-cut")
-def test_others_lead_when_the_disk_of_the_leader_fills_by_and_by(tmp_path: Path, seed: int) -> None:
-    """It refuses at 95 %, so none of its writes ever fails."""
+def test_leadership_moves_when_the_leader_disk_fills_gradually(tmp_path: Path, seed: int) -> None:
+    """The leader rejects publishes at 95% usage, so no write ever fails."""
     with Volume(tmp_path / "disk-one", 64 << 20) as volume:
         directories = [volume.path / "data", tmp_path / "two", tmp_path / "three"]
         with Cluster(tmp_path, directories, seed) as cluster:
@@ -334,7 +335,7 @@ def test_others_lead_when_the_disk_of_the_leader_fills_by_and_by(tmp_path: Path,
 
 
 @pytest.mark.N5
-def test_whoever_stood_still_gives_up_what_only_it_has(cluster: Cluster) -> None:
+def test_a_paused_leader_truncates_unreplicated_entries(cluster: Cluster) -> None:
     cluster.begin()
     count = per_form(1, 2, 50)
     for _ in range(count):
@@ -342,7 +343,7 @@ def test_whoever_stood_still_gives_up_what_only_it_has(cluster: Cluster) -> None
         leader = cluster.leader()
         with Pause(cluster.history).active(leader):
             cluster.wait_for(_ACKS, cluster.others(leader))
-        # Its clients ask at once: it may believe that it still leads.
+        # Its clients send requests immediately, while it may still consider itself leader.
     cluster.wait_for(_ACKS)
     cluster.judge("N5", "whoever leads stands still until another one does", count)
     assert_in_time(cluster.pauses_s(), RESUMES_S)
@@ -350,7 +351,7 @@ def test_whoever_stood_still_gives_up_what_only_it_has(cluster: Cluster) -> None
 
 
 def findings_with_epochs_reversed(cluster: Cluster) -> set[str]:
-    """Of the same history, had each leader answered after its successor."""
+    """Check the history as if each leader had responded after its successor."""
     records = list(read_records(cluster.history.path))
     for record in records:
         if isinstance(record, Epochs):
@@ -359,12 +360,12 @@ def findings_with_epochs_reversed(cluster: Cluster) -> set[str]:
 
 
 @pytest.mark.N4
-def test_members_are_removed_and_come_back_empty(cluster: Cluster) -> None:
+def test_members_are_removed_and_rejoin_empty(cluster: Cluster) -> None:
     cluster.begin()
     count = per_form(1, 2, 30)
     for number in range(count):
         cluster.wait_for(_ACKS)
-        # Whoever leads, and one that does not, in turns.
+        # Alternate between the leader and a follower.
         gone = cluster.home() if number % 2 == 0 else cluster.others(cluster.home())[0]
         others = cluster.others(gone)
         Removal(cluster.history, by=others[0]).start(gone)

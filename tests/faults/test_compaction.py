@@ -1,9 +1,10 @@
-"""Row K3 for what is not a publish: death at every write and sync of sealing, retention and cleaning.
+"""Row K3 for maintenance: a crash at every write and sync of sealing, retention and cleaning.
 
-In every case the same directory is put back, some messages are published, a retention is set and a
-compaction asked for, and the node dies at the n-th call of one kind on its data file or its journal. So every state
-lies between two cases: a window's index put and not yet told to memory, a low offset raised and not
-yet written, a window cut away and its pieces still there, one half cleaned, the manifest records of a move durable and nothing that follows from them.
+Each case restores the same directory, publishes, sets retention and requests a compaction. The node
+is killed at the nth call of one syscall on its data file or journal. This covers the intermediate
+states: a window index stored but not applied in memory, a log start offset raised but not
+persisted, a window dropped with its fragments remaining, a half-cleaned window, and manifest
+records durable but not applied.
 """
 
 import time
@@ -32,18 +33,18 @@ pytestmark = [
 ]
 _CALLS: Final = ("fdatasync", "pwrite64", "pwritev", "writev")
 _NEVER: Final = 60_000
-# The newest of each partition that must outlive everything here.
+# The newest messages per partition, which must always survive.
 _KEPT_COUNT: Final = 20
 _QUIET: Final = "quiet"
-# What else a node writes moves its calls, so not each case comes to the drawn one: others are drawn then.
+# Background writes shift the call counts. If a case never reaches its call, another is chosen.
 _CASES_A_DEATH: Final = 5
 
 
 class Compaction:
-    """One compaction of a directory that is always the same."""
+    """A repeatable compaction of a fixed directory."""
 
     published_count = 100
-    """Messages of each case before the node may die."""
+    """Messages published in each case before the fault is armed."""
 
     def __init__(self, kept: Kept) -> None:
         self._kept = kept
@@ -53,7 +54,7 @@ class Compaction:
         self._clients = 100
 
     def calls(self) -> Counter[str]:
-        """How many calls of each kind a compaction makes that nobody disturbs."""
+        """Count the syscalls of each kind in a fault-free compaction."""
         report, has_died = self.die_at(_CALLS[0], _NEVER)
         assert not has_died, "nobody was to die"
         assert report.is_good, report.lines()
@@ -63,7 +64,7 @@ class Compaction:
             return Counter(name for name in names if name in _CALLS)
 
     def die_at(self, call: str, nth: int) -> tuple[Report, bool]:
-        """The verdict, and whether it came to the ``nth`` call."""
+        """Return the report and whether the ``nth`` call was reached."""
         node = self._scene.node
         self._cases += 1
         path = self._folder / f"case-{self._cases}.jsonl"
@@ -94,7 +95,7 @@ class Compaction:
         return [self._scene.directory / "log" / name for name in ("data.mdb", "journal")]
 
     def _publish(self, history: History, count: int) -> Workload:
-        """Publishes by clients of their own, who have ended when this returns."""
+        """Publish with a temporary workload and wait for it to stop."""
         self._clients += 1
         plan = self._kept.workload.plan
         workload = Workload(self._scene.node.port, history, plan, self._clients)
@@ -104,16 +105,16 @@ class Compaction:
         return workload
 
     def _act(self) -> None:
-        """Does what the node may die of."""
+        """Run the operation during which the node may be killed."""
         try:
             with httpx.Client(base_url=self._scene.node.url, timeout=40) as client:
                 self._ask(client, self._kept.workload.plan)
         except httpx.TransportError:
-            # It died while it was asked.
+            # The node died during the request.
             self._scene.node.wait(10)
 
     def _ask(self, client: httpx.Client, plan: Plan) -> None:
-        """Asks for a retention and for its being applied."""
+        """Set retention and request a compaction."""
         config = {"partitions": plan.partitions, "durability": plan.level}
         for topic in sorted({topic for topic, _ in plan.all_partitions()}):
             body = config | {"retention": {"count": _KEPT_COUNT}}
@@ -123,19 +124,19 @@ class Compaction:
         assert answer.status_code == 200, answer.text
 
     def _look(self) -> None:
-        """Reads what the clients do not; the node runs."""
+        """Read additional data from the running node."""
 
     def _require_more(self, report: Report) -> None:
-        """Adds to the verdict what was not found."""
+        """Add violations for missing data to the report."""
 
     def _require_done(self, report: Report) -> None:
         assert report.figures["removed, named by a gap"] > 0, "nothing was compacted"
 
 
 class Cleaning(Compaction):
-    """One compaction that can drop nothing, because the oldest message is needed: it has to clean."""
+    """A compaction that must clean windows, because the oldest message prevents dropping any."""
 
-    # So many that the newest of them, which retention leaves, are few in their window.
+    # Enough that the retained messages are a small part of their window.
     published_count = 800
 
     def __init__(self, kept: Kept) -> None:
@@ -161,7 +162,7 @@ class Cleaning(Compaction):
 
 
 class Move(Compaction):
-    """One move of everything to a bucket, in a directory that is always the same."""
+    """A repeatable upload of a fixed directory to a bucket."""
 
     def __init__(self, kept: Kept, bucket: Path) -> None:
         super().__init__(kept)
@@ -182,7 +183,7 @@ class Move(Compaction):
 
 
 def _require_newest(records: Iterable[Record], report: Report) -> None:
-    """What retention may never take is there; the checker alone would let a gap excuse it."""
+    """Require the messages that retention must keep. The checker alone would accept a gap."""
     acked: dict[tuple[str, int], list[int]] = {}
     final: dict[tuple[str, int], set[int]] = {}
     for record in records:
@@ -197,11 +198,11 @@ def _require_newest(records: Iterable[Record], report: Report) -> None:
             report.add("lost-newest", f"{place[0]}/{place[1]}", f"{sorted(missing)}")
 
 
-def test_nothing_is_lost_by_death_at_any_call_of_a_compaction(scene: Scene) -> None:
+def test_a_crash_at_any_syscall_of_a_compaction_loses_nothing(scene: Scene) -> None:
     _die_everywhere(scene, Compaction(Kept(scene, is_clean=True)), "compaction")
 
 
-def test_nothing_is_lost_by_death_at_any_call_of_a_cleaning(scene: Scene) -> None:
+def test_a_crash_at_any_syscall_of_a_cleaning_loses_nothing(scene: Scene) -> None:
     scene.node.start()
     answer = httpx.post(f"{scene.node.url}/publish", json={"topic": _QUIET, "payload": _QUIET})
     assert answer.status_code == 200, answer.text
@@ -209,7 +210,7 @@ def test_nothing_is_lost_by_death_at_any_call_of_a_cleaning(scene: Scene) -> Non
     _die_everywhere(scene, Cleaning(Kept(scene, is_clean=True)), "cleaning")
 
 
-def test_nothing_is_lost_by_death_at_any_call_of_a_move(scene: Scene) -> None:
+def test_a_crash_at_any_syscall_of_an_upload_loses_nothing(scene: Scene) -> None:
     bucket = scene.folder / "objects"
     scene.node.settings["SPRAWL_STORAGE_CLOUD_ENABLED"] = "true"
     scene.node.settings["MINIO_ENDPOINT"] = f"file://{bucket}"
@@ -232,7 +233,7 @@ def _die_everywhere(scene: Scene, compaction: Compaction, name_of_it: str) -> No
             break
     print(f"{len(points)} points {dict(calls)}, died at {died} of {cases}")  # noqa: T201
     assert not wrong, wrong
-    # Where every point is tried, those that do not come are not replaced.
+    # In an exhaustive run, unreached crash points are not replaced.
     assert died >= min(deaths, len(points) // _CASES_A_DEATH)
     figures = {"calls": dict(calls), "died_at": died, "lost": 0}
     title = f"kill at the n-th call of a {name_of_it}"

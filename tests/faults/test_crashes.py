@@ -13,14 +13,14 @@ from tests.faults.scene import FORM, LEVEL, Scene, note_result, per_form
 from tests.faults.volume import BYTES_MIN, Volume
 
 pytestmark = [pytest.mark.fault, pytest.mark.timeout(3_600)]
-# A cycle begins after this many acknowledgements at most, so that deaths meet every state.
+# Maximum acks before each crash. The count varies so that crashes hit different states.
 _ACKS_MAX = per_form(400, 1_000, 10_000)
-# In the long form messages are sent fifty at a time: a million of them in minutes.
+# Long mode sends batches of fifty to reach a million messages in minutes.
 _BATCH_COUNT = per_form(1, 1, 50)
 
 
 def cycles(scene: Scene, fault: Fault[NodeProcess], count: int, **plan: Any) -> dict[str, object]:
-    """Breaks a working node ``count`` times, then judges; what was counted."""
+    """Inject a fault ``count`` times under load, check the history and return its stats."""
     workload = scene.begin(**plan)
     slowest_s = 0.0
     for _ in range(count):
@@ -52,7 +52,7 @@ def test_nothing_acknowledged_is_lost_by_kill_9(scene: Scene) -> None:
 
 @pytest.mark.K1
 @pytest.mark.skipif(FORM == "test", reason="a longer form")
-def test_a_death_while_it_starts_loses_nothing(scene: Scene) -> None:
+def test_a_crash_during_startup_loses_nothing(scene: Scene) -> None:
     workload = scene.begin()
     fault = Kill9(scene.history)
     for _ in range(per_form(0, 3, 40)):
@@ -60,7 +60,7 @@ def test_a_death_while_it_starts_loses_nothing(scene: Scene) -> None:
         fault.start(scene.node)
         for _ in range(3):
             scene.node.spawn()
-            # Not a wait: the moment of the next death, anywhere from before its first line to after its last.
+            # Randomize the kill across the whole startup sequence.
             time.sleep(scene.draw.uniform(0.1, 0.8))
             scene.node.kill()
         scene.node.start()
@@ -72,15 +72,13 @@ def test_a_death_while_it_starts_loses_nothing(scene: Scene) -> None:
 
 @pytest.mark.K1
 @pytest.mark.skipif(FORM == "test", reason="a longer form")
-def test_nothing_is_lost_while_windows_are_sealed_and_memory_lets_go(
-    tmp_path: Path, seed: int
-) -> None:
+def test_crashes_during_sealing_and_eviction_lose_nothing(tmp_path: Path, seed: int) -> None:
     settings = {"SPRAWL_STORAGE_MEMORY_MAX_SIZE": str(16 << 20)}
     with Scene(tmp_path, tmp_path / "data", seed, settings=settings) as scene:
         workload = scene.begin(body_bytes=32_768)
         fault = Kill9(scene.history)
         for _ in range(per_form(0, 3, 40)):
-            # More than a window of 4 MiB each, and in all more than memory holds.
+            # Each cycle exceeds a 4 MiB window, and the total exceeds the memory tier.
             workload.wait_for(scene.draw.randint(200, 400))
             fault.start(scene.node)
             scene.node.start()
@@ -92,7 +90,7 @@ def test_nothing_is_lost_while_windows_are_sealed_and_memory_lets_go(
 
 @pytest.mark.K1
 @pytest.mark.skipif(FORM == "test", reason="a longer form")
-def test_offsets_that_were_shown_at_memory_are_never_given_again(scene: Scene) -> None:
+def test_offsets_visible_at_memory_level_are_never_reused(scene: Scene) -> None:
     workload = scene.begin(level="memory")
     fault = Kill9(scene.history)
     count = per_form(0, 3, 40)
@@ -103,7 +101,7 @@ def test_offsets_that_were_shown_at_memory_are_never_given_again(scene: Scene) -
         scene.node.start()
         fault.stop()
     workload.wait_for(50)
-    # It ends the node in order: that loses nothing at any level, and no offset.
+    # This stops the node gracefully, which loses no messages or offsets at any level.
     report = scene.verdict(workload)
     assert report.is_good, report.lines()
     partitions = len(workload.plan.all_partitions())
@@ -113,7 +111,7 @@ def test_offsets_that_were_shown_at_memory_are_never_given_again(scene: Scene) -
 
 
 def gaps_of_batches(url: str, topic: str) -> list[str]:
-    """What the pages of a binary read say is lost."""
+    """Return the gaps reported by a paginated binary read."""
     found: list[str] = []
     place, is_at_end = "earliest", False
     while not is_at_end:

@@ -1,7 +1,6 @@
-"""Rows B1 and B2: files that are not what the node wrote; it refuses, repairs or names what is gone.
+"""Rows B1 and B2: a node with corrupt files fails to start, repairs them or reports the loss.
 
-In every case one file is changed where it lies, the node started on it, everything read that it
-serves, and the whole directory put back.
+Each case corrupts one file in place, starts the node, reads everything and restores the directory.
 """
 
 import random
@@ -34,19 +33,19 @@ from tests.faults.scene import Scene, note_result, per_form
 from tests.faults.workload import Workload
 
 pytestmark = [pytest.mark.fault, pytest.mark.timeout(3_600)]
-# These hold nothing that is read at a start.
+# The contents of these files are not read at startup.
 _EMPTY_OF_MEANING = frozenset({"LOCK", "lock.mdb"})
 _PAGE_BYTES = 4_096
 _FLIPS_A_START = 20
-# A look at all that a node here has takes a part of a second.
+# Scrubbing this little data takes under a second.
 _LOOK_S = 20
 _COMPLAINT = re.compile(rb"Z (WARNING|ERROR) ")
-# Far fewer than the journal holds, so that it is not begun anew among them.
+# Well below the journal's capacity, so that it does not wrap.
 _LAST_COMMITS = 20
 
 
 class Kept:
-    """A node's directory after work and a clean end, and how to judge what becomes of it."""
+    """A saved directory from a cleanly stopped node, with checks for the effects of corruption."""
 
     def __init__(self, scene: Scene, *, is_clean: bool) -> None:
         self.scene = scene
@@ -54,7 +53,8 @@ class Kept:
         first.wait_for(100)
         first.stop()
         assert scene.node.stop() == 0
-        # Of the start before: within one start nothing tells an old copy from the state before a crash.
+        # Copy from the previous run. Within one run, a stale copy is indistinguishable from a
+        # crash.
         self.older = scene.folder / "older"
         copy_tree(scene.directory, self.older)
         scene.node.start()
@@ -69,7 +69,7 @@ class Kept:
         self.keep()
 
     def keep(self) -> None:
-        """The directory as it is now, and what was done until now, are what ``end`` goes back to."""
+        """Save the current directory and history as the state that ``end`` restores."""
         self.events: list[Event] = list(read_events(self.scene.history.path))
         self.records = [record_of(event) for event in self.events]
         self._whole = self.scene.folder / "whole"
@@ -77,7 +77,7 @@ class Kept:
         copy_tree(self.scene.directory, self._whole)
 
     def files(self) -> list[Path]:
-        """What lies in the directory and means something."""
+        """Return the files whose contents matter."""
         found = sorted(p for p in self.scene.directory.rglob("*") if p.is_file())
         return [p for p in found if p.name not in _EMPTY_OF_MEANING]
 
@@ -85,7 +85,7 @@ class Kept:
         return self.older / file.relative_to(self.scene.directory)
 
     def end(self, *faults: Fault[Path]) -> None:
-        """The node down, the faults over, the directory as it was, also where it was repaired."""
+        """Stop the node, revert the faults and restore the directory, undoing any repairs."""
         self.scene.node.close()
         for fault in faults:
             fault.stop()
@@ -93,7 +93,7 @@ class Kept:
         copy_tree(self._whole, self.scene.directory)
 
     def outcome(self) -> tuple[str, Report | None]:
-        """``refused``, ``named`` (something is missing and the node says so), ``whole``, ``wrong``."""
+        """Classify the result as ``refused``, ``named`` (loss reported), ``whole`` or ``wrong``."""
         node = self.scene.node
         self._log_at = node.log.stat().st_size
         refusal = start_failure(node)
@@ -116,7 +116,7 @@ class Kept:
         return {entry[1] for event in read_events(self._read) for entry in event["seen"]}
 
     def is_told(self) -> bool:
-        """Whether the node that runs complains of anything, at the latest when it has looked at all that it has."""
+        """Return True if the running node reports a problem by the end of its scrub."""
         end = time.monotonic() + _LOOK_S
         while time.monotonic() < end:
             with self.scene.node.log.open("rb") as log:
@@ -132,7 +132,7 @@ class Kept:
 
 
 def start_failure(node: NodeProcess) -> StartFailed | None:
-    """Starts a node; what it failed with, or None when it is ready."""
+    """Start a node and return its startup error, or None once it is ready."""
     try:
         node.start()
     except StartFailed as failed:
@@ -141,7 +141,7 @@ def start_failure(node: NodeProcess) -> StartFailed | None:
 
 
 def copy_tree(source: Path, target: Path) -> None:
-    """Copies files with their holes."""
+    """Copy files, preserving holes."""
     target.mkdir(parents=True)
     for path in sorted(source.rglob("*")):
         copy = target / path.relative_to(source)
@@ -157,7 +157,7 @@ def kept(scene: Scene, request: pytest.FixtureRequest) -> Kept:
 
 
 def harms(kept: Kept, file: Path) -> Iterator[tuple[str, Fault[Path]]]:
-    """All damages of B2 for one file."""
+    """Yield every B2 corruption for one file."""
     history, size = kept.scene.history, file.stat().st_size
     yield "cut at 0", Truncate(history, 0)
     yield "cut at half", Truncate(history, size // 2)
@@ -174,12 +174,12 @@ def harms(kept: Kept, file: Path) -> Iterator[tuple[str, Fault[Path]]]:
 
 
 @pytest.mark.B2
-def test_a_damaged_file_is_refused_repaired_or_named(kept: Kept) -> None:
+def test_a_corrupt_file_is_rejected_repaired_or_reported(kept: Kept) -> None:
     harm_files(kept)
 
 
 def harm_files(kept: Kept) -> None:
-    """Damages every file in every way, one at a time."""
+    """Apply each corruption to each file, one at a time."""
     outcomes: dict[str, str] = {}
     wrong: list[object] = []
     for file in kept.files():
@@ -198,14 +198,14 @@ def harm_files(kept: Kept) -> None:
 
 
 @pytest.mark.B1
-def test_a_bit_flipped_in_the_journal_of_a_dead_node_is_named(scene: Scene) -> None:
-    """Every other time in the last record, which nothing follows but its end mark."""
+def test_a_bit_flip_in_the_journal_of_a_crashed_node_is_reported(scene: Scene) -> None:
+    """Every second flip is in the last record, which is followed only by the end marker."""
     kept = Kept(scene, is_clean=False)
     scene.node.start()
     for _ in range(_LAST_COMMITS):
-        # Its one producer waits after its first answer, so each of these is a commit of its own.
+        # The only producer idles after its first ack, so each of these is a separate commit.
         with scene.clients(producers=1, readers=0, pace_s=3_600) as one:
-            # Not wait_for, which would count from an answer that is already here.
+            # wait_for would not count an ack that has already arrived.
             one.wait_until(lambda: one.acked_count == 1)
     scene.node.kill()
     kept.keep()
@@ -223,7 +223,7 @@ def test_a_bit_flipped_in_the_journal_of_a_dead_node_is_named(scene: Scene) -> N
 
 
 def journal_records(content: bytes) -> list[range]:
-    """Where the records of the last start lie in a journal; older ones have another salt."""
+    """Locate the latest run's journal records. Older records have a different salt."""
     salt = content[16:24]
     found = []
     for at in range(_PAGE_BYTES, len(content), _PAGE_BYTES):
@@ -240,13 +240,14 @@ def test_a_flipped_bit_is_never_served(scene: Scene) -> None:
 
 
 def flip_bits(scene: Scene, count: int) -> Counter[str]:
-    """Flips ``count`` bits: most in stored messages, many a start; a tenth anywhere, one a start.
+    """Flip ``count`` bits: 90% in messages, many per start, and 10% anywhere, one per start.
 
-    A flip is found when its message is missing in the read, which names the gap, or when the node refuses to start or says something.
+    A flip is detected if a read reports its message as a gap, or the node fails to start or logs
+    it.
     """
     kept = Kept(scene, is_clean=True)
     if scene.node.program == "sprawl":
-        # Looks for damage as soon as it has started.
+        # Scrub at startup.
         scene.node.program = "wary"
     draw = scene.draw
     figures: Counter[str] = Counter({"wrong": 0})
@@ -256,11 +257,11 @@ def flip_bits(scene: Scene, count: int) -> Counter[str]:
     data = next(
         (f for f in files if f.name == "data.mdb"), max(files, key=lambda f: f.stat().st_size)
     )
-    # What of the model's files means anything is not told.
+    # Live byte ranges are not available for the model's files.
     live = {file: live_ranges(file) for file in files if data.name == "data.mdb"}
     left, single = count, count // 10
     while left:
-        # What is flipped elsewhere may be refused, and then says nothing of other flips.
+        # A flip outside a message may fail startup, which would mask other flips.
         is_aimed = left > single
         aimed: dict[int | None, str] = {None: ""}
         if is_aimed:
@@ -292,7 +293,8 @@ def flip_bits(scene: Scene, count: int) -> Counter[str]:
     assert not wrong, wrong
     if live:
         assert figures["live"] >= count // 2, figures
-        # 99.9 % of a thousand; LMDB has bytes in each page that nothing checks, as the number of the page.
+        # Require 99.9% of a thousand flips. LMDB pages have unchecked bytes, such as the page
+        # number.
         assert figures["live"] - figures["live and found"] <= max(1, count // 1_000), figures
     else:
         assert figures["named, in messages"] >= (count - single) / 2, figures
@@ -302,7 +304,7 @@ def flip_bits(scene: Scene, count: int) -> Counter[str]:
 def message_bits(
     file: Path, kept: Kept, draw: random.Random, count: int
 ) -> Iterator[tuple[int, str]]:
-    """Bits of the stored bytes of as many acknowledged messages, each with its message."""
+    """Choose one stored bit in each of several acked messages and return it with its message."""
     acked = [e["msg_id"] for e in kept.events if e.get("outcome") == "ok"]
     content = file.read_bytes()[: written_ranges(file)[-1][1]]
     while count:

@@ -1,4 +1,4 @@
-"""What the checker finds of a subscription: nothing in a good history, and every broken promise."""
+"""The checker accepts valid subscription histories and detects each kind of violation."""
 
 import random
 from collections.abc import Callable
@@ -26,7 +26,7 @@ def of(events: list[Event], op: str) -> list[Event]:
 
 
 def acked(events: list[Event]) -> list[Event]:
-    """Acks that had their effect; no death comes between one of them and its give."""
+    """Return the successful acks with no crash between delivery and ack."""
     return [event for event in of(events, "ack") if event["results"][0][1] == "ok"]
 
 
@@ -68,7 +68,7 @@ def give_while_it_is_held(events: list[Event], draw: random.Random) -> None:
 
 
 def overtake(events: list[Event], draw: random.Random) -> None:
-    """The second of a key comes with the first."""
+    """Deliver a key's second message together with its first."""
     key = draw.choice(of(events, "pub"))["key"]
     first, second = [e["offset"] for e in of(events, "pub") if e["key"] == key][:2]
     earliest = next(e for e in of(events, "give") if first in [entry[0] for entry in e["seen"]])
@@ -77,7 +77,7 @@ def overtake(events: list[Event], draw: random.Random) -> None:
 
 
 def overtake_what_came_again(events: list[Event], draw: random.Random) -> None:
-    """An ack is lost with the node. Its message comes again, and the next of its key with it."""
+    """Lose an ack in a crash, then redeliver its message together with the key's next one."""
     keys = {event["offset"]: event["key"] for event in of(events, "pub")}
     lost: set[int] = set()
     again = []
@@ -129,7 +129,7 @@ MUTATIONS: list[tuple[Mutation, str]] = [
     consumers=st.integers(1, 8),
 )
 @settings(max_examples=40, deadline=None)
-def test_a_subscription_that_keeps_its_promises_passes(
+def test_a_valid_subscription_history_passes(
     seed: int, messages: int, keys: int, consumers: int
 ) -> None:
     report = check(good_queue(seed, messages, keys, consumers))
@@ -138,12 +138,12 @@ def test_a_subscription_that_keeps_its_promises_passes(
 
 @pytest.mark.parametrize("seed", range(5))
 @pytest.mark.parametrize(("mutate", "found"), MUTATIONS, ids=lambda x: getattr(x, "__name__", x))
-def test_a_broken_promise_is_found(mutate: Mutation, found: str, seed: int) -> None:
+def test_a_violation_is_detected(mutate: Mutation, found: str, seed: int) -> None:
     events = good_queue(seed)
     mutate(events, random.Random(seed))
     assert found in check(events).counts
 
 
-def test_what_is_given_again_is_counted_by_its_reason() -> None:
+def test_redeliveries_are_counted_by_cause() -> None:
     figures = check(good_queue(1)).figures
     assert figures["given again after a death"] and figures["given again after a lease"]

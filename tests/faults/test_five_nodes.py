@@ -1,6 +1,7 @@
-"""Rows N1, N4 and K2 on five nodes: split in every way, killed one after another, removed and replaced meanwhile.
+"""Rows N1, N4 and K2 on five nodes: partitions, crashes, removal and replacement.
 
-All five hold every message that is young, and three of them count for each slot. So without two of them some slots wait, and the others go on.
+All five store recent messages, but each slot has three assigned replicas. With two nodes down, some
+slots stall and the rest stay available.
 """
 
 import shutil
@@ -26,10 +27,10 @@ pytestmark = [pytest.mark.fault, pytest.mark.timeout(3_600), pytest.mark.needs("
 _NAMES: Final = ("one", "two", "three", "four", "five")
 _ACKS: Final = 20
 _FLAPS: Final = 3
-# From a moment that only links notice to one in which the agreement and slots get other leaders.
+# Ranges from a brief disconnect to one that triggers Raft elections and slot failover.
 _HOLD_S: Final = (1, 6)
 
-# After which a link that brings nothing is given up.
+# Idle timeout of a peer connection.
 _NOTICED_S: Final = 4
 
 Cuts = Sequence[tuple[NodeProcess, Sequence[NodeProcess]]]
@@ -38,14 +39,14 @@ Cuts = Sequence[tuple[NodeProcess, Sequence[NodeProcess]]]
 @pytest.fixture
 def five(tmp_path: Path, seed: int) -> Iterator[Cluster]:
     with Cluster(tmp_path, [tmp_path / name for name in _NAMES], seed) as cluster:
-        # Five nodes and their clients share what three have elsewhere.
+        # Keep the total load the same as with three nodes.
         cluster.begin(producers=1, readers=2, topics=1, pace_s=0.04)
         yield cluster
 
 
 @contextmanager
 def cut(cluster: Cluster, cuts: Cuts, shape: Shape = "silence") -> Iterator[None]:
-    """Each of these nodes is cut off from the others that are named with it."""
+    """Partition each node from the peers listed with it."""
     with ExitStack() as stack:
         for node, others in cuts:
             spaces = [cluster.spaces[other.name] for other in others]
@@ -55,12 +56,12 @@ def cut(cluster: Cluster, cuts: Cuts, shape: Shape = "silence") -> Iterator[None
 
 
 def halves(two: Sequence[NodeProcess], three: Sequence[NodeProcess]) -> Cuts:
-    """Neither half hears the other."""
+    """Partition the two groups from each other."""
     return [(node, three) for node in two]
 
 
 def minority(cluster: Cluster, *, has_home: bool) -> Cuts:
-    """Two nodes and the three others, with whom something can be published."""
+    """Split the nodes into a minority of two and a majority of three that can accept publishes."""
     home, draw = cluster.home(), cluster.draw
     pairs = [pair for pair in combinations(cluster.nodes, 2) if (home in pair) == has_home]
     for two in draw.sample(pairs, len(pairs)):
@@ -71,9 +72,9 @@ def minority(cluster: Cluster, *, has_home: bool) -> Cuts:
 
 
 def split(cluster: Cluster, cuts: Cuts) -> None:
-    """Three go on, and two refuse."""
+    """Check that the majority continues and the minority rejects publishes."""
     with cut(cluster, cuts):
-        # For a while each may believe that the other one still reaches the three.
+        # Each minority node may briefly assume that the other still reaches the majority.
         cluster.time_refusals([node for node, _ in cuts], watched_s=_NOTICED_S)
         cluster.wait_for(_ACKS, cuts[0][1])
         for node, _ in cuts:
@@ -81,26 +82,29 @@ def split(cluster: Cluster, cuts: Cuts) -> None:
 
 
 def bridge(cluster: Cluster) -> None:
-    """Two pairs that do not hear each other, and one node that hears all: it leads the agreement, and passes on what is for the other pair."""
-    # Whom earlier cuts have taken their places votes again.
+    """Partition two pairs. The fifth node reaches both, leads Raft and forwards between them."""
+    # Nodes that lost their assignments in earlier partitions must be voters again.
     cluster.start_all()
     a, b, c, d, _ = cluster.draw.sample(cluster.nodes, 5)
     with cut(cluster, halves([a, b], [c, d])):
-        # Not a wait: until it is noticed, slots may have a majority as it is.
+        # Allow time to detect the partition. Until then, slots may still have a majority.
         time.sleep(_NOTICED_S)
         cluster.wait_for(_ACKS)
 
 
 def ring(cluster: Cluster) -> None:
-    """Each node hears two others."""
+    """Connect each node to only two peers."""
     a, b, c, d, e = cluster.draw.sample(cluster.nodes, 5)
     hold(cluster, [(a, [c, d]), (b, [d, e]), (c, [e])])
 
 
 def hold(cluster: Cluster, cuts: Cuts) -> None:
-    """All are heard by somebody, so nobody is held for dead, and all may refuse: who leads may not hear of the agreement."""
+    """Hold a partial partition. No node is declared dead, but all may reject publishes.
+
+    A slot leader may be unable to reach the Raft leader.
+    """
     with cut(cluster, cuts):
-        # Not a wait: how long it lasts.
+        # Duration of the fault.
         time.sleep(cluster.draw.uniform(*_HOLD_S))
 
 
@@ -116,7 +120,7 @@ def flap(cluster: Cluster) -> None:
     cuts = minority(cluster, has_home=True)
     for _ in range(_FLAPS):
         with cut(cluster, cuts):
-            # Not a wait: the links come and go each second.
+            # Flap the links once a second.
             time.sleep(1)
         time.sleep(1)
 
@@ -131,7 +135,7 @@ _WAYS: Final[dict[str, Callable[[Cluster], None]]] = {
 
 
 @pytest.mark.N1
-def test_five_nodes_are_split_in_every_way(five: Cluster) -> None:
+def test_five_nodes_survive_every_partition_shape(five: Cluster) -> None:
     count = per_form(1, 1, 20)
     for _ in range(count):
         five.wait_for(_ACKS)
@@ -146,7 +150,7 @@ def test_five_nodes_are_split_in_every_way(five: Cluster) -> None:
 
 @pytest.mark.N1
 @pytest.mark.skipif(FORM != "long", reason="make faults")
-def test_four_of_five_go_on_in_time_without_a_leader(five: Cluster) -> None:
+def test_four_of_five_resume_in_time_after_losing_a_leader(five: Cluster) -> None:
     count = 20
     for _ in range(count):
         five.start_all()
@@ -160,12 +164,12 @@ def test_four_of_five_go_on_in_time_without_a_leader(five: Cluster) -> None:
 
 @pytest.mark.K2
 @pytest.mark.N4
-def test_nodes_are_killed_cut_off_removed_and_replaced_at_once(five: Cluster) -> None:
-    """Two are killed, one after the other. Then one is removed, while another one is killed and a third one cut off."""
+def test_concurrent_crashes_partitions_removal_and_replacement(five: Cluster) -> None:
+    """Kill two nodes in turn. Then remove one while a second is killed and a third partitioned."""
     count = per_form(1, 1, 20)
     for number in range(count):
         five.wait_for(_ACKS)
-        # Whoever leads, and then whoever leads instead.
+        # Kill the leader, then its successor.
         for _ in range(2):
             Kill9(five.history).start(five.home())
         alive = [node for node in five.nodes if node.is_running()]
@@ -176,12 +180,12 @@ def test_nodes_are_killed_cut_off_removed_and_replaced_at_once(five: Cluster) ->
         gone, killed, lonely, *others = five.draw.sample(five.nodes, 5)
         with cut(five, [(lonely, five.others(lonely))]), ThreadPoolExecutor() as threads:
             removal = threads.submit(Removal(five.history, by=others[0]).start, gone)
-            # Not a wait: the moment of the death, before the removal is agreed on or after it.
+            # Randomize the kill to fall before or after the removal commits.
             time.sleep(five.draw.uniform(0, 1))
             Kill9(five.history).start(killed)
             killed.spawn()
             removal.result()
-        # Another node comes at its address.
+        # A new node joins at the same address.
         shutil.rmtree(gone.directory)
         gone.settings["SPRAWL_NODE_ID"] = f"{gone.name}-{number}"
         gone.settings["SPRAWL_CLUSTER_SEEDS"] = f"{others[0].address}:{others[0].bind_port}"
@@ -191,7 +195,7 @@ def test_nodes_are_killed_cut_off_removed_and_replaced_at_once(five: Cluster) ->
 
 
 def disks(nodes: Sequence[NodeProcess]) -> list[dict[str, Any]]:
-    """What these say of their disk tiers; nothing while one of them does not answer."""
+    """Return the nodes' disk tier stats, or nothing if any node does not respond."""
     try:
         answers = [httpx.get(f"{node.url}/v1/tiers", timeout=60) for node in nodes]
     except httpx.TransportError:
@@ -204,7 +208,7 @@ def disks(nodes: Sequence[NodeProcess]) -> list[dict[str, Any]]:
 
 
 def wait_until_shared(cluster: Cluster) -> int:
-    """Returns once each node has its share and most have shed something; how many bytes these are."""
+    """Wait until all nodes have their retained slots and most have pruned. Return pruned bytes."""
     found: list[dict[str, Any]] = []
 
     def is_so() -> bool:
@@ -217,8 +221,8 @@ def wait_until_shared(cluster: Cluster) -> int:
 
 
 @pytest.mark.K2
-def test_nodes_are_killed_while_they_shed_and_refill(tmp_path: Path, seed: int) -> None:
-    """One is away until the others refill its share, and another one is killed meanwhile. Then both are back, and a third one is killed."""
+def test_nodes_are_killed_during_pruning_and_backfill(tmp_path: Path, seed: int) -> None:
+    """Kill a node while an offline node's data is backfilled, and a third after both return."""
     count = per_form(1, 2, 20)
     with Cluster(tmp_path, [tmp_path / name for name in _NAMES], seed, "impatient") as five:
         for node in five.nodes:
@@ -230,11 +234,11 @@ def test_nodes_are_killed_while_they_shed_and_refill(tmp_path: Path, seed: int) 
             away, refilling = five.draw.sample(five.nodes, 2)
             Kill9(five.history).start(away)
             five.wait_until(partial(is_no_holder, away, refilling))
-            # Not a wait: the moment of the death, before the first window is refilled or after the last.
+            # Randomize the kill across the whole backfill.
             time.sleep(five.draw.uniform(0, 2))
             Kill9(five.history).start(refilling)
             five.start_all()
-            # As above, of those that are shed again.
+            # Randomize the kill across the pruning that follows.
             time.sleep(five.draw.uniform(0, 2))
             Kill9(five.history).start(five.draw.choice(five.nodes))
             five.start_all()
@@ -245,7 +249,7 @@ def test_nodes_are_killed_while_they_shed_and_refill(tmp_path: Path, seed: int) 
 
 
 def is_no_holder(node: NodeProcess, asked: NodeProcess) -> bool:
-    """Whether another one knows that a node counts for no slot."""
+    """Return True if a peer reports that the node has no replica assignments."""
     answer = httpx.get(f"{asked.url}/v1/slots", timeout=60)
     return answer.is_success and not any(
         node.node_id in row["replicas"] for row in answer.json()["slots"]

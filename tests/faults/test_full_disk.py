@@ -1,4 +1,4 @@
-"""Row D1: the disk fills up, gradually and at once, and has room again."""
+"""Row D1: the disk fills up, gradually or suddenly, and space is freed again."""
 
 import httpx
 import pytest
@@ -33,7 +33,7 @@ def assert_reads_go_on(node: NodeProcess) -> None:
 
 
 @pytest.mark.parametrize("leave_bytes", [0, 4 << 20], ids=["at-once", "gradually"])
-def test_a_full_disk_refuses_keeps_reading_and_recovers(
+def test_a_full_disk_rejects_writes_serves_reads_and_recovers(
     volume_scene: Scene, volume: Volume, leave_bytes: int
 ) -> None:
     fill(volume_scene, volume, leave_bytes, per_form(1, 2, 20))
@@ -41,7 +41,7 @@ def test_a_full_disk_refuses_keeps_reading_and_recovers(
 
 def fill(scene: Scene, volume: Volume, leave_bytes: int, count: int) -> None:
     """Fills the volume ``count`` times."""
-    # What waits for a full disk is not answered: its client gives up early and asks again.
+    # Requests blocked on a full disk get no response, so time out early and retry.
     workload = scene.begin(body_bytes=4_096, answer_s=1)
     workload.wait_for(200)
     pid = scene.node.pid

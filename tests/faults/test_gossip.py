@@ -1,7 +1,7 @@
-"""Row N3: our gossip and that of foca, another library, hold the same members for alive, suspect and dead.
+"""Row N3: Sprawl's gossip agrees with the foca library on which members are alive, suspect or dead.
 
-Both live through the same joins, losses, partitions and returns on virtual clocks. Looks are soon after a loss, when nobody may be given
-up yet, and once all is quiet.
+Both run the same joins, failures, partitions and recoveries on virtual clocks. They are compared
+shortly after a failure, before any member can be declared dead, and again after convergence.
 """
 
 import os
@@ -22,9 +22,9 @@ pytestmark = [pytest.mark.fault, pytest.mark.N3]
 _ROOT: Final = Path(__file__).parents[2]
 _NODES_COUNT: Final = 5
 _CHANGES_COUNT: Final = 8
-# By then all suspect who was lost, and nobody has given it up: a failed probe takes 600 ms, a suspicion 2 s at least.
+# By now the failed node is suspect but not dead: a probe takes 600 ms, suspicion at least 2 s.
 _SUSPECT_MS: Final = 2_500
-# Who is cut off from all others suspects itself first, so it takes its time.
+# An isolated node first doubts its own health, which lengthens its timeouts.
 _QUIET_MS: Final = 40_000
 
 Step = tuple[int, str, tuple[int, ...]]
@@ -32,7 +32,7 @@ Step = tuple[int, str, tuple[int, ...]]
 
 @pytest.fixture(scope="module")
 def foca() -> list[str]:
-    """The command of the other one."""
+    """Return the command that runs foca."""
     target = _ROOT / "build/foca"
     command = ["cargo", "run", "--quiet", "--locked", f"--target-dir={target}"]
     manifest = f"--manifest-path={_ROOT}/tests/models/foca/Cargo.toml"
@@ -41,7 +41,7 @@ def foca() -> list[str]:
 
 
 def steps(rng: Random) -> Iterator[Step]:
-    """Times in milliseconds, what happens, and to whom."""
+    """Return the steps as (time in milliseconds, action, target)."""
     at, up, down = 0, list(range(_NODES_COUNT)), list[int]()
     for node in up:
         yield at, "start", (node, 0)
@@ -69,7 +69,7 @@ def steps(rng: Random) -> Iterator[Step]:
 
 
 def ours(script: list[Step], timing: GossipTiming) -> list[set[str]]:
-    """Whom our nodes held for alive and suspect at each look: all others are dead to them, or not known any more."""
+    """Return the alive and suspect members at each sample. All others are dead or forgotten."""
     network, looks = Network(1, timing=timing), []
     begin_ns = network.now_ns
     for at_ms, what, nodes in script:
@@ -100,9 +100,7 @@ def _beliefs(network: Network) -> Iterator[str]:
 
 
 @pytest.mark.parametrize("timing", [LAN, LOCAL], ids=["lan", "local"])
-def test_another_library_believes_the_same(
-    foca: list[str], seed: int, timing: GossipTiming
-) -> None:
+def test_membership_matches_foca(foca: list[str], seed: int, timing: GossipTiming) -> None:
     for number in range(per_form(1, 3, 30)):
         script = list(steps(Random(f"{seed} {number}")))
         lines = (f"{at} {what} {' '.join(map(str, nodes))}\n" for at, what, nodes in script)

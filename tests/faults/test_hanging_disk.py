@@ -1,4 +1,4 @@
-"""Row D2: a disk that hangs, taking nothing and failing nothing, and one whose syncs take long."""
+"""Row D2: a disk that blocks all writes, and a disk with slow syncs."""
 
 import time
 from pathlib import Path
@@ -19,19 +19,17 @@ pytestmark = [
 
 _MEMORY_BYTES = 16 << 20
 _BODY_BYTES = 32_768
-# Half of memory may wait for the disk; half of that is sure to be taken.
+# Unflushed data may fill half of memory. Half of that is certain to be accepted.
 _TAKEN_COUNT = _MEMORY_BYTES // 2 // 2 // _BODY_BYTES
 _REFUSED_COUNT = 50
 _VOLUME_BYTES = 1 << 30
 _DURABLE_PRODUCERS = 2
-# Longer than a node does without a look at its log: its turns of a second have to come to one.
+# Long enough for the node's once-a-second maintenance to access the log.
 _HANG_S = 10
 
 
 @pytest.mark.needs("power-cut")
-def test_a_hanging_disk_holds_up_who_asked_for_it_and_nobody_else(
-    tmp_path: Path, seed: int
-) -> None:
+def test_a_hanging_disk_blocks_only_durable_publishes(tmp_path: Path, seed: int) -> None:
     settings = {"SPRAWL_STORAGE_MEMORY_MAX_SIZE": str(_MEMORY_BYTES)}
     times = per_form(0, 1, 10)
     with (
@@ -43,12 +41,12 @@ def test_a_hanging_disk_holds_up_who_asked_for_it_and_nobody_else(
         for _ in range(times):
             durable.wait_for(100)
             quick = scene.clients(level="memory", producers=4, readers=0, body_bytes=_BODY_BYTES)
-            # A failure lets the disk go on before it waits for the clients.
+            # On failure, thaw the disk before waiting for the clients.
             with quick, HangingDisk(scene.history).active(volume):
                 end_s = time.monotonic() + _HANG_S
                 durable_count = durable.acked_count
                 goal = quick.acked_count + _TAKEN_COUNT
-                # Some were taken while the disk began to hang: then the bound is met sooner.
+                # Messages accepted as the disk began to hang also count towards the limit.
                 quick.wait_until(
                     lambda: quick.acked_count >= goal or 503 in quick.statuses  # noqa: B023
                 )
@@ -59,7 +57,7 @@ def test_a_hanging_disk_holds_up_who_asked_for_it_and_nobody_else(
                     f"{scene.node.url}/v1/topics/faults-0/messages?limit=10", timeout=60
                 )
                 assert read.status_code == 200 and len(read.json()["messages"]) == 10
-                # What was synced before may still be answered: one publish of each producer.
+                # One already synced publish per producer may still be acknowledged.
                 assert durable.acked_count <= durable_count + _DURABLE_PRODUCERS
             assert quick.statuses.keys() <= {201, 503}, quick.statuses
         durable.wait_for(100)
@@ -78,7 +76,7 @@ def test_a_hanging_disk_holds_up_who_asked_for_it_and_nobody_else(
 
 @pytest.mark.needs("strace")
 @pytest.mark.parametrize("delay_ms", [20, 200, 2_000])
-def test_slow_syncs_hold_up_no_publish_at_memory(scene: Scene, delay_ms: int) -> None:
+def test_slow_syncs_do_not_block_memory_publishes(scene: Scene, delay_ms: int) -> None:
     durable = scene.begin(level="disk", producers=_DURABLE_PRODUCERS)
     pid = scene.node.pid
     durable.wait_for(100)

@@ -1,4 +1,4 @@
-"""The search for an order, and what is judged by it: good histories of administrators pass, and each kind of bad one is found."""
+"""The linearizability search, and the admin history checks built on it."""
 
 import itertools
 import random
@@ -36,7 +36,7 @@ def is_an_order(order: Sequence[Swap]) -> bool:
 
 
 def has_an_order(operations: Sequence[Swap]) -> bool:
-    """By trying all of them."""
+    """Check linearizability by brute force."""
     answered_count = sum(op.is_answered for op in operations)
     return any(
         sum(op.is_answered for op in order) == answered_count and is_an_order(order)
@@ -45,7 +45,7 @@ def has_an_order(operations: Sequence[Swap]) -> bool:
     )
 
 
-def test_the_search_finds_an_order_where_trying_all_does() -> None:
+def test_the_search_matches_brute_force() -> None:
     verdicts = []
     for draw in map(random.Random, range(300)):
         operations = [
@@ -59,7 +59,7 @@ def test_the_search_finds_an_order_where_trying_all_does() -> None:
     assert 50 < sum(verdicts) < 250
 
 
-def test_the_search_names_where_no_order_goes_on() -> None:
+def test_the_search_reports_the_blocking_operations() -> None:
     good = [Swap(2 * at, 2 * at + 1, at, at + 1, is_answered=True) for at in range(200)]
     good[150].old = -1
     assert unexplained(good, 0, swap) == [good[150]]
@@ -68,7 +68,7 @@ def test_the_search_names_where_no_order_goes_on() -> None:
 def put(
     t_inv: int, t_ret: int, value: int, shown: Content | None = None, outcome: Outcome = "ok"
 ) -> Administered:
-    """Of a group, which was there unless it shows the first generation."""
+    """Build a group put. The first generation means that the put created the group."""
     was_there = shown is not None and shown[1] > 1
     return Administered(t_inv, t_ret, "group", "g", "put", outcome, 0, value, was_there, shown)
 
@@ -87,7 +87,7 @@ def last(shown: Content | None) -> Administered:
 
 
 def topic(first: int) -> list[Record]:
-    """One is made with a ``ttl_s`` of 7, and then given a ``dedup_window_s`` of 8, after which it shows ``first`` for the former."""
+    """Create a topic with ``ttl_s`` 7, then set ``dedup_window_s`` 8 and see a TTL of ``first``."""
     return [
         Administered(0, 1, "topic", "t", "put", "ok", 0, 7, shown=(7, 600)),
         Administered(2, 3, "topic", "t", "put", "ok", 1, 8, was_there=True, shown=(first, 8)),
@@ -135,12 +135,12 @@ BAD: dict[str, tuple[list[Record], str]] = {
 
 
 @pytest.mark.parametrize("name", GOOD)
-def test_a_good_history_passes(name: str) -> None:
+def test_a_valid_history_passes(name: str) -> None:
     report = check(GOOD[name])
     assert report.is_good, report.lines()
 
 
 @pytest.mark.parametrize("name", BAD)
-def test_a_bad_history_is_found_by_its_check(name: str) -> None:
+def test_an_invalid_history_fails_the_expected_check(name: str) -> None:
     records, found = BAD[name]
     assert found in check(records).counts

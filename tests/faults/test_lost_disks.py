@@ -1,4 +1,4 @@
-"""Rows P4 and B3: a disk of three that is gone for good, and the same messages damaged on all of them."""
+"""Rows P4 and B3: permanent loss of one of three disks, and the same corruption on all three."""
 
 from collections.abc import Iterable, Iterator
 from pathlib import Path
@@ -21,7 +21,7 @@ _REFUSAL: Final = "started without its data"
 
 @pytest.mark.P4
 @pytest.mark.parametrize("program", ["restless", "sprawl"][: per_form(1, 1, 2)])
-def test_who_lost_its_disk_is_let_in_as_a_new_node_only(cluster: Cluster, program: str) -> None:
+def test_a_wiped_node_can_rejoin_only_as_a_new_member(cluster: Cluster, program: str) -> None:
     cluster.begin()
     count = per_form(1, 1, 20)
     for _ in range(count):
@@ -42,7 +42,7 @@ def test_who_lost_its_disk_is_let_in_as_a_new_node_only(cluster: Cluster, progra
 
 
 def readiness(node: NodeProcess) -> str:
-    """What the node says of why it is not ready; nothing while it does not listen."""
+    """Return the reason that the node is not ready, or nothing if it is not listening."""
     assert node.is_running(), node.log.read_text()
     try:
         answer = httpx.get(f"{node.url}/ready", timeout=60)
@@ -54,12 +54,12 @@ def readiness(node: NodeProcess) -> str:
 
 @pytest.mark.B3
 @pytest.mark.parametrize("program", ["sprawl"])
-def test_what_all_have_damaged_is_named_and_the_rest_is_served(
+def test_corruption_on_all_replicas_is_reported_and_the_rest_is_served(
     cluster: Cluster, program: str
 ) -> None:
-    """Others are damaged on two of three: whoever leads may have them, and gives them to the others then."""
+    """Other messages are corrupt on two replicas, and are repaired if the leader has them."""
     for node in cluster.nodes:
-        # Damage in what no window has yet is another matter: such a log is not taken up at all.
+        # Corruption in unsealed data is a different case: the log would fail to open.
         node.settings["SPRAWL_STORAGE_MEMORY_TO_DISK_AGE"] = "1"
     cluster.begin()
     count = per_form(5, 10, 50)
@@ -84,7 +84,7 @@ def test_what_all_have_damaged_is_named_and_the_rest_is_served(
         assert places.intersection(gap), f"{gap[0]} is sound"
     named = report.figures["removed, named by a gap"]
     assert named >= count
-    # Of whoever led when all was read for the last time.
+    # From the leader at the time of the final read.
     listed = tier(cluster.home(), "disk")["damaged"]
     assert sum(found["to"] - found["from"] for found in listed) >= count
     title = "the same bits flipped on three nodes, and others on two"
@@ -92,7 +92,7 @@ def test_what_all_have_damaged_is_named_and_the_rest_is_served(
 
 
 def gaps_read(cluster: Cluster) -> Iterator[list[tuple[str, int, int]]]:
-    """The places that each gap of the last reads covers."""
+    """Return the positions covered by each gap in the final reads."""
     for read in read_records(cluster.history.path):
         if isinstance(read, Poll) and read.final:
             for first, end, _ in read.gaps:
@@ -100,14 +100,14 @@ def gaps_read(cluster: Cluster) -> Iterator[list[tuple[str, int, int]]]:
 
 
 def tier(node: NodeProcess, name: str) -> dict[str, Any]:
-    """What a node says of one of its tiers."""
+    """Return the node's status for one tier."""
     tiers = httpx.get(f"{node.url}/v1/tiers", timeout=60).json()["tiers"]
     found: dict[str, Any] = next(tier for tier in tiers if tier["tier"] == name)
     return found
 
 
 def flip(cluster: Cluster, node: NodeProcess, messages: Iterable[Publish]) -> None:
-    """Flips a bit of each of these messages, wherever the node's store has it."""
+    """Flip a bit in every stored copy of these messages on the node."""
     file: Path = node.directory / "log/data.mdb"
     content = file.read_bytes()
     for message in messages:

@@ -1,4 +1,4 @@
-"""Row X1: one long run in which nodes are killed, stand still and are cut off, one after another, while messages move to the cloud."""
+"""Row X1: a soak test of successive crashes, pauses and partitions during cloud uploads."""
 
 import os
 import random
@@ -15,16 +15,16 @@ from tests.faults.faults import Kill9, Partition, Pause, Shape
 from tests.faults.node import NodeProcess
 from tests.faults.scene import FORM
 
-# However long it shall be, it ends: whatever is waited for has a deadline.
+# The test terminates at any configured length, because every wait has a deadline.
 pytestmark = [pytest.mark.fault, pytest.mark.X1, pytest.mark.timeout(0)]
 
 _RUN_S: Final = float(os.environ.get("SPRAWL_FAULTS_S", "1800"))
-# Acknowledged by each node between two faults.
+# Acks required from each node between faults.
 _ACKS: Final = 100
-# A client sends so many messages at once, and waits before the next ones: so the nodes have time for what they do besides.
+# Clients send paced batches to leave the nodes CPU for background work.
 _BATCH_COUNT: Final = 50
 _PACE_S: Final = 0.1
-# From a fault that nobody notices to one that everybody has noticed.
+# Ranges from too short to detect to long enough for every node to detect.
 _FAULT_S: Final = (0.2, 8)
 
 _NONE: Final = (
@@ -37,7 +37,7 @@ _NONE: Final = (
 )
 
 Strike = Callable[[Cluster, NodeProcess], AbstractContextManager[None]]
-"""Breaks a node inside the block, and maybe others with it."""
+"""Applies a fault to a node, and possibly its peers, for the duration of a block."""
 
 
 def kill(cluster: Cluster, node: NodeProcess) -> AbstractContextManager[None]:
@@ -57,7 +57,7 @@ def pause(cluster: Cluster, node: NodeProcess) -> AbstractContextManager[None]:
 
 
 def cut(shape: Shape, others_count: int) -> Strike:
-    """Cuts it off from so many others."""
+    """Partition the node from the given number of peers."""
 
     def strike(cluster: Cluster, node: NodeProcess) -> AbstractContextManager[None]:
         others = cluster.draw.sample(cluster.others(node), others_count)
@@ -72,7 +72,7 @@ _STRIKES: Final[list[Strike]] = [kill, kill, kill_all, pause, pause, *_CUTS]
 
 
 def strikes(draw: random.Random) -> Iterator[Strike]:
-    """Without an end, each as often as all others."""
+    """Yield faults forever, with equal frequency."""
     while True:
         yield from draw.sample(_STRIKES, len(_STRIKES))
 
@@ -80,9 +80,7 @@ def strikes(draw: random.Random) -> Iterator[Strike]:
 @pytest.mark.needs("namespaces", "duckdb")
 @pytest.mark.skipif(FORM != "long", reason="make faults")
 @pytest.mark.parametrize("program", ["brisk", "roaming"])
-def test_nothing_is_lost_by_one_fault_after_another(
-    cluster: Cluster, tmp_path: Path, program: str
-) -> None:
+def test_successive_faults_lose_nothing(cluster: Cluster, tmp_path: Path, program: str) -> None:
     cluster.add_bucket(tmp_path / "objects")
     cluster.begin(batch_count=_BATCH_COUNT, pace_s=_PACE_S)
     count, end_s = 0, time.monotonic() + _RUN_S
@@ -90,9 +88,9 @@ def test_nothing_is_lost_by_one_fault_after_another(
         cluster.wait_for(_ACKS)
         if time.monotonic() > end_s:
             break
-        # Whoever leads twice as often as others.
+        # Choose the leader twice as often as other nodes.
         with strike(cluster, cluster.draw.choice([cluster.home(), *cluster.nodes])):
-            # Not a wait: how long it lasts.
+            # Duration of the fault.
             time.sleep(cluster.draw.uniform(*_FAULT_S))
         cluster.start_all()
         count += 1

@@ -1,6 +1,6 @@
-"""Rows N2, N3 and N5: three nodes with a bad network between them, and one that has hardly any processor.
+"""Rows N2, N3 and N5: an unreliable network and a CPU-starved node.
 
-None of them ends, so none may be held for dead.
+No node exits, so none may be declared dead.
 """
 
 import time
@@ -20,13 +20,13 @@ pytestmark = [pytest.mark.fault, pytest.mark.timeout(3_600), pytest.mark.needs("
 
 _ACKS: Final = 20
 _REFUSED_S: Final = 2
-# Whoever always waits for 50 ms, which is the first pause, comes to more than 40.
+# Retrying at the initial 50 ms delay, with no backoff, would exceed 40.
 _DIALS_A_SECOND_MAX: Final = 20
 _AGREED_S_MAX: Final = 10
 
 
 def dials(node: NodeProcess) -> int:
-    """How often the node has tried to connect to somebody, and whoever was in its namespace before it."""
+    """Return the total outgoing connection attempts in the node's namespace."""
     names, figures = (
         line.split()
         for line in Path(f"/proc/{node.pid}/net/snmp").read_text().splitlines()
@@ -38,11 +38,11 @@ def dials(node: NodeProcess) -> int:
 @pytest.mark.N2
 @pytest.mark.needs("resets")
 @pytest.mark.parametrize("program", ["restless", "sprawl"][: per_form(1, 1, 2)])
-def test_connections_that_are_reset_are_made_again(cluster: Cluster, program: str) -> None:
+def test_reset_connections_are_reestablished(cluster: Cluster, program: str) -> None:
     cluster.begin()
     count = per_form(1, 3, 300)
     for _ in range(count):
-        # Not a wait: from one reset to the next.
+        # Interval between resets.
         time.sleep(cluster.draw.uniform(0.5, per_form(1, 2, 5)))
         for space in cluster.spaces.values():
             Reset(cluster.history).start(space)
@@ -60,7 +60,7 @@ def test_connections_that_are_reset_are_made_again(cluster: Cluster, program: st
 
 @pytest.fixture
 def muddled(tmp_path: Path, seed: int) -> Iterator[Cluster]:
-    """Nodes that lose a twentieth of what they gossip; ``loss_of`` each is a file."""
+    """Nodes that drop 5% of their gossip. ``loss_of`` returns each node's loss rate file."""
     directories = [tmp_path / name for name in ("one", "two", "three")]
     with Cluster(tmp_path, directories, seed, "muddled") as cluster:
         for node in cluster.nodes:
@@ -71,15 +71,15 @@ def muddled(tmp_path: Path, seed: int) -> Iterator[Cluster]:
 
 
 def loss_of(node: NodeProcess) -> Path:
-    """The file that says which share of its datagrams is lost."""
+    """Return the file that sets the node's datagram loss rate."""
     return node.log.with_suffix(".loss")
 
 
 @pytest.mark.N3
-def test_gossip_over_a_bad_network_holds_nobody_for_dead(muddled: Cluster) -> None:
+def test_lossy_gossip_declares_no_node_dead(muddled: Cluster) -> None:
     cluster = muddled
     cluster.begin()
-    # Not a wait: time for a mistake.
+    # Allow time for a false positive.
     time.sleep(per_form(2, 3, 600))
     cluster.wait_for(_ACKS)
     assert cluster.deaths() == []
@@ -87,7 +87,7 @@ def test_gossip_over_a_bad_network_holds_nobody_for_dead(muddled: Cluster) -> No
     for _ in range(count):
         agreed_s = return_unheard(cluster)
         if agreed_s > _AGREED_S_MAX:
-            # The machine may have stood still, which it does not do twice.
+            # Retry once, in case the machine stalled.
             agreed_s = return_unheard(cluster)
         slowest_s = max(slowest_s, agreed_s)
     assert slowest_s <= _AGREED_S_MAX
@@ -99,7 +99,7 @@ def test_gossip_over_a_bad_network_holds_nobody_for_dead(muddled: Cluster) -> No
 
 
 def return_unheard(cluster: Cluster) -> float:
-    """Nobody hears a node until gossip holds it for dead; the seconds from then on until all nodes know that all live."""
+    """Mute a node until gossip declares it dead, then time how long all take to see it alive."""
     silent = cluster.draw.choice(cluster.nodes)
     others = cluster.others(silent)
     with LostDatagrams(cluster.history, 1).active(loss_of(silent)):
@@ -120,15 +120,13 @@ def return_unheard(cluster: Cluster) -> float:
 @pytest.mark.needs("slow-processor")
 @pytest.mark.skipif(FORM == "test", reason="a longer form")
 @pytest.mark.parametrize("program", ["sprawl"])
-def test_a_node_with_a_tenth_of_a_processor_is_not_held_for_dead(
-    cluster: Cluster, program: str
-) -> None:
+def test_a_node_with_a_tenth_of_a_cpu_is_not_declared_dead(cluster: Cluster, program: str) -> None:
     cluster.begin()
     cluster.wait_for(_ACKS)
     seconds = per_form(0, 10, 600)
     slow = SlowProcessor(cluster.history, 0.1)
     with slow.active(cluster.draw.choice(cluster.nodes)):
-        # Not a wait: time for a mistake.
+        # Allow time for a false positive.
         time.sleep(seconds)
     cluster.wait_for(_ACKS)
     assert slow.halts_count > seconds, "it had all that it needed"

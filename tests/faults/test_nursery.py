@@ -1,4 +1,4 @@
-"""What is forked behaves as what is started: tests of clusters believe its statuses."""
+"""Forked processes behave like spawned ones. Cluster tests rely on their exit statuses."""
 
 import signal
 import subprocess
@@ -16,13 +16,15 @@ def forked(nursery: Nursery, log: Path, code: str, *arguments: str, **env: str) 
         return nursery.start([sys.executable, "-c", code, *arguments], env, stderr)
 
 
-def test_it_has_its_own_arguments_variables_and_log(nursery: Nursery, tmp_path: Path) -> None:
+def test_a_child_has_its_own_arguments_environment_and_log(
+    nursery: Nursery, tmp_path: Path
+) -> None:
     code = "import os, sys; print(sys.argv, dict(os.environ), file=sys.stderr); sys.exit(3)"
     assert forked(nursery, tmp_path / "log", code, "-a", B="c").wait(60) == 3
     assert (tmp_path / "log").read_text() == "['-c', '-a'] {'B': 'c'}\n"
 
 
-def test_it_runs_until_it_is_killed_and_is_gone_then(nursery: Nursery, tmp_path: Path) -> None:
+def test_a_child_runs_until_killed_and_is_reaped(nursery: Nursery, tmp_path: Path) -> None:
     process = forked(nursery, tmp_path / "log", "import signal; signal.pause()")
     with pytest.raises(subprocess.TimeoutExpired):
         process.wait(0)
@@ -31,7 +33,7 @@ def test_it_runs_until_it_is_killed_and_is_gone_then(nursery: Nursery, tmp_path:
     assert not psutil.pid_exists(process.pid)
 
 
-def test_those_of_a_cluster_come_from_different_parents(nursery: Nursery, tmp_path: Path) -> None:
+def test_consecutive_children_have_different_parents(nursery: Nursery, tmp_path: Path) -> None:
     code = "import psutil, sys; print(psutil.Process().parent().ppid(), file=sys.stderr)"
     for _ in range(5):
         assert forked(nursery, tmp_path / "log", code).wait(60) == 0

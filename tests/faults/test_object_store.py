@@ -1,8 +1,8 @@
-"""Rows M1, M2, M4 and M5: the object store is away, lies, refuses, or keeps an object badly.
+"""Rows M1, M2, M4 and M5: object store outages, wrong responses, rejections and corruption.
 
-A whole node moves what clients publish to a real MinIO, which it reaches through a proxy that breaks requests. What
-stays broken must be told as the tier's state. Once it is over, everything that was published must move, and at
-the end the history is judged by what the bucket alone gives back.
+A real node uploads to MinIO through a fault-injecting proxy. Persistent faults must appear in the
+tier's state. After recovery everything must be uploaded, and the history is checked against the
+bucket alone.
 """
 
 import json
@@ -33,37 +33,37 @@ from tests.unit.log.cloud import servers
 pytestmark = [pytest.mark.fault, pytest.mark.needs("minio"), pytest.mark.timeout(3_600)]
 _ACKS = per_form(50, 100, 2_000)
 _ROUNDS = per_form(1, 1, 20)
-# Messages a second are few: the processors are for what goes on between node and store.
+# Keep the publish rate low to leave CPU for uploads.
 _PACE_S = 0.01
 _SEGMENTS = r".*/(data|_sprawl/(manifest|topics))/.*"
 
 
 class CloudScene(Scene):
-    """A node with a cloud tier; ``proxy`` stands before its object store."""
+    """A node that reaches its object store through ``proxy``."""
 
     proxy: S3Proxy
     place: StorePlace
 
     def tier(self, name: str = "cloud") -> dict[str, Any]:
-        """What the node says of a tier."""
+        """Return the node's status for one tier."""
         with urllib.request.urlopen(f"{self.node.url}/v1/tiers", timeout=ANSWER_S) as answer:
             return {tier["tier"]: tier for tier in json.load(answer)["tiers"]}[name]
 
     def ask_to_move(self) -> bool:
-        """All that there is now is to move; False when the store cannot take it, and it is not."""
+        """Request an upload of all current data. Return False if the store is unavailable."""
         answer = post(self.node, "/store/tiers", {"topic": "faults-0", "tier": "cloud"})
         assert answer.status_code in (200, 503), answer.text
         return answer.is_success
 
     def move(self, workload: Workload) -> None:
-        """Returns when all that was acknowledged until now lies in the bucket, and the tier is well."""
+        """Wait until all acknowledged messages are uploaded and the tier is healthy."""
         count = workload.acked_count
         workload.wait_until(self.ask_to_move)
         workload.wait_until(lambda: self.tier()["messages"] >= count)
         workload.wait_until(lambda: self.tier()["state"] == "ok")
 
     def wait_degraded(self, workload: Workload, reason: str) -> None:
-        """Returns when the tier says that it is degraded, and why."""
+        """Wait until the tier is degraded and gives a reason."""
 
         def is_told() -> bool:
             found = self.tier()
@@ -72,7 +72,7 @@ class CloudScene(Scene):
         workload.wait_until(is_told)
 
     def move_all(self, workload: Workload) -> None:
-        """Ends the clients, and returns when everything lies in the bucket alone."""
+        """Stop the clients and wait until all data is only in the bucket."""
         workload.stop()
         workload.wait_until(self.ask_to_move)
 
@@ -82,7 +82,7 @@ class CloudScene(Scene):
         workload.wait_until(is_alone_there)
 
     def flip(self) -> int:
-        """Changes one bit of every segment in the bucket; how many there are."""
+        """Flip one bit in every segment and return the segment count."""
         store, clock = open_store(self.place), SystemClock()
         try:
             cluster = choose_cluster(store, clock, "", self.place.shown)
@@ -97,7 +97,7 @@ class CloudScene(Scene):
         return len(keys)
 
     def judge(self, workload: Workload) -> dict[str, object]:
-        """Moves the rest, reads everything from the bucket, and judges; what was counted."""
+        """Upload the rest, read it all back, check the history and return its stats."""
         self.move_all(workload)
         report = self.verdict(workload)
         assert report.is_good, report.lines()
@@ -152,17 +152,17 @@ def scene(tmp_path: Path, seed: int, minio_place: StorePlace) -> Iterator[CloudS
 
 
 def wait_all_seen(cold: Workload, count: int) -> None:
-    """Returns when readers that began at the beginning were shown so many messages."""
+    """Wait until readers starting from the beginning have seen the given number of messages."""
     cold.wait_until(lambda: cold.seen_count >= count)
 
 
 def always(fault: Fault) -> Rule:
-    """Every request, until the rule is taken away."""
+    """Return a rule that applies to every request until it is removed."""
     return Rule(fault, count=None)
 
 
 @pytest.mark.M1
-def test_a_store_that_is_away_before_during_and_after_moves_loses_nothing(
+def test_outages_before_during_and_after_uploads_lose_nothing(
     scene: CloudScene,
 ) -> None:
     away = StoreBroken(scene.history, "away", always(broken.reset_at(0)))
@@ -176,7 +176,7 @@ def test_a_store_that_is_away_before_during_and_after_moves_loses_nothing(
     scene.move(workload)
     for _ in range(_ROUNDS):
         workload.wait_for(_ACKS)
-        # In the middle of a move: after one of its objects, whichever that is.
+        # Fail in the middle of an upload, after any one of its objects.
         seen = len(scene.proxy.requests) + scene.draw.randint(1, 12)
         workload.wait_until(scene.ask_to_move)
         workload.wait_until(lambda: len(scene.proxy.requests) >= seen)  # noqa: B023
@@ -184,13 +184,13 @@ def test_a_store_that_is_away_before_during_and_after_moves_loses_nothing(
         workload.wait_for(_ACKS)
         assert not scene.ask_to_move()
         scene.wait_degraded(workload, "")
-        # What is not in the bucket yet has to be found here again.
+        # Data that is not uploaded yet must be recovered locally.
         with Kill9(scene.history).active(scene.node):
             scene.node.start()
         workload.wait_for(_ACKS)
         away.stop()
         scene.move(workload)
-    # From the beginning, where everything lies in the bucket.
+    # Read from the beginning, which is only in the bucket.
     with scene.clients(producers=0) as cold:
         with away.active(scene.proxy):
             workload.wait_for(_ACKS)
@@ -199,7 +199,7 @@ def test_a_store_that_is_away_before_during_and_after_moves_loses_nothing(
 
 
 @pytest.mark.M1
-def test_a_store_that_is_away_for_long_does_not_fill_the_disk(
+def test_a_long_outage_does_not_fill_the_disk(
     tmp_path: Path, seed: int, minio_place: StorePlace
 ) -> None:
     settings = {"SPRAWL_STORAGE_DISK_MAX_SIZE": str(8 << 20)}
@@ -234,20 +234,20 @@ SILENT = ("stall", "hang after the head")
 
 
 @pytest.mark.M2
-def test_whatever_the_store_answers_nothing_leaves_the_disk_before_a_verified_copy(
+def test_data_stays_on_disk_until_its_upload_is_verified(
     scene: CloudScene,
 ) -> None:
-    # Nobody reads what has moved: a 404 there is a segment that is gone, and said to be.
+    # Do not read uploaded data: an injected 404 would be reported as a lost segment.
     workload = scene.begin(readers=0, pace_s=_PACE_S)
     names = list(LIES) * _ROUNDS
-    # What the janitor sees: the bucket as it was at first.
-    # One response is replayed, so the rule must not match listings of other prefixes.
+    # Give the janitor a stale listing. One response is replayed, so the rule must not match
+    # listings of other prefixes.
     listing = r".*list-type=2.*prefix=sprawl(/|%2F)[0-9a-f]{32}(/|%2F)(&.*)?$"
     stale = Rule(broken.StaleAnswers(), "GET", listing, count=None)
     with StoreBroken(scene.history, "stale list", stale).active(scene.proxy):
         for name in scene.draw.sample(names, len(names)):
             method, fault = LIES[name]
-            # One that never answers takes seconds each time.
+            # Each stalled request takes seconds to time out.
             count = 1 if name in SILENT else scene.draw.randint(1, 4)
             rule = Rule(fault, method, _SEGMENTS, count, skip=scene.draw.randint(0, 2))
             with StoreBroken(scene.history, name, rule).active(scene.proxy):
@@ -260,7 +260,7 @@ def test_whatever_the_store_answers_nothing_leaves_the_disk_before_a_verified_co
 
 
 @pytest.mark.M2
-def test_a_node_that_believes_its_store_is_found_out(
+def test_skipping_upload_verification_is_detected(
     tmp_path: Path, seed: int, minio_place: StorePlace
 ) -> None:
     with cloud_scene(tmp_path, minio_place, seed, "planted", planted="move-unchecked") as scene:
@@ -274,8 +274,8 @@ def test_a_node_that_believes_its_store_is_found_out(
 
 
 @pytest.mark.M2
-def test_cold_reads_through_a_store_that_fails_lose_nothing(scene: CloudScene) -> None:
-    # What others have read before is kept, and needs no request.
+def test_cloud_reads_from_a_failing_store_lose_nothing(scene: CloudScene) -> None:
+    # Previously read data is cached and needs no request.
     workload = scene.begin(readers=0, pace_s=_PACE_S)
     for name in ("500", "503", "stall", "hang after the head", "half body", "reset before"):
         workload.wait_for(_ACKS)
@@ -289,7 +289,7 @@ def test_cold_reads_through_a_store_that_fails_lose_nothing(scene: CloudScene) -
             return rule.hits > 0  # noqa: B023
 
         with StoreBroken(scene.history, name, rule).active(scene.proxy):
-            # What counts in the bucket may be on its way out of the disk, and is read there till then.
+            # Uploaded data is still read from disk until it is deleted there.
             workload.wait_until(is_met)
     scene.judge(workload)
 
@@ -305,7 +305,7 @@ REFUSALS: dict[str, tuple[Fault, str]] = {
 
 
 @pytest.mark.M4
-def test_a_store_that_refuses_degrades_the_tier_and_loses_nothing(scene: CloudScene) -> None:
+def test_store_rejections_degrade_the_tier_and_lose_nothing(scene: CloudScene) -> None:
     workload = scene.begin(pace_s=_PACE_S)
     for name in list(REFUSALS) * _ROUNDS:
         fault, reason = REFUSALS[name]
@@ -319,8 +319,8 @@ def test_a_store_that_refuses_degrades_the_tier_and_loses_nothing(scene: CloudSc
 
 
 @pytest.mark.M5
-def test_a_bit_that_flips_in_an_object_gives_no_wrong_message(scene: CloudScene) -> None:
-    # Nobody reads before: what was fetched is kept, and whole.
+def test_a_bit_flip_in_an_object_never_returns_a_wrong_message(scene: CloudScene) -> None:
+    # Do not read beforehand, or an intact copy would be cached.
     workload = scene.begin(readers=0, pace_s=_PACE_S)
     for _ in range(1 + _ROUNDS):
         workload.wait_for(_ACKS)

@@ -1,6 +1,7 @@
-"""The fault tests themselves: each defect is found, and the model without one passes them.
+"""The fault tests detect every injected bug and pass on the bug-free model.
 
-In the gate one defect is drawn by the seed, of the model's and the product's. ``make faults`` plants all. ``SPRAWL_FAULTS_BUG`` names one. What shows only when a death meets a certain moment is looked for with a few seeds.
+By default the seed selects one model or product bug. ``make faults`` runs all of them, and
+``SPRAWL_FAULTS_BUG`` selects one by name. Timing-dependent bugs are tried with several seeds.
 """
 
 import os
@@ -45,7 +46,7 @@ def _kill(folder: Path, program: str, bug: str, seed: int) -> None:
 
 def _kill_large(folder: Path, program: str, bug: str, seed: int) -> None:
     with Scene(folder, folder / "data", seed, program=program, planted=bug) as scene:
-        # One commit is then several pieces of the log.
+        # Each commit then spans several log fragments.
         test_crashes.cycles(scene, Kill9(scene.history), 4, body_bytes=32_768)
 
 
@@ -61,7 +62,7 @@ def _order(folder: Path, program: str, bug: str, seed: int) -> None:
 
 def _order_large(folder: Path, program: str, bug: str, seed: int) -> None:
     with Scene(folder, folder / "data", seed, program=program, planted=bug) as scene:
-        # Above what the journal takes.
+        # Too large for the journal.
         test_syscalls.trace_order(scene, 200, body_bytes=100_000)
 
 
@@ -97,18 +98,18 @@ SCENARIOS: dict[str, Scenario] = {
     "flips": _flips,
     "harms": _harms,
 }
-# Which program has the defect, the scenario that finds it, and what that then says.
+# Each bug's program, detecting scenario and expected failure.
 _BUGS = {f"model {name}": ("model", *found) for name, found in MODEL_BUGS.items()}
 if PROGRAM == "sprawl":
     _BUGS |= {
-        # The product has more checks of its own: it may refuse to start where the model loses.
+        # The product has more internal checks, so it may fail to start where the model loses data.
         f"sprawl {name}": ("planted", scenario, ".")
         for name, (_, scenario) in PRODUCT_BUGS.items()
     }
 
 
 @pytest.mark.skipif(FORM == "long", reason="all are planted")
-def test_a_planted_bug_that_was_drawn_is_found(tmp_path: Path, seed: int) -> None:
+def test_a_randomly_chosen_injected_bug_is_detected(tmp_path: Path, seed: int) -> None:
     names = sorted(_BUGS)
     bug = os.environ.get("SPRAWL_FAULTS_BUG", names[seed % len(names)])
     _assert_found(tmp_path, seed, bug)
@@ -116,7 +117,7 @@ def test_a_planted_bug_that_was_drawn_is_found(tmp_path: Path, seed: int) -> Non
 
 @pytest.mark.skipif(FORM != "long", reason="one is drawn; make faults plants all")
 @pytest.mark.parametrize("bug", sorted(_BUGS))
-def test_a_planted_bug_is_found(tmp_path: Path, seed: int, bug: str) -> None:
+def test_an_injected_bug_is_detected(tmp_path: Path, seed: int, bug: str) -> None:
     _assert_found(tmp_path, seed, bug)
 
 
@@ -134,7 +135,7 @@ def _assert_found(tmp_path: Path, seed: int, bug: str) -> None:
 
 
 def _break(scenario: Scenario, folder: Path, program: str, bug: str, seed: int) -> str:
-    """What a scenario says of a program with a defect; empty when it finds nothing."""
+    """Run a scenario with a bug and return its failure text, or an empty string if it passes."""
     try:
         scenario(folder, program, bug, seed)
     except _FOUND as found:

@@ -1,4 +1,4 @@
-"""Row K1 on the room of a work queue: what acks leave in the log goes, and a death changes nothing of what they said."""
+"""Row K1 for work queue disk usage: ack records are reclaimed, and acks survive a crash."""
 
 from collections.abc import Iterator, Sequence
 from typing import Final
@@ -13,9 +13,9 @@ pytestmark = [pytest.mark.fault, pytest.mark.K1, pytest.mark.timeout(3_600)]
 
 ROUNDS: Final = per_form(10, 20, 200)
 MESSAGES: Final = 2_000
-"""In a round: all of them are given before the first is settled, and the topic keeps no more."""
+"""Messages per round and the topic's limit. All are delivered before the first is settled."""
 LAST: Final = 60
-"""Given when the node dies."""
+"""Messages in flight when the node is killed."""
 LEASE_S: Final = 3_600
 
 
@@ -27,7 +27,7 @@ def _publish(client: httpx.Client, topic: str, numbers: Sequence[int]) -> None:
 
 
 def _pull(client: httpx.Client, count: int) -> dict[int, str]:
-    """Ack ids of so many messages, by payload."""
+    """Pull messages and return their ack ids by payload."""
     found: dict[int, str] = {}
     while len(found) < count:
         asked = {"max": count - len(found), "wait_s": 10, "lease_s": LEASE_S}
@@ -46,12 +46,12 @@ def _ack(client: httpx.Client, ack_ids: Sequence[str]) -> None:
 
 
 def _spread(ack_ids: Sequence[str]) -> Iterator[Sequence[str]]:
-    """A hundred parts, every second one first: so much is open in between, and each state is long."""
+    """Split into 100 chunks, alternate ones first, to make the ack state large and fragmented."""
     return (ack_ids[at::100] for at in (*range(0, 100, 2), *range(1, 100, 2)))
 
 
 def _used_bytes(client: httpx.Client) -> int:
-    """What the disk tier takes once it was cleaned."""
+    """Return the disk tier's size after cleaning."""
     assert client.post("/store/compact").status_code == 200
     used = client.get("/store").json()["disk"]["stored_bytes"]
     assert isinstance(used, int)
@@ -59,13 +59,13 @@ def _used_bytes(client: httpx.Client) -> int:
 
 
 @pytest.mark.long
-def test_a_queue_takes_no_room_for_what_is_settled_and_goes_on_after_kill_9(scene: Scene) -> None:
+def test_a_queue_reclaims_settled_data_and_resumes_after_kill_9(scene: Scene) -> None:
     scene.node.start()
     fault, used = Kill9(scene.history), list[int]()
     with httpx.Client(base_url=scene.node.url, timeout=120) as client:
         kept = {"retention": {"count": MESSAGES}}
         assert client.put("/v1/topics/jobs", json=kept).status_code == 201
-        # It keeps the oldest window for ever.
+        # This pins the oldest window.
         _publish(client, "quiet", [0])
         config = {
             "topics": ["jobs"],
@@ -81,7 +81,7 @@ def test_a_queue_takes_no_room_for_what_is_settled_and_goes_on_after_kill_9(scen
             for part in _spread(list(given.values())):
                 _ack(client, part)
             used.append(_used_bytes(client))
-        # Of the last ones every third is settled, and the node dies.
+        # Settle every third message of the last round, then kill the node.
         last = range(ROUNDS * MESSAGES, ROUNDS * MESSAGES + LAST)
         _publish(client, "jobs", last)
         given = _pull(client, len(last))
@@ -100,7 +100,7 @@ def test_a_queue_takes_no_room_for_what_is_settled_and_goes_on_after_kill_9(scen
         _ack(client, list(again.values()))
         (standing,) = client.get("/v1/subscriptions/work").json()["partitions"]
         assert (standing["cursor"], standing["in_flight"]) == (last.stop, 0)
-    # Each ack left up to two kilobytes, a hundred times a round; what stays of a window is its place.
+    # Each round wrote 100 acks of up to 2 KB. Only the metadata of a cleaned window remains.
     assert max(used) < 300_000, used
     figures = {"acks": ROUNDS * MESSAGES, "used_bytes": used[-1], "used_bytes_max": max(used)}
     note_result("K1-room", "kill -9 after many acks", scene.seed, figures)

@@ -1,7 +1,7 @@
-"""Row T3: the machine starts again, and its monotone clock begins elsewhere: near zero, or years ahead.
+"""Row T3: after a reboot, the monotonic clock starts near zero or years ahead.
 
-The node starts in a time namespace of its own. Messages have a lifetime of an hour, and a topic a
-retention of an hour, of which seconds pass: whatever the clock says, all of them stay.
+The node runs in a time namespace. TTL and retention are one hour and only seconds really pass, so
+no message may be removed.
 """
 
 import time
@@ -25,7 +25,7 @@ _YEARS_S = 10 * 365 * 86_400
 _COUNT = 20
 
 
-def test_a_monotone_clock_that_begins_elsewhere_takes_nothing(scene: Scene) -> None:
+def test_a_monotonic_clock_reset_removes_nothing(scene: Scene) -> None:
     with httpx.Client(base_url=scene.node.url, timeout=60) as http:
         node = Node(scene, http)
         workload = scene.clients(ttl_share=0.2, ttl_s=_HOUR_S)
@@ -33,7 +33,7 @@ def test_a_monotone_clock_that_begins_elsewhere_takes_nothing(scene: Scene) -> N
         workload.start()
         count = per_form(1, 2, 20)
         for _ in range(count):
-            # A second after the start of the machine, then after one that has run for years.
+            # Simulate an uptime of one second, then of years.
             for ahead_s in (1 - int(time.monotonic()), _YEARS_S):
                 workload.wait_for(200)
                 fault = Reboot(scene.history, ahead_s)

@@ -1,4 +1,4 @@
-"""Row M6: whoever leads is killed again and again while it moves messages to the cloud."""
+"""Row M6: leaders are killed repeatedly during cloud uploads."""
 
 import random
 from collections.abc import Iterator
@@ -31,7 +31,7 @@ def test_each_message_is_in_the_bucket_once_after_all_kills(
     cluster, draw = Moving(nodes, tmp_path, seed, program), random.Random(seed)
     for _ in range(KILLS):
         cluster.publish(50)
-        # A move takes a few hundred milliseconds.
+        # An upload takes a few hundred milliseconds.
         dead = cluster.kill_leader(draw.choice((0, draw.random() / 2)))
         cluster.publish(20)
         cluster.start(dead)

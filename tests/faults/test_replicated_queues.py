@@ -1,6 +1,6 @@
-"""Row K1 on the work queues of a cluster: subscriptions with leaders of their own, which are killed one after another.
+"""Row K1 for replicated work queues: the leaders of several subscriptions are killed in turn.
 
-Consumers of each ask every node, and a consumer group commits beside them. The checker judges as in ``test_work_queue``.
+Consumers use every node while a consumer group commits. The checks match ``test_work_queue``.
 """
 
 from contextlib import ExitStack
@@ -26,7 +26,7 @@ pytestmark = [
 
 KILLS: Final = per_form(1, 1, 30)
 TOPIC: Final = "faults-0"
-# Their slots lie far apart, and with three leaders where each leads a third.
+# Their slots are far apart and have three different leaders when leadership is spread.
 NAMES: Final = [
     next(
         name
@@ -36,12 +36,12 @@ NAMES: Final = [
     for third in range(3)
 ]
 _LEASE_S: Final = 3
-# Acknowledged by each node between two steps.
+# Acks required from each node between steps.
 _ACKS: Final = 30
 
 
 def _asked(cluster: Cluster, method: str, path: str, body: object = None) -> Any:
-    """The answer of the first node, once somebody leads."""
+    """Return the first node's response once there is a leader."""
     answers: list[httpx.Response] = []
 
     def is_answered() -> bool:
@@ -53,7 +53,7 @@ def _asked(cluster: Cluster, method: str, path: str, body: object = None) -> Any
 
 
 def _leaders(cluster: Cluster) -> list[NodeProcess]:
-    """Who leads the subscriptions, as far as somebody does."""
+    """Return the leaders of the subscriptions that have one."""
     rows = _asked(cluster, "GET", "/v1/slots")["slots"]
     slots = [slot_of(name, 0) for name in NAMES]
     names = [row["leader"] for row in rows for slot in slots if row["start"] <= slot < row["end"]]
@@ -69,7 +69,7 @@ def _has_settled(consumers: Consumers, end: int) -> bool:
 def test_subscriptions_of_all_leaders_lose_nothing_by_kill_9(cluster: Cluster) -> None:
     is_calm = cluster.program == "spread"
     if is_calm:
-        # Slots are spread once, and change their leaders by deaths alone from then on.
+        # Leadership is spread once. After that, only crashes move it.
         for node in cluster.nodes[1:]:
             node.program = "sprawl"
     cluster.begin(topics=1, partitions=1, readers=1, group="readers")

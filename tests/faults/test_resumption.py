@@ -9,7 +9,7 @@ def answer(partition: int, at_s: int, outcome: Outcome = "ok") -> Publish:
     return Publish("m", 0, at_s * SECOND, "t", partition, outcome, "")
 
 
-def test_a_partition_that_goes_on_hides_none_that_waits() -> None:
+def test_an_available_partition_does_not_hide_a_stalled_one() -> None:
     faults = [Happened(at_s * SECOND + 1, "Kill9", "one", "start") for at_s in (2, 10)]
     busy = [answer(0, at_s) for at_s in range(14)]
     waiting = [answer(1, at_s) for at_s in (1, 8, 10, 13)] + [answer(1, 4, "fail")]

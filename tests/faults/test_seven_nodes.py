@@ -1,4 +1,4 @@
-"""Rows K2 and N1 on seven nodes: all hold and lead slots, and two of them have no vote."""
+"""Rows K2 and N1 on seven nodes: all replicate and lead slots, and two are non-voters."""
 
 from pathlib import Path
 
@@ -18,7 +18,9 @@ _ROUNDS = 2
 @pytest.mark.K2
 @pytest.mark.N1
 @pytest.mark.skipif(FORM != "long", reason="make faults")
-def test_each_of_seven_is_cut_off_and_killed_while_slots_move(tmp_path: Path, seed: int) -> None:
+def test_each_of_seven_nodes_is_partitioned_and_killed_during_transfers(
+    tmp_path: Path, seed: int
+) -> None:
     with Cluster(tmp_path, [tmp_path / str(n) for n in range(7)], seed, "restless") as seven:
         for node in seven.nodes:
             node.settings["SPRAWL_STORAGE_MEMORY_TO_DISK_AGE"] = "1"

@@ -1,4 +1,4 @@
-"""Row D2: a disk that takes 1 MB a second."""
+"""Row D2: a disk limited to 1 MB/s."""
 
 from pathlib import Path
 
@@ -20,14 +20,14 @@ pytestmark = [
 _BYTES_A_SECOND = 1_000_000
 _MEMORY_BYTES = 16 << 20
 _BODY_BYTES = 32_768
-# Half of memory may wait for the disk; half of that is sure to be taken.
+# Unflushed data may fill half of memory. Half of that is certain to be accepted.
 _TAKEN_COUNT = _MEMORY_BYTES // 2 // 2 // _BODY_BYTES
 _REFUSED_COUNT = 50
 _VOLUME_BYTES = 1 << 30
 _TIMES = 10
 
 
-def test_a_slow_disk_holds_up_no_publish_at_memory_until_too_much_waits(
+def test_a_slow_disk_does_not_block_memory_publishes_below_the_backlog_limit(
     tmp_path: Path, seed: int
 ) -> None:
     settings = {"SPRAWL_STORAGE_MEMORY_MAX_SIZE": str(_MEMORY_BYTES)}

@@ -1,4 +1,4 @@
-"""Rows K3, P5 and P6: death, errors and order at the level of system calls, by strace."""
+"""Rows K3, P5 and P6: syscall-level crashes, errors and ordering, using strace."""
 
 import signal
 import subprocess
@@ -19,13 +19,13 @@ _WRITES = "pwrite64,pwritev,pwritev2,writev"
 
 
 def files_of(scene: Scene) -> list[Path]:
-    """What the node has on its disk."""
+    """Return the node's data files."""
     return sorted(path for path in scene.directory.rglob("*") if path.is_file())
 
 
 @pytest.mark.K3
 @pytest.mark.parametrize("calls", ["fdatasync", _WRITES, "sendto,sendmsg,write,writev"])
-def test_nothing_acknowledged_is_lost_by_death_at_the_nth_call(scene: Scene, calls: str) -> None:
+def test_a_crash_at_the_nth_syscall_loses_nothing_acknowledged(scene: Scene, calls: str) -> None:
     workload = scene.begin()
     for nth in range(1, per_form(2, 8, 100) + 1):
         paths = files_of(scene) if calls == _WRITES else ()
@@ -40,14 +40,12 @@ def test_nothing_acknowledged_is_lost_by_death_at_the_nth_call(scene: Scene, cal
 
 @pytest.mark.P5
 @pytest.mark.parametrize("nth", [1, 3])
-def test_a_failed_sync_ends_the_node_and_nothing_of_it_is_acknowledged(
-    scene: Scene, nth: int
-) -> None:
+def test_a_failed_sync_stops_the_node_without_acknowledging(scene: Scene, nth: int) -> None:
     fail_sync(scene, nth)
 
 
 def fail_sync(scene: Scene, nth: int) -> None:
-    """EIO from the ``nth`` sync from now on, and from that one alone."""
+    """Fail only the ``nth`` sync from now with EIO."""
     workload = scene.begin()
     workload.wait_for(100)
     trace = scene.folder / "trace"
@@ -67,8 +65,8 @@ def fail_sync(scene: Scene, nth: int) -> None:
 
 
 @pytest.mark.P5
-def test_without_room_for_a_write_the_node_refuses_and_goes_on_when_there_is(scene: Scene) -> None:
-    # What waits for a full disk is not answered: its client gives up early and asks again.
+def test_enospc_rejects_publishes_until_space_is_available(scene: Scene) -> None:
+    # Requests blocked on a full disk get no response, so time out early and retry.
     workload = scene.begin(answer_s=1)
     workload.wait_for(100)
     pid = scene.node.pid
@@ -87,19 +85,19 @@ def test_without_room_for_a_write_the_node_refuses_and_goes_on_when_there_is(sce
 
 
 @pytest.mark.P6
-def test_no_answer_leaves_before_its_sync_has_returned(scene: Scene) -> None:
+def test_no_ack_is_sent_before_its_sync_returns(scene: Scene) -> None:
     figures = trace_order(scene, per_form(1_000, 10_000, 100_000))
     note_result("P6", "order of fdatasync and answer, by strace", scene.seed, figures)
 
 
 def trace_order(scene: Scene, goal: int, **plan: Any) -> dict[str, object]:
-    """Traces ``goal`` answers; what was counted."""
+    """Trace ``goal`` acks and return the stats."""
     workload = scene.begin(producers=32, **plan)
     workload.wait_for(100)
     dsync = dsync_files(scene.node.pid)
     trace = SyscallTrace(scene.history, scene.folder / "trace")
     with trace.active(scene.node):
-        # An answer to what was written before the trace began may follow a commit that writes its page again.
+        # An ack for data written before tracing began may follow a commit that rewrites its page.
         traced_ns = now()
         workload.wait_for(goal + goal // 50 + 400, timeout_s=600)
         workload.stop()
@@ -117,7 +115,7 @@ def trace_order(scene: Scene, goal: int, **plan: Any) -> dict[str, object]:
     print(f"{order.checked_count} answers, {order.syncs_count} syncs, {len(order.unseen)} unseen")  # noqa: T201
     assert not order.early, f"{len(order.early)} left early: {order.early[:10]}"
     assert order.checked_count - len(order.unseen) >= goal
-    # A mark that lies across two values is not found; more than a few would be no proof.
+    # Markers that span two values are missed. More than a few would make the check meaningless.
     assert len(order.unseen) <= order.checked_count // 100 + 200
     assert order.syncs_count > 0
     return {

@@ -1,6 +1,6 @@
-"""Row M3: a process is killed in the middle of an upload; what it leaves is gone within an hour of virtual time.
+"""Row M3: leftovers of a killed upload are removed within an hour of virtual time.
 
-Segments are put with one request each, so that a kill leaves nothing in a bucket. In a directory store it leaves a file.
+Each segment is a single PUT, so only a directory store is left with a partial file.
 """
 
 import subprocess
@@ -30,7 +30,7 @@ pytestmark = [pytest.mark.fault, pytest.mark.M3]
 
 _CALL_S: Final = 60
 _HOUR_NS: Final = 3_600 * SECOND_NS
-# Has written its bytes and will never come to give them their name.
+# Writes the temporary file and never renames it.
 _PUTTING: Final = """
 import os, signal, sys
 from sprawl.clock import SystemClock
@@ -49,7 +49,7 @@ store.put("data/half", bytes(1 << 20), deadline)
 """
 
 
-def test_what_a_killed_upload_left_is_gone_within_an_hour(tmp_path: Path) -> None:
+def test_leftovers_of_a_killed_upload_are_removed_within_an_hour(tmp_path: Path) -> None:
     endpoint = f"file://{tmp_path}"
     command = [sys.executable, "-c", _PUTTING, endpoint]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:

@@ -1,7 +1,7 @@
-"""Row K1 on a work queue: consumers share a subscription while its node dies again and again.
+"""Row K1 for a work queue: consumers share a subscription while its node crashes repeatedly.
 
-What they were given and said is a history, as are the reads and commits of a consumer group beside them. The checker judges: nothing is lost, a message is
-given only after somebody has said of all earlier ones of its key that they are done, no message is given again without a reason, and no commit goes back.
+The history records deliveries, acks, and a consumer group's reads and commits. The checker verifies
+that nothing is lost, key order holds, every redelivery has a cause and no commit regresses.
 """
 
 import time
@@ -60,14 +60,14 @@ def test_a_shared_queue_keeps_order_and_loses_nothing_by_kill_9(scene: Scene) ->
                     publish_keyed(client, scene.history, TOPIC, numbers, KEYS)
             if cycle == DEATHS:
                 break
-            # The next death comes while they are at work.
+            # Make sure that the consumers are active before the next crash.
             moment = last - scene.draw.randrange(1, share)
             while consumers.settled() < moment:
                 assert time.monotonic() < deadline, f"{moment} are not settled"
             fault.start(scene.node)
             scene.node.start()
             fault.stop()
-            # Not a wait for anything: the time between deaths.
+            # Interval between crashes.
             time.sleep(scene.draw.uniform(0, per_form(0, 0, 16)))
         while (settled := consumers.settled()) < MESSAGES:
             assert time.monotonic() < deadline, f"{settled} of {MESSAGES} are settled"

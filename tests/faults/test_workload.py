@@ -1,4 +1,4 @@
-"""The clients and the checker on an unbroken node, and the tools that break one on plain files."""
+"""The workload and checker on a healthy node, and the fault injectors on plain files."""
 
 import os
 import random
@@ -37,7 +37,7 @@ def history(tmp_path: Path) -> History:
 
 @pytest.fixture
 def file(tmp_path: Path) -> Path:
-    """Two pages, a hole of two, one page."""
+    """A sparse file: two data pages, a two-page hole and one data page."""
     path = tmp_path / "file"
     with path.open("wb") as stream:
         stream.write(b"a" * 4_096 + b"b" * 4_096)
@@ -46,7 +46,7 @@ def file(tmp_path: Path) -> Path:
     return path
 
 
-def test_what_clients_see_of_an_unbroken_node_is_good(tmp_path: Path) -> None:
+def test_a_healthy_node_produces_a_valid_history(tmp_path: Path) -> None:
     with Scene(tmp_path, tmp_path / "data", 1, program="sprawl") as scene:
         workload = scene.begin(level="memory", ttl_share=0.1, group="readers")
         workload.wait_for(1_000)
@@ -54,13 +54,13 @@ def test_what_clients_see_of_an_unbroken_node_is_good(tmp_path: Path) -> None:
         report = scene.verdict(workload)
         assert report.is_good and not report.counts, report.lines()
         assert report.figures["acknowledged at memory"] >= 1_000
-        # Readers and the final read saw them, too: the verdict is of more than receipts.
+        # The check covers the readers and the final read as well as receipts.
         assert report.figures["messages read"] >= 1_500
         assert report.figures["commits"]
         assert set(workload.statuses) == {201}
 
 
-def test_a_message_that_a_reader_was_not_shown_is_found(tmp_path: Path) -> None:
+def test_a_message_missing_from_reads_is_detected(tmp_path: Path) -> None:
     with Scene(tmp_path, tmp_path / "data", 1, program="sprawl") as scene:
         workload = scene.begin(level="memory")
         workload.wait_for(100)
@@ -75,7 +75,7 @@ def test_a_message_that_a_reader_was_not_shown_is_found(tmp_path: Path) -> None:
         assert "lost-write" in check(read_records(tmp_path / "again")).counts
 
 
-def test_holes_stay_holes(file: Path, tmp_path: Path) -> None:
+def test_sparse_copies_preserve_holes(file: Path, tmp_path: Path) -> None:
     assert written_ranges(file) == [(0, 8_192), (16_384, 20_480)]
     copy = tmp_path / "copy"
     copy_sparse(file, copy)
@@ -95,7 +95,9 @@ def test_a_flip_changes_one_bit_of_written_bytes(history: History, file: Path, s
     assert file.read_bytes() == before
 
 
-def test_every_damage_is_one_and_is_undone(history: History, file: Path, tmp_path: Path) -> None:
+def test_every_corruption_changes_the_file_and_is_reverted(
+    history: History, file: Path, tmp_path: Path
+) -> None:
     before, other = file.read_bytes(), tmp_path / "other"
     other.write_bytes(b"other")
     cases = {
@@ -148,14 +150,14 @@ def test_a_closed_volume_leaves_neither_mount_nor_device(tmp_path: Path) -> None
 
 @pytest.mark.needs("power-cut")
 @pytest.mark.parametrize("leave_bytes", [0, 1 << 20])
-def test_a_full_disk_leaves_what_it_is_told_to(
+def test_filling_a_disk_leaves_the_requested_space(
     history: History, tmp_path: Path, leave_bytes: int
 ) -> None:
     with Volume(tmp_path / "volume", 32 << 20) as volume:
         free = volume.free_bytes()
         fault = DiskFull(history, leave_bytes)
         fault.start(volume)
-        # ext4 keeps one part in fifty for itself and counts it as free; the filler has blocks of its own.
+        # ext4 reserves 2% but reports it as free, and the filler file needs metadata blocks.
         assert leave_bytes - (64 << 10) <= volume.free_bytes() <= leave_bytes + (1 << 20)
         if leave_bytes == 0:
             with pytest.raises(OSError, match="No space left"):
@@ -219,7 +221,7 @@ def order_of(*calls: str, dsync: dict[int, str] | None = None) -> str:
         ),
     ],
 )
-def test_the_order_of_calls_decides(calls: tuple[str, ...], verdict: str) -> None:
+def test_syscall_order_determines_durability(calls: tuple[str, ...], verdict: str) -> None:
     assert order_of(*calls) == verdict
 
 
@@ -231,19 +233,21 @@ def test_the_order_of_calls_decides(calls: tuple[str, ...], verdict: str) -> Non
         ((WRITE, META, SYNC, SENT), "early"),
     ],
 )
-def test_a_file_with_a_mark_needs_the_mark(calls: tuple[str, ...], verdict: str) -> None:
+def test_a_file_with_a_commit_marker_needs_the_marker_write(
+    calls: tuple[str, ...], verdict: str
+) -> None:
     assert order_of(*calls, dsync={10: "/d/data.mdb"}) == verdict
 
 
 @pytest.mark.parametrize("bug", sorted(PRODUCT_BUGS))
-def test_every_defect_can_be_planted(bug: str) -> None:
-    """In a process of its own; a seam that was renamed would plant nothing and find nothing."""
+def test_every_bug_can_be_injected(bug: str) -> None:
+    """Runs in a subprocess. A renamed patch target would otherwise silently inject nothing."""
     program = f"from tests.faults.planted import plant; plant({bug!r}); print('planted')"
     command = [sys.executable, "-c", program]
     done = subprocess.run(command, cwd=_ROOT, capture_output=True, text=True, check=False)
     assert done.stdout == "planted\n", done.stderr
 
 
-def test_the_product_knows_nothing_of_planted_bugs() -> None:
+def test_the_product_does_not_reference_injected_bugs() -> None:
     found = [p for p in (_ROOT / "sprawl").rglob("*.py*") if b"PLANTED" in p.read_bytes().upper()]
     assert not found

@@ -1,8 +1,7 @@
-"""A filesystem of its own for one node: an image on a loop device, which can lose its power.
+"""A loop-mounted filesystem that can simulate power failure. Requires root.
 
-In: a folder, a size, a filesystem. Out: a mounted ``Volume``. Invariants: what ``cut_power`` leaves
-is what the device had been told before, the file system's log included and nothing flushed; the
-loop device and the mount are given back by ``close``, whatever happened. Needs root.
+``cut_power`` keeps only what has already reached the device and flushes nothing, not even the
+filesystem journal. ``close`` always releases the mount and the loop device.
 """
 
 import fcntl
@@ -14,13 +13,13 @@ from typing import Final, Self
 
 from tests.faults.command import run
 
-# FS_IOC_SHUTDOWN, and its mode "no log flush": what a power failure does.
+# FS_IOC_SHUTDOWN in "no log flush" mode behaves like a power failure.
 _GOING_DOWN: Final = 0x8004587D
 _NO_LOG_FLUSH: Final = 2
-# FIFREEZE and FITHAW: whoever writes waits, also to a shared mapping, until the thaw.
+# FIFREEZE blocks all writes, including to shared mappings, until FITHAW.
 _FREEZE: Final = 0xC0045877
 _THAW: Final = 0xC0045878
-# The kernel's bound on what is written to a device, in bytes a second; 0 is none.
+# The kernel's per-device write limit in bytes per second. 0 means unlimited.
 _WRITE_RATE: Final = Path("/sys/fs/cgroup/blkio/blkio.throttle.write_bps_device")
 _MAKE: Final = {"ext4": ["mkfs.ext4", "-q", "-F"], "xfs": ["mkfs.xfs", "-q", "-f"]}
 # An image this large has room for a journal of either filesystem.
@@ -28,7 +27,7 @@ BYTES_MIN: Final = {"ext4": 8 << 20, "xfs": 300 << 20}
 
 
 class Volume:
-    """A mounted image; ``path`` is where. Use it as a context manager."""
+    """An image mounted at ``path``. Use it as a context manager."""
 
     def __init__(self, folder: Path, size_bytes: int, filesystem: str = "ext4") -> None:
         folder.mkdir(parents=True, exist_ok=True)
@@ -47,40 +46,40 @@ class Volume:
             raise
 
     def mount(self) -> None:
-        """Mounts, replaying the filesystem's own log."""
+        """Mount the image, replaying the filesystem journal."""
         run("mount", self.device, str(self.path))
         self._is_mounted = True
 
     def unmount(self) -> None:
-        """Unmounts; nobody may have a file of it open."""
+        """Unmount the image. No file on it may be open."""
         run("umount", str(self.path))
         self._is_mounted = False
 
     def cut_power(self) -> None:
-        """From here on nothing reaches the device, and all that was not synced is gone."""
+        """Stop all writes to the device and discard unsynced data."""
         self._control(_GOING_DOWN, struct.pack("I", _NO_LOG_FLUSH))
 
     def freeze(self) -> None:
-        """Writes what there is; from here on every other write waits, and none fails."""
+        """Flush pending data, then block further writes without failing them."""
         self._control(_FREEZE, bytes(4))
 
     def thaw(self) -> None:
-        """Lets the writes go on."""
+        """Unblock writes."""
         self._control(_THAW, bytes(4))
 
     def limit_writes(self, bytes_a_second: int) -> None:
-        """Bounds what the device takes; 0 takes the bound away."""
+        """Limit the device's write rate. 0 removes the limit."""
         number = Path(self.device).stat().st_rdev
         device = f"{os.major(number)}:{os.minor(number)}"
         _WRITE_RATE.write_text(f"{device} {bytes_a_second}\n", encoding="ascii")
 
     def free_bytes(self) -> int:
-        """What root may still write."""
+        """Return the free space available to root."""
         found = os.statvfs(self.path)
         return found.f_bfree * found.f_frsize
 
     def close(self) -> None:
-        """Unmounts and gives the device back; twice does nothing."""
+        """Unmount and release the loop device. Idempotent."""
         if self._is_mounted:
             self.unmount()
         if self.image.exists():

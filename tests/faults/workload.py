@@ -1,10 +1,11 @@
-"""Clients that publish and read while a node is broken under them, and write down what they saw.
+"""Producers and readers that run during faults and record a history.
 
-In: a port, a history, a level. Out: a history that the checker can judge. Every client is a thread
-with one raw connection: a producer has one request in flight, of one message or of ``batch_count`` that
-are answered one by one, and takes no answer for an answer but one that is whole; a reader polls one partition by offsets. Both go on through deaths of the node
-until they are told to stop. Nothing is published twice under one id, but by producers that repeat: these give idempotency keys, and
-send again what had no answer. All tries of a message are one event, from the first try to the last.
+Each client is a thread with one raw connection and keeps running across node crashes. A producer
+has one request in flight, with one message or ``batch_count`` individually acknowledged ones, and
+ignores incomplete responses. A reader polls one partition by offset.
+
+Each message id is sent once, except by retrying producers, which use idempotency keys. All attempts
+for a message form one event, from the first attempt to the last.
 """
 
 import json
@@ -27,24 +28,24 @@ from tests.models.batch import HEADER
 
 ANSWER_S: Final = 60
 _READ_COUNT: Final = 1_000
-# A client that finds nobody asks again after this time; no outcome depends on it.
+# Reconnect delay. No result depends on it.
 _RETRY_S: Final = 0.02
-# So long after its first try a publish is sent again: well inside the window for duplicates.
+# How long a publish is retried. Well within the deduplication window.
 _REPEAT_NS: Final = 120_000_000_000
 ID_HEADER: Final = "id"
-# Of a group that nobody changes.
+# Generation of a group that is never updated.
 _GENERATION: Final = 1
-# Base offset and length of a batch, which the length does not count.
+# Size of a batch's base offset and length fields, which the length excludes.
 _UNCOUNTED_BYTES: Final = 12
 _EARLIEST: Final = re.compile(r"the earliest is (\d+)")
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """Who does what: ``topics`` with ``partitions`` each, ``producers``, a reader a partition.
+    """Workload shape: ``topics`` with ``partitions`` each, ``producers`` and per-partition readers.
 
-    With a ``group`` the first reader of each partition commits there what it has read. With ``repeats`` every other
-    producer, from the first on, sends again what had no answer.
+    With ``group``, each partition's first reader commits its progress. With ``repeats``, every
+    second producer, starting with the first, retries requests that got no response.
     """
 
     level: str = "disk"
@@ -59,7 +60,7 @@ class Plan:
     ttl_s: int = 3_600
     pace_s: float = 0.0
     repeats: bool = False
-    # A client that has no answer for so long connects anew; what it asked for is unknown.
+    # After this timeout a client reconnects and records the outcome as unknown.
     answer_s: float = ANSWER_S
 
     def all_partitions(self) -> list[tuple[str, int]]:
@@ -69,7 +70,7 @@ class Plan:
 
 @dataclass(slots=True)
 class _Publish:
-    """A request with what is known of it: ``asked`` of all its messages, ``messages`` of each."""
+    """A publish request. ``asked`` holds the shared fields and ``messages`` the per-message ones."""
 
     request: bytes
     asked: Event
@@ -81,7 +82,7 @@ class _Publish:
         return any(message["outcome"] == "unknown" for message in self.messages)
 
     def learn(self, receipts: list[Event]) -> None:
-        """What a try was told; a refusal says nothing of those before."""
+        """Record an attempt's response. A rejection says nothing about earlier attempts."""
         for message, receipt in zip(self.messages, receipts, strict=True):
             assert receipt["status"] != 409, f"{message['msg_id']} is not known again by its key"
             if not self.tries_count or receipt["outcome"] == "ok" != message["outcome"]:
@@ -115,21 +116,21 @@ class Workload:
 
     @property
     def acked_count(self) -> int:
-        """How many publishes were acknowledged until now."""
+        """The number of publishes acknowledged so far."""
         return sum(self._acked)
 
     @property
     def seen_count(self) -> int:
-        """How many messages the readers were shown until now."""
+        """The number of messages read so far."""
         return sum(self._seen)
 
     @property
     def statuses(self) -> dict[int | None, int]:
-        """How many answers had which status; None is no answer."""
+        """Response counts by status. None means no response."""
         return dict(self._statuses)
 
     def make_topics(self) -> None:
-        """Creates the topics, with the level as theirs."""
+        """Create the topics with the workload's durability level."""
         for number in range(self.plan.topics):
             body = {"partitions": self.plan.partitions, "durability": self.plan.level}
             answer = httpx.put(
@@ -145,14 +146,14 @@ class Workload:
             assert made.json()["generation"] == _GENERATION, made.text
 
     def start(self) -> None:
-        """Starts all clients."""
+        """Start all clients."""
         for number in range(self.plan.producers):
             self._spawn(self._produce, number)
         for number in range(self.plan.readers):
             self._spawn(self._read, number)
 
     def stop(self) -> None:
-        """Ends all clients; raises what one of them died of."""
+        """Stop all clients and re-raise any client's exception."""
         self._stop.set()
         for thread in self._threads:
             thread.join(ANSWER_S + 5)
@@ -162,16 +163,16 @@ class Workload:
             raise self._failures[0]
 
     def abandon(self) -> None:
-        """Tells all clients to end and waits for none; a test has failed."""
+        """Signal all clients to stop without waiting. Used after a test failure."""
         self._stop.set()
 
     def wait_for(self, count: int, timeout_s: float = 120) -> None:
-        """Returns when ``count`` publishes more have been acknowledged."""
+        """Wait for ``count`` more acknowledged publishes."""
         goal = self.acked_count + count
         self.wait_until(lambda: self.acked_count >= goal, timeout_s)
 
     def wait_until(self, condition: Callable[[], bool], timeout_s: float = 120) -> None:
-        """Returns when the condition holds; an AssertionError at the deadline."""
+        """Wait until the condition holds. Raise AssertionError on timeout."""
         deadline = time.monotonic() + timeout_s
         while not condition():
             assert not self._failures, self._failures[0]
@@ -179,7 +180,7 @@ class Workload:
             time.sleep(0.005)
 
     def final_read(self, patience_s: float = 0) -> None:
-        """Reads every partition from its beginning to its end; for so long nobody may answer a read."""
+        """Read every partition in full, retrying failed reads until the timeout."""
         for topic, partition in self.plan.all_partitions():
             position, is_at_end = 0, False
             end_s = time.monotonic() + patience_s
@@ -197,7 +198,7 @@ class Workload:
                     end_s = time.monotonic() + patience_s
 
     def read_epochs(self, topic: str, partition: int, slot: int, patience_s: float) -> None:
-        """Notes the epochs that the stored batches of a partition name; for so long nobody may answer a read."""
+        """Record the epochs of a partition's stored batches, retrying reads until the timeout."""
         runs: list[list[int]] = []
         place, is_at_end, end_s = "earliest", False, time.monotonic() + patience_s
         with _Client(self._place) as client:
@@ -223,7 +224,7 @@ class Workload:
             try:
                 run(number)
             except BaseException as error:  # noqa: BLE001
-                # Raised again by stop, in the test's own thread.
+                # stop() re-raises this in the test's thread.
                 self._failures.append(error)
 
         thread = threading.Thread(target=guarded, name=f"{run.__name__}-{number}", daemon=True)
@@ -238,10 +239,11 @@ class Workload:
         with _Client(self._place, plan.answer_s) as client:
             while not self._stop.is_set():
                 if not client.connect():
-                    # Nobody listens, so nothing was attempted.
+                    # The connection failed, so nothing was sent.
                     self._stop.wait(_RETRY_S)
                     continue
-                # New ones go between: the slot of an old one may take nothing for long.
+                # Interleave new publishes, because a retry's slot may be unavailable for a long
+                # time.
                 if unknown and draw.random() < 0.5:
                     publish = unknown.popleft()
                 else:
@@ -267,7 +269,7 @@ class Workload:
     def _new_publish(
         self, number: int, seq: int, draw: random.Random, *, is_keyed: bool
     ) -> _Publish:
-        """The next one of a producer, about to be sent."""
+        """Create the producer's next publish."""
         plan, proc = self.plan, f"producer-{self._seed}-{number}"
         topic, partition = draw.choice(plan.all_partitions())
         msg_ids = [f"m{self._seed}-{number}-{seq + at}" for at in range(plan.batch_count)]
@@ -298,7 +300,7 @@ class Workload:
         return _Publish(request, asked | ({"ttl_s": ttl_s} if ttl_s else {}), messages)
 
     def _write(self, number: int, publish: _Publish) -> None:
-        """Nothing more will be known of it."""
+        """Record a publish's final outcome."""
         self._history.write_all(publish.asked | message for message in publish.messages)
         self._acked[number] += sum(message["outcome"] == "ok" for message in publish.messages)
 
@@ -340,7 +342,7 @@ class Workload:
 
 
 class _Client:
-    """One connection that is made again after it broke."""
+    """A connection that reconnects after a failure."""
 
     def __init__(self, place: tuple[str, int], answer_s: float = ANSWER_S) -> None:
         self._address, self._port = place
@@ -348,7 +350,7 @@ class _Client:
         self._wire: Wire | None = None
 
     def connect(self) -> bool:
-        """True when there is a connection."""
+        """Connect if necessary and return True on success."""
         if self._wire is None:
             try:
                 self._wire = Wire(self._port, self._answer_s, address=self._address)
@@ -357,7 +359,7 @@ class _Client:
         return True
 
     def exchange(self, request: bytes) -> Answer | None:
-        """The answer; None when the connection broke or was silent before it was whole."""
+        """Send a request. Return None if the connection fails or times out before a full response."""
         if not self.connect():
             return None
         assert self._wire is not None
@@ -370,7 +372,7 @@ class _Client:
         return answer
 
     def close(self) -> None:
-        """Closes the connection; twice does nothing."""
+        """Close the connection. Idempotent."""
         if self._wire is not None:
             self._wire.close()
             self._wire = None
@@ -392,7 +394,7 @@ def publish_request(
     *,
     is_keyed: bool = False,
 ) -> bytes:
-    """The bytes of one publish; the id travels in a header of the record, and may be its idempotency key."""
+    """Encode a publish. The id goes in a record header and optionally the idempotency key."""
     lines = [
         f"POST /v1/topics/{topic}/messages HTTP/1.1",
         "Host: localhost",
@@ -419,7 +421,7 @@ def batch_request(
     *,
     is_keyed: bool = False,
 ) -> bytes:
-    """The bytes of one publish of several messages."""
+    """Encode a batch publish."""
     messages = [
         {"payload": body.decode(), "headers": {ID_HEADER: msg_id}}
         | ({"ttl_s": ttl_s} if ttl_s else {})
@@ -439,12 +441,12 @@ def batch_request(
 
 
 def _body(msg_id: str, size: int, draw: random.Random) -> bytes:
-    """Text that begins with the id and is unlike every other."""
+    """Return a unique payload that starts with the id."""
     return f"{msg_id} {draw.getrandbits(4 * size):0{size}x}".encode()[:size]
 
 
 def _receipts(answer: Answer | None, count: int) -> list[Event]:
-    """What an answer to a publish says of each of its messages."""
+    """Return the per-message results of a publish response."""
     if answer is None:
         return [{"outcome": outcome_of(None), "status": None}] * count
     outcome = outcome_of(answer.status)
@@ -455,7 +457,7 @@ def _receipts(answer: Answer | None, count: int) -> list[Event]:
 
 
 def receipt_of(status: int, found: dict[str, Any]) -> Event:
-    """A receipt, or the problem that stands in its place."""
+    """Convert a receipt or its error to event fields."""
     if "offset" not in found:
         return {"outcome": outcome_of(found["status"]), "status": found["status"]}
     reached = found["durability"]["reached"]
@@ -468,16 +470,13 @@ def receipt_of(status: int, found: dict[str, Any]) -> Event:
 def _poll(
     client: _Client, proc: str, topic: str, partition: int, position: int, wait_s: float = 0
 ) -> tuple[Event, int]:
-    """One read from an offset; the event, and the offset to go on from, -1 when there is none.
-
-    Raises ConnectionError.
-    """
+    """Read once and return the event and next offset (-1 if none). May raise ConnectionError."""
     target = f"/v1/topics/{topic}/messages?partition={partition}&from=offset:{position}"
     target += f"&limit={_READ_COUNT}&wait={wait_s}"
     begin = now()
     answer = client.exchange(f"GET {target} HTTP/1.1\r\nHost: localhost\r\n\r\n".encode())
     if answer is None or answer.status == 503:
-        # 503: it lies in a tier that cannot be read now.
+        # 503 means that the data's tier is temporarily unreadable.
         raise ConnectionError(f"no answer to a read of {topic}/{partition}")
     event: Event = {
         "t_inv": begin,
@@ -492,10 +491,10 @@ def _poll(
         "up_to_date": False,
     }
     if answer.status == 404:
-        # A topic that was never made has no messages; the checker says whether that is a loss.
+        # Treat a missing topic as empty. The checker decides whether that is data loss.
         return event | {"up_to_date": True}, position
     if answer.status == 416:
-        # What was seen is gone: begin anew, and let the checker say whether it might be.
+        # Data already read is gone. Restart, and let the checker decide whether that is allowed.
         return event, -1
     if answer.status == 410:
         earliest = int(_EARLIEST.search(json.loads(answer.body)["detail"])[1])  # type: ignore[index]
@@ -510,7 +509,7 @@ def _poll(
 
 
 def _add_runs(runs: list[list[int]], batches: bytes) -> None:
-    """Adds ``[first, end, epoch]`` of these batches; one that goes on with the run before makes that longer."""
+    """Append ``[first, end, epoch]`` for these batches, merging contiguous runs."""
     at = 0
     while at < len(batches):
         first, length, epoch, _, _, _, last_delta, *_ = HEADER.unpack_from(batches, at)
@@ -522,7 +521,7 @@ def _add_runs(runs: list[list[int]], batches: bytes) -> None:
 
 
 def _commit(client: _Client, place: Event, offset: int) -> Iterator[Event]:
-    """Asks what is committed, commits up to ``offset``, and tells both."""
+    """Fetch the committed offset, commit up to ``offset`` and record both."""
     topic, partition, group = place["topic"], place["partition"], place["group"]
     target = f"/offsets/{topic}/{group}?partition={partition}"
     asked = f"GET {target} HTTP/1.1\r\nHost: localhost\r\n\r\n".encode()
@@ -545,7 +544,7 @@ def _commit(client: _Client, place: Event, offset: int) -> Iterator[Event]:
 
 
 def entry_of(message: dict[str, Any]) -> list[Any]:
-    """A message as a history shows it."""
+    """Convert a message to its history entry."""
     value = message.get("payload")
     content = value.encode() if value is not None else b64decode(message["base64"])
     msg_id = message.get("headers", {}).get(ID_HEADER, "")
