@@ -5,6 +5,7 @@ the next one reads.
 """
 
 import struct
+import zlib
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Final
@@ -247,10 +248,11 @@ def messages() -> dict[str, Mapping[str, bytes]]:
 def main() -> None:
     for target, named in messages().items():
         (SEEDS / target).mkdir(parents=True, exist_ok=True)
+        kept = {file.read_bytes() for file in (SEEDS / target).iterdir()}
         for name, data in named.items():
-            place = SEEDS / target / name
-            if not place.exists():
-                place.write_bytes(data)
+            if data not in kept:
+                # The suffix preserves earlier encodings of the same message.
+                (SEEDS / target / f"{name}-{zlib.crc32(data):08x}").write_bytes(data)
 
 
 if __name__ == "__main__":

@@ -58,7 +58,7 @@ from sprawl.limits import (
     MEMBERS_COUNT_MAX,
 )
 from sprawl.log.cloud.permits import Permits
-from sprawl.log.pruning.remote_fetch import Envelopes, Requested
+from sprawl.log.pruning.remote_fetch import Asked, Envelopes
 from sprawl.model import Absence, Share
 from sprawl.security import KeyRing
 from tests.unit.cluster.control.test_golden import COMMANDS, MEMBER
@@ -352,7 +352,7 @@ class _Shed:
     def kept_ends(self) -> Mapping[int, int]:
         return {7: 1}
 
-    async def lend(self, asked: Requested) -> Sequence[bytes | Absence]:
+    async def lend(self, asked: Asked) -> Sequence[bytes | Absence]:
         places = [(*place, base) for *place, bases in asked for base in bases]
         assert len(places) <= BORROW_BATCHES_MAX
         # As keys of the index have them; the offset behind each is looked at, too.
