@@ -13,17 +13,22 @@ from types import SimpleNamespace
 from sprawl import limits
 
 
-def _suspend_after(module, class_name, method):
+def _suspend_after(module, class_name, method, when=lambda: True):
     """Make a coroutine method hang after it has done its work, and tell the generator."""
     owner = getattr(import_module(module), class_name)
     original = getattr(owner, method)
 
     async def suspended(*args, **kwargs):
         await original(*args, **kwargs)
-        sys.stderr.write("suspended by hook\n")
-        await asyncio.Event().wait()
+        if when():
+            sys.stderr.write("suspended by hook\n")
+            await asyncio.Event().wait()
 
     setattr(owner, method, suspended)
+
+
+def _has_uploaded():
+    return any(Path(os.environ["MINIO_ENDPOINT"].removeprefix("file://")).rglob("*.parquet"))
 
 
 def _defer_subscription_upgrade(check):
@@ -53,7 +58,7 @@ if __name__ == "__main__":
     import_module("sprawl.log.volatile")._RUN = boot_id
     match os.environ["COMPAT_HOOK"]:
         case "mid-upload":
-            _suspend_after("sprawl.log.cloud.recorder", "Recorder", "_append")
+            _suspend_after("sprawl.log.cloud.recorder", "Recorder", "_append", _has_uploaded)
         case "mid-prune":
             _suspend_after("sprawl.log.shedding", "Shedding", "_rewrite")
         case "unslotted":

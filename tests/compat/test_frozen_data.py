@@ -8,7 +8,7 @@ import pytest
 
 from tests.cluster.conftest import Nodes, until
 from tests.compat.cases import CASES, call, is_formed, pull, read
-from tests.contract.test_tier_restore import restored
+from tests.contract.test_tier_restore import ctl, restored
 from tests.faults.bucket import settings_of
 
 
@@ -89,6 +89,11 @@ def test_directories_keep_messages_cursors_and_progress(case, expected, nodes):
         # Followers count an upload later than the node that commits it.
         until(lambda: max(map(_uploaded_count, nodes)) == len(ids))
         _assert_readable(node, expected)
+
+    if case.log_format < 5 and case.nodes > 1:
+        result = ctl({}, "cluster", "upgrade", "--finish", "-n", node.url, "-o", "json")
+        assert json.loads(result.stdout) == {"status": "finished", "changed": True}
+        assert not call(node, "POST", "/v1/cluster:upgrade")["changed"]
 
     pending = sorted(ids - set(expected["acked"]))
     assert sorted(message["id"] for message in pull(node, len(pending))) == pending
