@@ -13,8 +13,8 @@ from tests.faults.nursery import Nursery
 
 Pair = tuple[NodeProcess, NodeProcess]
 DEADLINE_S = 60
-# Options for a proxy node, which stores no messages and forwards requests.
-DOOR = {"SPRAWL_STORAGE_DISK_ENABLED": "false"}
+# A diskless node. In a cluster with disks, it is a proxy that stores no messages.
+DISKLESS = {"SPRAWL_STORAGE_DISK_ENABLED": "false"}
 
 
 def until(condition: Callable[[], Any], seconds: float = DEADLINE_S) -> Any:
@@ -71,12 +71,12 @@ def nodes(tmp_path: Path, nursery: Nursery) -> Iterator[Nodes]:
 
 def ask(node: NodeProcess, path: str, **more: Any) -> Any:
     """GET a path and return the JSON body, retrying during leader changes."""
-    answer = unrefused(lambda: httpx.get(node.url + path, timeout=60, **more))
-    assert answer.status_code == 200, answer.text
-    return answer.json()
+    response = unrefused(lambda: httpx.get(node.url + path, timeout=60, **more))
+    assert response.status_code == 200, response.text
+    return response.json()
 
 
-def until_both_hold(pair: Pair) -> None:
+def until_both_replicate(pair: Pair) -> None:
     """Wait until both nodes report that both are voters and replicate every slot."""
 
     def is_so(node: NodeProcess) -> bool:
@@ -108,11 +108,11 @@ def unrefused(request: Callable[[], httpx.Response]) -> httpx.Response:
     """
 
     def answered() -> httpx.Response | None:
-        answer = request()
-        return None if answer.status_code == 503 else answer
+        response = request()
+        return None if response.status_code == 503 else response
 
-    answer: httpx.Response = until(answered)
-    return answer
+    response: httpx.Response = until(answered)
+    return response
 
 
 def loads(node: NodeProcess) -> list[dict[str, Any]]:
@@ -132,8 +132,8 @@ def publish(node: NodeProcess, topic: str, payload: str, **more: Any) -> httpx.R
 
 def store(node: NodeProcess, topic: str, payload: str, **more: Any) -> None:
     """Publish a message, retrying rejections until it is stored."""
-    answer = unrefused(lambda: publish(node, topic, payload, **more))
-    assert answer.status_code == 201, answer.text
+    response = unrefused(lambda: publish(node, topic, payload, **more))
+    assert response.status_code == 201, response.text
 
 
 def payloads(node: NodeProcess, topic: str) -> list[str]:

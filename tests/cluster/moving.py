@@ -124,37 +124,37 @@ class Moving:
         return next(node for node in self.nodes if node.is_running())
 
     def _holds(self, node: NodeProcess) -> bool:
-        told = _ask(node, "/v1/slots")
-        return told is not None and all(len(row["replicas"]) == 3 for row in told["slots"])
+        reported = _ask(node, "/v1/slots")
+        return reported is not None and all(len(row["replicas"]) == 3 for row in reported["slots"])
 
     def _leader(self, slot: int = 0) -> NodeProcess | None:
         """Return the slot's leader as reported by one of the nodes."""
-        told = _ask(self._living(), "/v1/slots")
-        name = told and next(row["leader"] for row in told["slots"] if slot < row["end"])
+        reported = _ask(self._living(), "/v1/slots")
+        name = reported and next(row["leader"] for row in reported["slots"] if slot < row["end"])
         leading = [node for node in self.nodes if node.settings["SPRAWL_NODE_ID"] == name]
         return leading[0] if leading and leading[0].is_running() else None
 
     def _tiers(self) -> dict[str, Any]:
         """Return the coordinator's tier stats, or an empty result while they are unavailable."""
         leader = self._leader()
-        told = leader and _ask(leader, "/v1/tiers")
-        return {tier["tier"]: tier for tier in told["tiers"]} if told else {}
+        reported = leader and _ask(leader, "/v1/tiers")
+        return {tier["tier"]: tier for tier in reported["tiers"]} if reported else {}
 
     def _is_taken(self, topic: str, payload: str) -> bool:
         node = self._draw.choice([node for node in self.nodes if node.is_running()])
         try:
-            answer = publish(node, topic, payload, headers={"Idempotency-Key": payload})
+            response = publish(node, topic, payload, headers={"Idempotency-Key": payload})
         except httpx.TransportError:
             return False
-        return answer.status_code in {200, 201}
+        return response.status_code in {200, 201}
 
     def _is_asked(self, topic: str) -> bool:
         body = {"topic": topic, "tier": "cloud"}
         try:
-            answer = httpx.post(f"{self._living().url}/store/tiers", json=body, timeout=60)
+            response = httpx.post(f"{self._living().url}/store/tiers", json=body, timeout=60)
         except httpx.TransportError:
             return False
-        return answer.status_code == 200
+        return response.status_code == 200
 
 
 def _wait(condition: Callable[[], Any]) -> Any:
@@ -164,10 +164,10 @@ def _wait(condition: Callable[[], Any]) -> Any:
 def _ask(node: NodeProcess, path: str) -> Any:
     """Return a node's response, or None during startup or failover."""
     try:
-        answer = httpx.get(node.url + path, timeout=60)
+        response = httpx.get(node.url + path, timeout=60)
     except httpx.TransportError:
         return None
-    if answer.status_code == 503:
+    if response.status_code == 503:
         return None
-    assert answer.status_code == 200, answer.text
-    return answer.json()
+    assert response.status_code == 200, response.text
+    return response.json()

@@ -4,16 +4,16 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.conftest import DOOR, Nodes, ask, payloads, store, until, until_all_vote
+from tests.cluster.conftest import DISKLESS, Nodes, ask, payloads, store, until, until_all_vote
 from tests.faults.node import NodeProcess
 from tests.faults.spaces import Network
 
 SECRET = {"SPRAWL_CLUSTER_SECRET": "of the tests of addresses"}
 
 
-def address_told(node: NodeProcess) -> str:
-    told: str = ask(node, "/status")["address"]
-    return told
+def advertised_address(node: NodeProcess) -> str:
+    reported: str = ask(node, "/status")["address"]
+    return reported
 
 
 @pytest.mark.long
@@ -28,7 +28,7 @@ def test_hosts_without_a_default_route_form_a_cluster(nodes: Nodes, tmp_path: Pa
             node.bind_address, node.run_by = "0.0.0.0", space.command
             nodes.all.append(node)
             node.start()
-            assert address_told(node) == space.address
+            assert advertised_address(node) == space.address
         assert ask(nodes.all[0], "/status")["cluster_members"] == ["one", "two"]
 
 
@@ -80,7 +80,7 @@ def test_ipv6_listeners_advertise_an_ipv6_address(nodes: Nodes) -> None:
     for node in (first, second):
         node.bind_address = "::"
         node.start()
-        assert ":" in address_told(node)
+        assert ":" in advertised_address(node)
     until(lambda: ask(first, "/status")["cluster_members"] == ["one", "two"])
 
 
@@ -88,13 +88,13 @@ def test_ipv6_listeners_advertise_an_ipv6_address(nodes: Nodes) -> None:
 @pytest.mark.needs("small-mount")
 def test_an_unresolvable_name_does_not_crash_a_node(nodes: Nodes, tmp_path: Path) -> None:
     (hosts := tmp_path / "hosts").write_text("127.0.0.1 one.invalid")
-    first = nodes.make("one", SPRAWL_ADVERTISE_ADDR="one.invalid", **DOOR)
+    first = nodes.make("one", SPRAWL_ADVERTISE_ADDR="one.invalid", **DISKLESS)
     with_hosts = f'mount --bind {hosts} /etc/hosts && exec "$@"'
     first.run_by = ["unshare", "--mount", "sh", "-c", with_hosts, "sh"]
     first.start()
     hosts.write_text("")
-    nodes.start("two", first, **DOOR)
+    nodes.start("two", first, **DISKLESS)
     assert ask(first, "/status")["cluster_members"] == ["one", "two"]
-    assert address_told(first) == "127.0.0.1"
+    assert advertised_address(first) == "127.0.0.1"
     # The diskless node now needs a log, so it resolves the name again.
     assert "starting again" in first.log.read_text()

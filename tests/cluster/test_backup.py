@@ -13,7 +13,7 @@ import pytest
 
 from tests.cluster.backups import create_backup, move_to, restore_and_start, sprawlctl
 from tests.cluster.conftest import (
-    DOOR,
+    DISKLESS,
     Nodes,
     ask,
     payloads,
@@ -22,7 +22,14 @@ from tests.cluster.conftest import (
     until,
     until_all_vote,
 )
-from tests.cluster.test_shares import _are_three, _check, _disk, _holders, _publish, _until_held_by
+from tests.cluster.test_pruning import (
+    _are_three,
+    _check,
+    _disk,
+    _publish,
+    _storage_nodes,
+    _until_held_by,
+)
 from tests.faults.bucket import BUCKET, settings_of
 from tests.nginx import nginx_proxy
 from tests.unit.log.cloud import servers
@@ -147,7 +154,7 @@ def test_the_endpoint_rejects_proxied_and_malformed_requests(source):
 
 
 def test_a_node_without_a_disk_tier_cannot_be_backed_up(nodes, tmp_path):
-    node = nodes.start("memory", **DOOR)
+    node = nodes.start("memory", **DISKLESS)
     failed = sprawlctl("backup", "create", tmp_path / "backup", "-n", node.url, status=1)
     assert "needs the disk tier" in failed.stderr
 
@@ -238,7 +245,7 @@ def test_a_missing_cloud_object_fails_the_backup_unless_skipped(nodes, tmp_path)
 def test_a_cluster_is_backed_up_under_load_and_restored_to_three_nodes(nodes, tmp_path, has_cloud):
     objects, backup = tmp_path / "objects", tmp_path / "backup"
     settings = settings_of(objects) if has_cloud else {}
-    cluster = _holders(nodes, 3, "spread", **settings)
+    cluster = _storage_nodes(nodes, 3, "spread", **settings)
     until(lambda: all(member["leads"] for member in ask(cluster[0], "/v1/cluster")["members"]))
     fill(cluster[0])
     if has_cloud:
@@ -280,7 +287,7 @@ def test_a_cluster_is_backed_up_under_load_and_restored_to_three_nodes(nodes, tm
 def test_a_backup_includes_messages_that_the_node_has_pruned(nodes, tmp_path, has_cloud):
     objects = tmp_path / "objects"
     settings = settings_of(objects) if has_cloud else {}
-    cluster, sent = _holders(nodes, 4, **settings), {}
+    cluster, sent = _storage_nodes(nodes, 4, **settings), {}
     _publish(cluster[0], sent)
     until(_are_three(cluster, sent))
     assert _disk(cluster[3])["shed_bytes"] > 0

@@ -27,9 +27,9 @@ def is_logged(node: NodeProcess, *texts: str) -> bool:
 
 
 def why_not_ready(node: NodeProcess) -> str:
-    answer = httpx.get(f"{node.url}/ready", timeout=60)
-    assert answer.status_code == 503
-    return answer.text
+    response = httpx.get(f"{node.url}/ready", timeout=60)
+    assert response.status_code == 503
+    return response.text
 
 
 def test_unreachable_seeds_are_logged_and_retried(nodes: Nodes) -> None:
@@ -51,10 +51,10 @@ def test_unreachable_seeds_are_logged_and_retried(nodes: Nodes) -> None:
 def test_an_invalid_advertised_address_is_rejected(nodes: Nodes) -> None:
     first = nodes.start("one")
     second = nodes.make("two", first, SPRAWL_ADVERTISE_ADDR="two..dots")
-    with pytest.raises(StartFailed) as refused:
+    with pytest.raises(StartFailed) as rejected:
         second.start()
-    assert refused.value.status == 1
-    *_, line = refused.value.text.splitlines()
+    assert rejected.value.status == 1
+    *_, line = rejected.value.text.splitlines()
     assert line.startswith("-advertiseAddr=two..dots has no address")
     assert members(first) == ["one"]
 
@@ -108,7 +108,7 @@ def test_clock_skew_is_reported_on_both_nodes(nodes: Nodes) -> None:
 def test_a_member_restarted_with_the_wrong_secret_reports_it(nodes: Nodes) -> None:
     first = nodes.start("one", SPRAWL_CLUSTER_SECRET="right")
     second, third = (nodes.start(n, first, SPRAWL_CLUSTER_SECRET="right") for n in ("two", "three"))
-    until(lambda: sights(first, second, third) == ALL_WELL)
+    until(lambda: cluster_views(first, second, third) == ALL_WELL)
     assert third.stop() == 0
     third.settings["SPRAWL_CLUSTER_SECRET"] = "wrong"
     third.start("/health")
@@ -121,7 +121,7 @@ def test_a_member_restarted_with_the_wrong_secret_reports_it(nodes: Nodes) -> No
     assert payloads(third, "t") == ["0"]
 
 
-def sights(*nodes: NodeProcess) -> list[list[tuple[str, str, int, bool]]]:
+def cluster_views(*nodes: NodeProcess) -> list[list[tuple[str, str, int, bool]]]:
     """Return each node's view of every member's liveness, slot count and voter status."""
     return [
         [
@@ -139,7 +139,7 @@ ALL_WELL = [[(name, "alive", 4_096, True) for name in ("one", "three", "two")]] 
 def test_a_clone_of_a_running_node_exits_with_an_error(nodes: Nodes, tmp_path: Path) -> None:
     first = nodes.start("one")
     trio = first, nodes.start("two", first), nodes.start("three", first)
-    until(lambda: sights(*trio) == ALL_WELL)
+    until(lambda: cluster_views(*trio) == ALL_WELL)
     shutil.copytree(first.directory, tmp_path / "copy")
     settings = {"SPRAWL_NODE_ID": "one", "SPRAWL_ADVERTISE_ADDR": "127.0.0.2"}
     # With a different port it would be a separate node.
@@ -156,7 +156,7 @@ def test_a_clone_of_a_running_node_exits_with_an_error(nodes: Nodes, tmp_path: P
     until(lambda: line in why_not_ready(copy))
     published = 0
     while copy.is_running():
-        assert sights(*trio) == ALL_WELL
+        assert cluster_views(*trio) == ALL_WELL
         assert publish(trio[published % 3], "t", str(published)).status_code == 201
         published += 1
     assert copy.wait(0) == 1
@@ -173,14 +173,18 @@ def test_a_node_without_gossip_stays_alive_while_connected(nodes: Nodes) -> None
     second.start()
     third = nodes.start("three", first)
     trio = first, second, third
-    until(lambda: [[m[2:] for m in sight] for sight in sights(*trio)] == [[(4_096, True)] * 3] * 3)
+    until(
+        lambda: (
+            [[m[2:] for m in view] for view in cluster_views(*trio)] == [[(4_096, True)] * 3] * 3
+        )
+    )
     for node in (first, third):
         until(
             lambda node=node: is_logged(
                 node, "Node two is connected but does not respond to gossip"
             )
         )
-    until(lambda: sights(first, third) == ALL_WELL[:2])
+    until(lambda: cluster_views(first, third) == ALL_WELL[:2])
     assert publish(second, "t", "0").status_code == 201
     assert not is_logged(first, "failing over its slots")
 

@@ -32,8 +32,8 @@ def test_busy_slots_are_rebalanced_under_load(nodes: Nodes) -> None:
     def is_begun() -> bool:
         """Request a rebalance through a node that is not the coordinator."""
         publish_some()
-        answer = httpx.post(f"{three[1].url}/v1/cluster:rebalance", timeout=60)
-        return answer.is_success and bool(answer.json()["moves"])
+        response = httpx.post(f"{three[1].url}/v1/cluster:rebalance", timeout=60)
+        return response.is_success and bool(response.json()["moves"])
 
     def leads() -> int:
         """Return the number of slots that the first node leads."""
@@ -50,5 +50,5 @@ def test_busy_slots_are_rebalanced_under_load(nodes: Nodes) -> None:
     until(lambda: leads() == 0)
     for (topic, numbers_sent), node in zip(sent.items(), places, strict=False):
         assert payloads(node, topic) == numbers_sent
-    told = ctl(three[2], "cluster", "rebalance", "--dry-run", "-o", "json")
-    assert json.loads(told.stdout)["dry_run"] is True
+    reported = ctl(three[2], "cluster", "rebalance", "--dry-run", "-o", "json")
+    assert json.loads(reported.stdout)["dry_run"] is True

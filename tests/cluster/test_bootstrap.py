@@ -7,7 +7,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from tests.cluster.conftest import DOOR, ask, payloads, publish, store, unrefused, until
+from tests.cluster.conftest import DISKLESS, ask, payloads, publish, store, unrefused, until
 from tests.ports import free_ports
 
 MANIFEST = Path(__file__).parents[2] / "deploy/kubernetes/sprawl.yaml"
@@ -51,7 +51,7 @@ def test_a_joining_node_is_a_replica_and_a_voter_once_it_is_ready(nodes):
 
 
 def test_a_proxy_node_does_not_wait_for_replication(nodes):
-    proxy = nodes.start("two", nodes.start("one"), **DOOR)
+    proxy = nodes.start("two", nodes.start("one"), **DISKLESS)
     assert "reporting ready with fewer replicas" not in proxy.log.read_text()
 
 

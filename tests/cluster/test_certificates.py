@@ -14,7 +14,7 @@ def is_refused(node: NodeProcess, why: str) -> bool:
     return any(" Seed " in line and why in line for line in node.log.read_text().splitlines())
 
 
-def have_renewed(nodes: list[NodeProcess], count: int) -> bool:
+def have_reloaded(nodes: list[NodeProcess], count: int) -> bool:
     """Return True if every node has reloaded its certificates the given number of times."""
     logs = [node.log.read_text() for node in nodes]
     return all(log.count("cluster certificates reloaded") >= count for log in logs)
@@ -41,12 +41,12 @@ def test_joining_requires_a_cluster_certificate(nodes: Nodes, tmp_path: Path) ->
         stranger.close()
 
     successor.equip(shown, "next", authority)
-    until(lambda: have_renewed([first, second], 1))
+    until(lambda: have_reloaded([first, second], 1))
     third = nodes.start("three", first, **with_ours)
     assert payloads(third, "kept") == ["0"]
 
     successor.equip(shown, "next")
-    until(lambda: have_renewed([first, second], 2))
+    until(lambda: have_reloaded([first, second], 2))
     authority.equip(tmp_path / "former", "node", successor)
     late = nodes.make("late", first, **secret, SPRAWL_CLUSTER_TLS_DIR=str(tmp_path / "former"))
     late.start("/health")

@@ -7,7 +7,7 @@ from typing import Any
 import httpx
 import pytest
 
-from tests.cluster.conftest import Nodes, ask, payloads, publish, until, until_both_hold
+from tests.cluster.conftest import Nodes, ask, payloads, publish, until, until_both_replicate
 from tests.faults.bucket import BUCKET, rows_of, settings_of
 from tests.faults.node import NodeProcess, StartFailed
 
@@ -21,7 +21,7 @@ def cloud_of(node: NodeProcess) -> Any:
     return ask(node, "/v1/tiers")["tiers"][-1]
 
 
-def until_told(node: NodeProcess, why: str) -> None:
+def until_reported(node: NodeProcess, why: str) -> None:
     until(lambda: why in (cloud_of(node)["last_error"] or ""))
 
 
@@ -63,7 +63,7 @@ def test_a_rolling_restart_adds_a_cloud_tier(nodes: Nodes, tmp_path: Path) -> No
     sent: list[str] = []
     send(a, sent)
     restart(a, settings_of(objects))
-    until_told(a, "node b: its cloud tier is off")
+    until_reported(a, "node b: its cloud tier is off")
     send(a, sent)
     assert c.stop() == 0
     send(b, sent)
@@ -74,7 +74,7 @@ def test_a_rolling_restart_adds_a_cloud_tier(nodes: Nodes, tmp_path: Path) -> No
     send(c, sent)
     b.settings.update(settings_of(objects))
     b.start()
-    until_told(b, f"node c: its bucket {BUCKET} at file://{wrong}")
+    until_reported(b, f"node c: its bucket {BUCKET} at file://{wrong}")
     asked = httpx.post(f"{b.url}/store/tiers", json={"topic": "t", "tier": "cloud"}, timeout=60)
     assert asked.status_code == 503
     send(b, sent)
@@ -96,7 +96,7 @@ def test_two_nodes_enable_the_cloud_tier_after_only_the_leader_dropped_data(
     objects = tmp_path / "objects"
     small = nodes.start("a", **_SMALL)
     pair = _, large = small, nodes.start("b", small)
-    until_both_hold(pair)
+    until_both_replicate(pair)
     for topic in ("idle", "busy"):
         made = httpx.put(f"{small.url}/v1/topics/{topic}", json={"discard": "old"}, timeout=60)
         assert made.is_success
@@ -111,10 +111,10 @@ def test_two_nodes_enable_the_cloud_tier_after_only_the_leader_dropped_data(
     send(small, sent)
     # The node releases its replica assignments on shutdown and regains them while it waits.
     restart(small, settings_of(objects))
-    until_both_hold(pair)
+    until_both_replicate(pair)
     # This makes the small node the leader.
     assert large.stop() == 0
-    until_told(small, "node b: it is offline")
+    until_reported(small, "node b: it is offline")
     small.kill()
     # The node needs the space and requests it.
     large.settings.update(settings_of(objects) | _SMALL)

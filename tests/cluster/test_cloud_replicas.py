@@ -14,7 +14,7 @@ from sprawl.log.cloud.bucket import Bucket, choose_cluster
 from sprawl.log.cloud.folder import FolderStore
 from sprawl.log.cloud.place import parse_place
 from sprawl.node.restore import restore_directory
-from tests.cluster.conftest import Nodes, ask, payloads, publish, until, until_both_hold
+from tests.cluster.conftest import Nodes, ask, payloads, publish, until, until_both_replicate
 from tests.cluster.moving import Moving
 from tests.faults.bucket import settings_of
 from tests.faults.node import NodeProcess, StartFailed
@@ -80,13 +80,13 @@ def restore(node: NodeProcess) -> None:
     )
 
 
-def move(home: NodeProcess, objects: Path, count: int) -> None:
+def move(coordinator: NodeProcess, objects: Path, count: int) -> None:
     """Wait until the messages are in the bucket and the coordinator has recorded the upload."""
 
     def is_moved() -> bool:
-        httpx.post(f"{home.url}/store/tiers", json={"topic": "a", "tier": "cloud"}, timeout=60)
+        httpx.post(f"{coordinator.url}/store/tiers", json={"topic": "a", "tier": "cloud"}, timeout=60)
         copies = [path.read_bytes() for path in objects.rglob("_sprawl/manifest/*/*")]
-        tiers = {tier["tier"]: tier for tier in ask(home, "/v1/tiers")["tiers"]}
+        tiers = {tier["tier"]: tier for tier in ask(coordinator, "/v1/tiers")["tiers"]}
         return (tiers["cloud"]["segments"], count) == (
             len(copies),
             sum(SegmentManifest(copy).records for copy in copies),
@@ -101,7 +101,7 @@ def test_a_restore_fences_the_old_nodes_from_the_bucket(nodes: Nodes, tmp_path: 
     settings = settings_of(objects)
     old = nodes.start("a", **settings)
     pair = old, nodes.start("b", old, **settings)
-    until_both_hold(pair)
+    until_both_replicate(pair)
     assert publish(old, "a", "before").is_success
     move(old, objects, 1)
 
@@ -129,7 +129,7 @@ def test_a_restore_fences_the_old_nodes_from_the_bucket(nodes: Nodes, tmp_path: 
     restore(new)
     new.start()
     joined = nodes.start("joined", new, **settings)
-    until_both_hold((new, joined))
+    until_both_replicate((new, joined))
     assert publish(new, "a", "after").is_success
     move(new, objects, 3)
     for node in pair:
@@ -165,7 +165,7 @@ def test_the_last_survivor_fences_abandoned_nodes_from_the_bucket(
         with pytest.raises(StartFailed, match="holds objects of another log"):
             node.start()
     new = nodes.start("new", last, **settings)
-    until_both_hold((last, new))
+    until_both_replicate((last, new))
     assert payloads(new, "a") == ["before", "after"]
 
 
@@ -177,7 +177,7 @@ def test_the_last_survivor_does_not_bootstrap_without_its_cloud_data(
     settings = settings_of(objects)
     lost = nodes.start("a", **settings)
     last = nodes.start("b", lost, **settings)
-    until_both_hold((lost, last))
+    until_both_replicate((lost, last))
     assert publish(lost, "a", "before").is_success
     last.stop()
     assert publish(lost, "a", "without it").is_success

@@ -18,8 +18,8 @@ def test_failover_skips_a_drained_node(nodes: Nodes) -> None:
     for node in made.values():
         node.start()
     until(lambda: all(replicas(node) == {3} for node in made.values()))
-    told = re.findall(r"Became leader for term \d+", first.log.read_text())
-    assert len(told) == len(set(told)) > 0
+    reported = re.findall(r"Became leader for term \d+", first.log.read_text())
+    assert len(reported) == len(set(reported)) > 0
     # This node would otherwise win the tie.
     slot = ask(first, "/v1/slots")["slots"][0]
     leader = slot["leader"]

@@ -7,7 +7,7 @@ from typing import Any
 import httpx
 import pytest
 
-from tests.cluster.conftest import DOOR, Nodes, ask, payloads, publish, until, until_all_vote
+from tests.cluster.conftest import DISKLESS, Nodes, ask, payloads, publish, until, until_all_vote
 from tests.cluster.test_replicas import replicas
 from tests.faults.node import NodeProcess
 
@@ -15,7 +15,7 @@ from tests.faults.node import NodeProcess
 def pair(nodes: Nodes) -> tuple[NodeProcess, NodeProcess]:
     """Start a storage node and a proxy node."""
     first = nodes.start("one")
-    return first, nodes.start("two", first, **DOOR)
+    return first, nodes.start("two", first, **DISKLESS)
 
 
 def takes(node: NodeProcess, payload: str) -> bool:
@@ -61,7 +61,7 @@ def test_killing_the_proxy_does_not_affect_availability(nodes: Nodes) -> None:
 @pytest.mark.long
 def test_the_proxy_rejoins_without_its_directory(nodes: Nodes, name: str) -> None:
     first = nodes.start("one")
-    second = nodes.make("two", first, SPRAWL_NODE_ID=name, **DOOR)
+    second = nodes.make("two", first, SPRAWL_NODE_ID=name, **DISKLESS)
     # The cluster now remembers a higher start count than the node will return with.
     for payload in ("0", "1"):
         second.start()
@@ -84,8 +84,8 @@ def test_killing_the_storage_node_loses_nothing(nodes: Nodes) -> None:
     for number in range(20):
         assert takes(second, str(number))
     first.kill()
-    refused = publish(second, "t", "x")
-    assert (refused.status_code, refused.json()["code"]) == (503, "no_leader")
+    rejected = publish(second, "t", "x")
+    assert (rejected.status_code, rejected.json()["code"]) == (503, "no_leader")
     first.start()
     until(lambda: takes(second, "20"))
     for node in (first, second):
@@ -105,9 +105,9 @@ def test_proxies_wait_for_a_stopped_storage_node(nodes: Nodes) -> None:
     first, second = pair(nodes)
     assert takes(second, "0")
     assert first.stop() == 0
-    refused = publish(second, "t", "x")
-    assert (refused.status_code, refused.json()["outcome"]) == (503, "none")
-    assert "retry-after" in refused.headers
+    rejected = publish(second, "t", "x")
+    assert (rejected.status_code, rejected.json()["outcome"]) == (503, "none")
+    assert "retry-after" in rejected.headers
     first.start()
     until(lambda: takes(second, "1"))
     assert payloads(second, "t") == ["0", "1"]
@@ -152,16 +152,16 @@ def test_a_follower_without_quorum_still_reports_status(nodes: Nodes) -> None:
     others = [nodes.start(name, first) for name in ("two", "three")]
     until(lambda: all(replicas(node) == {3} for node in (first, *others)))
     until_all_vote((first, *others))
-    home = ask(first, "/v1/slots")["slots"][0]["leader"]
+    coordinator = ask(first, "/v1/slots")["slots"][0]["leader"]
     left, *lost = sorted(
-        (first, *others), key=lambda node: ask(node, "/v1/node")["node_id"] == home
+        (first, *others), key=lambda node: ask(node, "/v1/node")["node_id"] == coordinator
     )
     assert publish(left, "t", "x").status_code == 201
     for node in lost:
         node.kill()
-    refused = until(lambda: _without_quorum(publish(left, "t", "y")))
-    assert "missing: node " in refused and "reads are still served" not in refused
-    assert _without_quorum(httpx.get(f"{left.url}/v1/topics/t/messages", timeout=60)) == refused
+    rejected = until(lambda: _without_quorum(publish(left, "t", "y")))
+    assert "missing: node " in rejected and "reads are still served" not in rejected
+    assert _without_quorum(httpx.get(f"{left.url}/v1/topics/t/messages", timeout=60)) == rejected
     assert list(ask(left, "/dht")["topics"]) == ["t"]
 
 

@@ -47,12 +47,12 @@ class Publisher:
         def is_taken() -> bool:
             node = self._draw.choice(nodes)
             try:
-                answer = publish(node, topic, number, headers={"Idempotency-Key": number})
+                response = publish(node, topic, number, headers={"Idempotency-Key": number})
             except httpx.TransportError:
                 return False
-            self.refused += answer.status_code == 503
-            assert answer.status_code in {200, 201, 503, 504}, answer.text
-            return answer.status_code in {200, 201}
+            self.refused += response.status_code == 503
+            assert response.status_code in {200, 201, 503, 504}, response.text
+            return response.status_code in {200, 201}
 
         until(is_taken)
         self.sent[topic].append(number)

@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.cluster.conftest import DOOR, Nodes, ask, payloads, publish, until
-from tests.cluster.test_replicas import Publisher, home, replicas
+from tests.cluster.conftest import DISKLESS, Nodes, ask, payloads, publish, until
+from tests.cluster.test_replicas import Publisher, coordinator, replicas
 from tests.faults.node import NodeProcess
 
 
@@ -18,7 +18,7 @@ def lose_memory(node: NodeProcess) -> None:
     node.log.write_text("")
 
 
-def has_recalled(node: NodeProcess) -> bool:
+def has_recovered(node: NodeProcess) -> bool:
     """Return True once the node has recovered its log. Until then, failover waits for others."""
     return "Recovered the lost in-memory log" in node.log.read_text()
 
@@ -31,8 +31,8 @@ def lose_directory(node: NodeProcess) -> None:
 @pytest.fixture
 def three(nodes: Nodes) -> list[NodeProcess]:
     """Start three nodes that each replicate every slot."""
-    first = nodes.make("one", **DOOR)
-    made = [first, nodes.make("two", first, **DOOR), nodes.make("three", first, **DOOR)]
+    first = nodes.make("one", **DISKLESS)
+    made = [first, nodes.make("two", first, **DISKLESS), nodes.make("three", first, **DISKLESS)]
     for node in made:
         node.start()
     until(lambda: all(replicas(node) == {3} for node in made))
@@ -42,7 +42,7 @@ def three(nodes: Nodes) -> list[NodeProcess]:
 
 def leader(three: list[NodeProcess]) -> NodeProcess:
     """Return the leader of all slots."""
-    name = home(three[0])
+    name = coordinator(three[0])
     return next(node for node in three if node.node_id == name)
 
 
@@ -62,9 +62,9 @@ def test_quorum_is_the_default_and_survives_leader_loss(three: list[NodeProcess]
         "replicas": 2,
         "fsynced": 0,
     }
-    refused = publish(three[1], "t", "x", params={"durability": "quorum-disk"})
-    assert refused.status_code == 422
-    assert refused.json()["detail"].endswith("it offers: memory, quorum")
+    rejected = publish(three[1], "t", "x", params={"durability": "quorum-disk"})
+    assert rejected.status_code == 422
+    assert rejected.json()["detail"].endswith("it offers: memory, quorum")
     publisher = Publisher()
     for number in range(30):
         publisher.publish(three[number % 3])
@@ -94,7 +94,7 @@ def test_a_wiped_node_recovers_from_its_peers_and_rejoins_the_quorum(
     publisher.publish(three[0])
     lost.start()
     until(lambda: replicas(three[0]) == {3} and has_all(lost, publisher))
-    until(lambda: lose is lose_directory or has_recalled(lost))
+    until(lambda: lose is lose_directory or has_recovered(lost))
     until(lambda: all(member["voter"] for member in ask(three[0], "/v1/cluster")["members"]))
     # The recovered node is needed for a majority once another node fails.
     three[0].kill()
@@ -116,7 +116,7 @@ def test_the_cluster_restarts_empty_when_all_nodes_lose_their_memory(
     publisher = Publisher()
     publisher.sent.clear()
     publisher.publish(three[2])
-    until(lambda: all(has_recalled(node) for node in three))
+    until(lambda: all(has_recovered(node) for node in three))
     leader(three).kill()
     left = [node for node in three if node.is_running()]
     publisher.publish(left[0])
@@ -139,9 +139,9 @@ def test_the_last_survivor_bootstraps_a_cluster_with_its_messages(
 def test_messages_from_before_a_join_stay_unreplicated_until_restart(
     nodes: Nodes,
 ) -> None:
-    first = nodes.start("one", **DOOR)
+    first = nodes.start("one", **DISKLESS)
     publish(first, "t", "before")
-    second = nodes.start("two", first, **DOOR)
+    second = nodes.start("two", first, **DISKLESS)
     assert payloads(second, "t") == ["before"]
     assert replicas(second) == {1}
     assert "This node holds 1 message in 1 topic" in first.log.read_text()

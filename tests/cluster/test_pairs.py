@@ -13,7 +13,7 @@ from typing import Any
 import httpx
 import pytest
 
-from tests.cluster.conftest import Nodes, Pair, ask, payloads, publish, until, until_both_hold
+from tests.cluster.conftest import Nodes, Pair, ask, payloads, publish, until, until_both_replicate
 from tests.faults.checker import check
 from tests.faults.history import History, read_records
 from tests.faults.node import NodeProcess
@@ -25,7 +25,7 @@ def pair(nodes: Nodes) -> Pair:
     """Start two nodes that each replicate every slot."""
     first = nodes.start("one")
     made = first, nodes.start("two", first)
-    until_both_hold(made)
+    until_both_replicate(made)
     return made
 
 
@@ -33,12 +33,12 @@ def refusal(node: NodeProcess) -> str:
     """Return the publish error once the node detects its peer is down. Earlier requests time out."""
 
     def told() -> Any:
-        answer = publish(node, "aside", "refused")
-        if answer.status_code == 504:
+        response = publish(node, "aside", "refused")
+        if response.status_code == 504:
             return None
-        assert (answer.status_code, answer.json()["outcome"]) == (503, "none"), answer.text
-        assert "retry-after" in answer.headers
-        return answer.json()["detail"] if answer.json()["code"] == "no_quorum" else None
+        assert (response.status_code, response.json()["outcome"]) == (503, "none"), response.text
+        assert "retry-after" in response.headers
+        return response.json()["detail"] if response.json()["code"] == "no_quorum" else None
 
     return str(until(told))
 
@@ -71,13 +71,13 @@ class Retrying:
         key = {"Idempotency-Key": str(number)}
         url = f"{node.url}/v1/topics/{self.topic}/messages"
         try:
-            answer = http.post(url, content=str(number), headers=key)
+            response = http.post(url, content=str(number), headers=key)
         except httpx.TransportError as error:
             self.refusals.append(f"{number} by {node.name}: {error!r}")
             return False
-        if not answer.is_success:
-            self.refusals.append(f"{number} by {node.name}: {answer.json()['detail']}")
-        return answer.is_success
+        if not response.is_success:
+            self.refusals.append(f"{number} by {node.name}: {response.json()['detail']}")
+        return response.is_success
 
     def end(self) -> None:
         self._is_over.set()
@@ -99,7 +99,7 @@ def test_a_rolling_restart_needs_at_most_one_retry(pair: Pair, tmp_path: Path) -
                 assert node.stop() == 0
                 stays.wait_for(20)
                 node.start()
-                until_both_hold(pair)
+                until_both_replicate(pair)
             for client in clients:
                 client.end()
         for load in loads:
@@ -115,7 +115,7 @@ def test_a_rolling_restart_needs_at_most_one_retry(pair: Pair, tmp_path: Path) -
             assert [message["payload"] for message in found["messages"]] == sent
 
 
-@pytest.mark.parametrize("starts_first", ["who stopped last", "who stopped first"])
+@pytest.mark.parametrize("starts_first", ["last stopped", "first stopped"])
 @pytest.mark.long
 def test_the_last_node_to_stop_has_all_messages(pair: Pair, starts_first: str) -> None:
     first, last = random.Random(starts_first).sample(pair, 2)
@@ -123,7 +123,7 @@ def test_the_last_node_to_stop_has_all_messages(pair: Pair, starts_first: str) -
     assert first.stop() == 0
     assert publish(last, "t", "1").status_code == 201
     assert last.stop() == 0
-    if starts_first == "who stopped last":
+    if starts_first == "last stopped":
         last.start()
         assert publish(last, "t", "2").status_code == 201
         first.start()
@@ -138,7 +138,7 @@ def test_the_last_node_to_stop_has_all_messages(pair: Pair, starts_first: str) -
         last.start()
         until(first.is_ready)
         assert publish(last, "t", "2").status_code == 201
-    until_both_hold(pair)
+    until_both_replicate(pair)
     for node in pair:
         assert payloads(node, "t") == ["0", "1", "2"]
 
@@ -157,7 +157,7 @@ def test_one_node_can_run_alone_after_a_simultaneous_shutdown(pair: Pair) -> Non
     other.kill()
     assert publish(left, "t", "1").status_code == 201
     other.start()
-    until_both_hold(pair)
+    until_both_replicate(pair)
     for node in pair:
         assert payloads(node, "t") == ["0", "1"]
 
@@ -199,9 +199,9 @@ def remove(node: NodeProcess, name: str) -> httpx.Response:
 def test_the_survivor_continues_after_permanent_loss_of_its_peer(pair: Pair) -> None:
     lost, left = pair
     publish(left, "t", "0")
-    refused = remove(left, "one")
-    assert (refused.status_code, refused.json()["code"]) == (409, "cannot_force")
-    assert "remove it without force" in refused.json()["detail"]
+    rejected = remove(left, "one")
+    assert (rejected.status_code, rejected.json()["code"]) == (409, "cannot_force")
+    assert "remove it without force" in rejected.json()["detail"]
     lost.kill()
     refusal(left)
     # There is no quorum for the removal, and waiting would not help.
@@ -220,7 +220,7 @@ def test_the_survivor_continues_after_permanent_loss_of_its_peer(pair: Pair) -> 
     shutil.rmtree(lost.directory)
     lost.settings["SPRAWL_CLUSTER_SEEDS"] = f"127.0.0.1:{left.bind_port}"
     lost.start()
-    until_both_hold(pair)
+    until_both_replicate(pair)
     for node in pair:
         assert payloads(node, "t") == ["0", "1", "2"]
 
@@ -231,9 +231,9 @@ def test_the_survivor_can_be_forced_to_continue_if_the_leader_dies_during_remova
     leader = ask(pair[0], "/v1/cluster")["leader"]
     gone, left = pair if pair[0].node_id == leader else pair[::-1]
     assert publish(left, "t", "a").status_code == 201
-    answer = httpx.post(f"{gone.url}/v1/cluster/members/{leader}:remove", timeout=60)
+    response = httpx.post(f"{gone.url}/v1/cluster/members/{leader}:remove", timeout=60)
     gone.kill()
-    assert answer.status_code == 200, answer.text
+    assert response.status_code == 200, response.text
     until(lambda: remove(left, gone.name).status_code == 200)
     until(lambda: publish(left, "t", "b").status_code == 201)
     assert payloads(left, "t") == ["a", "b"]
@@ -245,8 +245,8 @@ def test_the_follower_continues_after_the_leader_is_removed(pair: Pair, asked: i
     leader = ask(pair[0], "/v1/cluster")["leader"]
     gone, left = pair if pair[0].node_id == leader else pair[::-1]
     assert publish(left, "t", "a").status_code == 201
-    answer = httpx.post(f"{pair[asked].url}/v1/cluster/members/{leader}:remove", timeout=60)
-    assert answer.status_code == 200, answer.text
+    response = httpx.post(f"{pair[asked].url}/v1/cluster/members/{leader}:remove", timeout=60)
+    assert response.status_code == 200, response.text
     until(lambda: publish(left, "t", "b").status_code == 201, 10)
     assert gone.wait(60) == 1
     assert payloads(left, "t") == ["a", "b"]
@@ -262,7 +262,7 @@ def test_a_wiped_node_rejoins_as_a_new_member(pair: Pair) -> None:
     refusal(left)
     assert remove(left, "two").json() == {"node_id": "two", "status": "removed"}
     until(lost.is_ready)
-    until_both_hold(pair)
+    until_both_replicate(pair)
     assert payloads(lost, "t") == ["0"]
 
 
@@ -272,8 +272,8 @@ def test_a_node_that_released_its_assignments_does_not_continue_alone(pair: Pair
     assert publish(gone, "t", "0").status_code == 201
     gone.kill()
     left.start("/health")
-    refused = until(lambda: (answer := remove(left, "two")).status_code == 409 and answer)
-    assert "two continued without this node" in refused.json()["detail"]
+    rejected = until(lambda: (response := remove(left, "two")).status_code == 409 and response)
+    assert "two continued without this node" in rejected.json()["detail"]
     gone.start()
     until(left.is_ready)
     assert payloads(left, "t") == ["0"]
@@ -319,7 +319,7 @@ def test_the_peer_of_a_node_with_a_corrupt_log_continues_alone(pair: Pair, damag
     start_damaged(node)
     until(lambda: publish(sound, "t", "1").status_code == 201)
     until(lambda: "starting again: received a snapshot" in node.log.read_text())
-    until_both_hold(pair)
+    until_both_replicate(pair)
     assert payloads(node, "t") == ["here it is damaged", "1"]
 
 
@@ -331,11 +331,11 @@ def test_a_node_that_lost_its_log_does_not_continue_alone(pair: Pair) -> None:
         one.kill()
     start_damaged(node)
     # The node must replay the Raft log first.
-    refused = until(lambda: (answer := remove(node, "two")).status_code != 503 and answer)
-    assert refused.status_code == 409
-    assert "only two has all data: start that node" in refused.json()["detail"]
+    rejected = until(lambda: (response := remove(node, "two")).status_code != 503 and response)
+    assert rejected.status_code == 409
+    assert "only two has all data: start that node" in rejected.json()["detail"]
     sound.start("/health")
-    until_both_hold(pair)
+    until_both_replicate(pair)
     # The leader has also just started.
     until(lambda: httpx.get(f"{node.url}/v1/topics/t/messages", timeout=60).status_code == 200)
     assert payloads(node, "t") == ["here it is damaged"]

@@ -48,9 +48,9 @@ class Client(threading.Thread):
 def stream(node: NodeProcess, path: str, kind: str) -> Iterator[dict[str, Any]]:
     """Read messages from one streaming connection."""
     headers = {"Accept": kind}
-    with httpx.stream("GET", node.url + path, headers=headers, timeout=DEADLINE_S) as answer:
-        assert answer.status_code == 200
-        for line in answer.iter_lines():
+    with httpx.stream("GET", node.url + path, headers=headers, timeout=DEADLINE_S) as response:
+        assert response.status_code == 200
+        for line in response.iter_lines():
             text = line.removeprefix("data: ")
             if text.startswith('{"id"'):
                 yield json.loads(text)
@@ -68,24 +68,24 @@ def socket(node: NodeProcess, path: str) -> Iterator[dict[str, Any]]:
 
 def pull(node: NodeProcess, path: str) -> list[dict[str, Any]]:
     """Read messages with one long-poll request."""
-    answer = httpx.post(node.url + path, json={"wait_s": 5 * DEADLINE_S}, timeout=6 * DEADLINE_S)
-    assert answer.status_code == 200, answer.text
-    found: list[dict[str, Any]] = answer.json()["messages"]
+    response = httpx.post(node.url + path, json={"wait_s": 5 * DEADLINE_S}, timeout=6 * DEADLINE_S)
+    assert response.status_code == 200, response.text
+    found: list[dict[str, Any]] = response.json()["messages"]
     return found
 
 
-def stand_still(node: NodeProcess) -> None:
+def freeze(node: NodeProcess) -> None:
     """Simulate a power failure: the node's connections stay open but silent."""
     node.signal(signal.SIGSTOP)
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("end", [NodeProcess.kill, NodeProcess.stop, stand_still])
+@pytest.mark.parametrize("end", [NodeProcess.kill, NodeProcess.stop, freeze])
 def test_proxied_readers_see_only_a_pause_during_failover(
     nodes: Nodes, end: Callable[[NodeProcess], object]
 ) -> None:
     made = start(nodes)
-    home, others = made.pop("one"), list(made.items())
+    coordinator, others = made.pop("one"), list(made.items())
 
     def send(topic: str, payload: str) -> None:
         headers = {"Idempotency-Key": payload}
@@ -99,7 +99,7 @@ def test_proxied_readers_see_only_a_pause_during_failover(
     for name, node in others:
         for kind, topic in (("events", "t"), ("socket", "t"), ("late", "late")):
             config = {"topics": [topic], "from": "earliest", "order": "none"}
-            url = f"{home.url}/v1/subscriptions/{kind}-{name}"
+            url = f"{coordinator.url}/v1/subscriptions/{kind}-{name}"
             assert httpx.put(url, json=config, timeout=60).status_code == 201
         topics += (Client(partial(stream, node, _MESSAGES, kind)) for kind in (_EVENTS, _LINES))
         topics.append(Client(partial(socket, node, _MESSAGES)))
@@ -110,10 +110,10 @@ def test_proxied_readers_see_only_a_pause_during_failover(
     streams = [*topics, *subscribed]
     until(lambda: all(client.seen for client in streams))
     for name, _ in others:
-        until(lambda: ask(home, f"/v1/subscriptions/late-{name}")["consumers"])  # noqa: B023 # it has run before the next
+        until(lambda: ask(coordinator, f"/v1/subscriptions/late-{name}")["consumers"])  # noqa: B023 # it has run before the next
     for number in range(1, 20):
         send("t", str(number))
-    end(home)
+    end(coordinator)
     for number in range(20, 40):
         send("t", str(number))
     send("late", "now")
@@ -155,8 +155,8 @@ def test_a_multi_partition_binary_websocket_survives_leader_loss(
     nodes: Nodes, end: Callable[[NodeProcess], object]
 ) -> None:
     made = start(nodes)
-    home, others = made.pop("one"), list(made.values())
-    assert httpx.put(f"{home.url}/v1/topics/t", json={"partitions": 4}, timeout=60).is_success
+    coordinator, others = made.pop("one"), list(made.values())
+    assert httpx.put(f"{coordinator.url}/v1/topics/t", json={"partitions": 4}, timeout=60).is_success
 
     def send(number: int) -> None:
         path, headers = f"{_MESSAGES}?partition={number % 4}", {"Idempotency-Key": str(number)}
@@ -169,7 +169,7 @@ def test_a_multi_partition_binary_websocket_survives_leader_loss(
     paths = _MESSAGES, "/v1/topics/*/messages"
     clients = [Client(partial(batches, node, path, go_on)) for node in others for path in paths]
     until(lambda: all(client.error or len(client.seen) == 20 for client in clients))
-    end(home)
+    end(coordinator)
     for number in range(30, 40):
         send(number)
     go_on.set()
@@ -185,7 +185,7 @@ def test_a_multi_partition_binary_websocket_survives_leader_loss(
 
 def test_a_proxied_line_stream_survives_leader_shutdown(nodes: Nodes) -> None:
     made = start(nodes)
-    home, other = made["one"], made["two"]
+    coordinator, other = made["one"], made["two"]
     until(lambda: publish(other, "t", "0").status_code < 300)
     # Make sure that the node knows the topic.
     until(lambda: stored(other))
@@ -194,31 +194,33 @@ def test_a_proxied_line_stream_survives_leader_shutdown(nodes: Nodes) -> None:
         for number in range(1, 40):
             if number == 20:
                 until(lambda: len(payloads(other, "t")) == 20)
-                assert home.stop() == 0
+                assert coordinator.stop() == 0
             yield b'{"payload":"%d"}\n' % number
 
     headers = {"Content-Type": _LINES}
-    answer = httpx.post(other.url + _MESSAGES, content=lines(), headers=headers, timeout=DEADLINE_S)
-    assert [json.loads(line)["offset"] for line in answer.text.splitlines()] == [*range(1, 40)]
+    response = httpx.post(
+        other.url + _MESSAGES, content=lines(), headers=headers, timeout=DEADLINE_S
+    )
+    assert [json.loads(line)["offset"] for line in response.text.splitlines()] == [*range(1, 40)]
     assert payloads(other, "t") == [str(number) for number in range(40)]
 
 
 @pytest.mark.long
 def test_a_consumer_that_reads_nothing_is_disconnected_at_any_node(nodes: Nodes) -> None:
     made = start(nodes)
-    home, other = made["one"], made["two"]
-    subscribe(home, "t", on_full="disconnect", max_in_flight=8, lease_s=0.5)
+    coordinator, other = made["one"], made["two"]
+    subscribe(coordinator, "t", on_full="disconnect", max_in_flight=8, lease_s=0.5)
     for _ in range(8):
-        until(lambda: publish(home, "t", "x" * 1_000_000).status_code < 300)
+        until(lambda: publish(coordinator, "t", "x" * 1_000_000).status_code < 300)
     path = "/v1/subscriptions/work"
     request = f"GET {path}:pull?max_bytes=16777216 HTTP/1.1\r\nHost: n\r\nAccept: {_EVENTS}\r\n\r\n"
     with create_connection(("127.0.0.1", other.port), timeout=DEADLINE_S) as stalled:
         stalled.sendall(request.encode())
-        until(lambda: ask(home, path)["disconnected"])
+        until(lambda: ask(coordinator, path)["disconnected"])
         last = b""
         while data := stalled.recv(1 << 20):
             last = (last + data)[-1_000:]
             if last.endswith(b"\r\n0\r\n\r\n"):
                 break
     assert b'"code":"consumer_stalled"' in last
-    assert ask(home, path)["disconnected"] == 1
+    assert ask(coordinator, path)["disconnected"] == 1

@@ -42,13 +42,13 @@ def test_reads_avoid_a_slow_replica(nodes: Nodes) -> None:
     publish(first, "t", "x")
     second, third = nodes.start("two", first), nodes.start("three", first)
     until(lambda: all(replicas(node) == {3} for node in (first, second, third)))
-    door = nodes.start("four", first)
+    proxy = nodes.start("four", first)
 
     def delivered() -> dict[str, int]:
-        members = ask(door, "/v1/cluster?load=true")["members"]
+        members = ask(proxy, "/v1/cluster?load=true")["members"]
         return {row["node_id"]: row["load"]["messages_delivered"] for row in members if row["load"]}
 
-    with httpx.Client(base_url=door.url, timeout=60) as client:
+    with httpx.Client(base_url=proxy.url, timeout=60) as client:
 
         def answered() -> dict[str, int]:
             """Send 60 reads and return how many each node served."""

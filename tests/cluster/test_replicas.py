@@ -40,15 +40,15 @@ def starts(node: NodeProcess) -> dict[str, int]:
     return {member["node_id"]: member["starts"] for member in ask(node, "/v1/cluster")["members"]}
 
 
-def home(node: NodeProcess) -> str | None:
+def coordinator(node: NodeProcess) -> str | None:
     """Return the leader of slot 0 as this node sees it."""
     leader: str | None = ask(node, "/v1/slots")["slots"][0]["leader"]
     return leader
 
 
-def living_home(node: NodeProcess, killed: str) -> str | None:
+def live_coordinator(node: NodeProcess, killed: str) -> str | None:
     """Return the coordinator once it differs from the killed node."""
-    name = home(node)
+    name = coordinator(node)
     return None if name == killed else name
 
 
@@ -89,7 +89,7 @@ def test_a_publish_is_acked_once_a_majority_has_it(three: list[NodeProcess]) -> 
         topic = ask(node, "/v1/topics/t")
         assert topic["config"]["replicas"] == 3
         partition = topic["partitions"][0]
-        assert partition["leader"] == home(node)
+        assert partition["leader"] == coordinator(node)
         assert len(partition["replicas"]) == len(partition["isr"]) == 3
 
 
@@ -106,11 +106,11 @@ def test_quorum_acks_precede_fsync_and_survive_leader_loss(three: list[NodeProce
 
     def make() -> httpx.Response | None:
         config = {"durability": "quorum"}
-        answer = httpx.put(f"{three[2].url}/v1/topics/eager", json=config, timeout=60)
-        if answer.status_code == 503:
-            assert answer.headers["Retry-After"] == "1"
+        response = httpx.put(f"{three[2].url}/v1/topics/eager", json=config, timeout=60)
+        if response.status_code == 503:
+            assert response.headers["Retry-After"] == "1"
             return None
-        return answer
+        return response
 
     made = until(make)
     assert made.status_code == 201, made.text
@@ -128,14 +128,14 @@ def test_quorum_acks_precede_fsync_and_survive_leader_loss(three: list[NodeProce
     assert strict.json()["durability"]["reached"] == "quorum-disk"
     assert publish(three[0], "eager", "21").status_code == 201
     by_name = {"one": three[0], "two": three[1], "three": three[2]}
-    leader = by_name[until(lambda: home(three[0]))]
+    leader = by_name[until(lambda: coordinator(three[0]))]
     leader.kill()
 
     def has(node: NodeProcess, topic: str, wanted: list[str]) -> bool:
-        answer = httpx.get(f"{node.url}/v1/topics/{topic}/messages", timeout=60)
-        if answer.status_code == 503:
+        response = httpx.get(f"{node.url}/v1/topics/{topic}/messages", timeout=60)
+        if response.status_code == 503:
             return False
-        assert [message["payload"] for message in answer.json()["messages"]] == wanted
+        assert [message["payload"] for message in response.json()["messages"]] == wanted
         return True
 
     for node in three:
@@ -167,15 +167,15 @@ def test_a_leader_crash_loses_nothing_acked_at_quorum(
                 payload = f"{name}-{number}"
                 try:
                     url = f"{node.url}/v1/topics/load/messages"
-                    answer = client.post(url, content=payload)
+                    response = client.post(url, content=payload)
                 except httpx.TransportError:
                     # The node is temporarily down, so the outcome is unknown.
                     is_over.wait(0.05)
                     continue
-                if answer.status_code == 201:
-                    assert answer.headers["Sprawl-Durability"] == "quorum"
+                if response.status_code == 201:
+                    assert response.headers["Sprawl-Durability"] == "quorum"
                     # The new leader never reuses an acknowledged offset.
-                    assert answered.setdefault(answer.json()["offset"], payload) == payload
+                    assert answered.setdefault(response.json()["offset"], payload) == payload
 
     def missing(node: NodeProcess) -> dict[int, str]:
         """Return the acknowledged messages that are not at their acknowledged offsets."""
@@ -189,7 +189,7 @@ def test_a_leader_crash_loses_nothing_acked_at_quorum(
             at = max(found) + 1
 
     for life in range(2):
-        leader = by_name[until(lambda: home(three[0]) or home(three[1]))]
+        leader = by_name[until(lambda: coordinator(three[0]) or coordinator(three[1]))]
         is_over = threading.Event()
         with ThreadPoolExecutor(6) as threads:
             names = [f"{life}-{client}" for client in range(6)]
@@ -218,7 +218,7 @@ def test_repeated_leader_crashes_lose_nothing(three: list[NodeProcess]) -> None:
     publisher = Publisher()
     by_name = {"one": three[0], "two": three[1], "three": three[2]}
     for _ in range(3):
-        leader = by_name[until(lambda: home(three[0]))]
+        leader = by_name[until(lambda: coordinator(three[0]))]
         others = [node for node in three if node is not leader]
         for node in three * 5:
             publisher.publish(node)
@@ -243,11 +243,11 @@ def test_a_subscription_resumes_after_failover(three: list[NodeProcess]) -> None
 
     def pull(node: NodeProcess) -> list[dict[str, str]]:
         url = f"{node.url}/v1/subscriptions/jobs:pull"
-        answer = httpx.post(url, json={"max": 2, "wait_s": 5}, timeout=60)
-        if answer.status_code == 503:
+        response = httpx.post(url, json={"max": 2, "wait_s": 5}, timeout=60)
+        if response.status_code == 503:
             return []
-        assert answer.status_code == 200, answer.text
-        messages: list[dict[str, str]] = answer.json()["messages"]
+        assert response.status_code == 200, response.text
+        messages: list[dict[str, str]] = response.json()["messages"]
         return messages
 
     given = pull(first)
@@ -282,9 +282,9 @@ def test_a_node_needed_for_quorum_cannot_be_removed(three: list[NodeProcess]) ->
     assert Publisher().publish(one)
     until(lambda: "three" not in ask(one, "/v1/slots")["slots"][0]["isr"])
     for name in ("one", "two"):
-        refused = httpx.post(f"{one.url}/v1/cluster/members/{name}:remove", timeout=60)
-        assert (refused.status_code, refused.json()["code"]) == (409, "no_majority")
-        assert "node three at 127.0.0.1:" in refused.json()["detail"]
+        rejected = httpx.post(f"{one.url}/v1/cluster/members/{name}:remove", timeout=60)
+        assert (rejected.status_code, rejected.json()["code"]) == (409, "no_majority")
+        assert "node three at 127.0.0.1:" in rejected.json()["detail"]
     for name in ("three", "one"):
         # The remaining nodes catch up shortly afterwards.
         path = f"{two.url}/v1/cluster/members/{name}:remove"
@@ -382,10 +382,10 @@ def test_a_replica_catches_up_from_disk_after_eviction(nodes: Nodes) -> None:
 
     def move_to_disk(node: NodeProcess) -> None:
         publisher.publish(node)
-        answer = httpx.post(
+        response = httpx.post(
             f"{node.url}/store/tiers", json={"topic": "t", "tier": "disk"}, timeout=60
         )
-        assert answer.status_code == 200, answer.text
+        assert response.status_code == 200, response.text
 
     move_to_disk(first)
     second, third = nodes.start("two", first), nodes.start("three", first)
@@ -472,12 +472,12 @@ def takes_part(nodes: list[NodeProcess], publisher: Publisher, node: NodeProcess
 
     def has_all() -> bool:
         try:
-            answer = httpx.get(f"{node.url}/store", timeout=60)
+            response = httpx.get(f"{node.url}/store", timeout=60)
         except httpx.TransportError:
             return False
         # While restarting itself, the node rejects requests and then connections.
-        is_there = answer.status_code == 200 and node.is_ready()
-        return is_there and answer.json()["disk"]["stored_messages"] == stored(nodes[0])
+        is_there = response.status_code == 200 and node.is_ready()
+        return is_there and response.json()["disk"]["stored_messages"] == stored(nodes[0])
 
     until(has_all)
     nodes[0].kill()
@@ -546,7 +546,7 @@ def outrun(three: list[NodeProcess], publisher: Publisher) -> NodeProcess:
     assert httpx.put(f"{first.url}/v1/topics/t", json=kept, timeout=60).status_code == 200
     third.kill()
     # The leader drops the entries that the third node needs.
-    leader = {"one": first, "two": second}[until(lambda: living_home(first, "three"))]
+    leader = {"one": first, "two": second}[until(lambda: live_coordinator(first, "three"))]
     for _ in range(2):
         for _ in range(5):
             publisher.publish(leader)

@@ -18,10 +18,10 @@ def renew(nodes: list[NodeProcess], file: Path, secrets: str) -> None:
     (other := file.with_suffix(".new")).write_text(secrets)
     other.rename(file)
     for node, since in zip(nodes, known, strict=True):
-        until(partial(has_renewed, node, since))
+        until(partial(has_reloaded, node, since))
 
 
-def has_renewed(node: NodeProcess, since: int) -> bool:
+def has_reloaded(node: NodeProcess, since: int) -> bool:
     """Return True if the log reports a reload after the given character offset."""
     return "cluster secrets read again" in node.log.read_text()[since:]
 

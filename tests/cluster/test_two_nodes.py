@@ -21,7 +21,7 @@ from tests.cluster.conftest import (
     payloads,
     publish,
     until,
-    until_both_hold,
+    until_both_replicate,
 )
 from tests.faults.node import NodeProcess
 
@@ -32,7 +32,7 @@ def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pair]:
     nodes = Nodes(tmp_path_factory.mktemp("pair"))
     first = nodes.start("one")
     made = first, nodes.start("two", first)
-    until_both_hold(made)
+    until_both_replicate(made)
     yield made
     nodes.close()
 
@@ -236,16 +236,16 @@ def test_the_live_view_redraws_in_place_on_a_terminal(pair: Pair) -> None:
 
 
 def test_node_removal_first_shows_its_consequences(pair: Pair) -> None:
-    told = ctl(pair[1], "cluster", "remove", "one", "--dry-run", "-o", "json")
-    effect = json.loads(told.stdout)["effect"]
+    reported = ctl(pair[1], "cluster", "remove", "one", "--dry-run", "-o", "json")
+    effect = json.loads(reported.stdout)["effect"]
     assert "1 other node has their acknowledged messages" in effect
     assert "memory durability may be lost" in effect
-    told = ctl(pair[1], "cluster", "remove", "two", "--force")
-    assert told.returncode == 2
-    assert told.stderr.startswith(
+    reported = ctl(pair[1], "cluster", "remove", "two", "--force")
+    assert reported.returncode == 2
+    assert reported.stderr.startswith(
         "two is a replica of 4096 slots; 1 other node has their acknowledged"
     )
-    assert "never force removal on both nodes" in told.stderr
-    assert "use --yes" in told.stderr
+    assert "never force removal on both nodes" in reported.stderr
+    assert "use --yes" in reported.stderr
     assert ctl(pair[1], "cluster", "remove", "nobody", "--dry-run").returncode == 3
     assert len(ask(pair[0], "/v1/cluster")["members"]) == 2

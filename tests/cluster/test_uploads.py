@@ -42,13 +42,13 @@ def test_each_leader_uploads_and_a_coordinator_without_its_store_steps_down(
     for name in NAMES:
         (tmp_path / f"{name}.share").symlink_to(objects)
         made.append(nodes.make(name, *made[:1], **settings_of(tmp_path / f"{name}.share")))
-    home, _, last = made
-    home.program = "spread and yielding"
+    coordinator, _, last = made
+    coordinator.program = "spread and yielding"
     for node in made:
         node.start()
-    until(lambda: len(ask(home, "/v1/slots")["slots"]) == 4_096)
-    publish_and_move(home, TOPICS.values(), "first")
-    until(lambda: cloud_of(home)["segments"] >= len(NAMES))
+    until(lambda: len(ask(coordinator, "/v1/slots")["slots"]) == 4_096)
+    publish_and_move(coordinator, TOPICS.values(), "first")
+    until(lambda: cloud_of(coordinator)["segments"] >= len(NAMES))
     assert all(cloud_of(node)["uploaded_bytes"] > 0 for node in made)
 
     # Simulate an unmounted network share. The coordinator has nothing to upload, so only the other
@@ -57,10 +57,10 @@ def test_each_leader_uploads_and_a_coordinator_without_its_store_steps_down(
     (tmp_path / "a.share").symlink_to(empty)
     publish_and_move(last, [TOPICS["b"], TOPICS["c"]], "second")
     until(lambda: all(row["leader"] in {"b", "c"} for row in ask(last, "/v1/slots")["slots"]))
-    assert cloud_of(home)["state"] == "degraded"
-    heir = made[NAMES.index(ask(last, "/v1/slots")["slots"][0]["leader"])]
-    publish_and_move(heir, [TOPICS["a"]], "second")
-    until(lambda: cloud_of(heir)["waiting_windows"] == 0)
+    assert cloud_of(coordinator)["state"] == "degraded"
+    successor = made[NAMES.index(ask(last, "/v1/slots")["slots"][0]["leader"])]
+    publish_and_move(successor, [TOPICS["a"]], "second")
+    until(lambda: cloud_of(successor)["waiting_windows"] == 0)
     assert [payloads(last, topic) for topic in TOPICS.values()] == [["first", "second"]] * len(
         NAMES
     )

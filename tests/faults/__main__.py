@@ -22,7 +22,7 @@ def main() -> int:
     checking = commands.add_parser("check", help="check a history")
     checking.add_argument("file", type=Path)
     checking.add_argument(
-        "--allow-damage", action="store_true", help="losses named as damage are none"
+        "--allow-damage", action="store_true", help="allow losses that are reported as corruption"
     )
     making = commands.add_parser("good", help="make a history that keeps every guarantee")
     making.add_argument("file", type=Path)
@@ -38,7 +38,7 @@ def main() -> int:
     except (OSError, ValueError) as error:
         parser.exit(2, f"{error}\n")
     sys.stdout.write("\n".join(report.lines()))
-    sys.stdout.write(f" ({time.process_time() - began:.1f} s of a processor)\n")
+    sys.stdout.write(f" ({time.process_time() - began:.1f} s CPU)\n")
     return 0 if report.is_good else 1
 
 

@@ -39,7 +39,7 @@ def check_objects(
             yield "not-linearizable", where, f"none of these can be next: {stuck}"
         for read in operations:
             if read.verb == "get" and read.shown is not None and not _was_put(read, changes):
-                yield "phantom", where, f"nobody put what this shows: {read}"
+                yield "phantom", where, f"read a value that was never written: {read}"
 
 
 def check_tables(tables: Iterable[Table]) -> Iterator[tuple[str, str, str]]:

@@ -129,19 +129,19 @@ class Administrators:
             body = dict(group) if target.kind == "group" else {_MEMBERS[member]: value}
         event |= {"node": str(http.base_url), "t_inv": now()}
         try:
-            answer = http.request(verb, f"{_PATHS[target.kind]}/{target.name}", json=body)
+            response = http.request(verb, f"{_PATHS[target.kind]}/{target.name}", json=body)
         except httpx.ConnectError:
             return event | {"t_ret": now(), "outcome": "fail"}
         except httpx.TransportError:
             return event | {"t_ret": now(), "outcome": "unknown"}
-        status = answer.status_code
+        status = response.status_code
         event |= {"t_ret": now(), "status": status}
         if status == 404 and verb != "put":
             return event | {"outcome": "ok"}
-        if not answer.is_success:
-            assert status in (503, 504), f"{event}: {answer.text}"
+        if not response.is_success:
+            assert status in (503, 504), f"{event}: {response.text}"
             return event | {"outcome": outcome_of(status)}
-        shown = None if verb == "delete" else _content(target.kind, answer.json())
+        shown = None if verb == "delete" else _content(target.kind, response.json())
         return event | {"outcome": "ok", "was_there": status != 201, "shown": shown}
 
     def _look_at_table(self, http: httpx.Client) -> None:

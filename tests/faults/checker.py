@@ -134,7 +134,7 @@ class _Input:
         ends = [fault.t for fault in crashes if fault.phase == "done"]
         return [(max((t for t in begins if t <= end), default=end), end) for end in ends]
 
-    def home(self, msg_id: str) -> tuple[str, int] | None:
+    def partition_of(self, msg_id: str) -> tuple[str, int] | None:
         """The partition that a message was published to."""
         return next(
             (
@@ -321,8 +321,8 @@ class _Check:
                 continue
             publish = by_id.get(msg_id)
             if publish is None:
-                home = self.history.home(msg_id)
-                why = "published by nobody" if home is None else f"published to {home}"
+                origin = self.history.partition_of(msg_id)
+                why = "never published" if origin is None else f"published to {origin}"
                 self._say("phantom", f"offset {offset}: {msg_id} was {why} and not to {partition}")
                 continue
             if publish.outcome == "fail":
@@ -436,8 +436,8 @@ class _Check:
         if len(self.at) != len(self.offset_of):
             return False
         downwards = [self.at[offset] for offset in sorted(self.at, reverse=True)]
-        answers = accumulate(map(attrgetter("t_ret"), downwards), min)
-        return all(map(ge, answers, map(attrgetter("t_inv"), downwards)))
+        responses = accumulate(map(attrgetter("t_ret"), downwards), min)
+        return all(map(ge, responses, map(attrgetter("t_inv"), downwards)))
 
     def _readers(self) -> None:
         """Check that every reader advances monotonically and skips no stored message."""
@@ -538,7 +538,7 @@ class _Check:
             if at >= 0 and offset < epochs.runs[at][1]:
                 publish.slot, publish.epoch = epochs.slot, epochs.runs[at][2]
             elif offset in self.final and not any(a <= offset < b for a, b in self.gaps):
-                self._say("no-epoch", f"{publish.msg_id} {offset} is there, under no epoch")
+                self._say("no-epoch", f"{publish.msg_id} {offset} is stored without an epoch")
 
 
 def _check_epochs(answered: list[Publish], report: Report) -> None:

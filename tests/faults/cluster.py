@@ -140,7 +140,7 @@ class Cluster:
         """Return all nodes except this one."""
         return [other for other in self.nodes if other is not node]
 
-    def home(self) -> NodeProcess:
+    def coordinator(self) -> NodeProcess:
         """Wait for a live leader of slot 0 and return it."""
         found: list[NodeProcess] = []
 
@@ -170,7 +170,7 @@ class Cluster:
         found: set[tuple[int, str]] = set()
 
         def is_led() -> bool:
-            found.update(self._leaders(self.home()))
+            found.update(self._leaders(self.coordinator()))
             return bool(found)
 
         self.wait_until(is_led)
@@ -232,10 +232,10 @@ class Cluster:
                 )
 
             self.wait_until(ask)
-        answers = [(at_s, answer.result()) for at_s, answer in asked]
-        taken = [at_s for at_s, after_s in answers if not after_s or after_s - at_s > _HELD_S]
+        responses = [(at_s, answer.result()) for at_s, answer in asked]
+        taken = [at_s for at_s, after_s in responses if not after_s or after_s - at_s > _HELD_S]
         taken_s = max((at_s for at_s in taken if at_s < watched_s), default=-1)
-        return min(after_s for at_s, after_s in answers if after_s and at_s > taken_s)
+        return min(after_s for at_s, after_s in responses if after_s and at_s > taken_s)
 
     def time_refusals(
         self, nodes: Sequence[NodeProcess], *, is_alone: bool = False, watched_s: float = 0
@@ -340,7 +340,7 @@ class Cluster:
         for (topic, partition), slot in self._places.items():
             self._workloads[_NAMES[0]].read_epochs(topic, partition, slot, _PATIENCE_S)
         # Reading from the next leader checks a second replica.
-        leader = self.home()
+        leader = self.coordinator()
         leader.kill()
         for node in self.others(leader):
             self._final_read(node)

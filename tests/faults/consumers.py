@@ -62,10 +62,10 @@ class Consumers:
     def settled(self) -> int:
         """Fetch and record the settled offset. Return 0 if it is unavailable."""
         begin = now()
-        answer = httpx.get(f"{self._url}{self._path}", timeout=ANSWER_S)
-        if answer.status_code in _LEADERLESS:
+        response = httpx.get(f"{self._url}{self._path}", timeout=ANSWER_S)
+        if response.status_code in _LEADERLESS:
             return 0
-        (partition,) = answer.json()["partitions"]
+        (partition,) = response.json()["partitions"]
         offset = int(partition["cursor"])
         self._history.write({**self._place, "op": "settled", "t_inv": begin, "offset": offset})
         return offset
@@ -85,11 +85,11 @@ class Consumers:
 
     def _work(self, client: httpx.Client, proc: str) -> None:
         begin = now()
-        answer = client.post(f"{self._path}:pull", json=self._asked)
-        if answer.status_code in _LEADERLESS:
+        response = client.post(f"{self._path}:pull", json=self._asked)
+        if response.status_code in _LEADERLESS:
             return
-        assert answer.status_code == 200, answer.text
-        given = answer.json()["messages"]
+        assert response.status_code == 200, response.text
+        given = response.json()["messages"]
         if not given:
             return
         event = {**self._place, "proc": proc, "t_inv": begin, "t_ret": now(), "op": "give"}
@@ -98,9 +98,9 @@ class Consumers:
         begin, results = now(), ["unknown"] * len(given)
         try:
             ids = {"ack_ids": [message["ack_id"] for message in given]}
-            answer = client.post(f"{self._path}:ack", json=ids)
-            if answer.status_code not in _LEADERLESS:
-                results = answer.json()["results"]
+            response = client.post(f"{self._path}:ack", json=ids)
+            if response.status_code not in _LEADERLESS:
+                results = response.json()["results"]
         finally:
             event |= {"t_inv": begin, "t_ret": now(), "op": "ack"}
             offsets = [message["offset"] for message in given]
@@ -123,10 +123,10 @@ def publish_keyed(
     body = "".join(json.dumps(message) + "\n" for message in messages)
     headers = {"Content-Type": "application/x-ndjson"}
     begin = now()
-    answer = client.post(f"/v1/topics/{topic}/messages", content=body, headers=headers)
+    response = client.post(f"/v1/topics/{topic}/messages", content=body, headers=headers)
     asked = {"op": "pub", "topic": topic, "partition": 0, "level": "disk", "node": "node"}
     asked |= {"t_inv": begin, "t_ret": now()}
-    receipts = [receipt_of(200, json.loads(line)) for line in answer.text.splitlines()]
+    receipts = [receipt_of(200, json.loads(line)) for line in response.text.splitlines()]
     history.write_all(
         {
             **asked,
@@ -137,4 +137,4 @@ def publish_keyed(
         }
         for message, receipt in zip(messages, receipts, strict=True)
     )
-    assert all(receipt["outcome"] == "ok" for receipt in receipts), answer.text
+    assert all(receipt["outcome"] == "ok" for receipt in receipts), response.text

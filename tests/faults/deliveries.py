@@ -59,7 +59,7 @@ def check_deliveries(
         elif not message.gives:
             yield "never-given", f"{publish.msg_id} {offset}"
         elif not message.begun:
-            yield "settled-unsaid", f"{publish.msg_id} {offset}: nobody has said that it is done"
+            yield "settled-unsaid", f"{publish.msg_id} {offset}: settled without an ack"
         if len(message.done) > 1:
             yield "acked-twice", f"{publish.msg_id} {offset}"
         yield from _check_again(f"{publish.msg_id} {offset}", message, deaths, figures)
@@ -110,9 +110,9 @@ def _check_again(
     """Check that every redelivery has a cause and that none follows a confirmed ack."""
     for first, second in pairwise(message.gives):
         if any(begin <= second.t_ret and first.t_inv <= end for begin, end in deaths):
-            figures["given again after a death"] += 1
+            figures["redelivered after a crash"] += 1
         elif second.t_ret - first.t_inv >= first.lease_s * _SECOND:
-            figures["given again after a lease"] += 1
+            figures["redelivered after lease expiry"] += 1
         else:
             yield "given-early", f"{name}: again, and neither the node nor the lease had ended"
     if message.done and any(give.t_inv > min(message.done) for give in message.gives):

@@ -45,8 +45,8 @@ def good_queue(seed: int, messages: int = 200, keys: int = 10, consumers: int = 
         for give in gives:
             result = {"ack": "ok", "lease": "stale", "death": "unknown"}[fate]
             results = [[offset, result] for offset, *_ in give["seen"]]
-            told = {"t_inv": now, "t_ret": now + _STEP_NS, "proc": give["proc"]}
-            events.append({**_QUEUE, **told, "op": "ack", "results": results})
+            reported = {"t_inv": now, "t_ret": now + _STEP_NS, "proc": give["proc"]}
+            events.append({**_QUEUE, **reported, "op": "ack", "results": results})
             # An ack with no response was applied either completely or not at all.
             if fate == "ack" or (fate == "death" and draw.random() < 0.5):
                 left = [offset for offset in left if [offset, result] not in results]

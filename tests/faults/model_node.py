@@ -342,8 +342,8 @@ async def _serve(node: Node, reader: asyncio.StreamReader, writer: asyncio.Strea
             headers = {n.lower(): v.strip() for n, _, v in (line.partition(":") for line in rest)}
             body = await reader.readexactly(int(headers.get("content-length", 0)))
             method, target, _ = first.split(" ")
-            status, answer = await _answer(node, method, target, headers, body)
-            content = json.dumps(answer, separators=(",", ":")).encode()
+            status, response = await _answer(node, method, target, headers, body)
+            content = json.dumps(response, separators=(",", ":")).encode()
             writer.write(b"HTTP/1.1 %d X\r\nContent-Length: %d\r\n\r\n" % (status, len(content)))
             writer.write(content)
             await writer.drain()

@@ -28,15 +28,18 @@ _ROOT: Final = Path(__file__).resolve().parents[2]
 _PROGRAMS: Final = {
     "sprawl": ["-c", "from sprawl.cli.node import main; raise SystemExit(main())"],
     # Transfers slot leadership continuously.
-    "restless": ["-m", "tests.cluster.apart"],
+    "restless": ["-m", "tests.cluster.transferring_node"],
     # Each of three nodes leads a third of the slots.
-    "spread": ["-c", "from tests.cluster.apart import spread; raise SystemExit(spread())"],
+    "spread": [
+        "-c",
+        "from tests.cluster.transferring_node import spread; raise SystemExit(spread())",
+    ],
     # As above, but steps down seconds after losing the bucket instead of a minute.
     "spread and yielding": [
         "-c",
         (
             "from sprawl.log.cloud import outage; outage.CLOUD_ALONE_ASK_S = outage.CLOUD_ALONE_S = 1; "
-            "from tests.cluster.apart import spread; raise SystemExit(spread())"
+            "from tests.cluster.transferring_node import spread; raise SystemExit(spread())"
         ),
     ],
     # Reassigns an offline node's replicas after two seconds instead of a minute.
@@ -76,7 +79,7 @@ _PROGRAMS: Final = {
         (
             "from sprawl.log.cloud import mover; mover.JANITOR_INTERVAL_S = mover.JANITOR_LATE_S = 1; "
             "from sprawl.log.cloud import grace; grace.RELEASED_GRACE_S = 0; "
-            "import runpy; runpy.run_module('tests.cluster.apart', run_name='__main__')"
+            "import runpy; runpy.run_module('tests.cluster.transferring_node', run_name='__main__')"
         ),
     ],
     # Scrubs at startup instead of after a minute.
@@ -155,9 +158,9 @@ _PROGRAMS: Final = {
         ),
     ],
     # Applies one Raft entry per tick.
-    "plodding": ["-m", "tests.cluster.plodding"],
+    "slow-replay": ["-m", "tests.cluster.slow_replay_node"],
     # Crashes while resyncing from a stale disk.
-    "stumbling": ["-m", "tests.cluster.stumbling"],
+    "resync-crash": ["-m", "tests.cluster.resync_crash_node"],
     # Warns about missing peers after one second instead of thirty.
     "lonely": [
         "-c",
@@ -182,7 +185,7 @@ _PROGRAMS: Final = {
         "from tests.faults.versions import following; raise SystemExit(following())",
     ],
     # Delays, drops, duplicates and reorders gossip.
-    "muddled": ["-m", "tests.faults.muddled_node"],
+    "lossy-gossip": ["-m", "tests.faults.lossy_gossip_node"],
     # Crashes after an upload's manifest records are durable, before applying them.
     "half-recorded": ["-m", "tests.faults.half_recorded"],
     # Write and open the frozen data in tests/compat.

@@ -114,9 +114,9 @@ class Forked:
         return bool(watch.poll(0))
 
     def _number(self) -> int:
-        told = self._line.recv(_NUMBER.size, socket.MSG_WAITALL)
-        assert told, "the parent of a node has ended; its words are on stderr"
-        number: int = _NUMBER.unpack(told)[0]
+        reported = self._line.recv(_NUMBER.size, socket.MSG_WAITALL)
+        assert reported, "the parent of a node has ended; its words are on stderr"
+        number: int = _NUMBER.unpack(reported)[0]
         return number
 
 

@@ -153,10 +153,10 @@ def _with_lmdb_options(**options: bool) -> None:
     """Patch ``lmdb.open``. Call before importing the store, which binds it as a default."""
     import lmdb
 
-    open_as_ever = lmdb.open
+    original_open = lmdb.open
 
     def opened(*args: Any, **named: Any) -> Any:
-        return open_as_ever(*args, **(named | options))
+        return original_open(*args, **(named | options))
 
     lmdb.open = opened
 
@@ -241,17 +241,17 @@ def _start_empty() -> None:
 
     from sprawl.log import starts, startup, store
 
-    open_as_ever = startup.open_tier
+    original_open = startup.open_tier
 
     def emptied(
         directory: Path, new_engine: Callable[[int], Any], start: starts.Starts, **named: Any
     ) -> Any:
         try:
-            return open_as_ever(directory, new_engine, start, **named)
+            return original_open(directory, new_engine, start, **named)
         except (errors.StartError, errors.LogDamaged):
             shutil.rmtree(directory / store.FOLDER_NAME, ignore_errors=True)
-            anew = starts.Starts(start.number, 0, was_clean=True)
-            return open_as_ever(directory, new_engine, anew, **named)
+            fresh = starts.Starts(start.number, 0, was_clean=True)
+            return original_open(directory, new_engine, fresh, **named)
 
     startup.open_tier = emptied
 

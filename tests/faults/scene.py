@@ -123,8 +123,8 @@ class Scene:
         self.node.start()
 
     def _topic_id(self, topic: str) -> int:
-        answer = httpx.get(f"{self.node.url}/v1/topics/{topic}", timeout=60)
-        return topic_id_parse(answer.json()["topic_id"]) or 0
+        response = httpx.get(f"{self.node.url}/v1/topics/{topic}", timeout=60)
+        return topic_id_parse(response.json()["topic_id"]) or 0
 
     def __enter__(self) -> Self:
         return self

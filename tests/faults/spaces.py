@@ -92,7 +92,7 @@ class Network:
             run("ip", "address", "add", f"198.18.{number}.1/24", "dev", name)
             run("ip", "link", "set", name, "up")
             return number
-        raise OSError(f"{_BRIDGES_COUNT} bridges are there already")
+        raise OSError(f"{_BRIDGES_COUNT} bridges already exist")
 
     def _add(self, space: Space, bridge: str) -> None:
         run("ip", "netns", "add", space.name)

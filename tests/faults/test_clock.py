@@ -65,9 +65,9 @@ class Node:
         self._node.start()
 
     def ask(self, method: str, path: str, **more: Any) -> Any:
-        answer = self._http.request(method, path, **more)
-        assert answer.is_success, answer.text
-        return answer.json()
+        response = self._http.request(method, path, **more)
+        assert response.is_success, response.text
+        return response.json()
 
     def held(self, topic: str) -> int:
         """Return the number of readable messages after retention and cleaning."""

@@ -46,8 +46,8 @@ _EPOCH_MAX: Final = (1 << 31) - 1
 
 def misses_majority(node: NodeProcess) -> bool:
     """Return True if the node reports quorum loss rather than just a missing leader."""
-    answer = httpx.post(f"{node.url}/v1/topics/{ASIDE}/messages", timeout=60)
-    return bool(answer.json().get("code") == "no_quorum")
+    response = httpx.post(f"{node.url}/v1/topics/{ASIDE}/messages", timeout=60)
+    return bool(response.json().get("code") == "no_quorum")
 
 
 def cut_off(cluster: Cluster, nodes_count: int, rounds: int = 1) -> None:
@@ -154,8 +154,8 @@ def test_both_nodes_of_a_partitioned_pair_reject_publishes(tmp_path: Path, seed:
 
 def is_taken_by_both(node: NodeProcess) -> bool:
     """Return True if a publish is acknowledged after reaching both nodes."""
-    answer = httpx.post(f"{node.url}/v1/topics/{ASIDE}/messages", content=b"", timeout=60)
-    return answer.headers.get("Sprawl-Durability") == LEVEL
+    response = httpx.post(f"{node.url}/v1/topics/{ASIDE}/messages", content=b"", timeout=60)
+    return response.headers.get("Sprawl-Durability") == LEVEL
 
 
 @pytest.mark.K2
@@ -165,7 +165,7 @@ def test_leaders_and_whole_clusters_are_killed(cluster: Cluster) -> None:
     count = per_form(1, 3, 50)
     for _ in range(count):
         cluster.wait_for(cluster.draw.randint(1, 2 * _ACKS))
-        leader, fault = cluster.home(), Kill9(cluster.history)
+        leader, fault = cluster.coordinator(), Kill9(cluster.history)
         with fault.active(leader):
             cluster.wait_for(_ACKS, cluster.others(leader))
             cluster.start_all()
@@ -214,8 +214,8 @@ def publish_at_quorum(node: NodeProcess, name: str, answered: list[str]) -> None
     url, asked = f"{node.url}/v1/topics/{ASIDE}/messages", {"Sprawl-Durability": "quorum"}
     with httpx.Client(headers=asked, timeout=60) as http, suppress(httpx.TransportError):
         for payload in (f"{name}-{number}" for number in itertools.count()):
-            answer = http.post(url, content=payload)
-            if answer.headers.get("Sprawl-Durability") == "quorum":
+            response = http.post(url, content=payload)
+            if response.headers.get("Sprawl-Durability") == "quorum":
                 answered.append(payload)
 
 
@@ -226,9 +226,9 @@ def read_aside(cluster: Cluster) -> set[str]:
     def is_read() -> bool:
         nonlocal place
         url = f"{cluster.home().url}/v1/topics/{ASIDE}/messages?from={place}&limit=1000"
-        if (answer := httpx.get(url, timeout=60)).status_code == 503:
+        if (response := httpx.get(url, timeout=60)).status_code == 503:
             return False
-        page = answer.json()
+        page = response.json()
         found.update(message["payload"] for message in page["messages"])
         place = f"cursor:{page['cursor']}"
         return bool(page["up_to_date"])
@@ -246,7 +246,7 @@ def test_all_nodes_lose_their_power(tmp_path: Path, seed: int, program: str) -> 
         count, hasty = per_form(1, 1, 50), list[str]()
         for number in range(count):
             goal = len(hasty) + _ACKS
-            client = threads.submit(publish_at_quorum, cluster.home(), str(number), hasty)
+            client = threads.submit(publish_at_quorum, cluster.coordinator(), str(number), hasty)
             try:
                 cluster.wait_until(lambda goal=goal: len(hasty) >= goal)
                 cluster.wait_for(cluster.draw.randint(1, 2 * _ACKS))
@@ -275,7 +275,7 @@ def test_pauses_during_recovery_from_a_power_failure_lose_nothing(
         count = 25
         for _ in range(count):
             cluster.wait_for(cluster.draw.randint(1, 2 * _ACKS))
-            leader = cluster.home()
+            leader = cluster.coordinator()
             others = cluster.others(leader)
             cut_all_power(cluster, volumes)
             for node in others:
@@ -291,9 +291,7 @@ def test_pauses_during_recovery_from_a_power_failure_lose_nothing(
                     first.stop()
                     cluster.wait_for(_ACKS, cluster.others(late))
         cluster.wait_for(_ACKS)
-        cluster.judge(
-            "P3", "power failure of three nodes, and pauses that choose who goes on", count
-        )
+        cluster.judge("P3", "power failure of three nodes, and pauses during recovery", count)
 
 
 @pytest.mark.D1
@@ -310,12 +308,12 @@ def test_leadership_moves_when_the_leader_cannot_write(
         count = per_form(1, 2, 20)
         for _ in range(count):
             cluster.wait_for(_ACKS)
-            leader = cluster.home()
+            leader = cluster.coordinator()
             with kind(cluster.history).active(volumes[leader.name]):
                 cluster.wait_for(_ACKS, cluster.others(leader))
         cluster.wait_for(_ACKS)
         row, what = ("D1", "is full") if kind is DiskFull else ("D2", "hangs")
-        cluster.judge(f"{row}-leader", f"the disk of whoever leads {what}", count)
+        cluster.judge(f"{row}-leader", f"the disk of the leader {what}", count)
         assert_in_time(cluster.pauses_s(), RESUMES_S)
 
 
@@ -329,9 +327,9 @@ def test_leadership_moves_when_the_leader_disk_fills_gradually(tmp_path: Path, s
             cluster.begin(body_bytes=8_192)
             leader = cluster.nodes[0]
             with DiskFull(cluster.history, leave_bytes=12 << 20).active(volume):
-                cluster.wait_until(lambda: cluster.home() is not leader)
+                cluster.wait_until(lambda: cluster.coordinator() is not leader)
                 cluster.wait_for(_ACKS)
-            cluster.judge("D1-filling", "the disk of whoever leads fills by and by", 1)
+            cluster.judge("D1-filling", "the disk of the leader fills gradually", 1)
 
 
 @pytest.mark.N5
@@ -345,7 +343,7 @@ def test_a_paused_leader_truncates_unreplicated_entries(cluster: Cluster) -> Non
             cluster.wait_for(_ACKS, cluster.others(leader))
         # Its clients send requests immediately, while it may still consider itself leader.
     cluster.wait_for(_ACKS)
-    cluster.judge("N5", "whoever leads stands still until another one does", count)
+    cluster.judge("N5", "the leader is paused until failover", count)
     assert_in_time(cluster.pauses_s(), RESUMES_S)
     assert "stale-epoch" in findings_with_epochs_reversed(cluster)
 
@@ -366,7 +364,9 @@ def test_members_are_removed_and_rejoin_empty(cluster: Cluster) -> None:
     for number in range(count):
         cluster.wait_for(_ACKS)
         # Alternate between the leader and a follower.
-        gone = cluster.home() if number % 2 == 0 else cluster.others(cluster.home())[0]
+        gone = (
+            cluster.coordinator() if number % 2 == 0 else cluster.others(cluster.coordinator())[0]
+        )
         others = cluster.others(gone)
         Removal(cluster.history, by=others[0]).start(gone)
         cluster.wait_for(_ACKS, others)

@@ -22,7 +22,7 @@ from tests.faults.checker import Report, check
 from tests.faults.faults import SyscallKill
 from tests.faults.history import History, Poll, Publish, Record, read_records
 from tests.faults.scene import Scene, note_result, per_form
-from tests.faults.test_damage import Kept
+from tests.faults.test_corruption import Kept
 from tests.faults.workload import Plan, Workload
 
 pytestmark = [
@@ -56,7 +56,7 @@ class Compaction:
     def calls(self) -> Counter[str]:
         """Count the syscalls of each kind in a fault-free compaction."""
         report, has_died = self.die_at(_CALLS[0], _NEVER)
-        assert not has_died, "nobody was to die"
+        assert not has_died, "the node died without a fault"
         assert report.is_good, report.lines()
         self._require_done(report)
         with self._trace.open() as lines:
@@ -118,10 +118,10 @@ class Compaction:
         config = {"partitions": plan.partitions, "durability": plan.level}
         for topic in sorted({topic for topic, _ in plan.all_partitions()}):
             body = config | {"retention": {"count": _KEPT_COUNT}}
-            answer = client.put(f"/v1/topics/{topic}", json=body)
-            assert answer.status_code == 200, answer.text
-        answer = client.post("/store/compact")
-        assert answer.status_code == 200, answer.text
+            response = client.put(f"/v1/topics/{topic}", json=body)
+            assert response.status_code == 200, response.text
+        response = client.post("/store/compact")
+        assert response.status_code == 200, response.text
 
     def _look(self) -> None:
         """Read additional data from the running node."""
@@ -149,8 +149,8 @@ class Cleaning(Compaction):
         self._cleaned = metric(self._scene.node, "sprawl_disk_windows_cleaned_total")
 
     def _look(self) -> None:
-        answer = httpx.get(f"{self._scene.node.url}/v1/topics/{_QUIET}/messages?from=earliest")
-        self._quiet = [message["payload"] for message in answer.json()["messages"]]
+        response = httpx.get(f"{self._scene.node.url}/v1/topics/{_QUIET}/messages?from=earliest")
+        self._quiet = [message["payload"] for message in response.json()["messages"]]
 
     def _require_more(self, report: Report) -> None:
         if self._quiet != [_QUIET]:
@@ -170,8 +170,8 @@ class Move(Compaction):
 
     def _ask(self, client: httpx.Client, plan: Plan) -> None:
         for topic in sorted({topic for topic, _ in plan.all_partitions()}):
-            answer = client.post("/store/tiers", json={"topic": topic, "tier": "cloud"})
-            assert answer.status_code == 200, answer.text
+            response = client.post("/store/tiers", json={"topic": topic, "tier": "cloud"})
+            assert response.status_code == 200, response.text
         deadline = time.monotonic() + 40
         while client.get("/store").json()["disk"]["messages"]:
             assert time.monotonic() < deadline, "the move does not end"
@@ -204,8 +204,8 @@ def test_a_crash_at_any_syscall_of_a_compaction_loses_nothing(scene: Scene) -> N
 
 def test_a_crash_at_any_syscall_of_a_cleaning_loses_nothing(scene: Scene) -> None:
     scene.node.start()
-    answer = httpx.post(f"{scene.node.url}/publish", json={"topic": _QUIET, "payload": _QUIET})
-    assert answer.status_code == 200, answer.text
+    response = httpx.post(f"{scene.node.url}/publish", json={"topic": _QUIET, "payload": _QUIET})
+    assert response.status_code == 200, response.text
     assert scene.node.stop() == 0
     _die_everywhere(scene, Cleaning(Kept(scene, is_clean=True)), "cleaning")
 

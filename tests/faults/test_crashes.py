@@ -106,8 +106,8 @@ def test_offsets_visible_at_memory_level_are_never_reused(scene: Scene) -> None:
     assert report.is_good, report.lines()
     partitions = len(workload.plan.all_partitions())
     assert report.figures["gaps lost_tail"] >= partitions * count, "every partition, at every death"
-    told = [gap for gap in gaps_of_batches(scene.node.url, "faults-0") if gap.startswith("0;")]
-    assert len(told) == count and all(gap.endswith(";lost_tail") for gap in told), told
+    reported = [gap for gap in gaps_of_batches(scene.node.url, "faults-0") if gap.startswith("0;")]
+    assert len(reported) == count and all(gap.endswith(";lost_tail") for gap in reported), reported
 
 
 def gaps_of_batches(url: str, topic: str) -> list[str]:

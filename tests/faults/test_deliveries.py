@@ -146,4 +146,4 @@ def test_a_violation_is_detected(mutate: Mutation, found: str, seed: int) -> Non
 
 def test_redeliveries_are_counted_by_cause() -> None:
     figures = check(good_queue(1)).figures
-    assert figures["given again after a death"] and figures["given again after a lease"]
+    assert figures["redelivered after a crash"] and figures["redelivered after lease expiry"]

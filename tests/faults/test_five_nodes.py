@@ -60,10 +60,12 @@ def halves(two: Sequence[NodeProcess], three: Sequence[NodeProcess]) -> Cuts:
     return [(node, three) for node in two]
 
 
-def minority(cluster: Cluster, *, has_home: bool) -> Cuts:
+def minority(cluster: Cluster, *, has_coordinator: bool) -> Cuts:
     """Split the nodes into a minority of two and a majority of three that can accept publishes."""
-    home, draw = cluster.home(), cluster.draw
-    pairs = [pair for pair in combinations(cluster.nodes, 2) if (home in pair) == has_home]
+    coordinator, draw = cluster.coordinator(), cluster.draw
+    pairs = [
+        pair for pair in combinations(cluster.nodes, 2) if (coordinator in pair) == has_coordinator
+    ]
     for two in draw.sample(pairs, len(pairs)):
         three = [node for node in cluster.nodes if node not in two]
         if cluster.can_publish(three):
@@ -117,7 +119,7 @@ def one_way(cluster: Cluster, node: NodeProcess) -> None:
 
 
 def flap(cluster: Cluster) -> None:
-    cuts = minority(cluster, has_home=True)
+    cuts = minority(cluster, has_coordinator=True)
     for _ in range(_FLAPS):
         with cut(cluster, cuts):
             # Flap the links once a second.
@@ -126,10 +128,14 @@ def flap(cluster: Cluster) -> None:
 
 
 _WAYS: Final[dict[str, Callable[[Cluster], None]]] = {
-    "two with the home": lambda cluster: split(cluster, minority(cluster, has_home=True)),
-    "three with the home": lambda cluster: split(cluster, minority(cluster, has_home=False)),
+    "two with the coordinator": lambda cluster: split(
+        cluster, minority(cluster, has_coordinator=True)
+    ),
+    "three with the coordinator": lambda cluster: split(
+        cluster, minority(cluster, has_coordinator=False)
+    ),
     "ring": ring,
-    "one_way": lambda cluster: one_way(cluster, cluster.home()),
+    "one_way": lambda cluster: one_way(cluster, cluster.coordinator()),
     "flap": flap,
 }
 
@@ -171,7 +177,7 @@ def test_concurrent_crashes_partitions_removal_and_replacement(five: Cluster) ->
         five.wait_for(_ACKS)
         # Kill the leader, then its successor.
         for _ in range(2):
-            Kill9(five.history).start(five.home())
+            Kill9(five.history).start(five.coordinator())
         alive = [node for node in five.nodes if node.is_running()]
         if five.can_publish(alive):
             five.wait_for(_ACKS, alive)
@@ -197,12 +203,12 @@ def test_concurrent_crashes_partitions_removal_and_replacement(five: Cluster) ->
 def disks(nodes: Sequence[NodeProcess]) -> list[dict[str, Any]]:
     """Return the nodes' disk tier stats, or nothing if any node does not respond."""
     try:
-        answers = [httpx.get(f"{node.url}/v1/tiers", timeout=60) for node in nodes]
+        responses = [httpx.get(f"{node.url}/v1/tiers", timeout=60) for node in nodes]
     except httpx.TransportError:
         return []
     return (
-        [answer.json()["tiers"][1] for answer in answers]
-        if all(answer.is_success for answer in answers)
+        [response.json()["tiers"][1] for response in responses]
+        if all(response.is_success for response in responses)
         else []
     )
 
@@ -233,7 +239,7 @@ def test_nodes_are_killed_during_pruning_and_backfill(tmp_path: Path, seed: int)
             wait_until_shared(five)
             away, refilling = five.draw.sample(five.nodes, 2)
             Kill9(five.history).start(away)
-            five.wait_until(partial(is_no_holder, away, refilling))
+            five.wait_until(partial(is_unassigned, away, refilling))
             # Randomize the kill across the whole backfill.
             time.sleep(five.draw.uniform(0, 2))
             Kill9(five.history).start(refilling)
@@ -248,9 +254,9 @@ def test_nodes_are_killed_during_pruning_and_backfill(tmp_path: Path, seed: int)
         five.judge("K2-shed", title, count, shed_bytes=shed_bytes)
 
 
-def is_no_holder(node: NodeProcess, asked: NodeProcess) -> bool:
+def is_unassigned(node: NodeProcess, asked: NodeProcess) -> bool:
     """Return True if a peer reports that the node has no replica assignments."""
-    answer = httpx.get(f"{asked.url}/v1/slots", timeout=60)
-    return answer.is_success and not any(
-        node.node_id in row["replicas"] for row in answer.json()["slots"]
+    response = httpx.get(f"{asked.url}/v1/slots", timeout=60)
+    return response.is_success and not any(
+        node.node_id in row["replicas"] for row in response.json()["slots"]
     )

@@ -104,13 +104,13 @@ def test_membership_matches_foca(foca: list[str], seed: int, timing: GossipTimin
     for number in range(per_form(1, 3, 30)):
         script = list(steps(Random(f"{seed} {number}")))
         lines = (f"{at} {what} {' '.join(map(str, nodes))}\n" for at, what, nodes in script)
-        said = subprocess.run(
+        output = subprocess.run(
             foca, input="".join(lines), check=True, capture_output=True, text=True
         )
         looks = [step for step in script if step[1] == "look"]
         theirs = [
             {word for word in line.split() if not word.endswith("=dead")}
-            for line in said.stdout.splitlines()
+            for line in output.stdout.splitlines()
         ]
         for (at_ms, *_), our, their in zip(looks, ours(script, timing), theirs, strict=True):
             assert our == their, f"run {number} at {at_ms} ms of {script}"

@@ -37,7 +37,7 @@ def test_a_wiped_node_can_rejoin_only_as_a_new_member(cluster: Cluster, program:
         Removal(cluster.history, by=others[0]).start(empty)
         cluster.start_all()
     cluster.wait_for(_ACKS)
-    cluster.judge("P4", "a node that lost its disk: refused, removed, taken in anew", count)
+    cluster.judge("P4", "a node that lost its disk: rejected, removed, readmitted", count)
     assert_in_time(cluster.pauses_s(), RESUMES_S)
 
 
@@ -45,11 +45,11 @@ def readiness(node: NodeProcess) -> str:
     """Return the reason that the node is not ready, or nothing if it is not listening."""
     assert node.is_running(), node.log.read_text()
     try:
-        answer = httpx.get(f"{node.url}/ready", timeout=60)
+        response = httpx.get(f"{node.url}/ready", timeout=60)
     except httpx.TransportError:
         return ""
-    assert answer.status_code == 503, "it was taken in"
-    return answer.text
+    assert response.status_code == 503, "it was taken in"
+    return response.text
 
 
 @pytest.mark.B3
@@ -85,7 +85,7 @@ def test_corruption_on_all_replicas_is_reported_and_the_rest_is_served(
     named = report.figures["removed, named by a gap"]
     assert named >= count
     # From the leader at the time of the final read.
-    listed = tier(cluster.home(), "disk")["damaged"]
+    listed = tier(cluster.coordinator(), "disk")["damaged"]
     assert sum(found["to"] - found["from"] for found in listed) >= count
     title = "the same bits flipped on three nodes, and others on two"
     cluster.note("B3", title, report, damaged_on_three=count, damaged_on_two=count, named=named)

@@ -59,10 +59,10 @@ def test_reset_connections_are_reestablished(cluster: Cluster, program: str) -> 
 
 
 @pytest.fixture
-def muddled(tmp_path: Path, seed: int) -> Iterator[Cluster]:
+def lossy_gossip(tmp_path: Path, seed: int) -> Iterator[Cluster]:
     """Nodes that drop 5% of their gossip. ``loss_of`` returns each node's loss rate file."""
     directories = [tmp_path / name for name in ("one", "two", "three")]
-    with Cluster(tmp_path, directories, seed, "muddled") as cluster:
+    with Cluster(tmp_path, directories, seed, "lossy-gossip") as cluster:
         for node in cluster.nodes:
             put_text(loss_of(node), "0.05")
             node.settings["GOSSIP_LOSS"] = str(loss_of(node))
@@ -76,8 +76,8 @@ def loss_of(node: NodeProcess) -> Path:
 
 
 @pytest.mark.N3
-def test_lossy_gossip_declares_no_node_dead(muddled: Cluster) -> None:
-    cluster = muddled
+def test_lossy_gossip_declares_no_node_dead(lossy_gossip: Cluster) -> None:
+    cluster = lossy_gossip
     cluster.begin()
     # Allow time for a false positive.
     time.sleep(per_form(2, 3, 600))
@@ -131,5 +131,5 @@ def test_a_node_with_a_tenth_of_a_cpu_is_not_declared_dead(cluster: Cluster, pro
     cluster.wait_for(_ACKS)
     assert slow.halts_count > seconds, "it had all that it needed"
     assert cluster.deaths() == []
-    title = "one node of three has a tenth of a processor"
+    title = "one node of three has 10% of a CPU"
     cluster.judge("N5-slow", title, 1, seconds=seconds, false_deaths=0)

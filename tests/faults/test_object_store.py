@@ -46,14 +46,14 @@ class CloudScene(Scene):
 
     def tier(self, name: str = "cloud") -> dict[str, Any]:
         """Return the node's status for one tier."""
-        with urllib.request.urlopen(f"{self.node.url}/v1/tiers", timeout=ANSWER_S) as answer:
-            return {tier["tier"]: tier for tier in json.load(answer)["tiers"]}[name]
+        with urllib.request.urlopen(f"{self.node.url}/v1/tiers", timeout=ANSWER_S) as response:
+            return {tier["tier"]: tier for tier in json.load(response)["tiers"]}[name]
 
     def ask_to_move(self) -> bool:
         """Request an upload of all current data. Return False if the store is unavailable."""
-        answer = post(self.node, "/store/tiers", {"topic": "faults-0", "tier": "cloud"})
-        assert answer.status_code in (200, 503), answer.text
-        return answer.is_success
+        response = post(self.node, "/store/tiers", {"topic": "faults-0", "tier": "cloud"})
+        assert response.status_code in (200, 503), response.text
+        return response.is_success
 
     def move(self, workload: Workload) -> None:
         """Wait until all acknowledged messages are uploaded and the tier is healthy."""
@@ -65,11 +65,11 @@ class CloudScene(Scene):
     def wait_degraded(self, workload: Workload, reason: str) -> None:
         """Wait until the tier is degraded and gives a reason."""
 
-        def is_told() -> bool:
+        def is_reported() -> bool:
             found = self.tier()
             return found["state"] == "degraded" and reason in found["last_error"]
 
-        workload.wait_until(is_told)
+        workload.wait_until(is_reported)
 
     def move_all(self, workload: Workload) -> None:
         """Stop the clients and wait until all data is only in the bucket."""
@@ -208,8 +208,8 @@ def test_a_long_outage_does_not_fill_the_disk(
         with away.active(scene.proxy):
             workload = scene.begin(body_bytes=32_768, pace_s=_PACE_S)
             workload.wait_until(lambda: scene.tier("disk")["state"] == "refusing")
-            refused = workload.statuses.get(507, 0)
-            workload.wait_until(lambda: workload.statuses.get(507, 0) >= refused + 200)
+            rejected = workload.statuses.get(507, 0)
+            workload.wait_until(lambda: workload.statuses.get(507, 0) >= rejected + 200)
         workload.wait_for(50)
         scene.judge(workload)
 
@@ -330,6 +330,6 @@ def test_a_bit_flip_in_an_object_never_returns_a_wrong_message(scene: CloudScene
     report = scene.verdict(workload, allows_damage=True)
     assert report.is_good, report.lines()
     damaged = scene.tier()["damaged_count"]
-    assert damaged, "a reader is told of what it does not get, and so is the operator"
+    assert damaged, "corruption must be reported to readers and the operator"
     figures = {"objects": flipped, "ranges_named": damaged, "wrong": 0}
     note_result("M5", "a flipped bit in every object", scene.seed, figures)

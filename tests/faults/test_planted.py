@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.faults import test_crashes, test_damage, test_full_disk, test_syscalls
+from tests.faults import test_corruption, test_crashes, test_full_disk, test_syscalls
 from tests.faults.faults import Kill9, PowerCut
 from tests.faults.node import StartFailed
 from tests.faults.planted import MODEL_BUGS, PRODUCT_BUGS
@@ -78,13 +78,13 @@ def _full(folder: Path, program: str, bug: str, seed: int) -> None:
 
 def _flips(folder: Path, program: str, bug: str, seed: int) -> None:
     with Scene(folder, folder / "data", seed, program=program, planted=bug) as scene:
-        test_damage.flip_bits(scene, 10)
+        test_corruption.flip_bits(scene, 10)
 
 
 def _harms(folder: Path, program: str, bug: str, seed: int) -> None:
     with Scene(folder, folder / "data", seed, program=program, planted=bug) as scene:
-        kept = test_damage.Kept(scene, is_clean=True)
-        test_damage.harm_files(kept)
+        kept = test_corruption.Kept(scene, is_clean=True)
+        test_corruption.harm_files(kept)
 
 
 SCENARIOS: dict[str, Scenario] = {
@@ -127,9 +127,9 @@ def _assert_found(tmp_path: Path, seed: int, bug: str) -> None:
     for attempt in range(_TRIES):
         folder = tmp_path / str(attempt)
         folder.mkdir()
-        said = _break(SCENARIOS[scenario], folder, program, bug.partition(" ")[2], seed + attempt)
-        print(f"seed {seed + attempt}: {said[:300]}")  # noqa: T201
-        if said and re.search(says, said):
+        output = _break(SCENARIOS[scenario], folder, program, bug.partition(" ")[2], seed + attempt)
+        print(f"seed {seed + attempt}: {output[:300]}")  # noqa: T201
+        if output and re.search(says, output):
             return
     pytest.fail(f"{bug} is not found with {_TRIES} seeds, or for another reason")
 

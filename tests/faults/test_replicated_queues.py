@@ -42,14 +42,14 @@ _ACKS: Final = 30
 
 def _asked(cluster: Cluster, method: str, path: str, body: object = None) -> Any:
     """Return the first node's response once there is a leader."""
-    answers: list[httpx.Response] = []
+    responses: list[httpx.Response] = []
 
     def is_answered() -> bool:
-        answers[:] = [httpx.request(method, cluster.nodes[0].url + path, json=body, timeout=60)]
-        return answers[0].status_code not in {503, 504}
+        responses[:] = [httpx.request(method, cluster.nodes[0].url + path, json=body, timeout=60)]
+        return responses[0].status_code not in {503, 504}
 
     cluster.wait_until(is_answered)
-    return answers[0].raise_for_status().json()
+    return responses[0].raise_for_status().json()
 
 
 def _leaders(cluster: Cluster) -> list[NodeProcess]:
@@ -108,7 +108,8 @@ def test_subscriptions_of_all_leaders_lose_nothing_by_kill_9(cluster: Cluster) -
     report = cluster.verdict()
     assert report.is_good, report.lines()
     again = (
-        report.figures["given again after a death"] + report.figures["given again after a lease"]
+        report.figures["redelivered after a crash"]
+        + report.figures["redelivered after lease expiry"]
     )
     title = "leaders of three subscriptions killed under their consumers"
     figures = {"given_again": again, "commits": report.figures["commits"]}

@@ -79,7 +79,9 @@ def test_enospc_rejects_publishes_until_space_is_available(scene: Scene) -> None
         )
         assert read.status_code == 200 and len(read.json()["messages"]) == 10
     workload.wait_for(100)
-    assert scene.node.pid == pid and scene.node.is_running(), "it must go on without a restart"
+    assert scene.node.pid == pid and scene.node.is_running(), (
+        "the node must recover without a restart"
+    )
     report = scene.verdict(workload)
     assert report.is_good, report.lines()
 

@@ -77,4 +77,4 @@ def test_leftovers_of_a_killed_upload_are_removed_within_an_hour(tmp_path: Path)
                     store.abort(upload, deadline)
                 event = Done()
         mover.receive(event, now_ns)
-    assert now_ns > left.begun_ns + _HOUR_NS // 4, "an upload that goes on is left alone"
+    assert now_ns > left.begun_ns + _HOUR_NS // 4, "an active upload must not be removed"

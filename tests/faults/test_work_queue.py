@@ -79,14 +79,14 @@ def test_a_shared_queue_keeps_order_and_loses_nothing_by_kill_9(scene: Scene) ->
     assert report.is_good, report.lines()
     assert report.figures["acknowledged at disk"] == MESSAGES
     assert report.figures["commits"], "the group has committed"
-    again = report.figures["given again after a death"]
-    assert again <= DEATHS * WORKERS * PULL, f"{again} messages were given again"
+    again = report.figures["redelivered after a crash"]
+    assert again <= DEATHS * WORKERS * PULL, f"{again} messages were redelivered"
     figures = {
         "messages": MESSAGES,
         "keys": KEYS,
         "workers": WORKERS,
         "deaths": DEATHS,
-        "given_again": again + report.figures["given again after a lease"],
+        "given_again": again + report.figures["redelivered after lease expiry"],
         "commits": report.figures["commits"],
         "lost": 0,
         "out_of_order": 0,

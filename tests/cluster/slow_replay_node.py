@@ -7,7 +7,7 @@ from sprawl.cli.node import main
 from sprawl.cluster.control import consensus, control, wire
 
 
-class _Plodding(consensus.Consensus):
+class _SlowReplay(consensus.Consensus):
     _waiting: ClassVar[deque[tuple[str, bytes]]] = deque()
 
     def receive(self, node_id: str, body: bytes, now_ns: int) -> None:
@@ -28,5 +28,5 @@ class _Plodding(consensus.Consensus):
 
 
 if __name__ == "__main__":
-    control.Consensus = _Plodding  # type: ignore[attr-defined,misc]
+    control.Consensus = _SlowReplay  # type: ignore[attr-defined,misc]
     raise SystemExit(main())

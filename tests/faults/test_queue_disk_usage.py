@@ -22,8 +22,8 @@ LEASE_S: Final = 3_600
 def _publish(client: httpx.Client, topic: str, numbers: Sequence[int]) -> None:
     body = "".join(f'{{"payload":"{number}"}}\n' for number in numbers)
     headers = {"Content-Type": "application/x-ndjson"}
-    answer = client.post(f"/v1/topics/{topic}/messages", content=body, headers=headers)
-    assert answer.status_code == 200 and answer.text.count('"offset"') == len(numbers)
+    response = client.post(f"/v1/topics/{topic}/messages", content=body, headers=headers)
+    assert response.status_code == 200 and response.text.count('"offset"') == len(numbers)
 
 
 def _pull(client: httpx.Client, count: int) -> dict[int, str]:
@@ -31,9 +31,9 @@ def _pull(client: httpx.Client, count: int) -> dict[int, str]:
     found: dict[int, str] = {}
     while len(found) < count:
         asked = {"max": count - len(found), "wait_s": 10, "lease_s": LEASE_S}
-        answer = client.post("/v1/subscriptions/work:pull", json=asked)
-        assert answer.status_code == 200, answer.text
-        messages = answer.json()["messages"]
+        response = client.post("/v1/subscriptions/work:pull", json=asked)
+        assert response.status_code == 200, response.text
+        messages = response.json()["messages"]
         assert messages, f"{len(found)} of {count} messages came"
         assert all(message["attempt"] == 1 for message in messages)
         found |= {int(message["payload"]): message["ack_id"] for message in messages}
@@ -41,8 +41,8 @@ def _pull(client: httpx.Client, count: int) -> dict[int, str]:
 
 
 def _ack(client: httpx.Client, ack_ids: Sequence[str]) -> None:
-    answer = client.post("/v1/subscriptions/work:ack", json={"ack_ids": ack_ids})
-    assert set(answer.json()["results"]) == {"ok"}, answer.text
+    response = client.post("/v1/subscriptions/work:ack", json={"ack_ids": ack_ids})
+    assert set(response.json()["results"]) == {"ok"}, response.text
 
 
 def _spread(ack_ids: Sequence[str]) -> Iterator[Sequence[str]]:

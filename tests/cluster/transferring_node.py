@@ -13,7 +13,7 @@ from sprawl.limits import SLOTS_COUNT
 _EVERY_S: Final = (1, 3)
 
 
-class _Restless(driver.Replication):
+class _RandomTransfers(driver.Replication):
     """As coordinator, repeatedly transfer a random range of slots to a random replica."""
 
     async def run(self) -> None:
@@ -61,4 +61,4 @@ def spread() -> int:
 
 
 if __name__ == "__main__":
-    raise SystemExit(run(_Restless))
+    raise SystemExit(run(_RandomTransfers))

@@ -34,7 +34,7 @@ from tests.faults.workload import Workload
 
 pytestmark = [pytest.mark.fault, pytest.mark.timeout(3_600)]
 # The contents of these files are not read at startup.
-_EMPTY_OF_MEANING = frozenset({"LOCK", "lock.mdb"})
+_UNREAD_FILES = frozenset({"LOCK", "lock.mdb"})
 _PAGE_BYTES = 4_096
 _FLIPS_A_START = 20
 # Scrubbing this little data takes under a second.
@@ -79,7 +79,7 @@ class Kept:
     def files(self) -> list[Path]:
         """Return the files whose contents matter."""
         found = sorted(p for p in self.scene.directory.rglob("*") if p.is_file())
-        return [p for p in found if p.name not in _EMPTY_OF_MEANING]
+        return [p for p in found if p.name not in _UNREAD_FILES]
 
     def old(self, file: Path) -> Path:
         return self.older / file.relative_to(self.scene.directory)
@@ -115,7 +115,7 @@ class Kept:
         """The messages that ``outcome`` has read."""
         return {entry[1] for event in read_events(self._read) for entry in event["seen"]}
 
-    def is_told(self) -> bool:
+    def is_reported(self) -> bool:
         """Return True if the running node reports a problem by the end of its scrub."""
         end = time.monotonic() + _LOOK_S
         while time.monotonic() < end:
@@ -281,7 +281,7 @@ def flip_bits(scene: Scene, count: int) -> Counter[str]:
             assert fault.bit is not None
             if is_inside(live.get(file, ()), fault.bit // 8):
                 is_found = (
-                    msg_id not in served if is_aimed else outcome != "whole" or kept.is_told()
+                    msg_id not in served if is_aimed else outcome != "whole" or kept.is_reported()
                 )
                 figures["live"] += 1
                 figures["live and found"] += is_found

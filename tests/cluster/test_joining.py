@@ -11,7 +11,7 @@ import pytest
 
 from sprawl.model import first_start
 from sprawl.node.directory import open_directory
-from tests.cluster.conftest import DOOR, Nodes, ask, payloads, publish, store, until
+from tests.cluster.conftest import DISKLESS, Nodes, ask, payloads, publish, store, until
 from tests.faults.node import NodeProcess, StartFailed
 
 
@@ -62,9 +62,9 @@ def test_a_node_responds_while_waiting_for_its_seed(nodes: Nodes) -> None:
     first = nodes.make("one")
     second = nodes.make("two", first)
     second.start("/health")
-    refused = publish(second, "t", "x")
-    assert (refused.status_code, refused.json()["code"]) == (503, "no_leader")
-    assert "retry-after" in refused.headers
+    rejected = publish(second, "t", "x")
+    assert (rejected.status_code, rejected.json()["code"]) == (503, "no_leader")
+    assert "retry-after" in rejected.headers
     first.start()
     until(second.is_ready)
     assert publish(second, "t", "x").status_code == 201
@@ -109,10 +109,10 @@ def test_a_node_with_messages_does_not_discard_them_to_join(nodes: Nodes) -> Non
     publish(second, "mine", "x")
     second.kill()
     second.settings["SPRAWL_CLUSTER_SEEDS"] = f"127.0.0.1:{first.bind_port}"
-    with pytest.raises(StartFailed) as refused:
+    with pytest.raises(StartFailed) as rejected:
         second.start()
-    assert refused.value.status == 1
-    *_, line = refused.value.text.splitlines()
+    assert rejected.value.status == 1
+    *_, line = rejected.value.text.splitlines()
     assert line.startswith("this node holds 1 message in 1 topic and would lose them")
     assert "start it without -seeds" in line
     del second.settings["SPRAWL_CLUSTER_SEEDS"]
@@ -138,9 +138,9 @@ def test_a_secret_mismatch_names_the_setting(nodes: Nodes) -> None:
 
 def test_the_id_of_a_live_node_cannot_be_reused(nodes: Nodes) -> None:
     first = nodes.start("one")
-    second = nodes.start("two", first, **DOOR)
+    second = nodes.start("two", first, **DISKLESS)
     until(lambda: all(m["liveness"] == "alive" for m in ask(first, "/v1/cluster")["members"]))
-    other = nodes.make("other", first, SPRAWL_NODE_ID="two", **DOOR)
+    other = nodes.make("other", first, SPRAWL_NODE_ID="two", **DISKLESS)
     other.start("/health")
     until(lambda: "another node with the id two is running" in other.log.read_text())
     assert publish(second, "t", "0").status_code == 201
@@ -249,7 +249,7 @@ def test_a_wiped_node_does_not_resume_its_former_leadership(nodes: Nodes) -> Non
     shutil.rmtree(first.directory)
     until(lambda: remove(others[0], "one").status_code == 200)
     first.settings["SPRAWL_CLUSTER_SEEDS"] = f"127.0.0.1:{others[0].bind_port}"
-    first.program = "plodding"
+    first.program = "slow-replay"
     first.spawn()
     taken: list[str] = []
 
@@ -279,9 +279,9 @@ def test_a_wiped_standalone_node_exits_when_its_cluster_connects(
     for starts in (1, 2):
         first.spawn()
         assert first.wait(60) == 1
-        said = first.log.read_text()
-        assert said.count(f"-seeds=127.0.0.1:{second.bind_port}") == starts
-        assert "cluster remove one" in said
+        output = first.log.read_text()
+        assert output.count(f"-seeds=127.0.0.1:{second.bind_port}") == starts
+        assert "cluster remove one" in output
 
 
 def test_only_a_standalone_node_can_be_renamed(nodes: Nodes) -> None:

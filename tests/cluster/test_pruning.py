@@ -19,7 +19,7 @@ _MESSAGE_BYTES = 2_000
 Sent = dict[str, list[str]]
 
 
-def _holders(
+def _storage_nodes(
     nodes: Nodes, count: int, program: str = "impatient", **settings: str
 ) -> list[NodeProcess]:
     """Start the nodes and wait until each has replica assignments."""
@@ -32,7 +32,7 @@ def _holders(
     return made
 
 
-def _told(node: NodeProcess, path: str) -> Any:
+def _reported(node: NodeProcess, path: str) -> Any:
     def answer() -> Any:
         try:
             return ask(node, path)
@@ -45,7 +45,9 @@ def _told(node: NodeProcess, path: str) -> Any:
 
 def _until_held_by(holders: Sequence[NodeProcess]) -> None:
     def named(node: NodeProcess) -> set[str]:
-        return {one["node_id"] for one in _told(node, "/v1/cluster")["members"] if one["replicas"]}
+        return {
+            one["node_id"] for one in _reported(node, "/v1/cluster")["members"] if one["replicas"]
+        }
 
     until(lambda: all(named(node) == {one.name for one in holders} for node in holders))
 
@@ -62,7 +64,7 @@ def _publish(node: NodeProcess, sent: Sent, topics: Sequence[str] = _TOPICS * 10
 
 
 def _disk(node: NodeProcess) -> dict[str, Any]:
-    disk: dict[str, Any] = _told(node, "/v1/tiers")["tiers"][1]
+    disk: dict[str, Any] = _reported(node, "/v1/tiers")["tiers"][1]
     return disk
 
 
@@ -89,7 +91,7 @@ def _check(node: NodeProcess, sent: Sent) -> None:
 def test_five_nodes_prune_to_three_copies_and_survive_three_successive_losses(
     nodes: Nodes,
 ) -> None:
-    holders, sent = _holders(nodes, 5), Sent()
+    holders, sent = _storage_nodes(nodes, 5), Sent()
     _publish(holders[0], sent)
     until(_are_three(holders, sent))
     _check(holders[0], sent)
@@ -118,11 +120,11 @@ def test_five_nodes_prune_to_three_copies_and_survive_three_successive_losses(
 
 @pytest.mark.long
 def test_seven_nodes_prune_to_three_copies_and_have_five_voters(nodes: Nodes) -> None:
-    holders, sent = _holders(nodes, 7), Sent()
+    holders, sent = _storage_nodes(nodes, 7), Sent()
     _publish(holders[0], sent)
     until(_are_three(holders, sent))
     assert all(_disk(node)["shed_bytes"] for node in holders)
-    until(lambda: sum(m["voter"] for m in _told(holders[0], "/v1/cluster")["members"]) == 5)
+    until(lambda: sum(m["voter"] for m in _reported(holders[0], "/v1/cluster")["members"]) == 5)
     holders.pop(0).kill()
     _publish(holders[-1], sent, _TOPICS)
     _check(holders[-1], sent)
@@ -130,7 +132,7 @@ def test_seven_nodes_prune_to_three_copies_and_have_five_voters(nodes: Nodes) ->
 
 @pytest.mark.long
 def test_a_new_node_installs_a_pruned_snapshot_and_fetches_its_history(nodes: Nodes) -> None:
-    holders, sent = _holders(nodes, 4), Sent()
+    holders, sent = _storage_nodes(nodes, 4), Sent()
     _publish(holders[0], sent)
     until(_are_three(holders, sent))
     fifth = nodes.make("n4", holders[0], **_YOUNG)
@@ -154,13 +156,13 @@ def test_a_new_node_installs_a_pruned_snapshot_and_fetches_its_history(nodes: No
 def test_dropping_the_last_copy_requires_force_and_is_reported_to_readers(
     nodes: Nodes,
 ) -> None:
-    holders, sent = _holders(nodes, 5, "reluctant"), Sent()
-    home, last = holders[0], holders[2]
+    holders, sent = _storage_nodes(nodes, 5, "reluctant"), Sent()
+    coordinator, last = holders[0], holders[2]
 
     def post(path: str) -> httpx.Response:
-        return httpx.post(home.url + path, timeout=60)
+        return httpx.post(coordinator.url + path, timeout=60)
 
-    _publish(home, sent, _TOPICS * 2)
+    _publish(coordinator, sent, _TOPICS * 2)
     until(lambda: _copies(holders, sent) == 5)
     assert until(lambda: post("/v1/cluster:upgrade").json().get("changed"))
     until(_are_three(holders, sent))
@@ -171,16 +173,18 @@ def test_dropping_the_last_copy_requires_force_and_is_reported_to_readers(
     last.kill()
     path = f"/v1/cluster/members/{last.name}:remove"
     assert unrefused(lambda: post(path)).json()["code"] == "last_replica"
-    told = ctl(home, "cluster", "remove", last.name, "--force", "--dry-run", "-o", "json").stdout
-    assert "are lost permanently" in told and "continue alone" not in told
+    reported = ctl(
+        coordinator, "cluster", "remove", last.name, "--force", "--dry-run", "-o", "json"
+    ).stdout
+    assert "are lost permanently" in reported and "continue alone" not in reported
     until(lambda: post(f"{path}?force=true").is_success)
-    pages = {topic: ask(home, f"/v1/topics/{topic}/messages") for topic in sent}
+    pages = {topic: ask(coordinator, f"/v1/topics/{topic}/messages") for topic in sent}
     lost = {topic for topic, page in pages.items() if page.get("gaps")}
     assert lost and lost != sent.keys()
     for topic in lost:
         (gap,) = pages[topic]["gaps"]
         assert (gap["from"], gap["to"], gap["reason"]) == (0, 2, "damaged")
-    _check(home, {topic: texts for topic, texts in sent.items() if topic not in lost})
+    _check(coordinator, {topic: texts for topic, texts in sent.items() if topic not in lost})
 
 
 @pytest.mark.needs("duckdb")
@@ -189,35 +193,35 @@ def test_a_leader_uploads_pruned_data_and_the_last_copy_blocks_removal(
     nodes: Nodes, tmp_path: Path
 ) -> None:
     objects, moved, kept = tmp_path / "objects", Sent(), Sent()
-    holders = _holders(nodes, 4, "reluctant", **settings_of(objects))
-    home = holders[0]
+    holders = _storage_nodes(nodes, 4, "reluctant", **settings_of(objects))
+    coordinator = holders[0]
 
     def post(path: str, **body: str) -> httpx.Response:
-        return httpx.post(home.url + path, json=body or None, timeout=60)
+        return httpx.post(coordinator.url + path, json=body or None, timeout=60)
 
-    _publish(home, moved, _TOPICS * 2)
+    _publish(coordinator, moved, _TOPICS * 2)
     until(lambda: _copies(holders, moved) == 4)
     assert until(lambda: post("/v1/cluster:upgrade").json().get("changed"))
     until(_are_three(holders, moved))
-    assert _disk(home)["shed_bytes"]
+    assert _disk(coordinator)["shed_bytes"]
 
     def is_moved() -> bool:
         post("/store/tiers", topic=_TOPICS[0], tier="cloud")
         return not any(_disk(node)["messages"] for node in holders)
 
     until(is_moved)
-    _check(home, moved)
+    _check(coordinator, moved)
 
-    _publish(home, kept, [f"later-{topic}" for topic in _TOPICS])
+    _publish(coordinator, kept, [f"later-{topic}" for topic in _TOPICS])
     until(_are_three(holders, kept))
     for node in holders[:1:-1]:
         until(lambda: post(f"/v1/cluster/members/{node.name}:remove").is_success)  # noqa: B023 # it has run before the next
     _until_held_by(holders[:2])
-    refused = post("/v1/cluster/members/n1:remove")
-    assert (refused.status_code, refused.json()["code"]) == (409, "last_replica")
-    assert "no other reachable storage node has all messages" in refused.json()["detail"]
+    rejected = post("/v1/cluster/members/n1:remove")
+    assert (rejected.status_code, rejected.json()["code"]) == (409, "last_replica")
+    assert "no other reachable storage node has all messages" in rejected.json()["detail"]
     assert post("/v1/cluster/members/n1:remove?force=true").status_code == 409
-    _check(home, kept)
+    _check(coordinator, kept)
     nodes.close()
     query = 'select count(*), count(distinct (topic_id, "offset")) from messages'
     assert [tuple(row) for row in rows_of(objects, query)] == [(2 * len(_TOPICS),) * 2]

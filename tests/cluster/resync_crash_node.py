@@ -11,12 +11,12 @@ from sprawl.cluster.membership.raft_group import RaftGroup
 from sprawl.node import directory
 
 STEPS: Final[dict[str, tuple[object, str]]] = {
-    "noted": (directory.Directory, "schedule_resync"),
-    "half set aside": (Path, "rename"),
-    "set aside": (directory, "_archive_data"),
-    "signed anew": (directory.Directory, "record_start"),
-    "introduced": (RaftGroup, "save_join_response"),
-    "taken in": (directory.Directory, "finish_resync"),
+    "scheduled": (directory.Directory, "schedule_resync"),
+    "half archived": (Path, "rename"),
+    "archived": (directory, "_archive_data"),
+    "start recorded": (directory.Directory, "record_start"),
+    "join response saved": (RaftGroup, "save_join_response"),
+    "finished": (directory.Directory, "finish_resync"),
 }
 
 
@@ -29,6 +29,6 @@ def _fatal(step: Callable[..., object]) -> Callable[..., None]:
 
 
 if __name__ == "__main__":
-    owner, name = STEPS[os.environ["STUMBLES"]]
+    owner, name = STEPS[os.environ["CRASH_AFTER_STEP"]]
     setattr(owner, name, _fatal(getattr(owner, name)))
     raise SystemExit(main())

@@ -28,9 +28,9 @@ _NAME = topic_of("one", "work")
 
 
 def _call(node: NodeProcess, verb: str, **body: object) -> Any:
-    answer = httpx.post(f"{node.url}/v1/subscriptions/{_NAME}:{verb}", json=body, timeout=60)
-    assert answer.status_code == 200, answer.text
-    return answer.json()
+    response = httpx.post(f"{node.url}/v1/subscriptions/{_NAME}:{verb}", json=body, timeout=60)
+    assert response.status_code == 200, response.text
+    return response.json()
 
 
 def _fill(node: NodeProcess, *marks: str) -> None:
@@ -51,8 +51,10 @@ def _begin(nodes: Nodes, **settings: object) -> dict[str, NodeProcess]:
 
 def _in_flight(node: NodeProcess) -> int:
     """Return the in-flight messages that this node delivered itself."""
-    answer = httpx.get(f"{node.url}/metrics", headers={"Accept": "text/plain"}, timeout=60)
-    (line,) = (one for one in answer.text.splitlines() if one.startswith("sprawl_subscription_in_"))
+    response = httpx.get(f"{node.url}/metrics", headers={"Accept": "text/plain"}, timeout=60)
+    (line,) = (
+        one for one in response.text.splitlines() if one.startswith("sprawl_subscription_in_")
+    )
     return int(float(line.split()[-1]))
 
 

@@ -9,8 +9,16 @@ from pathlib import Path
 import httpx
 import pytest
 
-from tests.cluster.conftest import DOOR, Nodes, ask, payloads, publish, until, until_both_hold
-from tests.cluster.stumbling import STEPS
+from tests.cluster.conftest import (
+    DISKLESS,
+    Nodes,
+    ask,
+    payloads,
+    publish,
+    until,
+    until_both_replicate,
+)
+from tests.cluster.resync_crash_node import STEPS
 from tests.cluster.test_replicas import Publisher, starts
 from tests.faults.node import NodeProcess
 
@@ -21,12 +29,12 @@ def three_of(nodes: Nodes, **settings: str) -> list[NodeProcess]:
     """Start three nodes that each replicate every slot. The first has no seeds."""
     first = nodes.start("one", **settings)
     made = [first, nodes.start("two", first, **settings), nodes.start("three", first, **settings)]
-    until_all_count(made)
+    until_all_replicate(made)
     until(lambda: publish(first, "t", "before").is_success)
     return made
 
 
-def until_all_count(made: list[NodeProcess]) -> None:
+def until_all_replicate(made: list[NodeProcess]) -> None:
     """Wait until every node reports that all are voters and replicate every slot."""
 
     def is_so(node: NodeProcess) -> bool:
@@ -61,7 +69,7 @@ def put_back(node: NodeProcess, copy: Path) -> Path:
     return last
 
 
-def until_taken_in(made: list[NodeProcess], node: NodeProcess) -> None:
+def until_rejoined(made: list[NodeProcess], node: NodeProcess) -> None:
     """Wait until the node is a replica again, with a new directory."""
 
     def is_new() -> bool:
@@ -70,7 +78,7 @@ def until_taken_in(made: list[NodeProcess], node: NodeProcess) -> None:
         return is_aside and "resync" not in (node.directory / "node.json").read_text()
 
     until(is_new)
-    until_all_count(made)
+    until_all_replicate(made)
 
 
 def why_not_ready(node: NodeProcess) -> str:
@@ -87,7 +95,7 @@ def test_a_stale_disk_is_archived_and_the_node_resyncs(
     nodes: Nodes, tmp_path: Path, kind: str
 ) -> None:
     cloud = {"SPRAWL_STORAGE_CLOUD_ENABLED": "true", "MINIO_ENDPOINT": f"file://{tmp_path}/objects"}
-    made = three_of(nodes, **{"disk": {}, "memory": DOOR, "cloud": cloud}[kind])
+    made = three_of(nodes, **{"disk": {}, "memory": DISKLESS, "cloud": cloud}[kind])
     one, two, three = made
     copy = copy_of(one, two)
     published, is_over = Publisher(), threading.Event()
@@ -102,7 +110,7 @@ def test_a_stale_disk_is_archived_and_the_node_resyncs(
             until(lambda: len(published.sent) > 20)
             put_back(one, copy)
             one.spawn()
-            until_taken_in(made, one)
+            until_rejoined(made, one)
         finally:
             is_over.set()
         publishing.result()
@@ -124,15 +132,15 @@ def test_resync_survives_a_crash_after_each_step(nodes: Nodes) -> None:
     copy, published = copy_of(one, two), Publisher()
     published.publish(one)
     put_back(one, copy)
-    one.program = "stumbling"
+    one.program = "resync-crash"
     for step in STEPS:
-        one.settings["STUMBLES"] = step
+        one.settings["CRASH_AFTER_STEP"] = step
         one.spawn()
         assert one.wait(60) == -signal.SIGKILL, one.log.read_text()
         published.publish(two)
     one.program = "sprawl"
     one.spawn()
-    until_taken_in(made, one)
+    until_rejoined(made, one)
     assert [path.name for path in one.directory.glob("old.*")] == ["old.1"]
     two.kill()
     published.publish(three)
@@ -170,7 +178,7 @@ def test_a_stale_node_does_not_vote_while_the_only_complete_replica_is_offline(
         three.start()
     else:
         one.spawn()
-        until_taken_in(made, three)
+        until_rejoined(made, three)
     until(two.is_ready)
     for node in (two, three):
         until(lambda: payloads(node, "t") == published.sent)  # noqa: B023 # it has run before the next
@@ -206,9 +214,9 @@ def test_a_waiting_clone_exits_when_the_node_returns_with_its_current_disk(
 def test_a_pair_rejects_a_stale_disk_and_still_accepts_the_current_one(nodes: Nodes) -> None:
     one = nodes.start("one")
     two = nodes.start("two", one)
-    until_both_hold((one, two))
+    until_both_replicate((one, two))
     copy = copy_of(two, one)
-    until_both_hold((one, two))
+    until_both_replicate((one, two))
     assert publish(one, "t", "0").status_code == 201
     last = put_back(two, copy)
     for _ in range(2):
@@ -227,14 +235,14 @@ def test_a_pair_rejects_a_stale_disk_and_still_accepts_the_current_one(nodes: No
 def test_a_stale_node_of_a_pair_resyncs_if_it_had_released_its_assignments(nodes: Nodes) -> None:
     one = nodes.start("one")
     two = nodes.start("two", one)
-    until_both_hold((one, two))
+    until_both_replicate((one, two))
     copy = copy_of(two, one)
-    until_both_hold((one, two))
+    until_both_replicate((one, two))
     assert publish(one, "t", "0").status_code == 201
     two.stop()
     put_back(two, copy)
     two.spawn()
-    until_taken_in([one, two], two)
+    until_rejoined([one, two], two)
     one.stop()
     assert payloads(two, "t") == ["0"]
 
@@ -248,12 +256,12 @@ def test_a_disk_from_before_removal_is_stale(nodes: Nodes) -> None:
     removed = httpx.post(f"{one.url}/v1/cluster/members/three:remove", timeout=60)
     assert removed.json() == {"node_id": "three", "status": "removed"}
     three.start()
-    until_all_count(made)
+    until_all_replicate(made)
     published = Publisher()
     published.publish(one)
     put_back(three, before)
     three.spawn()
-    until_taken_in(made, three)
+    until_rejoined(made, three)
     assert "is an old copy: start 1 of this node used another directory" in three.log.read_text()
     one.kill()
     published.publish(two)
