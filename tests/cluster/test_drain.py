@@ -48,5 +48,5 @@ def test_a_stopping_node_retries_leadership_transfer(nodes: Nodes) -> None:
     assert made["one"].stop() == 0
     assert "before leadership transfer completed" not in made["one"].log.read_text()
     until(lambda: leaders(made["two"]) <= {"two", "three"})
-    assert "Node one is gone" not in made["two"].log.read_text() + made["three"].log.read_text()
+    assert "Node one is down" not in made["two"].log.read_text() + made["three"].log.read_text()
     assert payloads(made["two"], "t") == ["before"]

@@ -4,6 +4,7 @@ import os
 import signal
 import sys
 from typing import Any
+from unittest import mock
 
 from sprawl.cli.node import main
 from sprawl.log.cloud.recorder import Recorder
@@ -14,7 +15,8 @@ async def _die(self: Recorder, recorded: Any, _ends: Any, epoch: int | None) -> 
     os.kill(os.getpid(), signal.SIGKILL)
 
 
-Recorder._settle = _die  # type: ignore[method-assign]
+# Unlike an assignment, this fails if the method is renamed.
+mock.patch.object(Recorder, "_commit_batch", _die).start()
 
 if __name__ == "__main__":
     sys.exit(main())
