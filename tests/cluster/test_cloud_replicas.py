@@ -84,7 +84,9 @@ def move(coordinator: NodeProcess, objects: Path, count: int) -> None:
     """Wait until the messages are in the bucket and the coordinator has recorded the upload."""
 
     def is_moved() -> bool:
-        httpx.post(f"{coordinator.url}/store/tiers", json={"topic": "a", "tier": "cloud"}, timeout=60)
+        httpx.post(
+            f"{coordinator.url}/store/tiers", json={"topic": "a", "tier": "cloud"}, timeout=60
+        )
         copies = [path.read_bytes() for path in objects.rglob("_sprawl/manifest/*/*")]
         tiers = {tier["tier"]: tier for tier in ask(coordinator, "/v1/tiers")["tiers"]}
         return (tiers["cloud"]["segments"], count) == (

@@ -156,7 +156,9 @@ def test_a_multi_partition_binary_websocket_survives_leader_loss(
 ) -> None:
     made = start(nodes)
     coordinator, others = made.pop("one"), list(made.values())
-    assert httpx.put(f"{coordinator.url}/v1/topics/t", json={"partitions": 4}, timeout=60).is_success
+    assert httpx.put(
+        f"{coordinator.url}/v1/topics/t", json={"partitions": 4}, timeout=60
+    ).is_success
 
     def send(number: int) -> None:
         path, headers = f"{_MESSAGES}?partition={number % 4}", {"Idempotency-Key": str(number)}
