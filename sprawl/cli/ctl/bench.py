@@ -42,8 +42,16 @@ def _options(*, rate: float) -> Callable[[_Command], _Command]:
         for option in (
             nodes_option,
             output_option,
-            click.option("--topic", default=None, help="Use this topic instead of a temporary one."),
-            click.option("--clients", type=click.IntRange(1, 1000), default=1, show_default=True, help="Concurrent clients."),
+            click.option(
+                "--topic", default=None, help="Use this topic instead of a temporary one."
+            ),
+            click.option(
+                "--clients",
+                type=click.IntRange(1, 1000),
+                default=1,
+                show_default=True,
+                help="Concurrent clients.",
+            ),
             click.option(
                 "--size",
                 type=Size(PAYLOAD_HEADER.size, 1024 * 1024),
@@ -51,15 +59,43 @@ def _options(*, rate: float) -> Callable[[_Command], _Command]:
                 show_default=True,
                 help="Payload size in bytes.",
             ),
-            click.option("--batch", type=click.IntRange(1, 10_000), default=1000 if not rate else 1,
-                         show_default=True, help="Messages per batch."),
-            click.option("--rate", type=click.FloatRange(0), default=rate, show_default=True,
-                         help="Total messages per second; 0 is unlimited."),
-            click.option("--duration", type=Duration(), default=10.0, show_default="10s", help="Measurement time."),
-            click.option("--warmup", type=Duration(), default=1.0, show_default="1s", help="Unmeasured warm-up time."),
-            click.option("--durability", type=str.lower, metavar="LEVEL", default=None, help="memory, disk, quorum, quorum-disk."),
+            click.option(
+                "--batch",
+                type=click.IntRange(1, 10_000),
+                default=1000 if not rate else 1,
+                show_default=True,
+                help="Messages per batch.",
+            ),
+            click.option(
+                "--rate",
+                type=click.FloatRange(0),
+                default=rate,
+                show_default=True,
+                help="Total messages per second; 0 is unlimited.",
+            ),
+            click.option(
+                "--duration",
+                type=Duration(),
+                default=10.0,
+                show_default="10s",
+                help="Measurement time.",
+            ),
+            click.option(
+                "--warmup",
+                type=Duration(),
+                default=1.0,
+                show_default="1s",
+                help="Unmeasured warm-up time.",
+            ),
+            click.option(
+                "--durability",
+                type=str.lower,
+                metavar="LEVEL",
+                default=None,
+                help="memory, disk, quorum, quorum-disk.",
+            ),
             click.option("--json", "as_json", is_flag=True, help="Same as -o json."),
-        ):  # fmt: skip
+        ):
             command = option(command)
         return command
 
