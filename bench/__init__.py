@@ -1,4 +1,4 @@
-"""How fast is it now: micro benches, a load generator, and the peers under the same load.
+"""Microbenchmarks, a load generator and comparisons with other brokers.
 
-In: the checkout and what is on PATH. Out: documents in ``perf/results``. Not part of the distribution.
+Results are written to ``perf/results``. This package is not distributed.
 """

@@ -1,15 +1,16 @@
-"""``python -m bench.cloud [figure …]``: what the cloud tier does, against a MinIO on this machine.
+"""``python -m bench.cloud [name …]``: benchmark the cloud tier against a local MinIO.
 
-Figures: ``cloud-move`` (MB/s of messages from disk to the bucket), ``cloud-move-p99``,
-``cloud-first-p99`` and ``cloud-read-p99`` (p99 of publishes at disk meanwhile, against the same node
-at rest in the same run), ``cloud-move-ceiling`` (the same load, and another
-node moves as much: what sharing two cores costs alone), ``cloud-read-ceiling`` (the same load and the same reads, but the reader asks
-MinIO and decodes by itself, and the node has no part in it),
-``cloud-requests`` (object requests of one cold read of 1,000 messages).
-Each writes ``perf/results/<date>-<figure>.json`` as ``bench.disk`` does. MinIO and the load run on
-core 1; the node and its worker process on core 0 while they move, on both while latency is taken, as
-on a machine of a user's. So that both are like other machines, MinIO keeps its data in memory, and the
-load sleeps between its messages.
+``cloud-move`` is upload throughput in MB/s of payload. ``cloud-requests`` counts the object
+requests needed to read 1,000 messages from the bucket.
+
+``cloud-move-p99``, ``cloud-first-p99`` and ``cloud-read-p99`` compare the p99 of disk publishes
+during uploads or cloud reads with that of the same node without them. Two controls isolate the cost
+of sharing two cores: in ``cloud-move-ceiling`` an unrelated node uploads, and in
+``cloud-read-ceiling`` the reader fetches from MinIO and decodes without the node.
+
+MinIO and the load generator run on core 1. The node and its worker use core 0 for throughput and
+both cores for latency. To limit interference, MinIO stores data in memory and the generator sleeps
+between messages. Results go to ``perf/results/<date>-<name>.json``.
 """
 
 import http.client
@@ -50,12 +51,12 @@ MIB = 1 << 20
 MESSAGE_BYTES = 128
 MOVED_MESSAGES = 2_000_000
 RATE = 1_000
-# Cold reads a second, of 1,000 messages each.
+# Cloud reads per second, of 1,000 messages each.
 READS = 100
-# Between two looks of the load: a small part of any latency here.
+# The generator's sleep between polls; small compared with the measured latencies.
 NAP_US = 50
 LATENCY_S = 8.0
-# A single flush of a shared disk can take 100 ms: short spans, and their medians.
+# One flush of a shared disk can take 100 ms, so use the median of short intervals.
 SPANS = 7
 SPAN_S = 2.0
 DEADLINE_S = 300
@@ -63,11 +64,11 @@ DEADLINE_S = 300
 
 @contextmanager
 def minio() -> Iterator[dict[str, str]]:
-    """Settings of a cloud tier on a MinIO of its own, on core 1, with its data in memory."""
+    """Start an in-memory MinIO on core 1 and yield the node settings that use it."""
     script = str(ROOT / "scripts" / "minio.sh")
     with TemporaryDirectory(prefix="sprawl-minio-", dir="/dev/shm") as folder:
         with on_core(1):
-            # Another machine in earnest: it must not take the core from the load that measures.
+            # Lower MinIO's priority so that it does not delay the load generator.
             command = ["nice", "-n", "15", script, "start", folder]
             started = subprocess.check_output(command, text=True)
         said = dict(line.split("=", 1) for line in started.split())
@@ -88,7 +89,7 @@ def minio() -> Iterator[dict[str, str]]:
 
 @contextmanager
 def node(folder: Path, settings: dict[str, str], cores: set[int]) -> Iterator[int]:
-    """A running node with all three tiers, and its port."""
+    """Start a node pinned to ``cores`` and yield its port."""
     port = free_port()
     launch = launch_at(folder, port, 64 * MIB)
     launch = replace(launch, env={**launch.env, **settings})
@@ -100,7 +101,7 @@ def node(folder: Path, settings: dict[str, str], cores: set[int]) -> Iterator[in
 
 
 def ask(port: int, method: str, path: str, body: object = None) -> dict[str, object]:
-    """A JSON answer of the node."""
+    """Send a request and return the JSON response. Exit unless the status is 200."""
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=60)
     connection.request(method, path, None if body is None else json.dumps(body))
     answer = connection.getresponse()
@@ -114,20 +115,20 @@ def ask(port: int, method: str, path: str, body: object = None) -> dict[str, obj
 
 
 def counts(port: int) -> dict[str, int]:
-    """Messages of each tier."""
+    """Return the message count of each tier."""
     shown = ask(port, "GET", "/store")
     return {tier: shown[tier]["messages"] for tier in ("memory", "disk", "cloud")}  # type: ignore[index]
 
 
 def varied(port: int, messages: int) -> None:
-    """Binary batches of 100 messages, a third of each random: equal ones would pack to nothing."""
+    """Publish batches of 100 messages that are one-third random, to limit compression."""
     draws, third = random.Random(29), MESSAGE_BYTES // 3
 
     def body() -> bytes:
         values = (draws.randbytes(third) + b"m" * (MESSAGE_BYTES - third) for _ in range(100))
         return encode_batch([(None, value, None, 0) for value in values])
 
-    # A page of a segment holds fewer batches than these, so none is in it twice.
+    # Use more batches than fit in a segment page, so that no page contains duplicates.
     bodies = [body() for _ in range(500)]
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=60)
     headers = {"Content-Type": "application/x-sprawl-batch"}
@@ -142,7 +143,7 @@ def varied(port: int, messages: int) -> None:
 
 
 def to_cloud(port: int, messages: int) -> float:
-    """Asks for the move of all there is; seconds until ``messages`` count in the cloud."""
+    """Trigger an upload and return the seconds until the cloud tier has ``messages``."""
     began = time.perf_counter()
     ask(port, "POST", "/store/tiers", {"topic": "t", "tier": "cloud"})
     while counts(port)["cloud"] < messages:
@@ -153,7 +154,7 @@ def to_cloud(port: int, messages: int) -> float:
 
 
 def p99(port: int, seconds: float = LATENCY_S) -> float:
-    """p99 in ms of publishes at disk, ``RATE`` a second on 16 connections, by schedule."""
+    """Return the p99 in ms of open-loop disk publishes at ``RATE`` on 16 connections."""
     words = ["http-post", "--connections", "16", "--rate", str(RATE), "--nap", str(NAP_US)]
     path = ["--path", "/v1/topics/lat/messages"]
     command = load_command([*words, *path], f"127.0.0.1:{port}", seconds)
@@ -163,7 +164,7 @@ def p99(port: int, seconds: float = LATENCY_S) -> float:
 
 
 def move(folder: Path) -> dict[str, float]:
-    """MB/s of message values, windows of 64 MiB, one core for node and worker."""
+    """Measure upload throughput with 64 MiB windows and one core for node and worker."""
     with minio() as settings, node(folder, settings, {0}) as port:
         varied(port, MOVED_MESSAGES)
         ask(port, "POST", "/store/tiers", {"topic": "t", "tier": "disk"})
@@ -183,16 +184,16 @@ def move(folder: Path) -> dict[str, float]:
 def compared(
     port: int, busy: Callable[[threading.Event], None], seconds: float = LATENCY_S
 ) -> dict[str, float]:
-    """p99 while ``busy`` runs against p99 at rest, before and after; the ratio to their median.
+    """Compare publish p99 while ``busy`` runs with the median p99 before and after.
 
-    ``busy`` goes on until the event is set.
+    ``busy`` must run until its event is set.
     """
     p99(port, 2.0)
     before = p99(port, seconds)
     done = threading.Event()
 
     def behind() -> None:
-        # Linux has a niceness for each thread: this one is another client's machine.
+        # Niceness is per thread on Linux. This thread stands in for a remote client.
         os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), 15)
         busy(done)
 
@@ -207,13 +208,13 @@ def compared(
 
 
 def move_p99(folder: Path) -> dict[str, float]:
-    """A node that is published to moves what it has."""
+    """Measure publish p99 while the same node uploads."""
     with minio() as settings, node(folder, settings, {0, 1}) as port:
         return during_moves(port, port)
 
 
 def move_ceiling(folder: Path) -> dict[str, float]:
-    """Another node moves as much, to the same store on the same cores; the one that is published to has no part in it."""
+    """Measure publish p99 while an unrelated node uploads on the same cores."""
     still, moving = folder / "still", folder / "moving"
     still.mkdir()
     moving.mkdir()
@@ -226,7 +227,7 @@ def move_ceiling(folder: Path) -> dict[str, float]:
 
 
 def during_moves(port: int, mover: int) -> dict[str, float]:
-    """Publishes to one node while ``mover`` moves; twice as much as one span moves lies on its disk before each."""
+    """Measure p99 while ``mover`` uploads a backlog that lasts about two intervals."""
     messages = 2 * MOVED_MESSAGES
     moved: list[int] = []
 
@@ -252,7 +253,7 @@ def during_moves(port: int, mover: int) -> dict[str, float]:
 def in_spans(
     port: int, prepare: Callable[[], None], busy: Callable[[], None], done: Callable[[], None]
 ) -> dict[str, float]:
-    """Median p99 of the spans between ``busy`` and ``done`` against that of those before ``busy``."""
+    """Compare the median p99 between ``busy`` and ``done`` with that before ``busy``."""
     p99(port, SPAN_S)
     rests, meanwhile = [], []
     for _ in range(SPANS):
@@ -266,7 +267,7 @@ def in_spans(
 
 
 def first_p99(folder: Path) -> dict[str, float]:
-    """The first upload after a start: the worker process begins, and imports what it needs."""
+    """Measure publish p99 during the first upload, which starts the worker process."""
     with minio() as settings:
         with node(folder, settings, {0, 1}) as port:
             batches(port, 100_000)
@@ -276,11 +277,11 @@ def first_p99(folder: Path) -> dict[str, float]:
 
 
 def float_to_none(_: float) -> None:
-    """A call whose answer nobody needs."""
+    """Discard a return value."""
 
 
 def read_p99(folder: Path) -> dict[str, float]:
-    """``READS`` cold reads a second, from all over what lies in the cloud."""
+    """Measure publish p99 during ``READS`` scattered cloud reads per second."""
     with minio() as settings, node(folder, settings, {0, 1}) as port:
         batches(port, MOVED_MESSAGES)
         to_cloud(port, MOVED_MESSAGES)
@@ -293,14 +294,14 @@ def read_p99(folder: Path) -> dict[str, float]:
 
 
 def read_ceiling(folder: Path) -> dict[str, float]:
-    """The same reads, past the node."""
+    """Measure publish p99 during cloud reads that bypass the node."""
     with minio() as settings, node(folder, settings, {0, 1}) as port:
         batches(port, MOVED_MESSAGES)
         to_cloud(port, MOVED_MESSAGES)
         direct = Direct(settings)
 
         def read(offset: int) -> None:
-            # As the worker process has it.
+            # Match the worker process's affinity and priority.
             os.sched_setaffinity(0, {0, 1})
             os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), WORKER_NICENESS)
             direct.read(offset)
@@ -309,7 +310,7 @@ def read_ceiling(folder: Path) -> dict[str, float]:
 
 
 def read_all_over(port: int, read: Callable[[int], None]) -> dict[str, float]:
-    """p99 of publishes while ``read`` is called for one offset after the other; medians of five."""
+    """Measure publish p99 while calling ``read`` on scattered offsets; median of five runs."""
     counts: list[int] = []
 
     def busy(done: threading.Event) -> None:
@@ -328,7 +329,7 @@ def read_all_over(port: int, read: Callable[[int], None]) -> dict[str, float]:
 
 
 class Direct:
-    """Reads messages from the bucket as the node does: a footer that is kept, one range, decoded."""
+    """Reads from the bucket as a node does: cached footer, one range request, decode."""
 
     def __init__(self, settings: dict[str, str]) -> None:
         place = parse_place(
@@ -351,7 +352,7 @@ class Direct:
             self._segments += [(found, manifest, footer) for found in manifest.partitions]
 
     def read(self, offset: int) -> None:
-        """The messages from an offset of the largest topic on."""
+        """Read up to 1,000 messages of the largest topic, starting at ``offset``."""
         topic_id = max(self._segments, key=lambda segment: segment[0][5])[0][0]
         for (found_id, partition, _, first, last, *_), manifest, footer in self._segments:
             if found_id == topic_id and first <= offset <= last:
@@ -380,7 +381,7 @@ class Direct:
 
 
 def requests(folder: Path) -> dict[str, float]:
-    """Object requests for one read of 1,000 messages among those of 20 topics, nothing kept."""
+    """Count the object requests for an uncached read of 1,000 messages from one of 20 topics."""
     with minio() as settings, node(folder, settings, {0, 1}) as port:
         for number in range(20):
             batches(port, 50_000, f"t{number}" if number else "t")

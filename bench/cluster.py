@@ -1,24 +1,21 @@
-"""``python -m bench.cluster [figure …]``: what a second node costs, without a peer.
+"""``python -m bench.cluster [name …]``: benchmark cluster formation and forwarding.
 
-Figures: ``cluster-form`` (both commands of the original's README at once, until each node knows the
-other and takes publishes), ``forward-publish`` and ``forward-batch`` (publishes to the second node,
-as a share of what the first takes in the same seconds), ``cluster-ten`` (ten nodes at once, until
-each knows all and takes publishes), ``cluster-ten-memory`` (of the largest of them then, with
-whatever processes it has started),
-``third-node`` (from its start until each slot has three replicas that are in sync),
-``cluster-subscribe`` (from the answer of one node until another one knows a subscription, and gives its message),
-``fourth-node-join``, ``fourth-node-copy`` and ``fourth-node-balance`` (``bench.fourth``), ``five-node-copies`` (``bench.shares``),
-``subscription-part`` (``bench.parts``). Each writes
-``perf/results/<date>-<figure>.json`` as ``bench.disk`` does. The leader runs on core 0; the second
-node shares core 1 with the load, which is another machine in earnest.
+``cluster-form`` and ``cluster-ten`` start two or ten nodes at once and time until each knows all
+members and accepts publishes. ``cluster-ten-memory`` is then the largest node's RSS, including
+child processes and mapped files. ``third-node`` times a join until every slot has three in-sync
+replicas. ``cluster-subscribe`` subscribes on one node, publishes on another and pulls from the
+third.
 
-In earnest clients are another machine, and what is forwarded costs the node that is asked. So for the value that node has a core of
-its own, whichever of the two it is, and the other one shares the other core with the load. Beside it stand
+``forward-publish`` and ``forward-batch`` alternate the same load between a leader and a follower
+and report follower throughput over leader throughput. For ``value``, the node that receives the
+requests has a dedicated core, and the other shares core 1 with the load generator. Other keys:
 
-- ``beside_load``: the ratio with the second node beside the load in both cases, ``leader_beside_load``: with the leader there;
-- ``cpu_us`` and ``forwarded_cpu_us``: what both nodes and the load need of a processor for one message that the leader
-  is sent, or the other node;
-- ``cpu_ratio``: the value if either core could do any of that, ``core_ratio``: if only the busiest core counted.
+ - ``beside_load``, ``leader_beside_load``: the ratio with the follower, or the leader, on core 1.
+ - ``cpu_us``, ``forwarded_cpu_us``: CPU time per message of both nodes and the generator.
+ - ``cpu_ratio``, ``core_ratio``: the ratio implied by total CPU time, or by the busiest core.
+
+See ``bench.scale_out``, ``bench.pruning``, ``bench.storage_nodes`` and ``bench.remote_shard`` for
+the other benchmarks. Results go to ``perf/results/<date>-<name>.json``.
 """
 
 import json
@@ -52,13 +49,13 @@ PIPELINED = ("--pipeline", str(WINDOW // BATCH))
 
 
 def members_of(port: int) -> int:
-    """How many nodes the one at ``port`` knows."""
+    """Return the member count reported by the node at ``port``."""
     with urllib.request.urlopen(f"http://127.0.0.1:{port}/status", timeout=5) as answer:
         return len(json.load(answer)["cluster_members"])
 
 
 def launches(folder: Path) -> tuple[tuple[int, Launch], tuple[int, Launch]]:
-    """HTTP port and start of a node, and of a second one that has it as its seed."""
+    """Return the HTTP port and launch configuration of a seed node and a joining node."""
     made = []
     for name in ("first", "second"):
         home = folder / name
@@ -73,7 +70,7 @@ def launches(folder: Path) -> tuple[tuple[int, Launch], tuple[int, Launch]]:
 
 @contextmanager
 def pair(folder: Path, cores: tuple[int, int]) -> Iterator[dict[int, Server]]:
-    """A leader and a second node by their ports, each on its core, once both hold everything."""
+    """Yield a leader and an in-sync follower, keyed by port and pinned to ``cores``."""
     (leader, first), (other, second) = launches(folder)
     with (
         Server(first, folder / "first", cores[0]) as one,
@@ -84,7 +81,7 @@ def pair(folder: Path, cores: tuple[int, int]) -> Iterator[dict[int, Server]]:
 
 
 def form(folder: Path) -> dict[str, float]:
-    """Milliseconds from both starts until both know each other and take publishes."""
+    """Measure the milliseconds until two new nodes form a cluster and accept publishes."""
     (leader, first), (door, second) = launches(folder)
     is_first_ready, is_second_ready = first.ready, second.ready
 
@@ -105,7 +102,7 @@ def form(folder: Path) -> dict[str, float]:
 
 
 def holders_count(port: int) -> int:
-    """How many nodes hold each slot and are in sync, as the one at ``port`` knows."""
+    """Return the smallest in-sync replica count of any slot."""
     with urllib.request.urlopen(f"http://127.0.0.1:{port}/v1/slots", timeout=5) as answer:
         return min(len(row["isr"]) for row in json.load(answer)["slots"])
 
@@ -117,14 +114,15 @@ def takes_publish(port: int) -> bool:
         with urllib.request.urlopen(asked, timeout=5) as answer:
             return bool(answer.status == 201)
     except OSError:
-        # Not there yet, or 503 until it knows who leads.
+        # The node is not listening yet, or returns 503 until it knows the leader.
         return False
 
 
 def ten(folder: Path) -> dict[str, float]:
-    """Seconds from ten starts until all are one cluster, on both cores; what the largest node takes then.
+    """Measure the formation time of ten nodes on both cores, and the largest node's RSS.
 
-    That is the RSS of all its processes. The predictor's is not there yet: it comes after twelve minutes.
+    RSS excludes the predictor process (about 80 MiB), which starts after twelve minutes or on the
+    first request.
     """
     seeds, servers = "", {}
     began = time.perf_counter()
@@ -150,7 +148,7 @@ def ten(folder: Path) -> dict[str, float]:
 
 
 def ten_memory(folder: Path) -> dict[str, float]:
-    """The same run, for the memory."""
+    """Run ``ten`` and report memory as the value."""
     found = ten(folder)
     return {
         "value": found["memory_mib"],
@@ -160,7 +158,7 @@ def ten_memory(folder: Path) -> dict[str, float]:
 
 
 def third(folder: Path) -> dict[str, float]:
-    """Seconds from the start of a third node until all know that the three hold every slot, in sync."""
+    """Measure the seconds from a third node's start until every slot has three replicas in sync."""
     nodes: list[failover.Node] = []
     with ExitStack() as stack:
         for name in failover.NAMES:
@@ -176,7 +174,7 @@ def third(folder: Path) -> dict[str, float]:
 
 
 def subscribe(folder: Path) -> dict[str, float]:
-    """The longest times on three nodes, over all ways to give each a part, while topics have leaders of their own."""
+    """Measure worst-case subscription propagation over all permutations of three nodes."""
     known_s, given_s = [], []
     with failover.three(folder) as nodes:
         failover.until(partial(parts.is_spread, nodes["one"]))
@@ -188,7 +186,7 @@ def subscribe(folder: Path) -> dict[str, float]:
 
 
 def hand_on(topic: str, first: int, second: int, third: int) -> tuple[float, float]:
-    """Seconds until the second node knows what was subscribed at the first, and gives what was published at the third."""
+    """Time until ``second`` sees a subscription from ``first`` and a message from ``third``."""
     path = f"/v1/subscriptions/{topic}"
     made = json.dumps({"topics": [topic]})
     failover.until(lambda: failover.ask(first, "PUT", path, made)[0] in {200, 201})
@@ -202,7 +200,7 @@ def hand_on(topic: str, first: int, second: int, third: int) -> tuple[float, flo
 
 
 def route_hits(port: int) -> float:
-    """Which share of the routes that a node needed it found in its cache."""
+    """Return the node's route cache hit ratio."""
     _, data = failover.ask(port, "GET", "/metrics")
     router = json.loads(data)["router"]
     hits, misses = router["cache_hit_count"], router["cache_miss_count"]
@@ -210,22 +208,22 @@ def route_hits(port: int) -> float:
 
 
 class Turn(NamedTuple):
-    """What a load on one of two nodes came to."""
+    """Result of one load run against one of the two nodes."""
 
     rate: float
     leader_us: float
-    """Processor time for one message on the leader's core, and on the other one."""
+    """CPU time per message on the leader's core; ``other_us`` covers the other core."""
     other_us: float
     route_hits: float
 
     @property
     def cpu_us(self) -> float:
-        """The same on both."""
+        """CPU time per message on both cores."""
         return self.leader_us + self.other_us
 
 
 def turns(folder: Path, command: list[str], cores: tuple[int, int]) -> tuple[Turn, Turn]:
-    """The same load on the leader and on the other node, in turns: medians."""
+    """Alternate the load between leader and follower and return the medians of each."""
     folder.mkdir()
     found: dict[int, list[Turn]] = {}
     with pair(folder, cores) as nodes:
@@ -247,7 +245,7 @@ def turns(folder: Path, command: list[str], cores: tuple[int, int]) -> tuple[Tur
 
 
 def forward(folder: Path, words: tuple[str, ...], path: str = PATH) -> dict[str, float]:
-    """What the second node takes as a share of what the leader does, each on a core of its own, and what of a processor both need."""
+    """Compare the throughput and CPU cost of forwarded and direct publishes."""
     command = ["http-post", "--path", path, *words]
     leader, door = turns(folder / "apart", command, (SERVER_CORE, LOAD_CORE))
     loaded_leader, free_door = turns(folder / "swapped", command, (LOAD_CORE, SERVER_CORE))

@@ -1,10 +1,12 @@
-"""``python -m bench.disk [figure …]``: what the disk tier does by itself, without a peer.
+"""``python -m bench.disk [name …]``: benchmark the disk tier.
 
-Figures: ``read-sequential``, ``read-interleaved``, ``find-offset``, ``restart-1g``, ``restart-topics``,
-``written-one``, ``written-topics``, ``ceiling-1``, ``ceiling-32``, ``ceiling-128``,
-``ceiling-halts``. Each writes ``perf/results/<date>-<figure>.json`` in the shape of
-the peers' rows, so that ``perf/compare.py`` holds it against its budget. Server on core 0, client on
-core 1. ``written-*`` need root: they count the bytes of a loop device of their own.
+``read-*`` restart the node before reading, so that the memory tier is empty. ``find-offset`` looks
+up random offsets in 1,000 windows. ``restart-*`` time recovery after SIGKILL. ``written-*`` measure
+write amplification on a dedicated loop device and need root. ``ceiling-*`` are described in
+``bench/ceiling``.
+
+The server runs on core 0 and the client on core 1. Results go to
+``perf/results/<date>-<name>.json``, where ``perf/compare.py`` checks them against the budgets.
 """
 
 import argparse
@@ -40,13 +42,13 @@ PAYLOAD = b"m" * 128
 
 
 def launch_at(folder: Path, port: int, memory_bytes: int) -> Launch:
-    """The node with its disk tier on ``folder``."""
+    """Return the launch configuration of a node with its disk tier in ``folder``."""
     binary = sprawl_binary()
     if binary is None:
         raise SystemExit("bench: no sprawl; make build first")
     launch = sprawl_disk(binary, folder, port)
     ring = {"SPRAWL_STORAGE_MEMORY_MAX_SIZE": str(memory_bytes)}
-    # A directory belongs to one cluster port.
+    # A data directory is tied to its cluster port, so reuse the port on restart.
     kept = folder / "cluster-port"
     if not kept.exists():
         kept.write_text(str(free_port()))
@@ -59,31 +61,31 @@ def launch_at(folder: Path, port: int, memory_bytes: int) -> Launch:
 
 @contextmanager
 def node(folder: Path, memory_bytes: int = 64 * MIB) -> Iterator[tuple[Server, int]]:
-    """A running node and its port."""
+    """Start a node and yield it with its port."""
     port = free_port()
     with Server(launch_at(folder, port, memory_bytes), folder, 0) as server:
         yield server, port
 
 
 def publish(port: int, *words: str) -> None:
-    """Sends a load of the generator and waits until all of it is answered."""
+    """Run the load generator and wait for every response."""
     report = run_load(load_command(["http-post", *words], f"127.0.0.1:{port}", None))
     assert not report["errors"], report
 
 
 def batches(port: int, messages: int, topic: str = "t") -> None:
-    """Binary batches of 100 messages of 128 bytes."""
+    """Publish 128-byte messages in binary batches of 100."""
     path = f"/v1/topics/{topic}/messages"
     words = ["--connections", "4", "--form", "binary", "--batch", "100", "--pipeline", "4"]
     publish(port, *words, "--path", path, "--messages", str(messages))
 
 
-#: Seconds without a byte after which a read has all there is.
+# A read is considered complete after this many seconds without data.
 QUIET_S = 10.0
 
 
 def read_all(port: int, topic: str, wanted: int) -> float:
-    """Seconds to read ``wanted`` messages of a topic from its beginning as stored batches."""
+    """Return the seconds needed to read a topic's first ``wanted`` messages as binary batches."""
     began = time.perf_counter()
     count = read_count(port, topic, wanted)
     assert count >= wanted, f"ended after {count} of {wanted} messages"
@@ -91,7 +93,7 @@ def read_all(port: int, topic: str, wanted: int) -> float:
 
 
 def read_count(port: int, topic: str, wanted: int) -> int:
-    """Messages of a topic, read from its beginning until there are ``wanted`` or no more."""
+    """Count a topic's messages from the start, stopping at ``wanted`` or at the end."""
     connection = socket.create_connection(("127.0.0.1", port), timeout=QUIET_S)
     request = f"GET /v1/topics/{topic}/messages?follow=true HTTP/1.0\r\nHost: b\r\nAccept: application/x-sprawl-batch\r\n\r\n"
     connection.sendall(request.encode())
@@ -123,7 +125,7 @@ def read_count(port: int, topic: str, wanted: int) -> int:
 
 
 def read_sequential(folder: Path) -> dict[str, float]:
-    """Messages/s of one topic that lies on disk only."""
+    """Measure the read rate of a topic that is only on disk."""
     messages = 2_000_000
     with node(folder) as (_, port):
         batches(port, messages)
@@ -133,7 +135,7 @@ def read_sequential(folder: Path) -> dict[str, float]:
 
 
 def read_interleaved(folder: Path) -> dict[str, float]:
-    """Messages/s of topics whose messages lie scattered among those of 100,000 others."""
+    """Measure the read rate of topics interleaved with 100,000 others."""
     rounds, ours, each = 20, 5, 4
     with node(folder) as (_, port):
         interleave(port, topics=100_000, rounds=rounds, ours=ours, each=each)
@@ -144,7 +146,7 @@ def read_interleaved(folder: Path) -> dict[str, float]:
 
 
 def interleave(port: int, *, topics: int, rounds: int, ours: int, each: int) -> None:
-    """``rounds`` passes over all topics, one message each; a few topics get ``each`` every 1 % of it."""
+    """Publish once per topic per round, plus ``each`` per measured topic every 1% of a round."""
     connection = socket.create_connection(("127.0.0.1", port))
     reader = connection.makefile("rb")
 
@@ -177,7 +179,7 @@ def interleave(port: int, *, topics: int, rounds: int, ours: int, each: int) -> 
 
 
 def find_offset(folder: Path) -> dict[str, float]:
-    """p99 in ms of finding the batch of a random offset among 1,000 windows."""
+    """Measure the p99 in ms of a random offset lookup in 1,000 windows."""
     from sprawl.clock import SystemClock
     from sprawl.log.recovery import find_log
     from sprawl.log.starts import Starts
@@ -193,7 +195,7 @@ def find_offset(folder: Path) -> dict[str, float]:
             kind = {"Content-Type": "application/x-ndjson"}
             connection.request("POST", "/v1/topics/t/messages", lines, kind)
             assert connection.getresponse().read()
-            # A window each: what is on disk is sealed when memory has to let go of it.
+            # Eviction from memory seals the window, so each batch gets its own.
             body = json.dumps({"topic": "t", "tier": "disk"})
             connection.request("POST", "/store/tiers", body)
             assert b"success" in connection.getresponse().read()
@@ -230,7 +232,7 @@ def _base32(text: str) -> bytes:
 
 
 def restart(folder: Path, fill: Callable[[int], None]) -> dict[str, float]:
-    """Milliseconds from the start of the process to ready, after kill -9."""
+    """Measure the milliseconds from process start to ready after SIGKILL."""
     with node(folder, 128 * MIB) as (server, port):
         fill(port)
         server.process.kill()
@@ -256,7 +258,7 @@ def restart_topics(folder: Path) -> dict[str, float]:
 
 @contextmanager
 def loop_volume(folder: Path) -> Iterator[tuple[Path, str]]:
-    """An ext4 volume on a loop device of its own: where it is mounted, and the device's name."""
+    """Mount ext4 on a new loop device and yield the mount point and device name."""
     image, mount = folder / "image", folder / "volume"
     mount.mkdir()
     with image.open("wb") as file:
@@ -278,7 +280,7 @@ NDJSON = ("--connections", "16", "--form", "ndjson", "--batch", "100")
 
 
 def written(folder: Path, path: str, *words: str, messages: int = 400_000) -> dict[str, float]:
-    """Bytes written to the block device per byte of message, 1 KiB messages at disk."""
+    """Measure device bytes written per payload byte, with 1 KiB messages."""
     with loop_volume(folder) as (mount, device):
         stat = Path(f"/sys/block/{device}/stat")
         with node(mount, 128 * MIB) as (_, port):
@@ -290,7 +292,7 @@ def written(folder: Path, path: str, *words: str, messages: int = 400_000) -> di
 
 
 Figure = tuple[str, str, Callable[[Path], dict[str, float]]]
-"""Title, unit, and what takes one sample in an empty folder; ``value`` is the figure."""
+"""A benchmark: title, unit, and a function that takes one sample in an empty directory."""
 
 FIGURES: dict[str, Figure] = {
     "read-sequential": (
@@ -348,7 +350,7 @@ FIGURES: dict[str, Figure] = {
 def take_figures(
     program: str, description: str, figures: dict[str, Figure], words: Sequence[str] | None = None
 ) -> int:
-    """Takes the figures named on the command line, or all; prints and keeps them."""
+    """Run the benchmarks named on the command line (default: all); print and save results."""
     parser = argparse.ArgumentParser(prog=f"python -m {program}", description=description)
     parser.add_argument("figures", nargs="*", metavar="figure")
     parser.add_argument("--rounds", type=int, default=1)

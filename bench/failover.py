@@ -1,16 +1,14 @@
-"""``python -m bench.failover [failover] [planned-restart]``: how long publishes stop when a node ends.
+"""``python -m bench.failover [failover] [planned-restart]``: measure publish downtime.
 
-Three nodes on this machine hold every slot.
+Three local nodes replicate every slot. ``CLIENTS`` clients publish sequentially and retry a failed
+request on the next node. A lost or duplicated acknowledged message invalidates the run.
 
-``failover``: ``CLIENTS`` clients publish, message after message; one that is not answered tries the next node.
-``KILLS`` times the leader of their topic is killed (SIGKILL) in the middle of that, and started again. Out: the longest time that any publish took with
-its tries, which of so few kills is the p99; and the median from a kill until a new publish is acknowledged, in seconds.
+``failover`` kills (SIGKILL) and restarts the topic's leader ``KILLS`` times. It reports the longest
+publish including retries, which is the p99 at this sample size, and the median time from a kill to
+the next acknowledged publish.
 
-``planned-restart``: beside the same clients each
-node in turn is stopped in order (SIGTERM) and started again, ``TURNS`` times. Out: the longest time in which a client had
-no answer, in seconds, and how many messages one more try was not enough for.
-
-A run in which an acknowledged message is missing at the end, or is there twice, is no figure.
+``planned-restart`` stops (SIGTERM) and restarts each node ``TURNS`` times. It reports the longest
+publish and the number of messages that needed more than one retry. Times are in seconds.
 """
 
 import http.client
@@ -37,14 +35,14 @@ KILLS = 30
 NAMES = ("one", "two", "three")
 TOPIC = "/v1/topics/t/messages"
 SLOT = slot_of("t", 0)
-# Each slot has a leader of its own.
+# Leadership is per slot, so the probe topic must hash to the same slot.
 _PROBE = next(name for name in map("probe{}".format, count()) if slot_of(name, 0) == SLOT)
 PROBE = f"/v1/topics/{_PROBE}/messages"
 BETWEEN_S = 0.5
 TRY_S = 0.5
 CLIENTS = 3
 TURNS = 5
-# Whoever waits for another leader may take so long.
+# A request timeout long enough to cover a failover.
 PATIENT_S = 10
 READY_S = 60
 
@@ -64,31 +62,31 @@ class Node:
 
     @property
     def cluster_port(self) -> str:
-        """Where others find it."""
+        """The port that peers connect to."""
         return (self._folder / "cluster-port").read_text()
 
     def cpu(self) -> CpuTime:
-        """Processor time that it has used since its start, with its children."""
+        """Return the CPU time used by the node and its children since it started."""
         assert self._server is not None, "a node that runs"
         return self._server.cpu()
 
     def start(self, **settings: str) -> None:
-        """Returns once it answers; ``settings`` hold from this start on."""
+        """Start the node and wait until it is ready. ``settings`` persist across restarts."""
         self._launch = replace(self._launch, env={**self._launch.env, **settings})
         self._server = Server(self._launch, self._folder, 0, 1)
 
     def kill(self) -> None:
-        """Ends it at once."""
+        """Send SIGKILL."""
         assert self._server is not None, "a node that runs"
         self._server.process.send_signal(signal.SIGKILL)
 
     def reap(self) -> None:
-        """Returns once nothing of it runs, the worker process included."""
+        """Wait for the node's process to exit."""
         assert self._server is not None, "a node that ran"
         self._server.process.wait()
 
     def stop(self) -> None:
-        """Ends it in order."""
+        """Stop the node gracefully."""
         if self._server is not None:
             self._server.stop()
 
@@ -96,7 +94,7 @@ class Node:
 def ask(
     port: int, method: str, path: str, body: str | bytes = "", key: str = "", try_s: float = TRY_S
 ) -> tuple[int, bytes]:
-    """Status and body; status 0 without an answer within ``try_s``."""
+    """Send a request and return status and body; status 0 means timeout or connection error."""
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=try_s)
     try:
         connection.request(method, path, body, {"Idempotency-Key": key} if key else {})
@@ -109,7 +107,7 @@ def ask(
 
 
 def until(holds: Callable[[], object]) -> None:
-    """Asks again and again until it holds."""
+    """Poll until the condition is true. Exit after ``READY_S``."""
     end_s = time.monotonic() + READY_S
     while not holds():
         if time.monotonic() > end_s:
@@ -118,28 +116,28 @@ def until(holds: Callable[[], object]) -> None:
 
 
 def slots(node: Node) -> list[dict[str, Any]]:
-    """The slot table as a node knows it."""
+    """Return the node's slot table, or an empty list if the request fails."""
     status, data = ask(node.port, "GET", "/v1/slots")
     found: list[dict[str, Any]] = json.loads(data)["slots"] if status == 200 else []
     return found
 
 
 def topic_row(node: Node) -> dict[str, Any]:
-    """What it knows of the slot of the topic."""
+    """Return the slot table row of the benchmark topic."""
     rows: list[dict[str, Any]] = []
     until(lambda: rows.extend(slots(node)) or rows)
     return next(row for row in rows if row["start"] <= SLOT < row["end"])
 
 
 def is_whole(node: Node) -> bool:
-    """Whether it knows that all nodes hold every slot, and who leads them."""
+    """Return True if the node reports a leader and three in-sync replicas for every slot."""
     rows = slots(node)
     return bool(rows) and all(row["leader"] and set(row["isr"]) == set(NAMES) for row in rows)
 
 
 @contextmanager
 def three(folder: Path) -> Iterator[dict[str, Node]]:
-    """Nodes by name, each of which holds all slots."""
+    """Start three nodes and yield them by name once they are in sync."""
     with ExitStack() as stack:
         nodes: dict[str, Node] = {}
         for name in NAMES:
@@ -152,18 +150,18 @@ def three(folder: Path) -> Iterator[dict[str, Node]]:
 
 
 class Client:
-    """Publishes message after message until it is told to end; ``acknowledged`` has the time that each took, and its tries."""
+    """Publishes sequentially, recording latency and attempt count in ``acknowledged``."""
 
     def __init__(self, nodes: Sequence[Node], name: int) -> None:
         self.acknowledged: dict[str, tuple[float, int]] = {}
         self.is_over = threading.Event()
-        # The node that answered last; each client has another one at first.
+        # Index of the last node that responded. Each client starts on a different node.
         self._at = name
         self._nodes = nodes
         self._name = name
 
     def run(self) -> None:
-        """Returns once it was told to end."""
+        """Publish until ``is_over`` is set."""
         for number in count():
             if self.is_over.is_set():
                 return
@@ -174,7 +172,7 @@ class Client:
                 self._at += 1
                 tries += 1
                 if tries > len(self._nodes):
-                    # Nobody takes it now.
+                    # Every node failed; back off.
                     time.sleep(0.01)
             self.acknowledged[payload] = time.monotonic() - began_s, tries
 
@@ -185,7 +183,7 @@ class Client:
 
 @contextmanager
 def loaded(folder: Path) -> Iterator[tuple[dict[str, Node], dict[str, tuple[float, int]]]]:
-    """Three nodes with clients, and what these were acknowledged by the end; then all of that has to be there, once."""
+    """Run three nodes under load, then check that acknowledged messages exist exactly once."""
     with three(folder) as nodes, ThreadPoolExecutor(CLIENTS) as threads:
         clients = [Client(list(nodes.values()), name) for name in range(CLIENTS)]
         running = [threads.submit(client.run) for client in clients]
@@ -205,14 +203,14 @@ def loaded(folder: Path) -> Iterator[tuple[dict[str, Node], dict[str, tuple[floa
 
 
 def failover(folder: Path) -> dict[str, float]:
-    """One run of ``KILLS`` kills."""
+    """Kill the leader ``KILLS`` times and measure publish downtime."""
     gaps = []
     with loaded(folder) as (nodes, taken):
         for number in range(KILLS):
             before = topic_row(nodes["one"])
             leader = nodes[before["leader"]]
             others = [node for node in nodes.values() if node is not leader]
-            # Not a wait: the clients are at work for so long.
+            # Let the clients publish between kills.
             time.sleep(BETWEEN_S)
             killed_s = time.monotonic()
             leader.kill()
@@ -224,7 +222,7 @@ def failover(folder: Path) -> dict[str, float]:
             leader.reap()
             leader.start()
             until(lambda: all(is_whole(node) for node in nodes.values()))
-            # Who has just started shows the table of its last life.
+            # A restarted node briefly reports its stale slot table.
             until(lambda: len({topic_row(node)["epoch"] for node in nodes.values()}) == 1)
             if topic_row(nodes["one"])["epoch"] == before["epoch"]:
                 raise SystemExit(f"bench: {leader.name} was killed, and did not lead the topic")
@@ -238,7 +236,7 @@ def failover(folder: Path) -> dict[str, float]:
 
 
 def planned_restart(folder: Path) -> dict[str, float]:
-    """One run of ``TURNS`` restarts of each node."""
+    """Restart each node ``TURNS`` times and measure publish downtime."""
     with loaded(folder) as (nodes, taken):
         for node in TURNS * list(nodes.values()):
             node.stop()
@@ -254,7 +252,7 @@ def planned_restart(folder: Path) -> dict[str, float]:
 
 
 def read(node: Node, messages: int) -> list[str]:
-    """All payloads of the topic, by one reader."""
+    """Read the topic's payloads from the start."""
     path = f"{TOPIC}?from=earliest&limit=1000"
     found: list[str] = []
     while len(found) < messages:

@@ -1,7 +1,8 @@
-"""``python -m bench.fanout [figure …]``: many subscriptions of one topic, each read as a stream.
+"""``python -m bench.fanout [name …]``: stream one topic to 200 subscriptions over SSE.
 
-Each has every message, with an ack id of its own. Figures: ``subscriptions-128``, ``subscriptions-4096``, by the bytes of a message of JSON text. Out: deliveries/s, and the
-node's processor time for one. Closed loop: 20 messages are published at a time, at most 40 are on their way, and nothing is acknowledged.
+Every subscription receives every message with its own ack ID. ``subscriptions-128`` and
+``subscriptions-4096`` are named after the JSON payload size, and report deliveries/s and node CPU
+time per delivery. The loop is closed: batches of 20, at most 40 messages in flight, no acks.
 """
 
 import http.client
@@ -19,9 +20,9 @@ from sprawl.limits import FETCH_BYTES_MAX
 
 STREAMS = 200
 BATCH = 20
-#: As many as a subscription may have in flight.
+# A subscription's in-flight limit.
 MESSAGES = 1_000
-#: What messages are made of.
+# Payload template.
 ORDER = {
     "id": 4711,
     "customer": "c-0815",
@@ -43,21 +44,21 @@ class Stream:
             f"Content-Type: application/json\r\nContent-Length: {len(asked)}\r\n\r\n"
         )
         self.socket.sendall(head.encode() + asked)
-        # The first heartbeat says that it waits for messages.
+        # The first heartbeat shows that the stream is ready.
         held = b""
         while b"\r\n\r\n:" not in held or not held.endswith(b"\n\n"):
             held += self.socket.recv(4096)
         self.lines = 0
 
     def read(self) -> None:
-        """Takes what is there."""
+        """Read the available data and count its lines."""
         data = self.socket.recv(1 << 20)
         assert data, "the stream has ended"
         self.lines += data.count(b"\n")
 
 
 def fanout(folder: Path, size: int) -> dict[str, float]:
-    """One sample with messages of so many bytes."""
+    """Take one sample with messages of ``size`` bytes."""
     with node(folder) as (server, port):
         subscribe(f"127.0.0.1:{port}", "t", "s", STREAMS)
         publisher = http.client.HTTPConnection("127.0.0.1", port)

@@ -1,8 +1,13 @@
-"""What a fourth node costs the three others while it comes, and how evenly the four share the work then.
+"""Measure the latency impact of adding a fourth node, and the resulting load balance.
 
-In: folders. Out: the figures ``fourth-node-join``, ``fourth-node-copy`` and ``fourth-node-balance`` of ``python -m bench.cluster``. Clients publish to
-``TOPICS`` topics at fixed times, whatever the answers take, and again until each message is acknowledged: so a pause is seen by all
-that fall into it. One that is missing at the end makes a run no figure. All four nodes and the clients share two cores.
+``python -m bench.cluster`` runs these benchmarks. Clients publish on a fixed schedule and retry
+until acknowledged, so a stall counts against every message it delays. A lost message invalidates
+the run. All nodes and clients share two cores.
+
+``fourth-node-join`` divides the p99 during replica reassignment by the p99 before it. A stall
+during the baseline flatters this ratio, so also check ``before_ms``. ``fourth-node-copy`` adds 256
+MiB to copy first. ``fourth-node-balance`` offers 30,000 messages/s and waits for automatic
+rebalancing; ``leaders_moved`` is the fraction of slots whose leader changed.
 """
 
 import asyncio
@@ -26,28 +31,28 @@ from sprawl.limits import BALANCE_LASTS_S, SLOTS_COUNT
 
 TOPICS = tuple(f"t{number}" for number in range(48))
 CLIENTS = 8
-# Messages a second of all clients.
+# Messages per second across all clients.
 RATE = 200
 WATCHED_S = 15
-# What a node that joins has to copy, in messages of 64 KiB of which nothing can be left out: 256 MiB.
+# Data that the joining node must copy: 256 MiB in incompressible 64 KiB messages.
 HELD = 4_096
 HELD_BYTES = 65_536
-# Messages a second that are worth sharing, and how long the nodes have for that and then to show that they are done.
+# Messages per second; high enough to trigger the balancer.
 BUSY_RATE = 30_000
 BURST_S = 0.25
 BALANCED_S_MAX = 300
 CALM_S = 60
-# Steps of changing replicas follow each other sooner.
+# Longer than the pause between two reassignment steps.
 STEP_S = 13
 
 
 def put(port: int, topic: str, body: bytes, key: str) -> None:
-    """Publishes until it is acknowledged."""
+    """Publish a message, retrying until it is acknowledged."""
     until(lambda: ask(port, "POST", f"/v1/topics/{topic}/messages", body, key)[0] in {200, 201})
 
 
 class Client(Thread):
-    """Publishes to some topics in turn; keeps when each message was due, and how long its answer took then."""
+    """Publishes to topics round-robin, recording each message's scheduled time and latency."""
 
     def __init__(self, number: int, ports: list[int], over: Event) -> None:
         super().__init__()
@@ -57,7 +62,7 @@ class Client(Thread):
         self._over = over
 
     def run(self) -> None:
-        """Until it is over."""
+        """Publish until the stop event is set."""
         topics, every_s = TOPICS[self._number :: CLIENTS], CLIENTS / RATE
         due_s = time.monotonic() + self._number / RATE
         for number in count():
@@ -75,7 +80,7 @@ class Client(Thread):
 
 @contextmanager
 def four(folder: Path) -> Iterator[list[Node]]:
-    """Three nodes that hold all slots, and a fourth that is not started."""
+    """Yield three running storage nodes and a fourth node that has not started."""
     nodes = list[Node]()
     with ExitStack() as stack:
         for name in ("one", "two", "three", "four"):
@@ -89,7 +94,7 @@ def four(folder: Path) -> Iterator[list[Node]]:
 
 
 def check_count(node: Node, sent: int) -> None:
-    """Ends the run unless the topics have as many messages as were acknowledged."""
+    """Exit unless the topics contain exactly ``sent`` messages."""
     paths = (f"/v1/topics/{topic}" for topic in TOPICS)
     found = sum(json.loads(ask(node.port, "GET", path)[1])["messages"] for path in paths)
     if found != sent:
@@ -98,7 +103,7 @@ def check_count(node: Node, sent: int) -> None:
 
 @contextmanager
 def publishing(nodes: list[Node]) -> Iterator[list[Client]]:
-    """Clients at work."""
+    """Run the publishing clients for the duration of the block."""
     over = Event()
     clients = [Client(number, [node.port for node in nodes], over) for number in range(CLIENTS)]
     for client in clients:
@@ -112,13 +117,13 @@ def publishing(nodes: list[Node]) -> Iterator[list[Client]]:
 
 
 def sent_by(clients: list[Client]) -> int:
-    """Messages that were acknowledged."""
+    """Count the acknowledged messages."""
     return sum(len(client.took) for client in clients)
 
 
 @contextmanager
 def loaded(folder: Path, held: int = 0) -> Iterator[tuple[Node, list[Client]]]:
-    """The same under load; at the end all that was acknowledged has to be there."""
+    """Yield the unstarted fourth node and running clients; check the message count on exit."""
     with four(folder) as (*old, fourth):
         for number in range(held):
             put(old[0].port, "held", random.randbytes(HELD_BYTES), f"h{number}")
@@ -128,24 +133,24 @@ def loaded(folder: Path, held: int = 0) -> Iterator[tuple[Node, list[Client]]]:
 
 
 def copies(node: Node) -> Counter[str]:
-    """For how many slots each node counts that does for some, as one of them knows it."""
+    """Return the replica count of each storage node, as reported by ``node``."""
     status, data = ask(node.port, "GET", "/v1/cluster")
     members = json.loads(data)["members"] if status == 200 else []
     return +Counter({member["node_id"]: member["replicas"] for member in members})
 
 
 def is_held(node: Node, holders: int) -> bool:
-    """Whether it knows of so many holders, and of three replicas and a leader of each slot."""
+    """Check the storage node count, and that every slot has a leader and three replicas."""
     rows = slots(node)
     is_settled = all(row["leader"] and len(row["replicas"]) == 3 for row in rows)
     return is_settled and len(copies(node)) == holders
 
 
 def wait_for(node: Node) -> float:
-    """Returns once a fourth node has all of its places, which come by few at a time, and says since when."""
+    """Wait until reassignment to the fourth node ends; return the time of the last change."""
     known, since_s = copies(node), time.monotonic()
     while len(known) < 4 or time.monotonic() - since_s < STEP_S:
-        # Each look costs the nodes and the clients some milliseconds.
+        # Poll slowly: each request delays the nodes and clients by milliseconds.
         time.sleep(0.5)
         if (found := copies(node)) != known:
             known, since_s = found, time.monotonic()
@@ -153,26 +158,26 @@ def wait_for(node: Node) -> float:
 
 
 def p99_ms(clients: list[Client], from_s: float, to_s: float) -> float:
-    """Of what was due in that time."""
+    """Return the p99 latency of the messages scheduled in the interval."""
     took = sorted(took for client in clients for due, took in client.took if from_s <= due < to_s)
     return took[len(took) * 99 // 100] * 1e3
 
 
 def copy(folder: Path) -> dict[str, float]:
-    """The same where it has 256 MiB to copy first."""
+    """Run ``join`` with 256 MiB of existing data."""
     return join(folder, HELD)
 
 
 def join(folder: Path, held: int = 0) -> dict[str, float]:
-    """Publishes while a fourth node comes, as a share of those before; and what it takes over."""
+    """Compare publish p99 during and before a join, and count the reassigned replicas."""
     with loaded(folder, held) as (fourth, clients):
-        # The first messages make topics.
+        # Warm up: the first messages create the topics.
         time.sleep(WATCHED_S / 3)
         before_s = time.monotonic()
         time.sleep(WATCHED_S)
         started_s = time.monotonic()
         fourth.start()
-        # Until it answers, the start of its process takes processors from the others, which in earnest is another machine's.
+        # Exclude process startup, which would use another machine's CPU in production.
         began_s = time.monotonic()
         ended_s = wait_for(fourth)
         held = copies(fourth)
@@ -183,14 +188,14 @@ def join(folder: Path, held: int = 0) -> dict[str, float]:
         "during_ms": during,
         "starting_ms": p99_ms(clients, started_s, began_s),
         "copies": held["four"] / held.total(),
-        # Each of these has one other replica of its three.
+        # Each of these slots replaced one of its three replicas.
         "slots_with_it": held["four"] / SLOTS_COUNT,
         "seconds": ended_s - began_s,
     }
 
 
 async def keep_busy(ports: list[int], over: Event) -> int:
-    """Publishes ``BUSY_RATE`` messages a second, to the busiest topic five times as many as to the calmest; gives how many."""
+    """Publish at ``BUSY_RATE`` with a 5:1 skew across topics; return the message count."""
     weights = [1 + 4 * at / (len(TOPICS) - 1) for at in range(len(TOPICS))]
     counts = [round(BUSY_RATE * BURST_S * weight / sum(weights)) for weight in weights]
     urls, sent, due_s = [f"http://127.0.0.1:{port}" for port in ports], 0, time.monotonic()
@@ -205,20 +210,21 @@ async def keep_busy(ports: list[int], over: Event) -> int:
 
 
 def run_busy(ports: list[int], over: Event) -> int:
-    """The same in a process of its own: else the other clients would wait for it, and not for the nodes."""
+    """Run ``keep_busy``. Use a separate process so that it does not delay the timed clients."""
     return asyncio.run(keep_busy(ports, over))
 
 
 def leaders(table: list[dict[str, Any]]) -> list[str]:
-    """Who leads each slot."""
+    """Return the leader of each slot."""
     return [row["leader"] for row in table for _ in range(row["start"], row["end"])]
 
 
 def balance(folder: Path) -> dict[str, float]:
-    """By which share of the mean the busiest of four nodes is above it, once they have shared the work without being asked to.
+    """Measure how far the busiest node exceeds the mean rate after automatic rebalancing.
 
-    That is by what each has counted, in the minute after the last change of the slot table. Single publishes beside that load show
-    what the moves cost, against the time before the balancer may begin.
+    Rates come from the nodes' counters in the minute after the last slot table change.
+    ``p99_ratio`` compares single publishes during leadership transfers with those before the
+    balancer starts.
     """
     with four(folder) as (*old, fourth), Manager() as shared, ProcessPoolExecutor(1) as processes:
         fourth.start()
@@ -234,7 +240,7 @@ def balance(folder: Path) -> dict[str, float]:
         check_count(old[0], busy.result() + sent_by(clients))
         pairs = zip(leaders(first), leaders(slots(fourth)), strict=True)
         moved = sum(before != after for before, after in pairs)
-    # The first one may have been counted before the change.
+    # The first sample may predate the change.
     rates = [fmean(of_one) for of_one in zip(*looks[1:], strict=True)]
     # The first messages make topics.
     before = p99_ms(clients, began_s + WATCHED_S / 3, began_s + BALANCE_LASTS_S)
@@ -251,14 +257,14 @@ def balance(folder: Path) -> dict[str, float]:
 
 
 def watch_moves(node: Node, table: list[dict[str, Any]]) -> tuple[float, list[list[float]]]:
-    """Returns once the table has been calm: when it was last seen to change, and what each member took at each look since."""
+    """Wait for a stable slot table; return its last change time and the rate samples since."""
     began_s = changed_s = time.monotonic()
     looks = list[list[float]]()
     while time.monotonic() - changed_s < CALM_S:
         if time.monotonic() - began_s > BALANCED_S_MAX:
             raise SystemExit(f"bench: slots still move after {BALANCED_S_MAX} s")
         time.sleep(5)
-        # Without an answer it is as it was.
+        # Treat a failed request as no change.
         if (found := slots(node) or table) != table:
             table, changed_s, looks = found, time.monotonic(), []
         elif rates := appended(node):
@@ -267,7 +273,7 @@ def watch_moves(node: Node, table: list[dict[str, Any]]) -> tuple[float, list[li
 
 
 def appended(node: Node) -> list[float]:
-    """Messages a second that each member takes as a leader; nothing when one of them does not say."""
+    """Return each member's append rate as leader, or an empty list if any is unknown."""
     members = json.loads(ask(node.port, "GET", "/v1/cluster?load=true", try_s=5)[1])["members"]
     loads = [member["load"] for member in members]
     return [load["appended_per_s"] for load in loads] if all(loads) else []

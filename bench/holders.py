@@ -1,13 +1,13 @@
-"""What it costs that each holder takes every new message, and how evenly ten of them share the slots.
+"""Measure the CPU cost of replicating to ten storage nodes instead of three.
 
-In: a folder. Out: the figure ``ten-node-holders`` of ``python -m bench.cluster``. One node leads all, which is the worst case: it
-sends each message to every other one. Beside the value stand
+Run with ``python -m bench.cluster ten-node-holders``. One node leads every slot, which is the worst
+case because it sends each message to all others. Additional result keys:
 
-- ``leader_us`` and ``follower_us`` of three and of ten nodes: processor time for a message, idling included;
-- ``seconds``: from the start of the tenth node until each counts for some slots;
-- ``largest_share``: the most slots whose old messages one of the ten keeps, as a multiple of the mean.
+ - ``leader_us_*``, ``follower_us_*``: CPU time per message, including idle overhead.
+ - ``seconds``: time from the tenth node's start until every node has assigned replicas.
+ - ``largest_share``: the most slots that one node retains, as a multiple of the mean.
 
-All nodes and the client share two cores. A message that is missing makes a run no figure.
+All nodes and the client share two cores. A lost message invalidates the run.
 """
 
 import asyncio
@@ -23,12 +23,12 @@ from bench.fourth import check_count, copies, keep_busy
 from sprawl.cluster.history_placement import shares_of
 
 NODES = 10
-# The balancer begins later.
+# Short enough to finish before the balancer starts.
 BUSY_S = 10
 
 
 def cost(folder: Path) -> dict[str, float]:
-    """Processor time of the leader for a message with ten holders, as a multiple of that with three."""
+    """Compare the leader's CPU time per message with ten and with three storage nodes."""
     nodes, sent = list[Node](), 0
     figures: dict[str, float] = {}
     with ExitStack() as stack:
@@ -40,7 +40,7 @@ def cost(folder: Path) -> dict[str, float]:
                 nodes[-1].start()
             began_s = time.monotonic()
             for holders in range(3, count + 1):
-                # Each may take the time that is allowed.
+                # Allow a full timeout for each node.
                 until(partial(has_holders, nodes[0], holders))
             figures["seconds"] = time.monotonic() - began_s
             more, (leader_us, *others_us) = load(nodes)
@@ -55,13 +55,13 @@ def cost(folder: Path) -> dict[str, float]:
 
 
 def has_holders(node: Node, count: int) -> bool:
-    """Whether it knows of so many at least; each look costs it some milliseconds."""
+    """Check for at least ``count`` storage nodes, sleeping first to limit polling overhead."""
     time.sleep(0.2)
     return len(copies(node)) >= count
 
 
 def load(nodes: list[Node]) -> tuple[int, list[float]]:
-    """Publishes to the first node: how many messages, and the µs of a processor that each node took for one."""
+    """Publish to the first node; return the message count and each node's CPU µs per message."""
     over, before = Event(), [node.cpu() for node in nodes]
     Timer(BUSY_S, over.set).start()
     sent = asyncio.run(keep_busy([nodes[0].port], over))

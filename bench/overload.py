@@ -1,15 +1,18 @@
-"""``python -m bench.overload [--seconds 60]``: five times what the node can take, then what it had before.
+"""``python -m bench.overload [--seconds 60]``: measure recovery from a fivefold overload.
 
-The node answers after its fsync. Capacity is the rate of 64 connections with four batches of 100 messages each under way. Then five times as much is offered, by the
-clock and not by answers, over five times the connections: the node has to refuse most of it, and a sample in which it did not, or in which less was offered, is no
-figure. At last the first load runs again, at most 10 s after the other ended. Out: the best rate within these 10 s as a part of the one before (``value``), when 95 % of it
-were reached, what was offered, taken and refused, and what was acknowledged and is not in the log (``lost``); a sample that has any is no figure either.
+Publishes are acknowledged after fsync. Capacity is the rate of 64 connections with four batches of
+100 in flight on each. An open loop then offers five times that rate on five times as many
+connections. The sample is invalid if it offers too little or the node rejects nothing. ``value`` is
+the best rate within 10 s afterwards over the earlier capacity; ``back_s`` is the time to regain
+95%. A message is *withheld* if it is due while its connection still buffers 64 KiB, and *unknown*
+if the node closed its connection.
 
-The load knows how many messages were acknowledged, not which, and some without an answer are stored, too. So the log is read whole, and every offset that was given must be there.
-Beside the load ``bench/witness.py`` publishes messages that are looked up one by one (``witnessed``).
+Any loss invalidates the sample. The generator only counts acknowledgments, and some unknown
+messages are stored, so counts could hide a loss. The whole log is therefore read to check every
+assigned offset, and ``bench.witness`` publishes extra messages that are verified individually.
 
-Memory is compared with what the node has after a first short overload (``memory_before``), when that has been given back: buffers that a node needs under load for the first time
-stay with it. ``memory_cold`` is what it had before that, with a full memory tier.
+The baseline ``memory_before`` is taken after a short warm-up overload, because the node keeps some
+buffers once allocated. ``memory_cold`` is taken before that, with a full memory tier.
 """
 
 import argparse
@@ -38,22 +41,22 @@ BATCH = 100
 SAMPLE_S = 1.5
 FIRST_S = 5.0
 BACK_S = 10.0
-#: Seconds after which the node has given back what a load had used.
+# Seconds until the node releases the memory used by a load.
 CALM_S = HEAP_CALM_COUNT + 3
-#: Seconds in which all that was taken must be answered.
+# Response timeout.
 ANSWERED_S = 60
 
 
 class Load:
-    """Loads on one node, with what they have been answered."""
+    """Runs loads against one node and counts the acknowledged messages."""
 
     def __init__(self, port: int) -> None:
         self.addr = f"127.0.0.1:{port}"
         self.acknowledged = 0
 
     def run(self, seconds: float, *words: str) -> dict[str, float]:
-        """One load; every request of it has been answered when this returns."""
-        # All or none of a batch: its status says what became of it.
+        """Run one load and wait for all responses."""
+        # With atomic batches, the status applies to every message.
         form = [
             "http-post",
             "--path",
@@ -70,13 +73,13 @@ class Load:
         return report
 
     def normal(self) -> float:
-        """Messages/s of the load that the node takes at its capacity."""
+        """Measure the node's capacity in messages/s."""
         report = self.run(SAMPLE_S, "--connections", str(CONNECTIONS), "--pipeline", "4")
         check(report)
         return report["rate"]
 
     def heavy(self, seconds: float, rate: float) -> dict[str, float]:
-        """So many messages/s are offered, whatever becomes of them."""
+        """Offer ``rate`` messages/s in an open loop."""
         requests = f"{rate / BATCH:.0f}"
         report = self.run(seconds, "--connections", str(TIMES * CONNECTIONS), "--rate", requests)
         if report["offered"] < 0.9 * rate:
@@ -88,7 +91,7 @@ class Load:
 
 @contextmanager
 def greatest_memory(server: Server) -> Iterator[list[int]]:
-    """A list whose one entry is the greatest memory seen inside, looked at ten times a second."""
+    """Yield a one-element list that tracks peak memory, sampled ten times per second."""
     seen, is_over = [server.first_bytes()], threading.Event()
 
     def watch() -> None:
@@ -105,7 +108,7 @@ def greatest_memory(server: Server) -> Iterator[list[int]]:
 
 
 def stored_count(port: int) -> int:
-    """How many offsets of the topic have been given."""
+    """Return the number of offsets assigned in the topic."""
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=ANSWERED_S)
     connection.request("GET", TOPIC)
     (partition,) = json.loads(connection.getresponse().read())["partitions"]
@@ -114,7 +117,7 @@ def stored_count(port: int) -> int:
 
 
 def overload(folder: Path, seconds: float) -> dict[str, float]:
-    """One sample: before, overload, after."""
+    """Take one sample: baseline, overload, recovery."""
     with node(folder) as (server, port):
         batches(port, 1_000_000, topic="before")
         memory_cold = server.first_bytes()
@@ -127,7 +130,7 @@ def overload(folder: Path, seconds: float) -> dict[str, float]:
             with greatest_memory(server) as memory:
                 ended = time.perf_counter() + seconds
                 heavy = load.heavy(seconds, TIMES * before)
-            # The next load does not wait for its last answer.
+            # Start the next load without waiting for the witness's last response.
             seen.is_over.set()
             after, back_s = 0.0, time.perf_counter() - ended
             while after < 0.95 * before and back_s < BACK_S - SAMPLE_S:
@@ -166,7 +169,7 @@ def overload(folder: Path, seconds: float) -> dict[str, float]:
 
 
 def figures(seconds: float) -> dict[str, Figure]:
-    """The one figure, with so long an overload."""
+    """Return the benchmark table for an overload of ``seconds``."""
     title = f"rate within {BACK_S:g} s after an overload of {seconds:g} s, of the rate before"
     return {"overload": (title, "× before", partial(overload, seconds=seconds))}
 

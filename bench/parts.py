@@ -1,9 +1,10 @@
-"""What it costs a subscription when another node leads its partition.
+"""Measure pull overhead when a subscription's owner does not lead the partition.
 
-In: a folder. Out: the figure ``subscription-part`` of ``python -m bench.cluster``. Two subscriptions of one topic are drained in turns,
-each at the leader of its name: one of them leads the topic, too, and the other one has to ask that. Beside the value stand the
-messages a second of both (``own``, ``asked``), and the milliseconds of a pull of one message with the ack of the one before
-(``own_ms``, ``asked_ms``). All nodes and the client share two cores. A message that is missing makes a run no figure.
+Run with ``python -m bench.cluster subscription-part``. Two subscriptions to one topic are drained
+alternately, each on its owner. One owner leads the partition (``own``); the other uses RPC
+(``asked``). Both keys are in messages/s. ``own_ms`` and ``asked_ms`` time a single-message pull
+that also acks the previous message. All nodes and the client share two cores. A lost message
+invalidates the run.
 """
 
 import http.client
@@ -22,13 +23,13 @@ from sprawl._native import slot_of
 TOPIC = "jobs"
 ROUNDS = 5
 PAGE = 100
-# Of each round: pulls of a page, and of one message.
+# Pulls per round for each page size.
 PULLS = 200
 LINE = json.dumps({"payload": "x" * 100}) + "\n"
 
 
 def cost(folder: Path) -> dict[str, float]:
-    """Messages a second of the subscription that asks, as a share of those of the other one."""
+    """Compare pull throughput from a remote and from a local shard."""
     with three(folder) as nodes:
         until(partial(is_spread, nodes["one"]))
         fill(nodes["one"].port, ROUNDS * PULLS * (PAGE + 1))
@@ -59,7 +60,7 @@ def cost(folder: Path) -> dict[str, float]:
 
 
 def is_spread(node: Node) -> bool:
-    """Makes work, and has it shared: whether each of three nodes leads something."""
+    """Generate load, request a rebalance and return True if all three nodes lead slots."""
     for topic in fourth.TOPICS:
         fourth.put(node.port, topic, b"work", "")
     ask(node.port, "POST", "/v1/cluster:rebalance")
@@ -67,7 +68,7 @@ def is_spread(node: Node) -> bool:
 
 
 def fill(port: int, messages: int) -> None:
-    """Publishes so many, a thousand at a time."""
+    """Publish ``messages`` messages in batches of 1,000."""
     headers = {"Content-Type": "application/x-ndjson"}
     with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=PATIENT_S)) as connection:
         for _ in range(messages // 1_000):
@@ -78,7 +79,7 @@ def fill(port: int, messages: int) -> None:
 
 
 def drain(port: int, name: str, page: int) -> float:
-    """Seconds for ``PULLS`` pages, each acknowledged with the pull of the next one."""
+    """Return the seconds needed to pull ``PULLS`` pages, acking each with the next pull."""
     with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=PATIENT_S)) as connection:
 
         def say(verb: str, **body: object) -> list[str]:

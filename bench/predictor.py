@@ -1,10 +1,13 @@
-"""``python -m bench.predictor [figure …]``: what the load predictor costs a node.
+"""``python -m bench.predictor [name …]``: measure the load predictor's overhead.
 
-Figures: ``predictor-train`` (processor time to learn from 10,000 minutes, and in ``whole`` from as many as a node remembers, from the series to a checked model), ``predictor-forecast`` (one answer of the
-worker process, without the way there), ``predictor-memory`` (the worker process after it has trained and asked all models),
-``predictor-training-p99`` and ``predictor-first-p99`` (publishes while models are trained without a pause, and around the first forecast of a node's life,
-over the same without). The node begins with all the minutes that it can remember in its history. 5,000 publishes a second are due by the clock, over 4 connections, to a
-node without a disk tier; it has core 0 and shares it with its worker process, the load core 1.
+ - ``predictor-train``: CPU time to train on 10,000 minutes (``whole``: on a full history).
+ - ``predictor-forecast``: one forecast in the worker, excluding IPC.
+ - ``predictor-memory``: worker memory after training and querying every model.
+ - ``predictor-training-p99``: publish p99 during continuous training, relative to none.
+ - ``predictor-first-p99``: publish p99 around the first forecast, relative to none.
+
+The node has a full 22-day history and no disk tier. It shares core 0 with its worker, which is the
+worst case. The generator on core 1 offers 5,000 publishes/s on 4 connections in an open loop.
 """
 
 import json
@@ -21,7 +24,7 @@ from functools import cache, partial
 from pathlib import Path
 from statistics import median
 
-# Before numpy is loaded: a figure of one core.
+# Restrict BLAS to one core. This must precede the numpy import.
 os.environ["OPENBLAS_NUM_THREADS"] = "1"
 
 import numpy as np
@@ -49,21 +52,21 @@ RATE = 5_000
 LOAD_S = 3.0
 NAP_US = 20
 PAIRS = 5
-#: Seconds after which a node has the points for a forecast.
+# Seconds until a new node has enough samples to forecast.
 YOUNG_S = 5.0
-#: Seconds into a load at which the first forecast is asked for.
+# Delay from the start of the load to the first forecast request.
 ASKED_S = 1.0
 
 
 def load_of(count: int) -> Floats:
-    """Percent by the minute: a daily wave, a job every hour, noise."""
+    """Generate per-minute load percentages: a daily cycle, an hourly job and noise."""
     rng, minutes = np.random.default_rng(SEED), np.arange(count)
     wave = 35 + 15 * np.sin(2 * np.pi * minutes / 1_440) + 10 * (minutes % 60 < 10)
     return np.asarray(wave + rng.normal(0, 2, count))
 
 
 def train(_folder: Path) -> dict[str, float]:
-    """Seconds of processor time; ``first`` is with the libraries' own beginnings."""
+    """Measure training CPU seconds. ``first`` includes library initialization."""
     found = []
     for count in (POINTS, PREDICTOR_MINUTES_COUNT):
         series, spent = load_of(count), []
@@ -77,7 +80,7 @@ def train(_folder: Path) -> dict[str, float]:
 
 
 def forecast(folder: Path) -> dict[str, float]:
-    """Milliseconds from the request in the worker process to its answer."""
+    """Measure the worker's forecast handler in milliseconds."""
     members = {"resource": "cpu", "folder": str(folder), "step_s": MINUTE, "now_ns": 0}
     series = load_of(PREDICTOR_MINUTES_COUNT).astype(np.float32)
     call = Call(members, series.tobytes(), lambda: 60.0)
@@ -93,7 +96,7 @@ def forecast(folder: Path) -> dict[str, float]:
 
 @cache
 def history() -> bytes:
-    """All resources until now, as a node keeps them."""
+    """Encode a full sample history for every resource, ending now."""
     end_s = int(time.time()) // MINUTE * MINUTE
     samples, minutes = Samples(), load_of(PREDICTOR_MINUTES_COUNT)
     for minute, value in enumerate(minutes.tolist()):
@@ -105,7 +108,7 @@ def history() -> bytes:
 
 @contextmanager
 def node() -> Iterator[tuple[Server, int]]:
-    """A fresh node that remembers all that it can, and its port."""
+    """Start a node with a full history and yield it with its port."""
     binary = sprawl_binary()
     if binary is None:
         raise SystemExit("bench: no sprawl; make build first")
@@ -115,7 +118,7 @@ def node() -> Iterator[tuple[Server, int]]:
         launch = replace(
             launch, env={**launch.env, "SPRAWL_STORAGE_DISK_PATH": str(folder / "data")}
         )
-        # The directory is the node's before it has a history.
+        # Start once to initialize the data directory.
         with Server(launch, folder, 0):
             pass
         (predict,) = (folder / "data").rglob("predict")
@@ -126,14 +129,14 @@ def node() -> Iterator[tuple[Server, int]]:
 
 
 def ask(port: int, path: str, body: bytes | None = None) -> dict[str, object]:
-    """The JSON answer; an error of HTTP ends the figure."""
+    """Send a request and return the JSON response. HTTP errors propagate."""
     with urllib.request.urlopen(f"http://127.0.0.1:{port}{path}", body, timeout=60) as answer:
         found: dict[str, object] = json.load(answer)
     return found
 
 
 def memory(_folder: Path) -> dict[str, float]:
-    """MiB that the worker process has for itself; ``resident`` counts the pages of its libraries, too."""
+    """Measure the worker's private memory in MiB. ``resident`` includes mapped libraries."""
     with node() as (server, port):
         ask(port, "/ai/train", b"{}")
         for name in RESOURCES:
@@ -150,9 +153,9 @@ def memory(_folder: Path) -> dict[str, float]:
 
 
 def p99_us(port: int) -> float:
-    """Of publishes that are due by the clock."""
+    """Return the p99 latency of open-loop publishes."""
     words = ["http-post", "--path", "/v1/topics/t/messages", "--connections", "4"]
-    # A virtual machine whose cores are all busy may be halted for milliseconds: the load takes little of its own.
+    # Sleep between messages: a hypervisor may pause a machine whose cores are all busy.
     words += ["--rate", str(RATE), "--nap", str(NAP_US)]
     report = run_load(load_command(words, f"127.0.0.1:{port}", LOAD_S))
     check(report)
@@ -160,7 +163,7 @@ def p99_us(port: int) -> float:
 
 
 def while_training(port: int) -> tuple[float, int]:
-    """The same while models are trained without a pause, and how many times all were."""
+    """Return publish p99 during continuous training, and the number of training rounds."""
     is_over, rounds = threading.Event(), []
 
     def train_on() -> None:
@@ -178,7 +181,7 @@ def while_training(port: int) -> tuple[float, int]:
 
 
 def training_p99(_folder: Path) -> dict[str, float]:
-    """The median of pairs, with and without in turn on one node."""
+    """Compare p99 with and without training, alternating on one node."""
     with node() as (_, port):
         ask(port, "/ai/train", b"{}")
         p99_us(port)
@@ -192,7 +195,7 @@ def training_p99(_folder: Path) -> dict[str, float]:
 
 
 def first_p99(_folder: Path) -> dict[str, float]:
-    """The median of pairs of fresh nodes: one is asked for a forecast for the first time, one is not."""
+    """Compare p99 on fresh nodes with and without a first forecast request."""
     pairs = []
     for _ in range(PAIRS):
         found = []

@@ -1,14 +1,15 @@
-"""``python -m bench.replicas [figure …]``: three nodes against a JetStream cluster of three on the same machine.
+"""``python -m bench.replicas [name …]``: compare three nodes with three JetStream servers.
 
-Figures: ``replicas-unsynced`` (their stream as it is by default: a file on each server, synced every two
-minutes), ``replicas-synced`` (``sync_interval: always``) and ``replicas-levels`` (both levels of our own, without a peer). Both clusters run, and get the same load in
-turns: 64 publishers, each of which waits for its answer, at the server that leads. The node answers once two of
-three have the message: in memory for the first figure (``quorum``), on disk for the second (``quorum-disk``).
-Every server may use both cores; the load has core 1.
+Both clusters run on this machine. The load alternates between their leaders: 64 publishers that
+each wait for an ack. Servers may use both cores; the generator uses core 1.
 
-``cpu_us`` is what the three nodes and the load together need of a processor for one message, ``ceiling`` how many
-messages a second this machine has processors for by that: what the three nodes could take if nobody ever waited.
-``ceiling_ratio`` is the value then, ``kernel_us`` the part of ``cpu_us`` that the nodes spend in the kernel.
+``replicas-unsynced`` compares ``quorum`` (two of three copies in memory) with JetStream's default
+file storage, which syncs every two minutes. ``replicas-synced`` compares ``quorum-disk`` with
+``sync_interval: always``. ``replicas-levels`` compares Sprawl's two levels.
+
+``cpu_us`` is the CPU time per message of the nodes and the generator; ``kernel_us`` is the nodes'
+system time within it. ``ceiling`` and ``ceiling_ratio`` are the rate and ratio that this cost would
+allow if no core were ever idle.
 """
 
 import os
@@ -36,7 +37,7 @@ THEIRS = ("jetstream-pub", "--connections", str(PUBLISHERS), "--batch", "1", "--
 
 @contextmanager
 def theirs(folder: Path, options: str) -> Iterator[int]:
-    """Port of the server that leads a stream with three replicas; ``options`` are JetStream's."""
+    """Start a three-replica JetStream stream with ``options`` and yield its leader's port."""
     binary = binary_of(SYSTEMS["jetstream"])
     ports, routes, monitors = ({name: free_port() for name in NAMES} for _ in range(3))
     peers = ", ".join(f"nats-route://127.0.0.1:{port}" for port in routes.values())
@@ -55,7 +56,7 @@ def theirs(folder: Path, options: str) -> Iterator[int]:
                 f"cluster {{ name: c, host: 127.0.0.1, port: {routes[name]}, routes: [{peers}] }}\n"
                 f'jetstream {{ store_dir: "{home}/js", max_mem: 1G, max_file: 20G{options} }}\n'
             )
-            # None is ready alone.
+            # Readiness requires the other servers, so wait only after starting the last.
             ready = is_formed if name == NAMES[-1] else lambda: True
             launch = Launch([binary, "-c", str(config)], ready)
             stack.enter_context(Server(launch, home, SERVER_CORE, LOAD_CORE))
@@ -64,14 +65,14 @@ def theirs(folder: Path, options: str) -> Iterator[int]:
 
 
 def compare(folder: Path, level: str, options: str) -> dict[str, float]:
-    """The same load on both, in turns; medians, and their ratio."""
+    """Alternate the load between the clusters and return the median rates and their ratio."""
     path = PATH + level
     rates: dict[int, list[float]] = {}
     costs: list[float] = []
     kernel_costs: list[float] = []
     with three(folder) as nodes, theirs(folder, options) as peer:
         node = nodes[slots(nodes["one"])[0]["leader"]].port
-        # Whoever asks for `quorum` first gets more, until the cluster has agreed on it.
+        # `quorum` requests use a stronger level until the cluster has enabled `quorum`.
         reached = b'"reached":"%s"' % level.encode()
         until(lambda: reached in ask(node, "POST", path, "first")[1])
         words = {node: (*OURS, path), peer: THEIRS}
@@ -102,7 +103,7 @@ def compare(folder: Path, level: str, options: str) -> dict[str, float]:
 
 
 def levels(folder: Path) -> dict[str, float]:
-    """The same load at both levels, in turns; medians, and the share that syncing leaves."""
+    """Alternate between the durability levels and return the median rates and their ratio."""
     rates: dict[str, list[float]] = {"quorum": [], "quorum-disk": []}
     with three(folder) as nodes:
         port = nodes[slots(nodes["one"])[0]["leader"]].port

@@ -1,13 +1,13 @@
-"""What five holders save by shedding, and what reads and refills cost then.
+"""Measure the space that five storage nodes save by pruning, and its cost.
 
-In: a folder. Out: the figure ``five-node-copies`` of ``python -m bench.cluster``. Messages of many topics lie between each other, each in
-a batch of its own. A copy is what a mean node has of them before it sheds, index included. Beside the value stand
+``python -m bench.cluster five-node-copies`` publishes 96 MiB round-robin to 96 topics, one message
+per batch. One copy is a node's mean size before pruning, including the index. Other keys:
 
-- ``pages_before`` and ``pages_after``: bytes of all pages in use for a byte of payload; ``files_before`` and ``files_after``: of the data files;
-- ``read_kept`` and ``read_shed``: messages a second that one client gets as JSON of a leader that has them, or has shed them;
-- ``refill_mib_s``: payload that four nodes get back together once the fifth is removed, from the removal on.
+ - ``pages_*``, ``files_*``: bytes of used pages or of data files per payload byte.
+ - ``read_kept``, ``read_shed``: one client's JSON read rate for retained or pruned topics.
+ - ``refill_mib_s``: the rate at which four nodes restore payload after the fifth is removed.
 
-All nodes and the clients share two cores. A message that is missing makes a run no figure.
+All nodes and clients share two cores. A lost message invalidates the run.
 """
 
 import http.client
@@ -33,14 +33,14 @@ from sprawl.log.store import DATA_NAME
 
 NAMES = ("one", "two", "three", "four", "five")
 TOPICS = tuple(f"t{number}" for number in range(96))
-# Messages of each topic: 96 MiB of all.
+# Messages per topic; 96 MiB in total.
 COUNT = 1_024
 MESSAGE_BYTES = 1_024
 CLIENTS = 16
 
 
 def copies(folder: Path) -> dict[str, float]:
-    """Publishes, has the nodes start again with an age at which they shed, reads, and removes one."""
+    """Publish, restart the nodes with an age that triggers pruning, read, and remove a node."""
     nodes = list[Node]()
     with ExitStack() as stack:
         for name in NAMES:
@@ -49,7 +49,7 @@ def copies(folder: Path) -> dict[str, float]:
             stack.callback(nodes[-1].stop)
             nodes[-1].start()
         for count in range(3, len(nodes) + 1):
-            # Each may take the time that is allowed.
+            # Allow a full timeout for each node.
             until(partial(holds_at_least, nodes[0], count))
         with ThreadPoolExecutor(CLIENTS) as clients:
             some = (TOPICS[number::CLIENTS] for number in range(CLIENTS))
@@ -78,12 +78,12 @@ def copies(folder: Path) -> dict[str, float]:
 
 
 def holds_at_least(node: Node, count: int) -> bool:
-    """Whether it knows of so many holders."""
+    """Return True if the node reports at least ``count`` storage nodes."""
     return any(is_held(node, found) for found in range(count, len(NAMES) + 1))
 
 
 def publish(port: int, topics: Sequence[str]) -> None:
-    """All messages of some topics, in turns."""
+    """Publish ``COUNT`` messages to each topic, round-robin."""
     with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=PATIENT_S)) as connection:
 
         def is_taken(topic: str, key: str) -> bool:
@@ -101,7 +101,7 @@ def publish(port: int, topics: Sequence[str]) -> None:
 
 
 def tiers(node: Node) -> list[dict[str, Any]]:
-    """What it says of memory and disk."""
+    """Return the node's tier statistics."""
     found: list[dict[str, Any]] = json.loads(
         ask(node.port, "GET", "/v1/tiers", try_s=PATIENT_S)[1]
     )["tiers"]
@@ -109,7 +109,7 @@ def tiers(node: Node) -> list[dict[str, Any]]:
 
 
 def has_all(node: Node) -> bool:
-    """Whether every message lies in a window there; memory is asked to let go."""
+    """Request eviction from memory and return True if every message is in the disk tier."""
     ask(
         node.port,
         "POST",
@@ -121,20 +121,20 @@ def has_all(node: Node) -> bool:
 
 
 def sizes(nodes: Sequence[Node]) -> tuple[float, float]:
-    """Bytes of the pages in use and of the data files, for a byte of payload."""
+    """Return the bytes of used pages and of data files per payload byte."""
     disks, payload_bytes = [tiers(node)[1] for node in nodes], len(TOPICS) * COUNT * MESSAGE_BYTES
     files = sum((Path(disk["path"]) / DATA_NAME).stat().st_size for disk in disks)
     return sum(disk["stored_bytes"] for disk in disks) / payload_bytes, files / payload_bytes
 
 
 def share(name: str, nodes: Sequence[Node]) -> set[str]:
-    """The topics that a node keeps, where these are the holders."""
+    """Return the topics that node ``name`` retains in a cluster of ``nodes``."""
     bits = shares_of(frozenset(node.name for node in nodes))[name]
     return {topic for topic in TOPICS if bits >> slot_of(topic, 0) & 1}
 
 
 def has_shed(nodes: Sequence[Node]) -> bool:
-    """Whether each has shed as much as the payload of other shares, and nothing more for as long as a round rests."""
+    """Return True if every node has pruned its surplus and a further round prunes nothing."""
     found = [tiers(node)[1]["shed_bytes"] for node in nodes]
     surplus = (len(TOPICS) - len(share(node.name, nodes)) for node in nodes)
     if any(
@@ -146,7 +146,7 @@ def has_shed(nodes: Sequence[Node]) -> bool:
 
 
 def read_rates(nodes: Sequence[Node]) -> tuple[float, float]:
-    """Messages a second of topics that their leaders have, and of those that they have shed."""
+    """Return the read rates of topics that their leader retains and has pruned."""
     by_name, rows = {node.name: node for node in nodes}, slots(nodes[0])
     took: dict[bool, list[float]] = {True: [], False: []}
     for topic in TOPICS:
@@ -156,7 +156,7 @@ def read_rates(nodes: Sequence[Node]) -> tuple[float, float]:
 
 
 def read_s(node: Node, topic: str) -> float:
-    """Seconds that the answers take which have all of a topic."""
+    """Return the total request time needed to read a topic."""
     place, count, took_s = "earliest", 0, 0.0
     while count < COUNT:
         began_s = time.perf_counter()
@@ -171,7 +171,7 @@ def read_s(node: Node, topic: str) -> float:
 
 
 def refill_mib_s(nodes: Sequence[Node]) -> float:
-    """Payload that the others get back in a second once the last node is removed."""
+    """Remove the last node and return the rate at which the others restore its data."""
     *left, gone = nodes
     count = sum(len(share(node.name, left) - share(node.name, nodes)) for node in left)
     path = f"/v1/cluster/members/{gone.name}:remove"

@@ -1,7 +1,7 @@
-"""Messages that are looked up one by one after a load that cannot say which of its own were acknowledged.
+"""Detect message loss during a load that only counts its acknowledgments.
 
-In: a node's port, the path that the load publishes to. Out: of each acknowledged message its offset by the receipt and its text, and how many of them the log does
-not have there. One connection publishes one numbered batch after another until the block ends, so it is refused and served as the load is.
+One connection publishes numbered batches to the same path as the load, under the same admission
+control. Afterwards, each acknowledged payload is checked at the offset in its receipt.
 """
 
 import json
@@ -13,23 +13,23 @@ from threading import Event
 from typing import Any
 
 BATCH = 100
-#: Seconds between two batches: the core is the load's.
+# Pause between batches, to leave the core to the load generator.
 PAUSE_S = 0.02
 ANSWER_S = 60
 REFUSED = (429, 503)
-#: The offset is below the first one of the topic, or behind its end.
+# Statuses for an offset before the log start or past the log end.
 GONE = (410, 416)
 
 
 class Witness:
-    """What became of its messages."""
+    """Publishes numbered batches and verifies those that were acknowledged."""
 
     def __init__(self, port: int, path: str) -> None:
         self._connection = HTTPConnection("127.0.0.1", port, timeout=ANSWER_S)
         self._path = path
-        #: Of each acknowledged batch the text of every offset.
+        # Payload by offset, for each acknowledged batch.
         self.batches: list[dict[int, str]] = []
-        #: Once it is set, no other batch is published.
+        # Set to stop publishing.
         self.is_over = Event()
 
     @property
@@ -45,7 +45,8 @@ class Witness:
             try:
                 status, answer = self._ask("POST", f"{self._path}?atomic=true", body)
             except (OSError, HTTPException):
-                # The node ends connections under overload: nothing was promised. The next request makes another one.
+                # An overloaded node closes connections. The batch was not acknowledged, and the
+                # next request reconnects.
                 self._connection.close()
                 continue
             if status in REFUSED:
@@ -56,7 +57,7 @@ class Witness:
         self._connection.close()
 
     def lost(self) -> int:
-        """How many acknowledged messages are not where their receipts say."""
+        """Count the acknowledged messages that are not at the offset in their receipt."""
         lost = 0
         for batch in self.batches:
             lost += BATCH - len(batch)
@@ -83,7 +84,7 @@ class Witness:
 
 @contextmanager
 def witness(port: int, path: str) -> Iterator[Witness]:
-    """One that publishes inside the block, until it is over."""
+    """Publish in the background until the block exits or ``is_over`` is set."""
     seen = Witness(port, path)
     with ThreadPoolExecutor(1) as pool:
         publishing = pool.submit(seen.publish)

@@ -1,8 +1,8 @@
-"""Reads the budgets and the newest result of each row; prints a table; exits 1 on a miss.
+"""Check the latest results in ``perf/results`` against ``perf/budgets.toml``.
 
-In: ``perf/budgets.toml``, ``perf/results/*.json`` (written by ``python -m bench.peers run``). Out: one
-line a budget. A budget without a result, without its peer, or whose peer's own spread is too wide is no
-pass: it fails like a miss, under its own name. Exit 0: every budget holds; 1: not; 2: a bad file.
+Prints one line per budget. ``MISS`` is a violated bound, ``unmeasured`` a missing or invalid
+result, and ``repeat`` a comparison with fewer than three rounds or a noisy peer. Exits with 1 on
+any of these, 2 on an invalid file, and 0 otherwise.
 """
 
 import argparse
@@ -20,7 +20,7 @@ PASSING = ("aim", "ok")
 
 
 class BadBudget(ValueError):
-    """A budget that cannot be checked; the text names the row and what is wrong."""
+    """A budget definition is invalid."""
 
 
 @dataclass(frozen=True)
@@ -30,7 +30,7 @@ class Budget:
     row: str
     against: str | None = None
     metric: str = "value"
-    #: The peer's figure, where it is another one.
+    # The peer's metric, if it differs from ``metric``.
     against_metric: str = ""
     unit: str = ""
     at_least: float | None = None
@@ -49,14 +49,14 @@ class Budget:
             raise BadBudget(f"{self.row}: aim {self.aim} does not reach its own bound")
 
     def holds(self, figure: float) -> bool:
-        """Whether the bound that must hold does."""
+        """Return True if the measurement meets the required bound."""
         if self.at_least is not None:
             return figure >= self.at_least
         assert self.at_most is not None
         return figure <= self.at_most
 
     def reaches_aim(self, figure: float) -> bool:
-        """Whether the aim is reached too; false when there is none."""
+        """Return True if there is a stretch target and the measurement meets it."""
         if self.aim is None:
             return False
         return figure >= self.aim if self.at_least is not None else figure <= self.aim
@@ -64,12 +64,12 @@ class Budget:
 
 @dataclass(frozen=True)
 class Verdict:
-    """What became of a budget: ``aim``, ``ok``, ``MISS``, ``repeat``, ``unmeasured``."""
+    """A budget check's outcome: ``aim``, ``ok``, ``MISS``, ``repeat`` or ``unmeasured``."""
 
     budget: Budget
     word: str
     figure: float | None = None
-    #: The peer's spread for a ratio, the node's for an absolute figure.
+    # The peer's spread for a ratio, otherwise the node's.
     spread: float | None = None
     note: str = ""
 
@@ -97,12 +97,12 @@ def newest(results: Sequence[Mapping[str, Any]]) -> dict[str, Mapping[str, Any]]
 
 
 def spread_of(values: Sequence[float]) -> float | None:
-    """Greatest / least; ``None`` when the least is not positive."""
+    """Return max/min, or None if the minimum is not positive."""
     return max(values) / min(values) if min(values) > 0 else None
 
 
 def judge(budget: Budget, result: Mapping[str, Any] | None, peer_spread_max: float) -> Verdict:
-    """Holds one budget against one result."""
+    """Check one result against one budget."""
     if result is None:
         return Verdict(budget, "unmeasured")
     systems = result["systems"]
@@ -132,21 +132,21 @@ def judge(budget: Budget, result: Mapping[str, Any] | None, peer_spread_max: flo
 
 
 def amount(value: float | None) -> str:
-    """A figure for the table: two decimals when small, none when large."""
+    """Format a number, with two decimals below 1,000."""
     if value is None:
         return "-"
     return f"{value:,.0f}" if abs(value) >= 1000 else f"{value:.2f}"
 
 
 def bound(budget: Budget) -> str:
-    """The bound that must hold, with its direction."""
+    """Format the required bound."""
     if budget.at_least is not None:
         return f"≥ {amount(budget.at_least)}"
     return f"≤ {amount(budget.at_most)}"
 
 
 def table(verdicts: Sequence[Verdict]) -> str:
-    """Aligned columns: row, what it is measured in, at least, aim, measured, spread, verdict."""
+    """Format the outcomes as an aligned table."""
     lines = [("row", "figure", "at least", "aim", "measured", "spread", "verdict")]
     for verdict in verdicts:
         budget = verdict.budget
@@ -178,8 +178,7 @@ def main() -> int:
     options = parser.parse_args()
     try:
         budgets, peer_spread_max = read_budgets(options.budgets.read_text())
-        # Tables of conformance lie beside the measurements.
-        # Measurements begin with their date; the other tables (conformance, fuzzing) with their name.
+        # Benchmark file names start with a date; conformance and fuzzing reports do not.
         measured = options.results.glob("[0-9]*.json")
         results = newest([json.loads(p.read_text()) for p in measured])
     except (ValueError, KeyError, TypeError) as reason:

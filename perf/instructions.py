@@ -1,11 +1,12 @@
-"""Counts instructions per operation with callgrind and compares them with ``perf/instructions.toml``.
+"""Count instructions with callgrind and compare them with ``perf/instructions.toml``.
 
-In: the programs ``native/core/examples/instr_*.rs``, and any command listed with ``command``. Each takes one
-argument, N, and performs its operation N times on fixed input after its own warm-up. The count of an
-operation is (instructions of 2N − instructions of N) / N, so start, warm-up and exit cancel out. Out: a
-table; exit 1 when a count is above its record by more than the tolerance, when a program has no record, or
-when a record has no program. A gate for change, not a speed: valgrind has no AVX-512, so code that
-dispatches on it takes another path here.
+The programs are ``native/core/examples/instr_*.rs`` and any entry with a ``command``. Each takes N
+as its last argument, warms up, and runs its operation N times on fixed input. The cost per
+operation is (count at 2N − count at N) / N, which cancels startup, warm-up and exit.
+
+Exits with 1 if a count exceeds its baseline by more than the tolerance, or a program or baseline is
+missing. This detects regressions but does not measure speed: valgrind lacks AVX-512, so some code
+takes a different path.
 """
 
 import argparse
@@ -104,7 +105,7 @@ def instructions(command: Sequence[str], operations: int) -> int:
     with tempfile.TemporaryDirectory() as folder:
         out = Path(folder) / "callgrind.out"
         valgrind = ["valgrind", "--quiet", "--tool=callgrind", f"--callgrind-out-file={out}"]
-        # Hash seeds and addresses must not move the count.
+        # A fixed hash seed keeps the count reproducible.
         env = {**os.environ, "PYTHONHASHSEED": "0"}
         subprocess.run(
             [*valgrind, *command, str(operations)],

@@ -1,8 +1,8 @@
-"""The ceiling of any Python edge: a bare uvloop protocol that answers every request with the same bytes.
+"""A bare uvloop server with a constant response: the upper bound for a Python HTTP server.
 
-It parses nothing, keeps nothing and allocates nothing per request, so what a node loses against it is
-the node's own work. A request is taken to end its head within one read, which holds for the small
-requests of the load. Usage: ``python bare_uvloop.py PORT``; listens on 127.0.0.1 until SIGTERM.
+It parses and stores nothing, so the gap between it and a node is the node's own work. It assumes
+that each header terminator arrives within one read, as it does for small requests. ``python
+bare_uvloop.py PORT`` listens on 127.0.0.1 until SIGTERM.
 """
 
 import asyncio
@@ -26,7 +26,7 @@ ANSWER = (
 
 
 class Constant(asyncio.Protocol):
-    """Answers each request head it sees with ``ANSWER``."""
+    """Sends a constant response to every request."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         # uvloop's transports do not derive from asyncio's.

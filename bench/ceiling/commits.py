@@ -1,9 +1,9 @@
-"""What bounds single publishes at disk: the same bytes made durable again and again, by one thread, with nothing else.
+"""Measure single-threaded commit throughput, the upper bound for single publishes to disk.
 
-In: a folder, how many messages of 128 bytes share a commit. Out: messages/s and the median of one commit in µs
-of each way. Ways: ``append`` (write and fdatasync of a file that grows, as Redis does), ``written`` (the same into
-blocks that were written before), ``lmdb`` (one transaction of LMDB, two flushes), ``ahead`` (the node's own
-writer: journal, and LMDB behind it). They take turns, a slice of a tenth of a second each, so that a disk's mood meets all of them.
+Four methods commit the same 128-byte messages: ``append`` (write and fdatasync a growing file, as
+Redis does), ``written`` (overwrite allocated blocks), ``lmdb`` (one transaction, two flushes) and
+``ahead`` (the node's write-ahead journal in front of LMDB). They alternate every 0.1 s so that disk
+variance affects them equally. Each reports messages/s and commit latency in µs.
 """
 
 import os
@@ -29,7 +29,7 @@ Commit = Callable[[], None]
 
 
 def ceiling(folder: Path, messages: int) -> dict[str, float]:
-    """Figures of commits of so many messages; ``value`` is what the node's own writer does of ``written``."""
+    """Measure commits of ``messages`` messages; ``value`` is the rate ``ahead`` / ``append``."""
     envelope = encode_envelope(
         encode_batch([(None, PAYLOAD, None, 1_000)]),
         slot=3,
@@ -60,7 +60,7 @@ def ceiling(folder: Path, messages: int) -> dict[str, float]:
 
 
 def run(commit: Commit, took_us: list[float]) -> None:
-    """Commits for a slice of time."""
+    """Commit repeatedly for ``SLICE_S``, appending each latency to ``took_us``."""
     end = time.monotonic() + SLICE_S
     while time.monotonic() < end:
         began = time.perf_counter()
@@ -70,7 +70,7 @@ def run(commit: Commit, took_us: list[float]) -> None:
 
 @contextmanager
 def append(folder: Path, parts: list[bytes]) -> Iterator[Commit]:
-    """A file that grows."""
+    """Yield a commit function that appends to a file."""
     handle = os.open(folder / "log", os.O_WRONLY | os.O_CREAT | os.O_APPEND)
 
     def commit() -> None:
@@ -83,7 +83,7 @@ def append(folder: Path, parts: list[bytes]) -> Iterator[Commit]:
 
 @contextmanager
 def written(folder: Path, parts: list[bytes]) -> Iterator[Commit]:
-    """A file whose blocks are there and written."""
+    """Yield a commit function that overwrites allocated blocks."""
     size = sum(map(len, parts))
     pages = -(-size // 4_096) * 4_096
     handle = os.open(folder / "log", os.O_RDWR | os.O_CREAT)
@@ -104,7 +104,7 @@ def written(folder: Path, parts: list[bytes]) -> Iterator[Commit]:
 
 @contextmanager
 def lmdb_commits(folder: Path, parts: list[bytes]) -> Iterator[Commit]:
-    """A transaction of LMDB for each."""
+    """Yield a commit function that runs one LMDB transaction."""
     data = b"".join(parts)
     lsn = 0
 
@@ -119,7 +119,7 @@ def lmdb_commits(folder: Path, parts: list[bytes]) -> Iterator[Commit]:
 
 @contextmanager
 def ahead(folder: Path, parts: list[bytes]) -> Iterator[Commit]:
-    """As the node does it."""
+    """Yield a commit function that uses the node's write-ahead journal."""
     size = sum(map(len, parts))
     lsn = 0
 

@@ -1,9 +1,11 @@
-"""What busy cores cost a synced append, with nothing of ours at work: the bound of any p99 at disk beside them.
+"""Measure how CPU load affects fsync latency, without Sprawl: the floor for any disk p99.
 
-In: a folder. Out: p50 and p99 in µs of one 4 KiB append with its ``fdatasync``, 1,000 a second, from when it is due, while the cores rest and while both compute;
-``value`` is the busy p99 by the resting p50. Hypervisors halt a virtual machine for milliseconds once its cores and its disk have used the share
-that they have: ``halted_ms`` is how long, each second, a process that has a core for itself and only reads the clock was away.
-``python -m bench.ceiling.halts SECONDS`` is that process.
+A 4 KiB write and ``fdatasync`` run 1,000 times per second, first with idle cores and then with both
+busy. Latency is measured from the scheduled time; ``value`` is the busy p99 over the idle p50.
+
+A hypervisor may pause a virtual machine that exhausts its CPU or disk quota. ``halted_ms`` is the
+pause time per second seen by a process that polls the clock on a dedicated core (``python -m
+bench.ceiling.halts SECONDS``).
 """
 
 import os
@@ -21,7 +23,7 @@ FILE_BYTES = 64 << 20
 
 
 def halts(folder: Path) -> dict[str, float]:
-    """The figures of this machine."""
+    """Measure write latency with idle and with busy cores."""
     rest = appends(folder / "log", computes=False)
     command = [sys.executable, "-m", "bench.ceiling.halts", str(SPAN_S)]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as watch:
@@ -39,7 +41,7 @@ def halts(folder: Path) -> dict[str, float]:
 
 
 def appends(path: Path, *, computes: bool) -> tuple[float, float]:
-    """p50 and p99 in µs into blocks that were written before; ``computes``: the core is never left between them."""
+    """Return p50 and p99 write latency in µs. If ``computes``, spin between writes."""
     handle = os.open(path, os.O_WRONLY | os.O_CREAT)
     try:
         for at in range(0, FILE_BYTES, 1 << 20):
@@ -63,7 +65,7 @@ def appends(path: Path, *, computes: bool) -> tuple[float, float]:
 
 
 def away_ms(seconds: float) -> float:
-    """Milliseconds a second for which this process did not run."""
+    """Return the milliseconds per second during which this process did not run."""
     before = began = time.perf_counter()
     away_s = 0.0
     while before < began + seconds:

@@ -1,7 +1,7 @@
-"""What a call into the engine costs from Python: best of seven rounds, in nanoseconds per message.
+"""``python -m bench.micro.boundary``: time calls from Python into the native engine.
 
-``python -m bench.micro.boundary`` prints a line per operation. Nothing is asserted: seconds on a shared machine are for
-people, the gate counts instructions.
+Prints the best of seven rounds in nanoseconds per message. Timings on a shared machine are
+informational; ``perf/instructions.py`` checks for regressions.
 """
 
 import time
@@ -15,7 +15,7 @@ ROUNDS = 7
 
 
 def engine() -> Engine:
-    """An engine with room for every round."""
+    """Create an engine with enough memory for every round."""
     return Engine(
         memory_bytes_max=1 << 30,
         chunk_bytes=1 << 20,
@@ -27,7 +27,7 @@ def engine() -> Engine:
 
 
 def request(content_type: str, body: bytes) -> bytes:
-    """One publish to topic ``t``."""
+    """Encode a publish request for topic ``t``."""
     head = (
         "POST /v1/topics/t/messages HTTP/1.1\r\nHost: localhost:8080\r\n"
         f"Content-Type: {content_type}\r\nContent-Length: {len(body)}\r\n\r\n"
@@ -36,7 +36,7 @@ def request(content_type: str, body: bytes) -> bytes:
 
 
 def publish(native: Engine, data: bytes, calls: int) -> Callable[[], None]:
-    """``calls`` reads of the same bytes on one connection, a tick after each."""
+    """Return a function that feeds ``data`` to a connection ``calls`` times, once per tick."""
     connection = native.connection(1, True)
 
     def run() -> None:
@@ -73,7 +73,7 @@ def main() -> None:
     for form in ("ndjson", "sse", "ws-json", "binary"):
 
         def read(form: str = form) -> None:
-            native.end_tick(NOW_NS)  # forgets what readers of the last tick shared
+            native.end_tick(NOW_NS)  # clears the encode cache
             reader = native.reader("t", b"from=earliest", form, None, NOW_NS)
             while reader.pull(65_536, 1 << 40, NOW_NS) is not None:
                 pass

@@ -1,6 +1,7 @@
-"""What a call over a link costs: two processes on loopback, 64 callers, 200 bytes there and back.
+"""``python -m bench.micro.links``: benchmark peer RPC between two processes on loopback.
 
-``python -m bench.micro.links`` prints calls and one-way messages a second and the CPU time of each side.
+64 callers exchange 200-byte bodies. Prints calls/s, one-way messages/s, each side's CPU time, and
+Raft channel latency during bulk transfer.
 """
 
 import asyncio
@@ -24,7 +25,7 @@ SECONDS = 3.0
 
 
 def links(name: str, port: int, up: asyncio.Event | None = None) -> Links:
-    """The links of a node that has the bench's secret."""
+    """Create a node's peer links with the benchmark secret."""
 
     def spawn(task: str, work: object) -> asyncio.Task[None]:
         return asyncio.get_running_loop().create_task(work, name=task)  # type: ignore[arg-type]
@@ -40,7 +41,7 @@ def links(name: str, port: int, up: asyncio.Event | None = None) -> Links:
 
 
 async def answer(pipe: Connection) -> None:
-    """The node that is asked; says its CPU time whenever the other process wants it."""
+    """Run the server, reporting its message count and CPU time over ``pipe`` on request."""
     taken = [0]
 
     def take(_: str, __: bytes) -> None:
@@ -61,7 +62,7 @@ async def answer(pipe: Connection) -> None:
 
 
 async def ask(pipe: Connection) -> None:
-    """The node that asks."""
+    """Run the client and print the measurements."""
     node = links("asks", 1, up := asyncio.Event())
     node.connect("answers", ("127.0.0.1", pipe.recv()))
     await up.wait()
@@ -79,7 +80,7 @@ async def ask(pipe: Connection) -> None:
         return count
 
     async def drained(channel: Channel) -> None:
-        """Waits until the other side has dealt with all messages of the channel."""
+        """Wait until the server has processed every message on the channel."""
         while True:
             try:
                 await node.call("answers", channel, BODY, 5.0)
@@ -136,7 +137,7 @@ def report(
     before: tuple[int, float, float, float],
     after: tuple[int, float, float, float],
 ) -> None:
-    """Prints a rate and what each side worked for one."""
+    """Print the rate and each side's CPU time per operation."""
     _, seconds, here, there = (b - a for a, b in zip(before, after, strict=True))
     print(
         f"{name}: {count / seconds:,.0f}/s, {here / count * 1e6:.1f} µs of CPU where they are sent, "
@@ -145,7 +146,7 @@ def report(
 
 
 def main() -> None:
-    """Starts the other process and measures."""
+    """Start the server process and run the client."""
     ours, theirs = multiprocessing.get_context("spawn").Pipe()
     process = multiprocessing.get_context("spawn").Process(target=serve, args=(theirs,))
     process.start()
@@ -154,7 +155,7 @@ def main() -> None:
 
 
 def serve(pipe: Connection) -> None:
-    """The other process."""
+    """Run the server process's event loop."""
     uvloop.run(answer(pipe))
 
 

@@ -1,6 +1,6 @@
-"""For how long a look at the slot table holds up the loop: best of seven rounds, in microseconds.
+"""``python -m bench.micro.slots``: time slot table operations that block the event loop.
 
-``python -m bench.micro.slots`` prints a line per operation, with the table of three holders and with that of four.
+Prints the best of seven rounds in microseconds, for three and for four storage nodes.
 """
 
 from collections.abc import Callable
@@ -16,7 +16,7 @@ from sprawl.cluster.view import ClusterView
 
 
 def operations(names: tuple[str, ...]) -> dict[str, Callable[[], object]]:
-    """What the first of these holders does with a table by which it leads all slots."""
+    """Return the operations to time, on a table in which the first node leads every slot."""
     me = names[0]
     entries = [(0, 1, [*map(names.index, seats)], 0b111) for seats in target_replicas(names, me)]
     table = SlotTable(names, entries, 1)

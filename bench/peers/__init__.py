@@ -1,7 +1,12 @@
-"""The same load against the node and the systems it is compared with, in one run.
+"""Run identical workloads against Sprawl and other systems (peers).
 
-In: rows (``rows``), systems (``systems``), the generator of ``bench/load``. Out: one JSON document a row
-in ``perf/results``. Invariants: server on core 0, load on core 1, a fresh server for every measurement,
-the order of systems reversed each round; a system that is missing leaves an empty entry and one line
-with its install command. Source of the rules: docs/performance.md.
+``rows`` defines the workloads and ``systems`` the servers; ``bench/load`` generates the load. The
+server runs on core 0 (Go servers with ``GOMAXPROCS=1``) and the generator on core 1. Each sample
+uses a fresh server, and the order of systems is reversed every round. Each row writes its medians
+and ranges to ``perf/results``. A missing system is reported with its install command.
+
+In a closed loop, a publisher waits for responses, or for every reader to receive the message.
+Protocols without acknowledgments use ping and pong. In an open loop (``--rate``), message n is due
+at start + n / rate and latency is measured from then, so a stall counts against every message it
+delays. The first 0.5 s are discarded.
 """

@@ -21,7 +21,7 @@ def say(text: str) -> None:
 
 
 def measure(row: Row, systems: list[str], rounds: int, seconds: float) -> dict[str, Any]:
-    """Takes every round of a row, systems in turn, their order reversed each round."""
+    """Run every round of a row, reversing the order of systems each round."""
     samples: dict[str, list[Sample]] = {name: [] for name in systems}
     notes: dict[str, str] = {}
     for number in range(rounds):
@@ -43,7 +43,7 @@ def measure(row: Row, systems: list[str], rounds: int, seconds: float) -> dict[s
 
 
 def table(found: dict[str, Any]) -> str:
-    """A few lines a person reads: value, range, CPU, latency, node / peer."""
+    """Format a result: value, range, CPU time, latency and node/peer ratio."""
     lines = [f"{found['row']}: {found['title']} [{found['unit']}]"]
     for name, entry in found["systems"].items():
         if "median" not in entry:
@@ -62,7 +62,7 @@ def table(found: dict[str, Any]) -> str:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Measures rows and writes one document each; 1 when the node gave no figure for one of them."""
+    """Measure and save each row. Return 1 if any row has no valid Sprawl result."""
     unknown = [name for name in options.rows if name not in ROWS]
     if unknown:
         say(f"unknown rows: {', '.join(unknown)}; see python -m bench.peers list")
@@ -73,7 +73,7 @@ def run(options: argparse.Namespace) -> int:
     for row in [ROWS[name] for name in options.rows or ROWS]:
         systems = [name for name in row.loads if not options.systems or name in options.systems]
         now = dt.datetime.now(dt.UTC)
-        # The node under another load has a name of its own, and no version but the node's.
+        # Aliases such as sprawl-alone have no version of their own.
         machine = describe(name for name in systems if name in SYSTEMS)
         found = measure(row, systems, options.rounds, options.seconds)
         found |= {
@@ -85,7 +85,7 @@ def run(options: argparse.Namespace) -> int:
             "machine": machine,
         }
         path = options.results / f"{now:%Y-%m-%d}-{row.name}.json"
-        # Paths of the checkout are nobody else's.
+        # Keep local paths out of the results.
         text = json.dumps(found, indent=1, ensure_ascii=False).replace(str(ROOT), ".")
         path.write_text(text + "\n")
         print(table(found), flush=True)
@@ -94,7 +94,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 def show(_options: argparse.Namespace) -> int:
-    """Lists rows, and systems with where they are or how to install them."""
+    """List the rows, and each system's path or install command."""
     for row in ROWS.values():
         print(f"{row.name:22} {row.title}; against {', '.join(row.peers) or 'a bound'}")
     print()

@@ -1,8 +1,8 @@
-"""A work queue whose messages have keys, one of which may be poisoned: its handler always fails.
+"""Measure how a key whose handler always fails affects the other 99 keys of a work queue.
 
-``keys.py --addr host:port --seconds S [--poisoned]`` prints one JSON line with ``total``, ``rate`` and the latency of all
-messages but those of the one key. Open loop: a message carries the time at which it was due, also when the
-program was late. Both variants publish the same.
+``keys.py --addr host:port --seconds S [--poisoned]`` prints a JSON line with ``total``, ``rate``
+and latency, excluding that key. The loop is open: latency is measured from each message's scheduled
+time. Both variants publish the same messages.
 """
 
 import argparse
@@ -33,7 +33,7 @@ async def publish(client: Client, count: int) -> None:
 
 
 async def run(addr: str, seconds: float, *, is_poisoned: bool) -> dict[str, float]:
-    """Publishes and handles; returns the figures."""
+    """Publish and consume the messages, and return the measurements."""
     took_us: list[float] = []
     count = int((WARMUP_S + seconds) * RATE) // KEYS * KEYS
     async with Client([f"http://{addr}"]) as client:

@@ -1,4 +1,4 @@
-"""What a figure was measured on: processor, kernel, interpreter, peers' versions, commit."""
+"""Describe the benchmark environment: CPU, kernel, software versions and commit."""
 
 import os
 import platform
@@ -43,7 +43,7 @@ def memory_gib() -> float:
 
 
 def version(name: str) -> str:
-    """First line of what a system says about itself; empty when it is missing or says nothing."""
+    """Return the first line of a system's version output, or an empty string."""
     binary = SYSTEMS[name].find()
     flag = VERSION_FLAGS.get(name)
     lines = output([binary, flag]).splitlines() if binary and flag else []

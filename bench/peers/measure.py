@@ -1,7 +1,9 @@
-"""One sample: start a fresh server, put one load on it, read the counters, stop it.
+"""Take one sample: start a fresh server, run a load, read the counters and stop the server.
 
-In: a row, a system. Out: a flat mapping of figures; ``value`` is the one of the row. A load that lost,
-doubled or altered messages, or was refused, raises ``Invalid``: such a sample is no figure.
+A sample is a flat mapping whose ``value`` is the row's main metric. Each reader receives a probe
+before the load starts, then checks content and per-publisher order. Lost, duplicated, altered or
+rejected messages raise ``Invalid``. Batch receipts are counted in a connection's first three
+responses and in every 64th.
 """
 
 import http.client
@@ -26,24 +28,24 @@ SERVER_CORE, LOAD_CORE = 0, 1
 LOAD_TARGET = ROOT / "build" / "cargo-load"
 LOAD = LOAD_TARGET / "release" / "sprawl-load"
 LOAD_S_MAX = 300
-#: Ring of the node in the row of the stalled reader: full before the reader comes.
+# Memory tier size for stalled-client rows. It is filled before the clients connect.
 SMALL_RING_BYTES = 64 << 20
-#: Clients that never read, beside a load.
+# Number of clients that connect but never read.
 STALLED_COUNT = 1_000
 
 Sample = dict[str, Any]
 
 
 class Invalid(Exception):
-    """The load ran and its outcome must not be counted."""
+    """The load failed a validity check, so the sample must be discarded."""
 
 
 class Missing(Exception):
-    """The system is not on this machine; the text says how to install it."""
+    """A system is not installed. The message contains the install command."""
 
 
 def build_load() -> None:
-    """Builds the generator (nothing to do when it is fresh)."""
+    """Build the load generator if it is out of date."""
     command = ["cargo", "build", "--release", "--quiet", "--locked"]
     command += ["--manifest-path", str(ROOT / "bench" / "load" / "Cargo.toml")]
     env = {**os.environ, "CARGO_TARGET_DIR": str(LOAD_TARGET)}
@@ -51,7 +53,7 @@ def build_load() -> None:
 
 
 def binary_of(system: System) -> str:
-    """The program of a system, or ``Missing``."""
+    """Return the system's executable, or raise ``Missing``."""
     found = system.find()
     if found is None:
         raise Missing(f"{system.name}: not here; {system.install}")
@@ -102,7 +104,7 @@ def run_load(command: Sequence[str]) -> Sample:
 
 
 def check(report: Sample) -> None:
-    """Raises ``Invalid`` unless everything sent arrived once and was answered well."""
+    """Raise ``Invalid`` unless every message was accepted and arrived exactly once."""
     for name in ("errors", "lost", "duplicates", "reordered", "unanswered", "withheld", "cut"):
         if report.get(name, 0):
             detail = report.get("first_error", "")
@@ -117,7 +119,7 @@ FIGURES = ("p50_us", "p90_us", "p99_us", "p999_us", "max_us", "sent", "total", "
 
 
 def with_cpu(sample: Sample, used: CpuTime, wall_s: float) -> Sample:
-    """Adds processor time per operation (messages or deliveries, warm-up included)."""
+    """Add CPU time per message or delivery, including warm-up."""
     operations = max(sample["total"], 1)
     sample["cpu_user_us"] = used.user_s * 1e6 / operations
     sample["cpu_system_us"] = used.system_s * 1e6 / operations
@@ -132,7 +134,7 @@ def under_load(
     seconds: float | None,
     before_load: Sequence[str] = (),
 ) -> Sample:
-    """Value: the load's rate. Another load may run ``before_load``, and counts for nothing."""
+    """Measure throughput, after running the optional unmeasured load ``before_load``."""
     with running(system) as (server, addr):
         if before_load:
             run_load(load_command(before_load, addr, None))
@@ -149,7 +151,7 @@ def under_load(
 
 
 def arrived(system: System, arguments: Sequence[str]) -> Sample:
-    """Value: deliveries that arrived; a stall is a figure here, not a failure of the peer."""
+    """Count deliveries. A peer that stalls still produces a valid sample."""
     with running(system) as (server, addr):
         report = run_load(load_command(arguments, addr, None))
     if system.name == NODE:
@@ -165,7 +167,7 @@ def arrived(system: System, arguments: Sequence[str]) -> Sample:
 
 
 def producer(system: System, seconds: float) -> Sample:
-    """Value: messages per second of a Python producer; the program is ``producer.py``."""
+    """Measure the throughput of ``producer.py``."""
     program = [str(Path(__file__).with_name("producer.py")), "--seconds", str(seconds)]
     folder = VENV / "bin" if system.name == "nats" else Path(binary_of(system)).parent
     python = folder / "python"
@@ -181,13 +183,13 @@ def producer(system: System, seconds: float) -> Sample:
 
 
 def started(system: System) -> Sample:
-    """Value: milliseconds from the start of the process to the first yes of its readiness check."""
+    """Measure the milliseconds from process start to ready."""
     with running(system) as (server, _):
         return {"value": server.ready_s * 1e3, "server": server.line}
 
 
 def idle(system: System) -> Sample:
-    """Value: memory of the server's first process right after start; that of its tree beside it."""
+    """Measure the memory of the main process and of the process tree just after startup."""
     with running(system) as (server, _):
         return {
             "value": server.first_bytes(),
@@ -197,7 +199,7 @@ def idle(system: System) -> Sample:
 
 
 def retained(system: System, arguments: Sequence[str], payload_bytes: int) -> Sample:
-    """Value: growth of memory per message sent, less ``payload_bytes``."""
+    """Measure memory growth per message, excluding ``payload_bytes``."""
     with running(system) as (server, addr):
         before = server.tree_bytes()
         report = run_load(load_command(arguments, addr, None))
@@ -215,7 +217,7 @@ def retained(system: System, arguments: Sequence[str], payload_bytes: int) -> Sa
 
 @contextmanager
 def held(command: Sequence[str]) -> Iterator[int]:
-    """A generator that holds its connections open; yields how many."""
+    """Run a generator that keeps connections open, and yield their count."""
     with on_core(LOAD_CORE):
         process = subprocess.Popen(
             list(command),
@@ -239,7 +241,7 @@ def held(command: Sequence[str]) -> Iterator[int]:
 
 
 def per_reader(system: System, arguments: Sequence[str]) -> Sample:
-    """Value: growth of memory per held reader."""
+    """Measure memory growth per idle reader."""
     with running(system) as (server, addr):
         before = server.tree_bytes()
         with held(load_command(arguments, addr, None)) as readers:
@@ -253,13 +255,13 @@ def per_reader(system: System, arguments: Sequence[str]) -> Sample:
 
 
 def small(launch: Launch) -> Launch:
-    """The same node with a ring that is full soon."""
+    """Limit the node's memory tier to ``SMALL_RING_BYTES``."""
     ring = {"SPRAWL_STORAGE_MEMORY_MAX_SIZE": str(SMALL_RING_BYTES)}
     return replace(launch, env={**launch.env, **ring})
 
 
 def stalled(system: System, arguments: Sequence[str], seconds: float) -> Sample:
-    """Value: memory that a reader who never reads adds under load, in a node whose ring is full before."""
+    """Measure the memory added by one stalled reader under load, with a full memory tier."""
     fill = [
         "http-post",
         "--topic",
@@ -288,9 +290,9 @@ def stalled(system: System, arguments: Sequence[str], seconds: float) -> Sample:
 
 
 def crowded(system: System, arguments: Sequence[str], seconds: float, count: int) -> Sample:
-    """A load beside ``count`` clients that never read. Value: growth of memory by their write budgets."""
+    """Measure memory growth with ``count`` stalled clients, relative to their buffer limits."""
     is_queue = arguments[0] == "queue"
-    # A new subscription begins with the first message of its topic, so each load has its own.
+    # A new subscription starts at the first message, so each load needs its own topic.
     topics = iter(("s.1", "s.2", "s.3") if is_queue else ("s", "s", "s"))
     crowd = ("sprawl-queue", "s.0") if is_queue else ("sprawl-sse", "s-0")
     with running(system, small) as (server, addr):
@@ -312,7 +314,7 @@ def crowded(system: System, arguments: Sequence[str], seconds: float, count: int
                     subscribe(addr, "s.*", topic, count)
                 stall = ["stall", "--kind", kind, "--topic", topic, "--readers", str(count)]
                 stack.enter_context(held(load_command(stall, addr, None)))
-                # They take part until everything that holds bytes for them is full.
+                # Fill the stalled clients' socket and write buffers before measuring.
                 fill(topic, 20_000)
                 load()
             report = load()
@@ -341,7 +343,7 @@ def subscribe(addr: str, pattern: str, name: str, count: int) -> None:
 
 
 def keyed(system: System, arguments: Sequence[str], seconds: float) -> Sample:
-    """Value: messages per second of a work queue with keys; the program is ``keys.py``."""
+    """Measure the keyed work queue in ``keys.py``."""
     python = Path(binary_of(system)).parent / "python"
     program = [str(python), str(Path(__file__).with_name("keys.py")), "--seconds", str(seconds)]
     with running(system) as (server, addr):
@@ -351,7 +353,7 @@ def keyed(system: System, arguments: Sequence[str], seconds: float) -> Sample:
 
 
 def raw_append(seconds: float) -> Sample:
-    """One writer that appends 4 KiB and syncs, again and again, on the disk that the servers use."""
+    """Measure 4 KiB appends with fdatasync on the disk that the servers use."""
     block = b"x" * 4096
     took_us = []
     with tempfile.TemporaryDirectory() as folder:
@@ -369,7 +371,7 @@ def raw_append(seconds: float) -> Sample:
 
 
 def take(row: Row, name: str, seconds: float) -> Sample:
-    """One sample of ``row`` for the system ``name``; raises ``Missing``, ``Invalid`` or ``NotReady``."""
+    """Take one sample of ``row``. May raise ``Missing``, ``Invalid`` or ``NotReady``."""
     system, arguments = SYSTEMS[row.runs.get(name, name)], row.loads[name]
     if name == "raw-append":
         return raw_append(seconds)
@@ -381,7 +383,7 @@ def take(row: Row, name: str, seconds: float) -> Sample:
         case "count":
             return under_load(system, arguments, None)
         case "drain":
-            # The same options, of which it takes what concerns it.
+            # queue-fill ignores the options that do not apply to it.
             return under_load(system, arguments, None, ["queue-fill", *arguments[1:]])
         case "python":
             return producer(system, seconds)

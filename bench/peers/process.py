@@ -1,8 +1,7 @@
-"""A server under measurement: started on its cores, watched through ``/proc``, ended by its own pid.
+"""Run a server on given cores and measure its process tree through ``/proc`` (Linux only).
 
-In: a command, its environment, a readiness check. Out: processor time and memory of the whole process
-tree. Linux only, as is the measuring. Memory is what nobody but the processes can give back: pages of
-mapped files, LMDB's among them, are the kernel's to take.
+Memory counts anonymous and shared pages. It excludes mapped files, such as LMDB's, because the
+kernel can reclaim them.
 """
 
 import os
@@ -26,12 +25,12 @@ TICK_S = 1 / os.sysconf("SC_CLK_TCK")
 
 
 class NotReady(Exception):
-    """A server ended, or did not answer, before its deadline; the text carries the end of its log."""
+    """A server exited or timed out during startup. The message includes the end of its log."""
 
 
 @dataclass(frozen=True)
 class Launch:
-    """How to start a server: ``ready()`` is asked until it says yes."""
+    """A server's launch configuration. ``ready`` is polled until it returns True."""
 
     command: Sequence[str]
     ready: Callable[[], bool]
@@ -42,7 +41,7 @@ class Launch:
 
 @dataclass(frozen=True)
 class CpuTime:
-    """Processor seconds used so far by a process tree."""
+    """CPU seconds used by a process tree."""
 
     user_s: float
     system_s: float
@@ -52,7 +51,7 @@ class CpuTime:
 
 
 def accepts(port: int) -> bool:
-    """Whether somebody accepts on the port."""
+    """Return True if the port accepts connections."""
     try:
         socket.create_connection(("127.0.0.1", port), timeout=1).close()
     except OSError:
@@ -61,7 +60,7 @@ def accepts(port: int) -> bool:
 
 
 def answers_200(url: str) -> bool:
-    """Whether a GET is answered with 200."""
+    """Return True if a GET request returns 200."""
     try:
         with urllib.request.urlopen(url, timeout=1) as answer:
             return bool(answer.status == 200)
@@ -71,7 +70,7 @@ def answers_200(url: str) -> bool:
 
 @contextmanager
 def on_core(*cores: int) -> Iterator[None]:
-    """Children started inside run on these cores and may open many sockets: they inherit both from here."""
+    """Pin this process and new children to ``cores``, and raise the open file limit."""
     before = os.sched_getaffinity(0)
     hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
@@ -103,7 +102,7 @@ class Server:
             )
         try:
             self.wait(began)
-            #: Seconds from the start of the process to the first yes.
+            # Seconds from process start to ready.
             self.ready_s = time.perf_counter() - began
             launch.prepare()
         except BaseException:
@@ -112,12 +111,12 @@ class Server:
 
     @property
     def line(self) -> str:
-        """The command with the variables set for it, as typed in a shell; its directory is ``DIR``."""
+        """The command line with its variables, showing the working directory as ``DIR``."""
         variables = [f"{name}={value}" for name, value in self.launch.env.items()]
         return " ".join([*variables, *self.launch.command]).replace(str(self.log.parent), "DIR")
 
     def wait(self, began: float) -> None:
-        """Returns when the server is ready; raises ``NotReady``. Asks every millisecond."""
+        """Poll every millisecond until the server is ready, or raise ``NotReady``."""
         name = self.launch.command[0]
         while not self.launch.ready():
             if self.process.poll() is not None:
@@ -142,7 +141,7 @@ class Server:
         return self.log.read_text(errors="replace")[-600:]
 
     def stop(self) -> None:
-        """Ends the server: SIGTERM, and SIGKILL when it stays. Returns when its session is gone."""
+        """Send SIGTERM and wait. After ``STOP_S_MAX``, kill the process group."""
         if self.process.poll() is not None:
             return
         self.process.send_signal(signal.SIGTERM)
@@ -166,7 +165,7 @@ class Server:
         return found
 
     def cpu(self) -> CpuTime:
-        """Processor time of the tree so far (10 ms steps)."""
+        """Return the CPU time of the process tree, at 10 ms resolution."""
         stats = [fields for pid in self.tree() if (fields := stat_fields(pid))]
         return CpuTime(
             sum(int(fields[11]) for fields in stats) * TICK_S,
@@ -179,7 +178,7 @@ class Server:
         return sum(memory_bytes(pid, "smaps_rollup", labels) for pid in self.tree())
 
     def first_bytes(self) -> int:
-        """Memory of the first process alone."""
+        """Return the memory of the main process."""
         return memory_bytes(self.process.pid, "status", ("RssAnon:", "RssShmem:"))
 
 

@@ -1,8 +1,8 @@
-"""A Python producer on one core: the node's client, nats-py, or the client's encoder alone.
+"""Benchmark a Python producer on one core: Sprawl's client, nats-py or the batch encoder.
 
-``producer.py --system sprawl|nats|encoder --addr host:port --seconds S`` prints one JSON line with
-``rate`` and ``total``. Messages are 128 B; every 10,000 of them are flushed, that is answered, before
-the next, and the rate counts from the first publish to the last flush.
+``producer.py --system sprawl|nats|encoder --addr host:port --seconds S`` prints a JSON line with
+``rate`` and ``total``. It sends 128-byte messages and waits for a flush after every 10,000. Timing
+includes the last flush.
 """
 
 import argparse
@@ -23,7 +23,7 @@ ENCODER_BATCH = 500
 async def repeat(
     seconds: float, publish: Callable[[], object], flush: Callable[[], Awaitable[object]]
 ) -> int:
-    """Publishes until ``seconds`` passed and everything is flushed; returns how many."""
+    """Publish and flush for ``seconds``, and return the message count."""
     end = time.perf_counter() + seconds
     count = 0
     while time.perf_counter() < end:
@@ -37,7 +37,7 @@ async def repeat(
 
 
 async def sprawl(addr: str, seconds: float) -> int:
-    """The node's client and its batching producer."""
+    """Publish with Sprawl's batching producer."""
     from sprawl.client import Client
 
     async with Client([f"http://{addr}"]) as client, client.producer() as producer:
@@ -61,7 +61,7 @@ async def nats(addr: str, seconds: float) -> int:
 
 
 async def encoder(_addr: str, seconds: float) -> int:
-    """The client's batch encoder, fed with the same payloads and nothing behind it."""
+    """Encode batches without sending them."""
     from sprawl._native import encode_batch
 
     records = [(None, PAYLOAD, None, 1_795_437_296_789)] * ENCODER_BATCH

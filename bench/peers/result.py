@@ -1,4 +1,4 @@
-"""From samples to the document of a row: medians, spread, ratios."""
+"""Aggregate a row's samples into medians, spread and ratios."""
 
 from collections.abc import Mapping, Sequence
 from statistics import median
@@ -8,7 +8,7 @@ from bench.peers.rows import NODE, Row
 
 
 def summary(samples: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
-    """Median of every figure; least, greatest and spread (greatest / least) of the row's value."""
+    """Return each metric's median, and the minimum, maximum and max/min of ``value``."""
     values = [sample["value"] for sample in samples]
     least, greatest = min(values), max(values)
     names = [name for name, value in samples[0].items() if isinstance(value, int | float)]
@@ -21,7 +21,7 @@ def summary(samples: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
 
 
 def ratios(systems: Mapping[str, Mapping[str, Any]]) -> dict[str, dict[str, float]]:
-    """Node / peer for every figure both have."""
+    """Return node/peer ratios for the metrics that both report."""
     node = systems.get(NODE, {}).get("median")
     if node is None:
         return {}
@@ -39,7 +39,7 @@ def document(
     notes: Mapping[str, str],
     commands: Mapping[str, str],
 ) -> dict[str, Any]:
-    """The JSON document of one row. A system with a note (missing, refused, lost messages) has no median."""
+    """Build a row's result. A system with a failure note gets no median."""
     systems: dict[str, dict[str, Any]] = {}
     for name in row.loads:
         entry: dict[str, Any] = {"command": commands.get(name, "")}

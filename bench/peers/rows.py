@@ -1,7 +1,7 @@
-"""What is measured: every row with the load each system gets, and how one sample of it is taken.
+"""Benchmark definitions: the load for each system and the measurement method.
 
-A row's ``value`` is what its budget is about; the unit stands beside it. Rates are messages (or
-deliveries) per second.
+A row's ``value`` is its main metric, in the row's unit. Rates are messages or deliveries per
+second.
 """
 
 from collections.abc import Mapping, Sequence
@@ -14,22 +14,25 @@ WINDOW, BATCH = 1000, 100
 
 @dataclass(frozen=True)
 class Row:
-    """``loads`` maps a system to the generator's arguments (``{addr}`` and times are added)."""
+    """One benchmark. ``loads`` maps each system to its load generator arguments."""
 
     name: str
     title: str
     unit: str
     loads: Mapping[str, tuple[str, ...]]
-    #: ``rate``: a timed load; ``count``: a load with an end of its own; ``arrive``: the same, a stall
-    #: counts for a peer; ``drain``: the same, of a queue that is filled before; ``python``: a producer program;
-    #: ``start``, ``idle``: the server alone; ``retain``: memory per message of a load;
-    #: ``hold``: memory per held connection; ``stall``: memory of a stalled reader under a load;
-    #: ``crowd``: a load beside stalled clients, and for any system but the node without them;
-    #: ``keys``: a work queue with a poisoned key, which is a program, too.
+    # The measurement method:
+    #   rate: a timed load
+    #   count: a fixed number of messages
+    #   arrive: like count, but a peer may stall
+    #   drain: like count, on a prefilled queue
+    #   python, keys: producer.py or keys.py
+    #   start, idle: the server without load
+    #   retain, hold, stall: memory per message, idle connection or stalled reader
+    #   crowd: a load with stalled clients; the baseline runs without them
     how: str = "rate"
-    #: The bytes of a message that are not overhead (``retain``, per topic).
+    # Payload size to subtract in ``retain`` rows.
     payload_bytes: int = 0
-    #: The system that runs under a name of ``loads``, where that is not the one of this name.
+    # Maps a name in ``loads`` to the system to run, if they differ.
     runs: Mapping[str, str] = field(default_factory=dict)
 
     @property
@@ -42,7 +45,7 @@ def words(text: str) -> tuple[str, ...]:
 
 
 def publish_rows() -> list[Row]:
-    """Single publishes: raw and JSON at 1, 16 and 64 connections, against the same bytes elsewhere."""
+    """Define raw and JSON single publishes on 1, 16 and 64 connections."""
     rows = []
     for form, options in (("raw", "--path /v1/topics/t/messages"), ("json", "--body json-publish")):
         for count in (1, 16, 64):
@@ -75,9 +78,9 @@ def batch_rows() -> list[Row]:
 
 
 def delivery_rows() -> list[Row]:
-    """Publish and deliver: most messages, latency by schedule, fan-out."""
+    """Define delivery throughput, open-loop latency and fan-out."""
     native = f"--batch {BATCH} --window 4000"
-    # Counted up to nchan's stall: channels of 30,000 messages one after another.
+    # nchan stalls on long channels, so both systems use successive 30,000-message channels.
     short = "--connections 16 --messages 30000 --passes 6"
     rows = [
         Row(
@@ -115,7 +118,7 @@ def delivery_rows() -> list[Row]:
             "messages/s",
             {
                 NODE: words("pubsub --kind sprawl-sse --rate 5000 --connections 4"),
-                # Its channel ends at 32,768 messages: 2.5 s of them fit.
+                # An nchan channel stalls at 32,768 messages, which is enough for 2.5 s.
                 "nchan": words("pubsub --kind nchan-sse --rate 5000 --connections 4"),
             },
         ),
@@ -142,7 +145,16 @@ def delivery_rows() -> list[Row]:
 
 
 def queue_rows() -> list[Row]:
-    """Work queues: pulls of 100, every message acknowledged, the acks of a pull in one write."""
+    """Define the work queue benchmarks.
+
+    The queue is filled untimed, then drained ``--passes`` times through new subscriptions. A
+    consumer pulls 100 messages and acks them in one write, with at most 2,000 unacknowledged. HTTP
+    acks use a second connection because responses are ordered. Timing ends with the last ack
+    response, and every message must arrive exactly once.
+
+    Sprawl confirms every ack, after fsync at disk durability. JetStream confirms the last of each
+    100 and persists consumer state asynchronously.
+    """
 
     def drain(kind: str, rest: str) -> tuple[str, ...]:
         return words(f"queue --kind {kind} --batch {BATCH} {rest}")
@@ -185,7 +197,7 @@ def queue_rows() -> list[Row]:
             {
                 NODE: words("queue --kind sprawl-joined --rate 5000"),
                 "sprawl-read": words("queue --kind sprawl-read --rate 5000"),
-                # The same with a request for the acks: what a second one costs.
+                # Sends acks separately, to show the cost of a second request.
                 "sprawl-apart": words("queue --kind sprawl --rate 5000"),
                 "jetstream": words("queue --kind jetstream --rate 5000"),
             },
@@ -205,7 +217,7 @@ def queue_rows() -> list[Row]:
 
 
 def stalled_rows() -> list[Row]:
-    """What clients that do not read, and a key that always fails, cost the others."""
+    """Define the impact of stalled clients and of a failing key on other consumers."""
     alone = {"sprawl-alone": NODE}
     readers = words("pubsub --kind sprawl-sse --readers 10 --connections 16")
     consumer = words("queue --kind sprawl --rate 5000")
@@ -238,7 +250,7 @@ def stalled_rows() -> list[Row]:
 
 
 def disk_rows() -> list[Row]:
-    """Publishes that are answered after their fsync, against peers that do the same."""
+    """Define disk publishes, compared with peers at matching fsync settings."""
     rows = []
     for count in (1, 64, 256):
         single = f"--connections {count} --batch 1 --window 1"
@@ -266,7 +278,7 @@ def disk_rows() -> list[Row]:
 
 
 def memory_rows() -> list[Row]:
-    """Bytes that stay: idle, per topic, per message, per reader; and the time to ready."""
+    """Define startup time and memory use: idle, per topic, per message and per reader."""
     alone = dict.fromkeys((NODE, "nats", "redis", "nchan", "mosquitto"), ())
     fill = "--messages 1000000"
     pipelined = "--connections 4 --pipeline 50"

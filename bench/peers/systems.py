@@ -1,7 +1,7 @@
-"""The systems under measurement: where each is found, how it is installed, with which switches it runs.
+"""Locate and configure the systems under test.
 
-The switches are the ones that make each peer as fast as it goes without changing what the row asks of
-it; where a switch decides what is kept, the name of the system says so.
+Each peer uses its fastest settings that preserve the workload's semantics. Settings that affect
+persistence appear in the system's name.
 """
 
 import json
@@ -25,7 +25,7 @@ RING_BYTES = 2 << 30
 
 @dataclass(frozen=True)
 class System:
-    """One server kind. ``launch(binary, workdir, port)`` writes its configuration and says how to start it."""
+    """A server type. ``launch(binary, workdir, port)`` configures it and returns a ``Launch``."""
 
     name: str
     install: str
@@ -94,7 +94,7 @@ def nats(binary: str, workdir: Path, port: int) -> Launch:
 
 
 def create_stream(port: int, storage: str = "memory", replicas: int = 1) -> dict[str, Any]:
-    """Creates the stream ``j`` on ``j.>`` and gives the answer; raises ``OSError`` when the server refuses."""
+    """Create stream ``j`` on ``j.>`` and return the response; raise ``OSError`` on failure."""
     wanted = {"name": "j", "subjects": ["j.>"], "storage": storage, "num_replicas": replicas}
     request = json.dumps(wanted).encode()
     with socket.create_connection(("127.0.0.1", port), timeout=5) as connection:
@@ -118,7 +118,7 @@ def jetstream(binary: str, workdir: Path, port: int) -> Launch:
 
 
 def jetstream_always(binary: str, workdir: Path, port: int) -> Launch:
-    """NATS with a JetStream stream on disk on ``j.>``, synced before each answer."""
+    """Configure a JetStream file stream on ``j.>`` that fsyncs before each ack."""
     launch = nats(binary, workdir, port)
     config = workdir / "nats.conf"
     config.write_text(
@@ -159,12 +159,12 @@ NCHAN_MODULE = Path("/usr/lib/nginx/modules/ngx_nchan_module.so")
 
 
 def nginx_binary() -> str | None:
-    """nginx, if nchan is there too."""
+    """Return the path of nginx if the nchan module is installed."""
     return on_path("nginx")() if NCHAN_MODULE.exists() else None
 
 
 def nchan(binary: str, workdir: Path, port: int, kept: str) -> Launch:
-    """Run nginx with nchan, one worker; ``kept`` says what a channel stores."""
+    """Configure nginx with nchan and one worker; ``kept`` holds the storage directives."""
     temporary = "".join(
         f"  {name}_temp_path {workdir}/{name};\n"
         for name in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
@@ -208,7 +208,7 @@ def nchan_stored(binary: str, workdir: Path, port: int) -> Launch:
 
 
 def nchan_unstored(binary: str, workdir: Path, port: int) -> Launch:
-    """Messages go to whoever listens."""
+    """Configure nchan without message storage."""
     return nchan(binary, workdir, port, "nchan_store_messages off;")
 
 
@@ -244,7 +244,7 @@ def ceiling(binary: str, _workdir: Path, port: int) -> Launch:
 
 
 def venv_python() -> str | None:
-    """The interpreter of the benches' environment, if uvloop is in it; else this one, if it is here."""
+    """Find a Python with uvloop, preferring the benchmark environment."""
     if list(VENV.glob("lib/python*/site-packages/uvloop")):
         return str(VENV / "bin" / "python")
     try:

@@ -1,4 +1,4 @@
-"""What a framework gives: read the body, keep it, answer a constant JSON (run by uvicorn, one worker)."""
+"""ASGI baseline for one uvicorn worker: store the body and return constant JSON."""
 
 from collections import deque
 from collections.abc import Awaitable, Callable
