@@ -1,5 +1,6 @@
-# Two stages: the first compiles both extensions into one environment, the second carries that environment and nothing
-# that built it. scripts/image.sh builds it, or runs these very steps in a bare Debian root where there is no engine.
+# The first stage compiles the extensions; the second contains only the runtime environment.
+# scripts/image.sh builds the image, or runs these steps in a chroot if there is no container
+# engine.
 FROM python:3.13-slim-trixie AS build
 RUN apt-get update \
  && apt-get install -y --no-install-recommends gcc libc6-dev rustc cargo \

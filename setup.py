@@ -1,12 +1,11 @@
-"""Builds both compiled extensions of one distribution.
+"""Build the Cython and Rust extensions.
 
-``sprawl._hot.*`` are Cython modules, built by setuptools. ``sprawl._native`` is Rust: its ``build_ext`` step runs
-``maturin build`` for the running interpreter and takes the one shared object out of that wheel, and the bill of
-materials with it. Everything (``pip install .``, ``-e .``, sdist, cibuildwheel) goes through this hook; see
-docs/design/packaging.md.
+setuptools builds ``sprawl._hot.*``. For ``sprawl._native``, ``build_ext`` runs maturin and extracts
+the shared object and SBOM from its wheel. Every installation method uses this hook.
 
-Environment: ``SPRAWL_BUILD_PROFILE`` names a cargo profile (``release``), ``SPRAWL_NATIVE_PREBUILT`` a shared object
-to take instead of building one, ``SPRAWL_ANNOTATE`` asks Cython for its HTML reports, ``CARGO_TARGET_DIR`` is honoured.
+``SPRAWL_BUILD_PROFILE`` selects the cargo profile (default ``release``). ``SPRAWL_NATIVE_PREBUILT``
+names a shared object to use instead of building one. ``SPRAWL_ANNOTATE`` enables Cython's HTML
+reports. ``CARGO_TARGET_DIR`` is honored.
 """
 
 import os
@@ -47,7 +46,7 @@ class MaturinExtension(Extension):
 
 
 def require_rust() -> None:
-    """Stops the build with a message when cargo is missing or older than the floor."""
+    """Exit with install instructions if Rust is missing or too old."""
     rustc = shutil.which("rustc")
     if rustc is None or shutil.which("cargo") is None:
         raise SystemExit(NO_RUST.format(found="no rustc and cargo on PATH"))
@@ -65,7 +64,8 @@ class BuildExt(build_ext):
         target = Path(self.get_ext_fullpath(ext.name))
         target.parent.mkdir(parents=True, exist_ok=True)
         if not isinstance(ext, MaturinExtension):
-            # An editable install builds in an empty folder. Given what lies in place, with its time, it compiles only what changed.
+            # An editable install builds in an empty directory. Copy the existing extension with its
+            # modification time to avoid recompiling it.
             in_place = ROOT / self.get_ext_filename(ext.name)
             if self.editable_mode and in_place.exists():
                 shutil.copy2(in_place, target)
@@ -98,7 +98,7 @@ def take_native(archive: zipfile.ZipFile, target: Path) -> None:
     objects = [n for n in names if Path(n).name.startswith("_native") and n.endswith(".so")]
     if len(objects) != 1:
         raise SystemExit(f"maturin's wheel holds {objects} instead of one _native*.so")
-    # A new file, not an overwrite: a process that has the old one mapped keeps its own.
+    # Replace the file instead of overwriting it: a running process may have it mapped.
     fresh = target.with_suffix(".new")
     fresh.write_bytes(archive.read(objects[0]))
     fresh.replace(target)

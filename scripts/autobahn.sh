@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Runs every group of the Autobahn WebSocket suite (or those named) against the node's WebSocket and writes the table
-# to perf/results/autobahn-<date>.json. Needs a Python 2.7; groups 9, 12 and 13 take minutes.
+# Runs the Autobahn WebSocket suite (all groups, or those given) against a node and writes
+# perf/results/autobahn-<date>.json. Needs Python 2.7. Groups 9, 12 and 13 take minutes.
 set -euo pipefail
 here=$(dirname "$0")
 "$here/setup.sh" dev

@@ -1,6 +1,6 @@
 #!/bin/sh
-# Installs the systems the node is measured against: Debian packages where this runs as root, the rest into
-# build/bench-venv, which only the benches use. What cannot be installed is named with its command.
+# Installs the systems that the benchmarks compare against: Debian packages if run as root, the rest
+# in build/bench-venv. Prints the install command for anything it cannot install.
 set -eu
 root=$(cd "$(dirname "$0")/.." && pwd)
 python=${PYTHON:-python3}
@@ -12,7 +12,7 @@ command -v redis-server >/dev/null || packages="$packages redis-server"
 command -v valgrind >/dev/null || packages="$packages valgrind"
 if [ -n "$packages" ]; then
     if [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
-        # A package's own service must not start: the benches start each server themselves.
+        # Keep packages from starting their services; the benchmarks start each server.
         if [ ! -e /usr/sbin/policy-rc.d ]; then
             printf '#!/bin/sh\nexit 101\n' >/usr/sbin/policy-rc.d
             chmod +x /usr/sbin/policy-rc.d

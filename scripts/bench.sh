@@ -1,6 +1,8 @@
 #!/usr/bin/env bash
-# How fast is it now: the same load against the node and its peers, one row after another. Arguments pass on, as in
-# `scripts/bench.sh run ROW --rounds 3 --seconds 2` or `scripts/bench.sh list`. `scripts/bench.sh micro`: the native structures alone.
+# Benchmarks Sprawl against other systems.
+#   scripts/bench.sh run ROW --rounds 3 --seconds 2
+#   scripts/bench.sh list
+#   scripts/bench.sh micro    microbenchmarks only
 set -euo pipefail
 here=$(dirname "$0")
 "$here/setup.sh" dev

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Writes docs/reference from the tables in the source (`--check`: only says what is out of date).
+# Generates docs/reference from the source. With --check, only lists outdated pages.
 set -euo pipefail
 here=$(dirname "$0")
 "$here/setup.sh" dev

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Sends requests made from the OpenAPI document to a node, FUZZ_EXAMPLES (500) of each operation and phase, from a
-# random seed that is printed and can be given as FUZZ_SEED; fails on a defect or an answer that is not in the document.
+# Fuzzes a node with FUZZ_EXAMPLES (500) requests per OpenAPI operation and phase. Fails on a server
+# error or an undocumented response. Set FUZZ_SEED to the printed seed to repeat a run.
 set -euo pipefail
 here=$(dirname "$0")
 "$here/setup.sh" dev

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Runs each fuzz target of native/fuzz for FUZZ_S seconds (60), from the committed seeds and what earlier runs found, then
-# for as long tests/fuzz, which gives what other nodes may send to what reads it in Python. With names only these targets
-# (tests/fuzz is `peers`). Writes executions and coverage of each to perf/results/fuzz-DATE.json, and ends with 1 when one
-# of them found something (the input is in native/fuzz/artifacts).
+# Runs the given fuzz targets (default: all) for FUZZ_S seconds (60) each, starting from the seeds
+# and the saved corpus. Targets are in native/fuzz; `peers` runs the Python decoders in tests/fuzz.
+# Writes perf/results/fuzz-DATE.json. On failure, saves the input in native/fuzz/artifacts and exits
+# with 1.
 set -euo pipefail
 . "$(dirname "$0")/lib.sh"
 require_rust
@@ -13,7 +13,7 @@ if [ "$*" != peers ] && ! cargo fuzz --version >/dev/null 2>&1; then
   say "cargo-fuzz is missing; building it into build/tools (once)"
   cargo install --quiet --locked --root build/tools cargo-fuzz
 fi
-# libFuzzer's instrumentation is an unstable compiler option; this lets a stable compiler take it.
+# Allow libFuzzer's unstable instrumentation flags on a stable compiler.
 export RUSTC_BOOTSTRAP=1
 cd native
 targets=("$@")

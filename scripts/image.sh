@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Builds the image sprawl:<version> with the first container engine that works; where there is none and this is root
-# with debootstrap, runs the steps of the Dockerfile in a bare Debian root and starts the node in it.
+# Builds sprawl:<version> with the first working container engine. Without one, runs the Dockerfile
+# in a Debian chroot and tests the node there, which needs root and debootstrap.
 set -euo pipefail
 . "$(dirname "$0")/lib.sh"
 

@@ -1,10 +1,9 @@
-"""Proves the Dockerfile on a machine without a container engine, as root: runs its steps, then starts what they made.
+"""Test the Dockerfile without a container engine. Requires root.
 
-A base image is stood in for by a bare Debian root of the same release with Debian's own Python (debootstrap, kept in
-``build/image/base``). The steps are read from the Dockerfile itself, so that what is proven is that file: RUN by
-chroot in a mount namespace of its own, COPY obeying .dockerignore, then ENV, WORKDIR, USER, HEALTHCHECK and ENTRYPOINT
-for a start as the non-root user in a network and process namespace of its own, on the default ports. An instruction
-that this program does not know ends it.
+A debootstrap root of the same Debian release, cached in ``build/image/base``, replaces the base
+image. RUN uses chroot in a private mount namespace, and COPY honors .dockerignore. The node then
+starts as the image's user, on the default ports, in private network and PID namespaces. Unknown
+instructions are errors.
 """
 
 import fcntl
@@ -38,7 +37,7 @@ STOP_S = 12
 
 @dataclass
 class Stage:
-    """One FROM and what the instructions after it have set."""
+    """The state of one build stage."""
 
     name: str
     release: str
@@ -63,7 +62,7 @@ def say(text: str) -> None:
 
 
 def bare_root(release: str) -> Path:
-    """A Debian root of ``release`` with Python, made once."""
+    """Return a cached Debian root with Python, creating it if needed."""
     base = WORK / "base" / release
     if not (base / "made").exists():
         shutil.rmtree(base, ignore_errors=True)
@@ -82,7 +81,7 @@ def bare_root(release: str) -> Path:
 
 
 def in_root(stage: Stage, command: list[str], env: dict[str, str]) -> list[str]:
-    """The command that runs ``command`` inside the stage with /proc and /dev there, as the stage's user."""
+    """Wrap ``command`` to run in the stage as its user, with /proc and /dev mounted."""
     mounts = f"mount --rbind /dev {stage.root}/dev && mount -t proc proc {stage.root}/proc"
     inner = ["chroot", f"--userspec={stage.user}", str(stage.root), "/usr/bin/env", "-i"]
     inner += [f"{name}={value}" for name, value in env.items()]
@@ -137,7 +136,7 @@ def start_stage(rest: str) -> Stage:
     root = WORK / name
     shutil.rmtree(root, ignore_errors=True)
     subprocess.run(["cp", "-a", "--reflink=auto", str(bare_root(match[1])), str(root)], check=True)
-    # The stand-in reaches the registries the way this machine does.
+    # Use the host's DNS configuration and CA certificates.
     shutil.copyfile("/etc/resolv.conf", root / "etc/resolv.conf")
     shutil.copyfile(CERTIFICATES, root / CERTIFICATES.lstrip("/"))
     return Stage(name, match[1], root)
@@ -190,19 +189,19 @@ def loopback_up() -> None:
 
 
 def run(stage: Stage, command: list[str]) -> subprocess.CompletedProcess[str]:
-    """Runs a command in the image and gives its output."""
+    """Run a command in the image and capture its output."""
     full = in_root(stage, command, stage.env)
     return subprocess.run(full, check=False, capture_output=True, text=True)
 
 
 def node_pid(unshare: int) -> int:
-    """Process id of the node that a command of ``in_root`` has become (its only child)."""
+    """Return the node's PID, the only child of the ``unshare`` process."""
     children = Path(f"/proc/{unshare}/task/{unshare}/children").read_text().split()
     return int(children[0])
 
 
 def prove(stage: Stage) -> None:
-    """Starts the image's node as its user on the defaults and uses it; raises SystemExit when anything differs."""
+    """Smoke-test the image with default settings. Exit on failure."""
     loopback_up()
     for command in ("/app/sprawl", "/app/sprawlctl"):
         if run(stage, [command, "--help"]).returncode != 0:

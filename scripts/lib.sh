@@ -1,5 +1,5 @@
-# Sourced by the scripts beside it: working directory, messages, and the search for a Python, a compiler and Rust.
-# Every refusal is one line per distribution that says what to install.
+# Shared shell helpers: changes to the repository root and defines logging and toolchain checks. A
+# failed check prints install commands.
 cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit 1
 
 PYTHON_FLOOR=11 # of Python 3
@@ -24,8 +24,8 @@ parallel_pytest() { # OPTION...
     --numprocesses "${WORKERS:-$((workers < 16 ? workers : 16))}" --dist worksteal "$@"
 }
 
-# Prints the command of the newest usable Python, else ends with what to install. A name on PATH is not enough
-# (version managers put names there that answer with an error), so each candidate is asked.
+# Prints the newest usable Python, or exits with install instructions. Runs each candidate because
+# version managers leave broken shims on PATH.
 find_python() {
   local candidate
   for candidate in ${PYTHON:-python3.14 python3.13 python3.12 python3.11 python3}; do
@@ -41,7 +41,7 @@ find_python() {
     "  macOS:           brew install python"
 }
 
-# Ends with what to install when PYTHON cannot make environments or compile against its headers.
+# Exits with install instructions if PYTHON lacks venv support or headers.
 require_python_parts() { # PYTHON
   "$1" -c 'import venv, ensurepip' 2>/dev/null || die \
     "$1 cannot make virtual environments (its venv or ensurepip module is a package of its own). Install it:" \

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Every check that runs no test, cheapest first; all of them run, and the last line says which failed.
+# Runs every static check, cheapest first, and lists the failures at the end.
 set -euo pipefail
 here=$(dirname "$0")
 "$here/setup.sh" dev

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Writes requirements/{dev,run,build,readers}.lock again from pyproject.toml: exact versions with hashes, for CPython 3.11 and
-# up on Linux and macOS at once. Run after changing a dependency; `scripts/lock.sh --upgrade` takes newer versions.
+# Regenerates requirements/*.lock from pyproject.toml, with hashes, for CPython 3.11+ on Linux and
+# macOS. Run it after changing a dependency. Pass --upgrade for newer versions.
 set -euo pipefail
 . "$(dirname "$0")/lib.sh"
 
@@ -18,7 +18,7 @@ compile requirements/run.lock pyproject.toml --constraint requirements/dev.lock
 compile requirements/build.lock --group build --constraint requirements/dev.lock
 compile requirements/readers.lock --group readers --constraint requirements/dev.lock "$@"
 
-# What only the worker process may import belongs to the version that brings it, never to these files by accident.
+# Catch large packages pulled in as transitive dependencies.
 if heavy=$(grep -nE '^(pandas|scipy|pyarrow)==' requirements/*.lock); then
   die "a heavy package entered the locks: $heavy"
 fi

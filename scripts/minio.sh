@@ -1,20 +1,18 @@
 #!/usr/bin/env bash
-# A MinIO server for tests and for trying the cloud tier: a process beside the node, never a dependency of it.
-#
-#   scripts/minio.sh start [FOLDER] [PORT]   starts one on loopback; prints endpoint, keys and folder as NAME=value
-#   scripts/minio.sh status [FOLDER]         the same lines of a running one; exit 3 when none runs
-#   scripts/minio.sh stop [FOLDER]           ends it; its data stay in FOLDER/data
-#   scripts/minio.sh find                    prints the program's path, building nothing; exit 77 when there is none
-#   scripts/minio.sh build                   prints the program's path, after getting it where micromamba or Go is
-#
-# FOLDER (build/minio) holds data, log and process id, so that several servers can run; PORT is a free one if not given.
-# The program is the first of: $MINIO_BIN, minio on PATH, the cache, conda-forge's put into the cache by micromamba (seconds), one built
-# there by `go install` (about four minutes on two cores, once). Where none can be had: exit 77 and one line.
+# Runs a local MinIO server for tests and for trying the cloud tier.
+#   scripts/minio.sh start [FOLDER] [PORT]  start on loopback; print settings as NAME=value
+#   scripts/minio.sh status [FOLDER]        print the settings; exit 3 if not running
+#   scripts/minio.sh stop [FOLDER]          stop the server, keeping FOLDER/data
+#   scripts/minio.sh find                   print the executable's path
+#   scripts/minio.sh build                  like find, but install MinIO if needed
+# FOLDER (build/minio) holds one server's data, log and PID. PORT defaults to a free port. The
+# search order is $MINIO_BIN, PATH, the cache, micromamba (seconds), then `go install` (about four
+# minutes on two cores). Exits with 77 if MinIO is unavailable.
 set -euo pipefail
 started_in=$PWD
 . "$(dirname "$0")/lib.sh"
 
-PIN=v0.0.0-20260212201848-7aac2a2c5b7c # upstream's last; it is frozen there
+PIN=v0.0.0-20260212201848-7aac2a2c5b7c # final upstream revision
 CACHE=${XDG_CACHE_HOME:-$HOME/.cache}/sprawl/minio-$PIN
 RELEASE=2025.01.20.14.49.07 # conda-forge's last
 INSTALLED=${CACHE%/*}/minio-$RELEASE
@@ -40,7 +38,7 @@ find_program() {
   fi
 }
 
-install_program() { # prints nothing; fails where it cannot be had this way
+install_program() { # prints nothing; fails if micromamba cannot install MinIO
   command -v micromamba >/dev/null || return 1
   mkdir -p "${CACHE%/*}"
   micromamba create --yes --prefix "$INSTALLED" --channel conda-forge "minio-server=$RELEASE" >"$INSTALLED.log" 2>&1 && return
@@ -53,7 +51,7 @@ build_program() { # prints nothing; afterwards CACHE is the program
   command -v go >/dev/null ||
     lacking "set MINIO_BIN, put minio on PATH, or install micromamba, or install Go (https://go.dev/dl, Debian: apt install golang)"
   mkdir -p "${CACHE%/*}"
-  if command -v flock >/dev/null; then # one build at a time; whoever waited finds it done
+  if command -v flock >/dev/null; then # one build at a time; waiting callers reuse it
     exec 9>"$CACHE.lock"
     flock 9
     [ ! -x "$CACHE" ] || return 0
@@ -82,7 +80,7 @@ free_port() {
 
 is_running() { # the process named in the folder is alive and is the server that was started there
   [ -f "$folder/pid" ] && kill -0 "$(cat "$folder/pid")" 2>/dev/null &&
-    ps -ww -o args= -p "$(cat "$folder/pid")" | grep -qF -- "$folder/data" # -ww: whatever COLUMNS says
+    ps -ww -o args= -p "$(cat "$folder/pid")" | grep -qF -- "$folder/data" # -ww: ignore COLUMNS
 }
 
 is_ready() { # PORT

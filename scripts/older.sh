@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Builds another REVISION of this repository in build/older, for tests of clusters whose nodes are not all of one version, and prints its
-# folder. It runs with the packages of .venv, and takes from the cache of builds what has not changed.
+# Builds REVISION in build/older for mixed-version cluster tests and prints its directory. Reuses
+# .venv and the build cache.
 set -euo pipefail
 . "$(dirname "$0")/lib.sh"
 revision=$(git rev-parse --verify "$1^{commit}")
@@ -10,7 +10,7 @@ if [ ! -e "$folder/built" ]; then
   say "building $revision"
   rm -rf "$folder"
   mkdir -p "$folder"
-  # With the times of the revision the cache would take its sources for those of another one that it has built.
+  # Reset modification times, or cargo could reuse another revision's cached build.
   git archive "$revision" | tar -x -m -C "$folder"
   (cd "$folder" && "$python" setup.py --quiet build_ext --inplace) >&2
   touch "$folder/built"

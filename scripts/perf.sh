@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# How fast must it be: compares the newest results in perf/results with perf/budgets.toml; fails on a row that is
-# outside its budget or was never measured. Options pass on.
+# Checks the latest results against perf/budgets.toml. Fails on a missed or unmeasured budget.
+# Options are passed to perf/compare.py.
 set -euo pipefail
 here=$(dirname "$0")
 "$here/setup.sh" dev

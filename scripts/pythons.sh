@@ -1,8 +1,6 @@
 #!/usr/bin/env bash
-# scripts/pythons.sh PYTHON...: proves, for each interpreter named, `pip install .` in a fresh clone of the committed
-# state and the same from its sdist, each in a fresh environment that is then used from an empty directory
-# (scripts/smoke.sh). No locks: pip resolves as it does for a user.
-#
+# For each interpreter, installs a fresh clone and its sdist into new environments and runs
+# scripts/smoke.sh. Ignores the lock files, so pip resolves dependencies as it does for users.
 #   scripts/pythons.sh python3.11 python3.12 python3.13 python3.14
 set -euo pipefail
 . "$(dirname "$0")/lib.sh"

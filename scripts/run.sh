@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Sets everything up and becomes a node on the defaults. Options of `sprawl` may follow: scripts/run.sh -httpPort=8090
+# Builds and runs a node. Options are passed to `sprawl`: scripts/run.sh -httpPort=8090
 set -euo pipefail
 here=$(dirname "$0")
 "$here/setup.sh" run

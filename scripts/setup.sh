@@ -1,11 +1,9 @@
 #!/usr/bin/env bash
-# Makes .venv hold what is asked for and both compiled extensions of this checkout, doing only what has changed.
-#
-#   scripts/setup.sh run    what a node needs and the tools that build it
-#   scripts/setup.sh dev    that, and what tests and checks need
-#
-# Two stamps in .venv say what was done: the lock files it was filled from, and the sources the extensions were built
-# from. Both are content hashes, so touching a file or switching branches back and forth builds nothing.
+# Installs dependencies into .venv and builds the extensions, skipping unchanged steps.
+#   scripts/setup.sh run    runtime and build dependencies
+#   scripts/setup.sh dev    also test and lint dependencies
+# Stamps in .venv hold content hashes of the lock files and extension sources, so a changed
+# modification time alone triggers no rebuild.
 set -euo pipefail
 . "$(dirname "$0")/lib.sh"
 
@@ -21,7 +19,7 @@ if ! "$VENV/bin/python" -c "import sys; sys.exit(sys.version_info[:2] < (3, $PYT
   "$python" -m venv --clear "$VENV"
 fi
 
-# The development set contains the other one, so `make run` after `make test` installs nothing.
+# The dev set includes the run set, so `make run` after `make test` installs nothing.
 hash_of() { "$VENV/bin/python" -I -S scripts/stamp.py "$@"; }
 run_stamp=$(hash_of requirements/run.lock requirements/build.lock)
 dev_stamp=$(hash_of requirements/dev.lock)
@@ -63,16 +61,16 @@ if [ -n "$lacks_packages" ]; then
   say "installing requirements/build.lock and $locks"
   install requirements/build.lock
 fi
-# Beside each other, since the build needs its tools alone. As a pipeline, both get a Ctrl-C and both are waited for.
+# Run both concurrently. A pipeline delivers Ctrl-C to both and waits for both.
 install_packages >&2 | build_extensions
 
 if [ -n "$lacks_build" ]; then
-  # Metadata and commands; the extensions are there, so the build step inside only looks at them.
+  # Install metadata and entry points, reusing the extensions just built.
   native=$("$VENV/bin/python" -c 'import sysconfig; print("sprawl/_native" + sysconfig.get_config_var("EXT_SUFFIX"))')
   SPRAWL_NATIVE_PREBUILT=$native "$VENV/bin/python" -m pip install --disable-pip-version-check --quiet \
     --no-deps --no-build-isolation --editable .
   echo "$built" >"$VENV/built.stamp"
 fi
 
-# A start need not compile the sources then, also where Python may write no bytecode: that halves its time.
+# Precompiling halves startup time, even if Python cannot write bytecode at run time.
 "$VENV/bin/python" -m compileall -q sprawl

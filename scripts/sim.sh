@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# Whole clusters in one process on a virtual clock, SEEDS of them (20,000) from the seed FIRST on (a new one), for SIM_S seconds at
-# most, and a twentieth as many of seven nodes; then 200 have to run 90 % of the lines of the cores, and each planted defect has to be found. RESULTS=perf/results writes the
-# figures; T passes options on.
+# Simulates SEEDS (20,000) clusters on a virtual clock, from seed FIRST (random), for at most SIM_S
+# seconds, then a twentieth as many seven-node clusters. Also checks that 200 seeds cover 90% of the
+# state machines' lines and that every injected bug is detected. RESULTS=perf/results saves the
+# results; T passes extra options.
 set -euo pipefail
 here=$(dirname "$0")
 "$here/setup.sh" dev

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# scripts/smoke.sh BIN: proves the environment whose commands are in BIN. Imports both extensions from it, starts its
-# node in the working directory on free ports, publishes with curl, with sprawlctl and with the Python client, reads all
-# three back byte for byte with curl and with the client, and stops the node with SIGTERM, which must end it with 0.
+# scripts/smoke.sh BIN: tests the installation whose commands are in BIN. Imports the extensions,
+# starts a node in the working directory on free ports, publishes with curl, sprawlctl and the
+# Python client, reads the messages back, and checks for exit status 0 after SIGTERM.
 set -euo pipefail
 bin=$1
 

@@ -1,7 +1,6 @@
-"""Prints one SHA-256 over the names and contents of the given files and folders.
+"""Print one SHA-256 hash of the names and contents of the given files and directories.
 
-Build output inside a folder (``target``, shared objects, generated C) does not count, so the figure changes exactly
-when something that the build reads has changed.
+Build output is excluded, so the hash changes only when a build input changes.
 """
 
 import hashlib

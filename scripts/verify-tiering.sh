@@ -4,7 +4,7 @@
 #
 #   SPRAWL_URL=http://localhost:8080 scripts/verify-tiering.sh [--wait SECONDS]
 #
-# An age of /store/tiers that lies beyond the wait limit (120 s) is not waited for: the move is asked for instead.
+# If a tier's age threshold exceeds the wait limit (120 s), the script requests the move.
 # Exit status: 0 all moved and readable, 1 something failed, 2 the node has no tier to move to.
 # Needs bash, curl, and jq or python3.
 set -euo pipefail
@@ -30,7 +30,7 @@ fail() {
   exit 1
 }
 
-# field NAME: the member NAME (dotted) of the JSON object on standard input; lists one item a line.
+# field NAME: prints a dotted field of the JSON on stdin, one line per array item.
 if command -v jq >/dev/null; then
   field() { jq -r ".$1 | if type == \"array\" then .[] elif . == null then empty else . end"; }
 elif command -v python3 >/dev/null; then
@@ -61,7 +61,7 @@ post /subscribe "{\"topics\":[\"$topic\"]}" >/dev/null || fail "cannot subscribe
 ids=()
 payloads=()
 for ((i = 0; i < count; i++)); do
-  # base64 of random bytes on one line, whatever this base64 does about line ends.
+  # Some base64 implementations wrap lines.
   payload=$(head -c 5120 /dev/urandom | base64 | tr -d '\n')
   answer=$(post /publish "{\"topic\":\"$topic\",\"payload\":\"$payload\"}") || fail "publish $i: $answer"
   id=$(printf '%s' "$answer" | field id)
@@ -87,7 +87,7 @@ rank_of() { # TIER
   case "$1" in memory) echo 0 ;; disk) echo 1 ;; cloud) echo 2 ;; *) fail "a message is in tier '$1'" ;; esac
 }
 
-# wait_for TIER SECONDS: until every message is in TIER, or in a colder one that it went on to.
+# wait_for TIER SECONDS: waits until every message is in TIER or a colder tier.
 wait_for() {
   local deadline=$((SECONDS + $2)) id tier seen=0
   for id in "${ids[@]}"; do

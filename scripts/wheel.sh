@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Builds the sdist and, from it, the wheel; then proves the wheel in an empty directory with an environment of its own:
-# what it holds, that both extensions import from there, and that `sprawl` starts, takes a message and gives it back.
+# Builds the sdist and a wheel from it, checks the wheel's contents, and smoke-tests it in a fresh
+# environment.
 set -euo pipefail
 here=$(dirname "$0")
 "$here/setup.sh" dev

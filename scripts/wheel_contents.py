@@ -1,4 +1,4 @@
-"""Checks what a wheel holds: both extensions, a stub for each, ``py.typed``, the bill of materials, and no sources."""
+"""Check that a wheel has the extensions, stubs, ``py.typed`` and SBOM, but no native sources."""
 
 import sys
 import zipfile

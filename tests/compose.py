@@ -1,8 +1,4 @@
-"""A Compose file, read as ``docker compose`` reads it, as far as ours needs that.
-
-In: the path of a file. Out: its services with anchors merged, and the variables of each with those of
-the caller put in.
-"""
+"""Parse the subset of Docker Compose that this project uses: anchors and variable defaults."""
 
 import re
 from collections.abc import Mapping
@@ -15,19 +11,19 @@ _VARIABLE: Final = re.compile(r"\$\{(\w+):-([^}]*)\}")
 
 
 class Compose:
-    """One file."""
+    """A parsed Compose file."""
 
     def __init__(self, path: Path) -> None:
         self.document: Final[dict[str, Any]] = yaml.safe_load(path.read_text())
 
     @property
     def services(self) -> dict[str, dict[str, Any]]:
-        """By name."""
+        """Service definitions by name."""
         found: dict[str, dict[str, Any]] = self.document["services"]
         return found
 
     def environment(self, service: str, given: Mapping[str, str] | None = None) -> dict[str, str]:
-        """What a container of the service gets; ``given`` are the variables of who starts it."""
+        """Return a service's environment, interpolating the host variables in ``given``."""
         known = given or {}
 
         def value(match: re.Match[str]) -> str:

@@ -1,7 +1,7 @@
-"""What some tests need and a machine may lack: how to find it, and what to say when it is not there.
+"""Detect optional test prerequisites.
 
-A test says ``@pytest.mark.needs("chromium")`` and calls the finder of that name for the path. ``tests/conftest.py``
-skips it where the finder gives nothing, and names it in the closing block of the run.
+A test declares ``@pytest.mark.needs("chromium")`` and calls the matching finder for the path. If
+the finder returns None, ``tests/conftest.py`` skips the test and lists it in the summary.
 """
 
 import importlib.util
@@ -21,7 +21,7 @@ OLDER = "7a31de9f"
 
 
 def _working(*candidates: str | Path) -> str | None:
-    """The first candidate that answers ``--version``; version managers put names on PATH that do not."""
+    """Return the first candidate whose ``--version`` succeeds, skipping broken shims."""
     for candidate in candidates:
         path = shutil.which(candidate)
         if path is None:
@@ -68,28 +68,28 @@ def _importable(name: str) -> str | None:
 
 
 def selenium() -> str | None:
-    """Where selenium is installed, which drives a browser."""
+    """Path of the selenium package."""
     return _importable("selenium")
 
 
 def schemathesis() -> str | None:
-    """Where schemathesis is installed, which makes requests from an OpenAPI document."""
+    """Path of the schemathesis package."""
     return _importable("schemathesis")
 
 
 def duckdb() -> str | None:
-    """Where DuckDB is installed with what it imports (extra ``sql``), which queries the cold tier."""
+    """Path of DuckDB, if the whole ``sql`` extra is installed."""
     found = [_importable(name) for name in ("duckdb", "fsspec", "pytz")]
     return found[0] if all(found) else None
 
 
 def polars() -> str | None:
-    """Where Polars is installed, a second reader of the cold tier."""
+    """Path of the Polars package."""
     return _importable("polars")
 
 
 def spark() -> str | None:
-    """Where Spark is installed for Python, and a Java for it to run on."""
+    """Path of PySpark, if Java is also available."""
     return _importable("pyspark") if _working_java() else None
 
 
@@ -104,7 +104,7 @@ def _working_java() -> bool:
 
 
 def pyarrow() -> str | None:
-    """Where pyarrow is installed, a third reader of the cold tier."""
+    """Path of the pyarrow package."""
     return _importable("pyarrow")
 
 
@@ -126,7 +126,7 @@ def go() -> str | None:
 
 
 def minio() -> str | None:
-    """Path of a MinIO server: named, on PATH, or in the cache; nothing is built for it here."""
+    """Path of an installed MinIO server, from MINIO_BIN, PATH or the cache."""
     command = [str(_ROOT / "scripts/minio.sh"), "find"]
     asked = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
     return asked.stdout.strip() or None
@@ -159,7 +159,7 @@ def debootstrap() -> str | None:
 
 
 def make_setup() -> str | None:
-    """Path of the Python of ``make``, when ``make run`` has nothing to install or build."""
+    """Path of the project's Python, if ``make run`` has nothing to install or build."""
     python = _ROOT / ".venv/bin/python"
     done = [python.parents[1] / name for name in ("installed.stamp", "built.stamp")]
     if not all(path.exists() for path in (python, *done)):
@@ -178,7 +178,7 @@ def _stamp(*paths: str) -> str:
 
 
 def older_revision() -> str | None:
-    """The older revision that is built and run beside this one, when the history is here."""
+    """The revision for mixed-version tests, if this checkout contains it."""
     if shutil.which("git") is None:
         return None
     command = ["git", "cat-file", "-e", f"{OLDER}^{{commit}}"]
@@ -187,7 +187,7 @@ def older_revision() -> str | None:
 
 
 def strace() -> str | None:
-    """Path of strace, when it may hold processes of this user and put errors into their calls."""
+    """Path of strace, if it can inject system call errors."""
     path = _working("strace")
     if path is None:
         return None
@@ -200,7 +200,7 @@ def strace() -> str | None:
 
 
 def faketime() -> str | None:
-    """Path of libfaketime for programs with threads, when it moves the wall clock and that alone."""
+    """Path of thread-safe libfaketime, if it can shift only the wall clock."""
     program = "import time; print(time.time() - time.monotonic())"
     for path in sorted(Path("/usr/lib").glob("**/faketime/libfaketimeMT.so.1")):
         real, faked = (
@@ -216,12 +216,12 @@ def faketime() -> str | None:
 
 
 def faked_clock(library: str | Path) -> dict[str, str]:
-    """Variables under which a program's wall clock is libfaketime's, and nothing else of its time."""
+    """Return the variables that apply libfaketime to the wall clock only."""
     return {"LD_PRELOAD": str(library), "FAKETIME_DONT_FAKE_MONOTONIC": "1", "NO_FAKE_STAT": "1"}
 
 
 def time_namespace() -> str | None:
-    """Path of unshare, when this user may run a program whose monotone clock begins elsewhere."""
+    """Path of unshare, if this user can create time namespaces."""
     path = shutil.which("unshare")
     if path is None:
         return None
@@ -233,12 +233,12 @@ def time_namespace() -> str | None:
 
 
 def monotone_clock(ahead_s: int) -> list[str]:
-    """What runs a program with a monotone clock that is ahead, or behind, of the machine's."""
+    """Return a command prefix that shifts the monotonic clock by ``ahead_s``."""
     return ["unshare", "--time", f"--monotonic={ahead_s}", f"--boottime={ahead_s}"]
 
 
 def namespaces() -> str | None:
-    """Path of ip, when this user may give programs a network of their own, and cut it."""
+    """Path of ip, if this user can create and partition network namespaces."""
     path = shutil.which("ip")
     if path is None or shutil.which("nsenter") is None:
         return None
@@ -249,7 +249,7 @@ def namespaces() -> str | None:
             one, two = network.spaces
             one.lose(two)
             one.find(two)
-            # The other kernel's answer, and no silence: nobody listens there.
+            # A refused connection, unlike a timeout, shows that the peer is reachable.
             program = f"import socket; socket.create_connection(({two.address!r}, 9), 10)"
             command = [*one.command, sys.executable, "-c", program]
             asked = subprocess.run(command, capture_output=True, timeout=30, check=False)
@@ -259,7 +259,7 @@ def namespaces() -> str | None:
 
 
 def resets() -> str | None:
-    """Path of ss, when it may end the connections of others by a reset."""
+    """Path of ss, if it can reset another process's connections."""
     from tests.faults.spaces import RESET
 
     path = shutil.which(RESET[0])
@@ -279,13 +279,13 @@ def resets() -> str | None:
             except ConnectionResetError:
                 return path
             except TimeoutError:
-                # It lives on: this kernel has no such order.
+                # The connection survived: the kernel cannot destroy sockets.
                 return None
     return None
 
 
 def slow_processor() -> str | None:
-    """Where control groups are, when this user may bound what one uses of a processor."""
+    """Path of the cgroup hierarchy, if this user can set CPU quotas."""
     from tests.faults.processor import new_quota
 
     try:
@@ -297,7 +297,7 @@ def slow_processor() -> str | None:
 
 
 def _volume(filesystem: str) -> str | None:
-    """The device of a volume that was made, mounted, cut off its power and given back."""
+    """Simulate power loss on a temporary volume; return its device name on success."""
     from tests.faults.volume import BYTES_MIN, Volume
 
     with tempfile.TemporaryDirectory() as folder:
@@ -320,7 +320,7 @@ def xfs() -> str | None:
 
 
 def slow_disk() -> str | None:
-    """A loop device, when this user may bound what is written to it."""
+    """A loop device, if this user can throttle writes to it."""
     from tests.faults.volume import BYTES_MIN, Volume
 
     with tempfile.TemporaryDirectory() as folder:

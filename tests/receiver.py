@@ -1,7 +1,6 @@
-"""Endpoints that subscriptions push to: real HTTP servers on threads, whose answers a test chooses.
+"""Threaded HTTP servers for push subscription tests, and a test certificate authority.
 
-In: what to answer to each request. Out: the requests, in the order in which they came. ``Authority`` signs certificates
-that only who is told of it believes.
+The test chooses each response. Requests are recorded in arrival order.
 """
 
 import ssl
@@ -23,7 +22,7 @@ OK: Final = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
 
 
 def answer(status: int, **headers: str) -> bytes:
-    """An answer without a body; ``Retry_After`` is ``Retry-After``."""
+    """Encode a response without a body. Underscores in header names become hyphens."""
     lines = [f"HTTP/1.1 {status} Because", "Content-Length: 0"]
     lines += [f"{name.replace('_', '-')}: {value}" for name, value in headers.items()]
     return "\r\n".join([*lines, "", ""]).encode()
@@ -43,10 +42,10 @@ class Received:
 
 
 class Receiver:
-    """A server on a free port of 127.0.0.1.
+    """An HTTP server on a free loopback port.
 
-    ``respond`` gives the bytes of an answer; None: none comes until ``release``. The connection ends behind an answer
-    that is not whole.
+    ``respond`` returns the raw response, or None to block until ``release``. The connection closes
+    after an incomplete response.
     """
 
     def __init__(
@@ -54,7 +53,7 @@ class Receiver:
     ) -> None:
         self.requests: Final[list[Received]] = []
         self.connections: Final[list[str]] = []
-        """Of each the name that the client asked for by SNI, or nothing."""
+        """Each connection's SNI name, or an empty string."""
         self.respond = respond
         self._released = threading.Event()
         self._held = b""
@@ -73,7 +72,7 @@ class Receiver:
         return self._server.server_port
 
     def url(self, host: str = "127.0.0.1") -> str:
-        """Of its only resource, under any name that leads here."""
+        """Return the webhook URL. ``host`` must resolve to this server."""
         return f"http{'s' if self._is_tls else ''}://{host}:{self.port}/hook?x=1"
 
     @property
@@ -97,7 +96,7 @@ class Receiver:
         self._server.server_close()
 
     def release(self, reply: bytes) -> None:
-        """Answers what waits; nothing ends its connections."""
+        """Send ``reply`` to blocked requests. An empty reply closes their connections."""
         self._held = reply
         self._released.set()
 
@@ -128,15 +127,15 @@ class Receiver:
                 self.close_connection = not reply.endswith((b"\r\n\r\n", b"\r\n\r\nok"))
 
             def log_message(self, *_: object) -> None:
-                """Says nothing."""
+                """Suppress access logging."""
 
         return Handler
 
 
 class Authority:
-    """Signs certificates; ``path`` is the file that makes a client believe them.
+    """A test CA whose certificate is at ``path``.
 
-    They expire after ``life``, and began a day ago.
+    Certificates are valid from one day ago until ``life`` from now.
     """
 
     def __init__(self, folder: Path, name: str = "tests") -> None:
@@ -150,7 +149,7 @@ class Authority:
         self.path.write_bytes(certificate.public_bytes(serialization.Encoding.PEM))
 
     def serve(self, host: str) -> ssl.SSLContext:
-        """What a server of this name needs."""
+        """Return a server TLS context with a new certificate for ``host``."""
         key = ec.generate_private_key(ec.SECP256R1())
         names = x509.SubjectAlternativeName([x509.DNSName(host)])
         certificate = self._sign(host, key.public_key(), names)
@@ -168,10 +167,7 @@ class Authority:
         return tls
 
     def equip(self, folder: Path, name: str, *others: "Authority") -> None:
-        """Writes what a node of a cluster needs: ``tls.crt``, ``tls.key`` and ``ca.crt``.
-
-        It believes the others, too.
-        """
+        """Write a node's ``tls.crt``, ``tls.key`` and ``ca.crt``, also trusting ``others``."""
         self.serve(name)
         both = (self._folder / f"{name}.pem").read_bytes()
         folder.mkdir(exist_ok=True)

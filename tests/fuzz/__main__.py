@@ -1,7 +1,7 @@
-"""``python -m tests.fuzz``: changed messages for each target, FUZZ_S seconds (60) for all of them together.
+"""``python -m tests.fuzz``: fuzz the peer protocol decoders for FUZZ_S seconds (60) in total.
 
-What fails is kept in ``native/fuzz/artifacts``, named after its target, and the exit status is 1. The seed is printed; FUZZ_SEED
-takes it again.
+On failure, saves the input in ``native/fuzz/artifacts/<target>`` and exits with 1. Set FUZZ_SEED to
+the printed seed to repeat a run.
 """
 
 import json
@@ -23,7 +23,7 @@ _FOUND: Final = Path(__file__).parents[2] / "native/fuzz/artifacts"
 
 
 def fuzz(name: str, seconds: float, rng: Random) -> tuple[int, int]:
-    """How many messages a target was given, and how many of them it took; raises what it must not."""
+    """Fuzz one target and return the numbers of inputs tried and accepted."""
     good = [file.read_bytes() for file in sorted((SEEDS / name).iterdir())]
     given = taken = 0
     end = time.monotonic() + seconds
@@ -52,7 +52,7 @@ def main() -> int:
         row = {"target": f"peer_{name}", "found": False}
         try:
             row["executions"], row["taken"] = fuzz(name, seconds, Random(f"{name}{seed}"))
-        except Exception:  # noqa: BLE001 # whatever it is, the next target has its turn
+        except Exception:  # noqa: BLE001 # report it and continue with the next target
             traceback.print_exc()
             row["found"] = True
         rows.append(row)

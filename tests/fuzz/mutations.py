@@ -1,7 +1,6 @@
-"""Good messages, a little changed: what a defect of a node, or somebody with its secret, would send.
+"""Mutate valid messages to simulate a faulty or malicious authenticated peer.
 
-In: messages, a seeded generator. Out: others, and what a target makes of one. Invariant: no message makes a node take
-more than ``MEMORY_BYTES_MAX``, whatever lengths it names.
+No input may allocate more than ``MEMORY_BYTES_MAX``, whatever lengths it declares.
 """
 
 import tracemalloc
@@ -11,7 +10,7 @@ from typing import Final
 
 MEMORY_BYTES_MAX: Final = 8 * 1024 * 1024
 
-# Numbers at the edges of what fields hold, and the heads of the longest msgpack values.
+# Boundary integers and msgpack headers that declare huge lengths.
 _ODD: Final = (
     *(bytes([byte]) for byte in (0, 1, 0x7F, 0x80, 0xC0, 0xFF)),
     *(value.to_bytes(size) for size in (2, 4, 8) for value in (0, 1, (1 << 8 * size) - 1)),
@@ -23,7 +22,7 @@ _ODD: Final = (
 
 
 def changed(message: bytes, others: Sequence[bytes], rng: Random) -> bytes:
-    """The message with one to four changes."""
+    """Apply one to four random mutations."""
     data = bytearray(message)
     for _ in range(rng.randint(1, 4)):
         at = rng.randrange(len(data) + 1)
@@ -48,7 +47,7 @@ def changed(message: bytes, others: Sequence[bytes], rng: Random) -> bytes:
 
 
 def give(target: Callable[[bytes], bool], data: bytes) -> bool:
-    """Whether the target took something; fails where that cost too much memory."""
+    """Run a target, assert the memory limit and return whether it accepted the input."""
     tracemalloc.reset_peak()
     before, _ = tracemalloc.get_traced_memory()
     is_taken = target(data)

@@ -1,4 +1,4 @@
-"""What versions until now have said is read, and nothing near it does harm: `make fuzz` in small."""
+"""Check that all recorded seeds decode, and run a short deterministic fuzz pass."""
 
 import tracemalloc
 from collections.abc import Iterator
@@ -21,7 +21,7 @@ def _traced() -> Iterator[None]:
 
 
 @pytest.mark.parametrize("name", TARGETS)
-def test_good_messages_are_taken_and_others_do_no_harm(name: str) -> None:
+def test_seeds_are_accepted_and_mutations_do_not_crash(name: str) -> None:
     kept = [file.read_bytes() for file in sorted((SEEDS / name).iterdir())]
     target, rng = TARGETS[name], Random(name)
     assert all(give(target, message) for message in kept)
@@ -30,7 +30,7 @@ def test_good_messages_are_taken_and_others_do_no_harm(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", TARGETS)
-def test_what_nodes_say_today_is_kept(name: str) -> None:
-    """Else the next version may read it or not: `python -m tests.fuzz.good` keeps it."""
+def test_current_encodings_have_seed_files(name: str) -> None:
+    """If this fails, record the new encoding with `python -m tests.fuzz.good`."""
     kept = {file.read_bytes() for file in (SEEDS / name).iterdir()}
     assert set(messages()[name].values()) <= kept

@@ -1,6 +1,6 @@
-"""Writes the golden vectors from the slow twins: ``python -m tests.golden.make``.
+"""``python -m tests.golden.make``: generate the golden vectors from the reference models.
 
-The formats are fixed: a run that changes a file has found an incompatible change.
+The formats are frozen, so a changed file indicates an incompatible change.
 """
 
 import json
@@ -67,7 +67,7 @@ def ids_document() -> dict[str, object]:
 
 
 def log_document() -> dict[str, object]:
-    """Batches (uncompressed) and the same behind envelopes."""
+    """Build vectors for uncompressed batches, with and without envelopes."""
     out: dict[str, object] = {}
     for number, (name, records) in enumerate(BATCHES.items()):
         data = batch.encode(records, 1 << 33, 7, (1 << 62, 3, 9))
@@ -88,7 +88,7 @@ def log_document() -> dict[str, object]:
 
 
 def disk_document() -> dict[str, object]:
-    """A log of two topics and a state of one, its values, and the block of its window."""
+    """Build log and index vectors for a window with two topics and a state batch."""
     log, base = b"", {0x0123456789ABCDEF: 1 << 33, 7: 0, 1: 5}
     topics = [0x0123456789ABCDEF, 7, 1, 0x0123456789ABCDEF, 7]
     for number, topic_id in enumerate(topics):
@@ -122,7 +122,7 @@ def disk_document() -> dict[str, object]:
         producer = (1 << 62, 3, number) if topic_id == 7 else (-1, -1, -1)
         log += envelope.seal(fields, batch.encode(records, base[topic_id], 7, producer))
         base[topic_id] += len(records)
-    # One batch above a value, so that a value begins inside of it and names the one after.
+    # One batch spans two values, so the second value starts mid-batch and points to the next.
     for number, size in enumerate([70_000, 1]):
         fields = envelope.Envelope(1, 9, 7, 0, number, 7, 1_700_000_001_000_000_000, 0, 1)
         log += envelope.seal(fields, batch.encode([batch.Record(0, value=b"x" * size)], number, 7))
@@ -131,10 +131,10 @@ def disk_document() -> dict[str, object]:
     block = [[key.hex(), value.hex()] for key, value in disk.build(first, log)]
     before, after = log.split(b"x" * 70_000)
     source = {"first_lsn": first, "before": before.hex(), "x": 70_000, "after": after.hex()}
-    # The header as the versions before had it: readers take these, too.
+    # Older header versions, which readers must still accept.
     old = [disk.header_before(disk.build(first, log)[0][1], version).hex() for version in (1, 2)]
     gone = [part.hex() for part in disk.cleaned(first, first + 70_000)]
-    # Without the batches of two slots: the first, the fifth and the last two.
+    # Prune two slots, removing the first, fifth and last two batches.
     left = [
         one
         for one in disk.stored(first, log)
@@ -174,10 +174,10 @@ DOCUMENTS = {"ids.json": ids_document, "log.json": log_document, "disk.json": di
 
 
 def write_segment() -> None:
-    """A window by the twins and its segment by the build at hand, unless there is one.
+    """Write the golden segment with the current build, unless it exists.
 
-    Compression may differ from release to release: what counts is that the files stay readable. Those
-    of ``segment.*`` were made with manifests of version 1, which have no lifetimes.
+    Compression may vary between releases; the files only have to stay readable. ``segment.*`` uses
+    manifest version 1, which has no TTLs.
     """
     from sprawl._native import build_segments
 

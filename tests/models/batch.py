@@ -1,8 +1,7 @@
-"""RecordBatch v2, slowly and plainly: the twin of ``native/core/src/batch``.
+"""Reference model of ``native/core/src/batch``: Kafka RecordBatch v2, uncompressed or gzip.
 
-In: records or bytes. Out: bytes or records, uncompressed or gzip. Source: Apache Kafka's message
-format, magic 2 (big-endian header, zigzag varints in the records, CRC32C from the attributes on).
-Raises ValueError for bytes that are no batch.
+The format has a big-endian header, zigzag varints in records, and a CRC32C that starts at the
+attributes. Invalid input raises ValueError.
 """
 
 import gzip
@@ -25,7 +24,7 @@ CONTENT_TYPES = (
 
 @dataclass
 class Record:
-    """One record; the last three are its reserved headers."""
+    """One record. The last three fields are stored as reserved headers."""
 
     timestamp_ms: int
     key: bytes | None = None
@@ -36,7 +35,7 @@ class Record:
     content_type: str | None = None
 
     def stored_headers(self) -> list[tuple[bytes, bytes]]:
-        """The headers as they stand in the bytes: reserved ones first, by name."""
+        """Return the headers in stored order, reserved headers first."""
         reserved = []
         if self.ttl_s is not None:
             reserved.append((b"\x01", self.ttl_s.to_bytes(4, "big")))
@@ -158,7 +157,7 @@ def _record(reader: _Reader, base_ms: int) -> tuple[int, Record]:
 
 
 def decode(data: bytes) -> list[tuple[int, Record]]:
-    """(offset, record) of whole batches back to back."""
+    """Decode concatenated batches into (offset, record) pairs."""
     out: list[tuple[int, Record]] = []
     while data:
         if len(data) < HEADER.size:

@@ -1,4 +1,4 @@
-"""A bucket as nodes leave it, made of windows of ``tests.models.segment``."""
+"""Build test buckets from the windows in ``tests.models.segment``."""
 
 import json
 import struct
@@ -19,11 +19,11 @@ def topic_record(
     deleted_ns: int = 0,
     lifetimes: Sequence[tuple[int, int]] | None = None,
 ) -> bytes:
-    """A topic's record in ``$sys.topics`` as docs/design/disk.md has it, all else at its default.
+    """Encode a ``$sys.topics`` record, with defaults for the remaining settings.
 
-    Of version 1 without ``lifetimes``: (from which append time on, seconds).
+    ``lifetimes`` lists (first append time, TTL seconds). Without it, the record uses version 1.
     """
-    # The last number was how many replicas were asked for, and is 3 since nobody reads it.
+    # The replica count is no longer read; version 2 always stores 3.
     version, replicas, named = 1, 1, b""
     if lifetimes is not None:
         version, replicas = 2, 3
@@ -38,13 +38,13 @@ def topic_record(
 
 
 def topics_copy(records: dict[int, bytes]) -> bytes:
-    """A copy of topic configurations."""
+    """Encode a snapshot of topic configurations."""
     values = snapshot_pack([(key.to_bytes(8, "big"), record) for key, record in records.items()])
     return b"".join(len(value).to_bytes(4, "little") + bytes(value) for value in values)
 
 
 class FolderBucket:
-    """``<root>/<name>`` with what one cluster left in it; keys are below the cluster's prefix."""
+    """A file system bucket at ``<root>/<name>``. Keys are relative to the cluster prefix."""
 
     def __init__(self, root: Path, name: str = "messages", cluster_id: str = CLUSTER) -> None:
         self.url = f"file://{root}/{name}"
@@ -61,11 +61,11 @@ class FolderBucket:
         path.write_bytes(data)
 
     def read(self, key: str) -> bytes:
-        """An object."""
+        """Read an object."""
         return (self.top / key).read_bytes()
 
     def move(self, window: bytes, names: dict[int, bytes] | None = None) -> list[SegmentManifest]:
-        """Puts what a move of a window puts; the manifests of its segments."""
+        """Write the objects of one window upload and return the segment manifests."""
         _, segments = build_segments([window], segment.topics())
         manifests = [SegmentManifest(described) for described, _ in segments]
         for manifest, (described, data) in zip(manifests, segments, strict=True):
@@ -83,7 +83,7 @@ def copy_of(manifest: SegmentManifest) -> str:
 
 
 def filled(root: Path, windows: Sequence[bytes] = ()) -> FolderBucket:
-    """A bucket with two moves; the second made two segments, on two days."""
+    """Create a bucket with two uploads, the second spanning two days and two segments."""
     bucket = FolderBucket(root)
     for window in windows or (segment.window(), segment.window(start=6, step_ns=DAY_NS // 5)):
         bucket.move(window)

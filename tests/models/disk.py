@@ -1,8 +1,7 @@
-"""The values of the disk tier, slowly and plainly: the twin of ``native/core/src/disk``.
+"""Reference model of the disk format in ``native/core/src/disk``.
 
-In: log bytes as one ``bytes``, or values. Out: keys and values, or what a lookup gives. Everything
-is read whole and searched from the first entry to the last. The scan has no twin here: what it must
-say follows from the damage that a test did.
+Lookups are linear. The recovery scan has no model: tests derive its expected result from the
+corruption they inject.
 """
 
 import struct
@@ -28,16 +27,16 @@ LIFETIME = struct.Struct("<QQqqIIHHI")
 KEY = struct.Struct("<16sQQqQHHI")
 PRODUCER = struct.Struct("<qQQqIiIhH")
 PRODUCER_BATCHES = 5
-"""Batches of one producer that a partition remembers."""
+"""Batches retained per producer and partition for deduplication."""
 
 SUBSCRIPTIONS = 4
 STATES = (2, 3, SUBSCRIPTIONS)
-"""Kinds of envelopes that hold states: records of topics, of manifests, of subscriptions."""
+"""Envelope kinds for topic, manifest and subscription state."""
 
 
 @dataclass(frozen=True)
 class Stored:
-    """An envelope of the log, where it lies and the offset of its first record."""
+    """A log entry with its position and base offset."""
 
     lsn: int
     length: int
@@ -47,7 +46,7 @@ class Stored:
 
 
 def stored(lsn: int, log: bytes) -> list[Stored]:
-    """The envelopes of a log that is whole."""
+    """Parse the entries of an intact log."""
     out, at = [], 0
     while at < len(log):
         length = int.from_bytes(log[at : at + 4], "little")
@@ -59,7 +58,7 @@ def stored(lsn: int, log: bytes) -> list[Stored]:
 
 
 def cut(lsn: int, log: bytes) -> list[tuple[bytes, bytes]]:
-    """Keys and values of the database ``log``."""
+    """Split log bytes into keys and values for the ``log`` database."""
     begins = [item.lsn for item in stored(lsn, log)]
     pairs, step = [], VALUE_BYTES_MAX - HEAD
     for at in range(0, len(log), step):
@@ -72,19 +71,19 @@ def cut(lsn: int, log: bytes) -> list[tuple[bytes, bytes]]:
 
 
 def piece(lsn: int, body: bytes) -> tuple[bytes, bytes]:
-    """Key and value of log bytes in which no envelope need begin; at most 65,504 of them."""
+    """Encode up to 65,504 arbitrary bytes as a log fragment's key and value."""
     assert 0 < len(body) <= VALUE_BYTES_MAX - HEAD
     head = struct.pack("<B3xIQ", 1, len(body), lsn)
     return struct.pack(">Q", lsn), head + body
 
 
 def cleaned(lsn: int, end_lsn: int) -> tuple[bytes, bytes]:
-    """Key and value that say of log positions that they were cleaned."""
+    """Encode the marker for a cleaned log range."""
     return struct.pack(">Q", lsn), struct.pack("<B3xIQ", 2, end_lsn - lsn, lsn)
 
 
 def thin(lsn: int, end_lsn: int, runs: list[tuple[int, bytes]]) -> tuple[bytes, bytes]:
-    """Key and value of log positions of which only these runs are left, each with where it begins."""
+    """Encode a sparse fragment that retains only ``runs``, given as (LSN, bytes)."""
     head = struct.pack("<IIQ", len(runs) << 8 | 3, end_lsn - lsn, lsn)
     table = data = b""
     for begin, run in runs:
@@ -95,7 +94,7 @@ def thin(lsn: int, end_lsn: int, runs: list[tuple[int, bytes]]) -> tuple[bytes, 
 
 
 def thin_runs(value: bytes) -> list[tuple[int, bytes]]:
-    """What is left in such a value."""
+    """Decode the runs of a sparse fragment."""
     kind, _, lsn = struct.unpack_from("<IIQ", value)
     data_at = HEAD + 8 + 8 * (kind >> 8)
     runs, taken = [], 0
@@ -106,7 +105,7 @@ def thin_runs(value: bytes) -> list[tuple[int, bytes]]:
 
 
 def shed_state(lsn: int, slots: list[int], shed_bytes: int) -> tuple[bytes, bytes]:
-    """Name and value of the state of a window that has nothing left of some slots."""
+    """Encode the state entry that lists a window's pruned slots."""
     bits = bytearray(512)
     for slot in slots:
         bits[slot // 8] |= 1 << slot % 8
@@ -114,7 +113,7 @@ def shed_state(lsn: int, slots: list[int], shed_bytes: int) -> tuple[bytes, byte
 
 
 def journal_record(salt: int, lsn: int, log: bytes) -> bytes:
-    """A record of the journal; without log bytes an end mark."""
+    """Encode a journal record. An empty ``log`` produces an end marker."""
     head = struct.pack("<QQI", salt, lsn, len(log))
     head_sum = xxhash.xxh3_64_intdigest(head) % 2**32
     rest = head + struct.pack("<I", head_sum) + log
@@ -127,19 +126,19 @@ def _value(section: int, count: int, body: bytes) -> bytes:
 
 
 def header_before(value: bytes, version: int) -> bytes:
-    """A window header as version 1 or 2 had it: 2 knows of no publishes, 1 of no lifetimes either."""
+    """Downgrade a window header to version 2 (no deduplication) or 1 (no TTLs either)."""
     body = value[HEAD : {1: -12, 2: -8}[version]]
     return struct.pack("<BBHIQ", version, 0, 0, 1, xxhash.xxh3_64_intdigest(body)) + body
 
 
 def key_hash(key: str) -> bytes:
-    """What the index has of an idempotency key."""
+    """Hash an idempotency key for the index."""
     digest: bytes = xxhash.xxh3_128_digest(key.encode())
     return digest
 
 
 def content_hash(record: batch_model.Record) -> int:
-    """What tells another message under the same idempotency key."""
+    """Hash the content, to detect reuse of an idempotency key for a different message."""
     parts = [record.key, (record.content_type or "").encode(), record.value]
     parts += [part for header in record.headers for part in header]
     joined = b"".join(struct.pack("<Q", len(part or b"")) + (part or b"") for part in parts)
@@ -147,7 +146,7 @@ def content_hash(record: batch_model.Record) -> int:
 
 
 def keys(log: list[Stored]) -> list[tuple[bytes, int, int, int, int, int]]:
-    """Hash, topic, partition, offset, append time and content of each record with an idempotency key."""
+    """Return (key hash, topic, partition, offset, append time, content hash) per keyed record."""
     return sorted(
         (
             key_hash(record.idempotency_key),
@@ -177,7 +176,7 @@ def numbered(log: list[Stored]) -> list[tuple[Stored, int, int, int]]:
 
 
 def lifetimes(item: Stored) -> list[tuple[int, int, int]]:
-    """Neighbours of a batch that live equally long: first offset, how many, own lifetime or 0."""
+    """Return runs of equal TTL as (first offset, count, record TTL or 0)."""
     out: list[tuple[int, int, int]] = []
     if item.envelope.kind not in STATES and item.envelope.expiry_ns:
         for offset, record in batch_model.decode(item.batch):
@@ -194,7 +193,7 @@ def _split(entries: list[T], most: int) -> list[list[T]]:
 
 
 def bloom_bits(topic_id: int, partition: int, bloom_bytes: int) -> list[int]:
-    """The bits of a partition in the whole filter."""
+    """Return a partition's bit positions in the Bloom filter."""
     key = struct.pack("<QH", topic_id, partition)
     hash_ = xxhash.xxh3_64_intdigest(key)
     block = (hash_ >> 32) * (bloom_bytes // BLOCK) >> 32
@@ -205,7 +204,7 @@ def bloom_bits(topic_id: int, partition: int, bloom_bytes: int) -> list[int]:
 def states(log: list[Stored]) -> dict[bytes, bytes | None]:
     """The last state of each topic, by name."""
     out: dict[bytes, bytes | None] = {}
-    # Records of subscriptions lie in slot 0; older ones do not, and say nothing beside these.
+    # Subscription records in slot 0 override legacy records in other slots.
     for is_older in (True, False):
         for item in log:
             of = item.envelope
@@ -227,7 +226,7 @@ def _snapshots(all_states: dict[bytes, bytes | None]) -> list[bytes]:
 
 
 def build(first: int, log: bytes) -> list[tuple[bytes, bytes]]:
-    """Keys and values of the database ``index`` for a window that is whole."""
+    """Build the ``index`` database entries for an intact window."""
     items = stored(first, log)
 
     def partition_of(item: Stored) -> tuple[int, int, int]:
@@ -310,7 +309,7 @@ def build(first: int, log: bytes) -> list[tuple[bytes, bytes]]:
 def find(
     log: list[Stored], topic_id: int, partition: int, *, offset: int = 0, since_ns: int = -(2**63)
 ) -> list[Stored]:
-    """The batches of a partition from the wanted one on, by base offset."""
+    """Return a partition's batches from ``offset`` and ``since_ns`` on, in offset order."""
     own = [
         item
         for item in log

@@ -1,7 +1,6 @@
-"""The log's envelope, slowly and plainly: the twin of ``native/core/src/envelope.rs``.
+"""Reference model of the little-endian log entry header in ``native/core/src/envelope.rs``.
 
-In: fields and a batch, or bytes. Out: little-endian bytes, or fields. The hash is XXH3-64 of the
-Python package ``xxhash``, an implementation that the node does not use here.
+The XXH3-64 checksum uses the independent ``xxhash`` package.
 """
 
 import struct
@@ -40,7 +39,7 @@ def seal(envelope: Envelope, batch: bytes) -> bytes:
 
 
 def check(data: bytes) -> tuple[Envelope, bytes]:
-    """The first envelope and its batch; ValueError unless it is whole and holds."""
+    """Decode the first envelope and batch. Raise ValueError if truncated or corrupt."""
     length, version, kind, slot, checksum = HEAD.unpack_from(data)
     rest = data[HEAD.size : length]
     seed = int.from_bytes(data[:8], "little")

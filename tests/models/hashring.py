@@ -1,8 +1,7 @@
-"""Consistent hashing with bounded loads, slow and obvious: the oracle of ``sprawl._native.HashRing``.
+"""Reference model of ``sprawl._native.HashRing``, using exact arithmetic.
 
-In: members as ``(id, weight)``. Out: per slot the members that shall hold it, the preferred leader
-first. Integers only. Source: Mirrokni, Thorup, Zadimoghaddam, "Consistent Hashing with Bounded
-Loads", 2016; docs/design/routing.md.
+Maps ``(id, weight)`` members to each slot's replicas, preferred leader first. See Mirrokni, Thorup
+and Zadimoghaddam, "Consistent Hashing with Bounded Loads", 2016.
 """
 
 from bisect import bisect_left
@@ -16,7 +15,7 @@ SLOTS_COUNT = 4096
 
 
 def shares(weights: Sequence[int], copies_per_slot: int) -> list[Fraction]:
-    """The fair share of each member in copies: by weight, but never a slot twice."""
+    """Return each member's weighted replica count, capped at one replica per slot."""
     result = [Fraction(0)] * len(weights)
     copies = Fraction(SLOTS_COUNT * copies_per_slot)
     left = sorted(range(len(weights)), key=lambda member: -weights[member])
@@ -71,10 +70,10 @@ def placement(
 
 
 def make_room(slots: list[list[int]], slot: int, load: list[int], limit: list[int]) -> int:
-    """Gives ``slot`` one more member where all with room hold it already; who got one more copy.
+    """Add a replica to ``slot`` when every member with spare capacity already has one.
 
-    The shortest chain of exchanges that ends at a member with room; leaders stay unless no chain
-    without them exists.
+    Uses the shortest chain of swaps, moving leaders only if necessary. Returns the member whose
+    load increased.
     """
     for first_rank in (1, 0):
         origin: dict[int, tuple[int, int] | None] = {

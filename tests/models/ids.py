@@ -1,7 +1,6 @@
-"""Ids, slots and cursors, slowly and plainly: the twin of ``native/core/src/{ids,cursor}.rs``.
+"""Reference model of IDs, slots and cursors in ``native/core/src/{ids,cursor}.rs``.
 
-In: names and numbers. Out: text and numbers, made with the standard library's base32 and base64
-and the Python package ``xxhash``, none of which the node uses for them.
+It uses independent implementations of base32, base64 and XXH3.
 """
 
 import base64
@@ -30,7 +29,7 @@ def topic_id_text(topic_id: int) -> str:
 
 
 def is_topic(name: str) -> bool:
-    """Whether a client may name a topic so."""
+    """Return True if ``name`` is a valid user topic name."""
     return len(name.encode()) <= 249 and TOPIC.fullmatch(name) is not None
 
 
@@ -42,7 +41,7 @@ def cursor_encode(entries: list[tuple[int, int, int, int]]) -> str:
 
 
 def cursor_decode(text: str) -> list[tuple[int, int, int, int]]:
-    """The entries; ValueError for a damaged cursor."""
+    """Decode a cursor. Raise ValueError on a checksum mismatch."""
     data = base64.urlsafe_b64decode(text + "=" * (-len(text) % 4))
     body, check = data[:-4], data[-4:]
     if (xxhash.xxh3_64_intdigest(body) & 0xFFFFFFFF).to_bytes(4, "little") != check:

@@ -1,4 +1,4 @@
-"""A log to work on: whole envelopes of one topic, one after another."""
+"""Generate consecutive log entries for one test topic."""
 
 from sprawl._native import encode_batch, encode_envelope
 
@@ -6,7 +6,7 @@ TOPIC = 77
 
 
 def envelopes(count: int, first: int = 0, value: bytes = b"v" * 100) -> list[bytes]:
-    """Batches of two records at offsets 0, 2, 4 and so on, ``count`` of them from number ``first`` on."""
+    """Return ``count`` two-record entries, starting at offset ``2 * first``."""
     made = []
     for at in range(first, first + count):
         batch = bytearray(encode_batch([(None, value, None, 1_000), (None, b"w", None, 1_000)]))

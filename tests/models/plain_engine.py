@@ -1,6 +1,6 @@
-"""A slow, obvious engine: what the use cases need of the compiled one, over lists.
+"""A list-based fake of the native engine.
 
-One partition per topic unless more are asked for; everything goes to partition 0.
+Topics have one partition by default, and every message goes to partition 0.
 """
 
 import json
@@ -103,10 +103,10 @@ def frame(opcode: int, data: bytes) -> bytes:
 
 
 class PlainEngine:
-    """Topics in a dictionary. ``expired`` names offsets that are gone by age.
+    """Stores topics in a dictionary.
 
-    ``cold`` names offsets that only the disk has: any page gives them. ``mark_now`` is what
-    publishes and topic changes wait for, 0 without a disk tier.
+    ``expired`` lists expired offsets. ``cold`` lists disk-only offsets, which any page satisfies.
+    ``mark_now`` is the commit sequence that writes wait for, or 0 without a disk tier.
     """
 
     def __init__(self) -> None:
@@ -199,7 +199,7 @@ class PlainEngine:
     def topics_page(
         self, prefix: str, after: tuple[int, int] | None, limit: int, *, deleted: bool = False
     ) -> tuple[list[TopicSummary], tuple[int, int] | None]:
-        # Its clock may stand still: the order in which they came is that of their creation.
+        # The clock may be frozen, so use insertion order as creation order.
         topics = self.deleted if deleted else self.topics
         numbered = [(n, t) for n, t in enumerate(topics.values(), 1) if not after or n > after[0]]
         fitting = [(n, t) for n, t in numbered if t.name.startswith(prefix)]
@@ -264,7 +264,7 @@ class PlainEngine:
         return held.topic_id, 0, offset
 
     def unindexed(self, below_lsn: int) -> None:
-        """It knows every key for ever."""
+        """Do nothing: this fake never evicts idempotency keys."""
 
     def reader(
         self, topic: str, query: bytes, form: str, last_event_id: str | None, now_ns: int

@@ -1,4 +1,4 @@
-"""A node as answers see it, and a connection as cold requests see it, without a network."""
+"""Fakes of the node and connection interfaces used by Python request handlers."""
 
 import asyncio
 from collections.abc import Callable, Coroutine
@@ -60,7 +60,7 @@ class PlainView:
 
     @property
     def cluster(self) -> ClusterView:
-        """That of the node alone, unless a test gave another."""
+        """The view set by the test, or a single-node view by default."""
         member = MemberView(
             node_id=self.node_id, host=self.address, port=self.bind_port, http_port=self.http_port
         )
@@ -96,7 +96,7 @@ class PlainRequest:
 
 
 class PlainConnection:
-    """Keeps what is written; ``finished`` is None until ``finish`` says whether to close."""
+    """Records writes. ``finished`` is None until ``finish`` sets it to its ``close`` argument."""
 
     def __init__(self, peer: str = "127.0.0.1") -> None:
         self.peer = (peer, 40_000)
@@ -145,9 +145,10 @@ class PlainConnection:
 
 
 class PlainWatcher:
-    """Keeps who watches; ``wake`` calls them as the compiled side does once per tick.
+    """Records callbacks so that tests can trigger them.
 
-    ``sync`` says that a mark is on disk. Readers in ``cold`` want a page: ``give`` feeds them.
+    ``wake`` simulates a tick, ``sync`` completes a commit sequence, and ``give`` completes the page
+    fetches of the readers in ``cold``.
     """
 
     def __init__(self) -> None:

@@ -1,14 +1,11 @@
-"""A slow, obvious memory tier and its index: what `ring.rs` and the log's index do, over lists.
-
-A chunk is a list of batches, a partition a list of offsets. Nothing is packed and nothing is shared.
-"""
+"""List-based reference model of the memory tier (``ring.rs``) and its index."""
 
 from dataclasses import dataclass, field
 
 
 @dataclass
 class PlainBatch:
-    """``count`` records of one partition from offset ``base`` on, ``size`` bytes, appended at ``append_ns``."""
+    """A batch of ``count`` records and ``size`` bytes, starting at offset ``base``."""
 
     partition: str
     base: int
@@ -31,7 +28,7 @@ class PlainChunk:
 
 
 class PlainRing:
-    """At most ``bytes_max`` bytes in chunks of ``chunk_bytes``; the oldest batch goes first."""
+    """Stores up to ``bytes_max`` bytes in chunks, evicting the oldest batch first."""
 
     def __init__(self, bytes_max: int, chunk_bytes: int) -> None:
         self.bytes_max = bytes_max
@@ -48,7 +45,7 @@ class PlainRing:
     def append(
         self, partition: str, count: int, size: int, append_ns: int
     ) -> tuple[int, list[PlainBatch]]:
-        """Appends a batch; its base offset, and the batches that had to go for it."""
+        """Append a batch and return its base offset and the evicted batches."""
         dropped = self._let_go(size)
         if size > self.chunks[-1].room:
             capacity = max(size, self.chunk_bytes)
@@ -63,7 +60,7 @@ class PlainRing:
         return base, dropped
 
     def _let_go(self, size: int) -> list[PlainBatch]:
-        """As much goes as comes, once the next chunk takes the place of the oldest one."""
+        """Evict about ``size`` bytes if another chunk would exceed the limit."""
         dropped: list[PlainBatch] = []
         while (
             sum(batch.size for batch in dropped) < size
@@ -78,7 +75,7 @@ class PlainRing:
         return dropped
 
     def batches(self, partition: str) -> list[PlainBatch]:
-        """What is held of a partition, oldest first."""
+        """Return a partition's retained batches, oldest first."""
         return [b for chunk in self.chunks for b in chunk.batches if b.partition == partition]
 
     def find(self, partition: str, offset: int) -> PlainBatch | None:
@@ -87,7 +84,7 @@ class PlainRing:
         return next((b for b in held if b.base <= offset < b.base + b.count), None)
 
     def first_since(self, partition: str, append_ns: int) -> int:
-        """Offset of the first record appended at ``append_ns`` or later; the end when there is none."""
+        """Return the first offset appended at or after ``append_ns``, or the log end."""
         held = self.batches(partition)
         since = (b.base for b in held if b.append_ns >= append_ns)
         return next(since, self.ends.get(partition, 0))

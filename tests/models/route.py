@@ -1,4 +1,4 @@
-"""The route cache without a bound: what the compiled one may forget but never contradict."""
+"""Unbounded route cache model. The native cache may evict entries but must not contradict it."""
 
 Route = tuple[int, int, int]
 

@@ -1,4 +1,4 @@
-"""A window of the log for tests of segments: what is in it, and what a table of it must say."""
+"""Log windows and expected records for segment tests."""
 
 import random
 
@@ -8,7 +8,7 @@ from tests.models import batch, envelope, ids
 TOPICS = {0x0123456789ABCDEF: "orders.eu", 7: "größe"}
 APPEND_NS = 1_700_000_000_123_456_789
 DAY_NS = 86_400 * 1_000_000_000
-# Lifetimes that topics give, in seconds.
+# Default TTL in seconds, by topic ID.
 _GIVEN_S = {7: 60}
 RECORDS = [
     batch.Record(
@@ -28,10 +28,10 @@ RECORDS = [
 def window(
     count: int = 6, copies: int = 1, start: int = 0, step_ns: int = 1, *, is_told: bool = True
 ) -> bytes:
-    """``count`` batches of ``copies`` times ``RECORDS``, two topics in turn, from offset 10 on.
+    """Encode ``count`` batches of ``RECORDS * copies``, alternating two topics from offset 10.
 
-    ``start``: an even number of such batches lie in windows before it. ``step_ns``: from one append
-    to the next. ``is_told``: whether envelopes say when the first of their records is over, as those of a node do.
+    ``start`` is the even number of batches in earlier windows, and ``step_ns`` the time between
+    appends. If ``is_told``, envelopes carry their earliest expiry time, as a node's do.
     """
     records = RECORDS * copies
     log, names = b"", list(TOPICS.items())
@@ -85,7 +85,7 @@ def large_window(batches: int, values_count: int = 64, value_bytes: int = 1024) 
 
 
 def topics() -> list[tuple[int, str | None, list[tuple[int, int]]]]:
-    """The topics as ``build_segments`` takes them; the second gives a lifetime of a minute."""
+    """Return the topics argument of ``build_segments``. The second has a 60 s TTL."""
     return [
         (topic_id, name, [(0, _GIVEN_S[topic_id])] if topic_id in _GIVEN_S else [])
         for topic_id, name in TOPICS.items()

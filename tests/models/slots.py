@@ -1,4 +1,4 @@
-"""The slot table as a list of entries, and its bytes by ``struct``: the oracle of ``SlotTable``."""
+"""Reference model of ``SlotTable`` and its encoding."""
 
 import struct
 from dataclasses import dataclass

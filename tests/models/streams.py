@@ -1,8 +1,7 @@
-"""The streams that a node shares with one other node, slow and obvious: twin of ``sprawl._hot.streams``.
+"""Reference model of ``sprawl._hot.streams``, which multiplexes streams over one peer link.
 
-In: bytes to write, and frames of the other node. Out: frames, and calls of each stream's ``Sink``.
-Invariants: a stream's bytes are in order; no more than its credit is on the way; a stream that ended
-is never heard of again. No clock, no socket, no loop. Source: docs/design/forwarding.md.
+Each stream delivers bytes in order, never exceeds its flow-control credit, and makes no callbacks
+after closing. The model performs no I/O.
 """
 
 import struct
@@ -24,7 +23,7 @@ _YOURS: Final = 0x80
 
 
 class Kind(IntEnum):
-    """What a record says; with bit 7 it is about a stream that its receiver opened."""
+    """Record type. Bit 7 is set if the record's receiver opened the stream."""
 
     OPEN = 1
     DATA = 2
@@ -38,7 +37,7 @@ _ANSWER: Final = _DATA | _YOURS
 
 
 class Stream:
-    """One connection between two nodes, seen from one of them."""
+    """One end of a forwarded connection."""
 
     __slots__ = (
         "_backlog",
@@ -81,7 +80,7 @@ class Stream:
         self._taken = 0
 
     def write(self, data: bytes) -> None:
-        """Sends bytes, or keeps them until there is credit."""
+        """Send bytes, buffering those that exceed the available credit."""
         if not self.is_open or self._ends:
             return
         size = len(data)
@@ -98,31 +97,31 @@ class Stream:
             self.sink.write_paused()
 
     def end(self) -> None:
-        """Says that nothing more is written, once everything was sent."""
+        """Close the write side after the backlog is sent."""
         if self.is_open and not self._ends:
             self._ends = True
             if not self._backlog:
                 self._say_end()
 
     def reset(self, *, dismisses: bool = False) -> None:
-        """Ends the stream now; the sink is not told."""
+        """Abort the stream without notifying the sink."""
         if self.is_open:
             self._bundle.add(Kind.RESET | self._mark, self.number, b"\x01" * dismisses)
             self._bundle.drop(self)
 
     def pause(self) -> None:
-        """Gives the other side no more credit."""
+        """Stop granting credit to the peer."""
         self._is_taking = False
 
     def resume(self) -> None:
-        """Gives back the credit of what came."""
+        """Resume granting credit for received data."""
         self._is_taking = True
         self._repay()
 
-    # --- What the bundle calls. ---
+    # --- Called by Streams. ---
 
     def take(self, data: bytes) -> None:
-        """Bytes of the other side."""
+        """Deliver received bytes to the sink."""
         if self._ends and self._mark:
             return
         size = len(data)
@@ -135,7 +134,7 @@ class Stream:
             self._repay()
 
     def credited(self, size: int) -> None:
-        """The other side takes more."""
+        """Add credit from the peer and send buffered data."""
         self._credit += size
         if self._backlog:
             self._send_on()
@@ -163,17 +162,17 @@ class Stream:
     def _say_end(self) -> None:
         self._bundle.add(Kind.END | self._mark, self.number, _END.pack(self._taken))
         if self._mark:
-            # The side that was opened to closes for good.
+            # END from the accepting side closes both directions.
             self._bundle.drop(self)
             cast("AcceptedSink", self.sink).closed()
 
 
 class Streams:
-    """All streams with one node, while one link to it lasts.
+    """All streams on one peer link.
 
-    ``accept(address, port, hops, table_epoch, stream)`` gives a stream that the other node opened its sink. ``wake`` is
-    called when there is something to take, ``hurry`` when that is worth a frame of its own, ``failed``
-    with what a sink raised.
+    ``accept(address, port, hops, table_epoch, stream)`` must set an incoming stream's sink.
+    ``wake`` signals pending output, ``hurry`` requests an immediate flush, and ``failed`` receives
+    exceptions raised by sinks.
     """
 
     def __init__(
@@ -210,7 +209,7 @@ class Streams:
         return stream
 
     def receive(self, body: bytes) -> None:
-        """Deals with a frame of the other node; raises LinkBroken for what is none."""
+        """Process a frame from the peer. Raise LinkBroken if it is malformed."""
         at, end = 0, len(body)
         ours, theirs = self._ours, self._theirs
         while at < end:
@@ -233,14 +232,14 @@ class Streams:
                     self._heard(stream, kind & ~_YOURS, data)
             except (LinkBroken, struct.error, UnicodeDecodeError) as error:
                 raise LinkBroken(f"a record of kind {kind} is not valid: {error}") from error
-            except Exception as error:  # noqa: BLE001 # of one connection; the others go on
+            except Exception as error:  # noqa: BLE001 # isolate the failure to one stream
                 self._failed(error)
                 if stream is not None and stream.is_open:
                     stream.reset()
                     self._cut(stream, 0)
 
     def add(self, kind: int, number: int, data: bytes) -> None:
-        """Puts a record behind those that wait to leave."""
+        """Queue an outgoing record."""
         if not self._parts and not self._frames:
             self._wake()
         size = len(data)
@@ -248,12 +247,12 @@ class Streams:
             self._close_frame()
         self._parts += (_HEAD.pack(kind, number, size), data)
         self._bytes += size
-        # A head and a body each. What is asked can be worked on meanwhile; answers come together.
+        # Each record has two parts. Flush requests early so the peer can start; batch responses.
         if not kind & _YOURS and len(self._parts) >= 2 * FORWARD_FRAME_RECORDS:
             self._hurry()
 
     def take(self) -> bytes | None:
-        """The next frame; it counts as sent unless it is given back."""
+        """Dequeue the next frame. It counts as sent unless passed to ``give_back``."""
         if not self._frames:
             if not self._parts:
                 return None
@@ -261,7 +260,7 @@ class Streams:
         return self._frames.popleft()
 
     def give_back(self, frame: bytes) -> None:
-        """The frame could not leave: it is the next one again."""
+        """Return an unsent frame to the front of the queue."""
         self._frames.appendleft(frame)
 
     def drop(self, stream: Stream) -> None:
@@ -271,7 +270,7 @@ class Streams:
         known.pop(stream.number, None)
 
     def cut(self) -> None:
-        """The link is gone, and all streams with it."""
+        """Abort all streams after the link fails."""
         unsent = self._unsent()
         for stream in (*self._ours.values(), *self._theirs.values()):
             self.drop(stream)
@@ -282,11 +281,11 @@ class Streams:
     def _cut(self, stream: Stream, unseen: int) -> None:
         try:
             stream.sink.cut(unseen)
-        except Exception as error:  # noqa: BLE001 # of one connection; the others go on
+        except Exception as error:  # noqa: BLE001 # isolate the failure to one stream
             self._failed(error)
 
     def _unsent(self) -> dict[int, int]:
-        """Bytes of our streams in frames that did not leave."""
+        """Discard queued frames and return the unsent byte count of each outgoing stream."""
         if self._parts:
             self._close_frame()
         unsent: dict[int, int] = {}
@@ -318,7 +317,7 @@ class Streams:
             stream.credited(*_CREDIT.unpack(data))
         elif kind == Kind.END:
             (taken,) = _END.unpack(data)
-            if not stream._mark:  # it is closed for good
+            if not stream._mark:  # both directions are closed
                 self.drop(stream)
             stream.sink.ended(stream.written - taken)
         elif kind == Kind.RESET:

@@ -1,4 +1,4 @@
-"""Topic patterns as regular expressions, tried one by one: the oracle of ``TopicTrie``."""
+"""Reference model of ``TopicTrie`` that matches each pattern as a regular expression."""
 
 import re
 

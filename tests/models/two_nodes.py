@@ -34,7 +34,7 @@ B: Final = "node-b"
 
 
 class View(PlainView):
-    """A node whose time runs."""
+    """A node view with a running clock."""
 
     time: NodeTime
 
@@ -43,7 +43,7 @@ class View(PlainView):
 
 
 class Node:
-    """One node; ``sent`` are its frames that the link has not brought over."""
+    """One node. ``sent`` queues the frames that the link has not delivered."""
 
     def __init__(self, node_id: str, table: SlotTable) -> None:
         self.node_id = node_id
@@ -103,10 +103,10 @@ class Node:
 
 
 class Link:
-    """What joins two nodes: in order, and only while it is up.
+    """An ordered in-memory link.
 
-    With ``is_held`` frames stay where they are until ``let_go``; with ``has_room`` false none is
-    taken.
+    ``is_held`` delays frames until ``let_go`` is called. Sends fail while the link is down or
+    ``has_room`` is false.
     """
 
     def __init__(self, one: Node, other: Node) -> None:
@@ -142,7 +142,7 @@ class Link:
             node.forwarding.link_up(self._ends[node.node_id].node_id)
 
     def down(self) -> None:
-        """Ends the link; what it had not brought over is lost."""
+        """Disconnect the link, dropping undelivered frames."""
         self.is_up = False
         for node in self.nodes:
             node.sent.clear()
@@ -163,7 +163,7 @@ class Pair:
         self.http = http
 
     async def connect(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-        """A client of A with a socket of its own."""
+        """Open a raw client connection to node A."""
         return await asyncio.open_connection("127.0.0.1", self.a.port, limit=1 << 24)
 
 

@@ -1,4 +1,4 @@
-"""One bucket of real segments, as a folder and in MinIO, and the blocks of docs/scale-out.md."""
+"""Bucket fixtures and helpers that run the examples in docs/scale-out.md."""
 
 import os
 import re
@@ -22,7 +22,7 @@ BUCKET = "sprawl-messages"
 
 
 def block(heading: str, kind: str) -> str:
-    """The one block of a kind below a heading of docs/scale-out.md."""
+    """Return the only code block of language ``kind`` under ``heading``."""
     (section,) = re.findall(rf"(?ms)^## {heading}\n(.*?)(?=^## |\Z)", DOCUMENT.read_text())
     (found,) = re.findall(rf"(?ms)^```{kind}\n(.*?)^```", section)
     return str(found)
@@ -31,7 +31,7 @@ def block(heading: str, kind: str) -> str:
 def run(
     program: list[str], variables: Mapping[str, str] | None = None, timeout_s: float = 300
 ) -> str:
-    """What a program prints; it must end well."""
+    """Run a program, assert that it succeeds and return its output."""
     clean = {k: v for k, v in os.environ.items() if not k.startswith(("MINIO_", "SPRAWL_", "AWS_"))}
     done = subprocess.run(
         program,
@@ -46,7 +46,7 @@ def run(
 
 
 def run_python(code: str, names: Mapping[str, str], timeout_s: float = 300) -> str:
-    """What a block of Python prints with names of the document replaced."""
+    """Substitute the placeholders in a Python example, run it and return its output."""
     for name, value in names.items():
         assert name in code, f"the block does not name {name}"
         code = code.replace(name, value)
@@ -55,7 +55,7 @@ def run_python(code: str, names: Mapping[str, str], timeout_s: float = 300) -> s
 
 @pytest.fixture(scope="session")
 def folder(tmp_path_factory: pytest.TempPathFactory) -> FolderBucket:
-    """A bucket in a folder: two moves, 36 messages, two topics, three days."""
+    """A file system bucket with two uploads: 36 messages, two topics, three days."""
     return filled(tmp_path_factory.mktemp("objects"))
 
 

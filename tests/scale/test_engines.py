@@ -1,4 +1,4 @@
-"""Other engines read the cold tier with no node running: the blocks of docs/scale-out.md."""
+"""Run the docs/scale-out.md examples, which read the cloud tier without a node."""
 
 import ast
 import json
@@ -26,7 +26,7 @@ def names_of(folder: FolderBucket) -> dict[str, str]:
 
 
 def query_of_the_document() -> tuple[str, str]:
-    """Place and query of the command."""
+    """Return the bucket URL and SQL of the documented command."""
     head, query, _ = block("DuckDB", "bash").split('"')
     words = head.split()
     assert words[:3] == ["sprawlctl", "tier", "query"]
@@ -93,7 +93,7 @@ def test_polars_reads_a_folder(folder: FolderBucket) -> None:
 
 
 def in_the_bucket(minio: StorePlace) -> dict[str, str]:
-    """Names of the document for the bucket in MinIO."""
+    """Map the examples' placeholders to the MinIO test bucket."""
     return {
         "http://localhost:9000": minio.shown,
         "ACCESS_KEY": minio.access_key,

@@ -1,4 +1,4 @@
-"""What a type checker must see of the client; never run, checked by mypy --strict."""
+"""Type assertions for the client API. Checked by mypy --strict and never run."""
 
 from typing import assert_type
 
