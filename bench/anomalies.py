@@ -31,7 +31,7 @@ from sprawl.predictor.resources import RESOURCES
 
 DAY = 1_440
 DAYS = 14
-PLANTED = 28
+INJECTED_COUNT = 28
 LATE = 10
 SEED = 11
 
@@ -70,7 +70,7 @@ def real() -> Iterator[Labelled]:
         yield Labelled(name, values, labels > 0)
 
 
-def planted() -> Iterator[Labelled]:
+def synthetic() -> Iterator[Labelled]:
     """Yield synthetic loads with injected anomalies: daily cycle, hourly jobs, office hours."""
     rng, minutes = np.random.default_rng(SEED), np.arange(DAYS * DAY)
     wave = np.sin(2 * np.pi * minutes / DAY)
@@ -83,7 +83,7 @@ def planted() -> Iterator[Labelled]:
     ):
         values, labels = load + rng.normal(0, noise, minutes.size), np.zeros(minutes.size, bool)
         # Skip the first day, which the detector needs as a baseline.
-        for begin in DAY + np.arange(PLANTED) * (DAYS - 1) * DAY // PLANTED:
+        for begin in DAY + np.arange(INJECTED_COUNT) * (DAYS - 1) * DAY // INJECTED_COUNT:
             start = int(begin + rng.integers(0, DAY // 3))
             span = slice(start, start + int(rng.integers(5, 21)))
             size = max(rng.uniform(4, 10) * noise, rng.uniform(0.5, 1.5) * load[start])
@@ -93,11 +93,11 @@ def planted() -> Iterator[Labelled]:
         yield Labelled(resource, values, labels, row.least, row.share)
 
 
-def ours(series: Labelled) -> list[int]:
+def sprawl_alarms(series: Labelled) -> list[int]:
     """Return the minutes at which Sprawl's detector raises an alarm."""
     detector = Detector(series.name, least=series.least, share=series.share)
-    told = (detector.take(float(v), at * SECOND_NS) for at, v in enumerate(series.values))
-    return [at for at, anomaly in enumerate(told) if anomaly is not None]
+    detected = (detector.take(float(v), at * SECOND_NS) for at, v in enumerate(series.values))
+    return [at for at, anomaly in enumerate(detected) if anomaly is not None]
 
 
 def deviations(count: int, distance: float) -> Alarms:
@@ -121,13 +121,13 @@ def deviations(count: int, distance: float) -> Alarms:
 
 
 RULES: Mapping[str, Alarms] = {
-    "sprawl": ours,
+    "sprawl": sprawl_alarms,
     "z-score": deviations(DAY, 3.0),
     "original": deviations(180, 2.0),
 }
 
 
-def judged(series: Labelled, alarms: Sequence[int]) -> dict[str, float]:
+def score(series: Labelled, alarms: Sequence[int]) -> dict[str, float]:
     """Compute the F1 score and the false alarms per day."""
     spans = series.spans()
     true = [[a <= at < b + LATE for a, b in spans] for at in alarms]
@@ -150,8 +150,8 @@ def main() -> None:
     parser.add_argument("--results", type=Path, default=RESULTS)
     options = parser.parse_args()
     found = {
-        series.name: {name: judged(series, rule(series)) for name, rule in RULES.items()}
-        for series in (*real(), *planted())
+        series.name: {name: score(series, rule(series)) for name, rule in RULES.items()}
+        for series in (*real(), *synthetic())
     }
     print(f"{'F1 (false alarms a day)':<26}" + "".join(f"{name:>18}" for name in RULES))
     for name, figures in found.items():

@@ -28,7 +28,7 @@ from pathlib import Path
 from statistics import median
 from tempfile import TemporaryDirectory
 
-from bench.disk import Figure, batches, launch_at, take_figures
+from bench.disk import Benchmark, batches, launch_at, run_benchmarks
 from bench.peers.measure import load_command, run_load
 from bench.peers.process import Server, on_core
 from bench.peers.systems import ROOT
@@ -71,15 +71,15 @@ def minio() -> Iterator[dict[str, str]]:
             # Lower MinIO's priority so that it does not delay the load generator.
             command = ["nice", "-n", "15", script, "start", folder]
             started = subprocess.check_output(command, text=True)
-        said = dict(line.split("=", 1) for line in started.split())
+        variables = dict(line.split("=", 1) for line in started.split())
         try:
             yield {
                 "SPRAWL_STORAGE_CLOUD_ENABLED": "true",
                 "SPRAWL_STORAGE_CLOUD_UPLOAD_RATE": "0",
                 "SPRAWL_STORAGE_CLOUD_BUCKET": "bench",
                 **{
-                    name: said[name]
-                    for name in said
+                    name: variables[name]
+                    for name in variables
                     if name.startswith("MINIO_") and name != "MINIO_PID"
                 },
             }
@@ -100,15 +100,15 @@ def node(folder: Path, settings: dict[str, str], cores: set[int]) -> Iterator[in
         yield port
 
 
-def ask(port: int, method: str, path: str, body: object = None) -> dict[str, object]:
+def send_request(port: int, method: str, path: str, body: object = None) -> dict[str, object]:
     """Send a request and return the JSON response. Exit unless the status is 200."""
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=60)
     connection.request(method, path, None if body is None else json.dumps(body))
-    answer = connection.getresponse()
-    data = answer.read()
+    response = connection.getresponse()
+    data = response.read()
     connection.close()
-    if answer.status != 200:
-        raise SystemExit(f"bench: {method} {path}: {answer.status} {data[:300]!r}")
+    if response.status != 200:
+        raise SystemExit(f"bench: {method} {path}: {response.status} {data[:300]!r}")
     found = json.loads(data)
     assert isinstance(found, dict)
     return found
@@ -116,11 +116,11 @@ def ask(port: int, method: str, path: str, body: object = None) -> dict[str, obj
 
 def counts(port: int) -> dict[str, int]:
     """Return the message count of each tier."""
-    shown = ask(port, "GET", "/store")
+    shown = send_request(port, "GET", "/store")
     return {tier: shown[tier]["messages"] for tier in ("memory", "disk", "cloud")}  # type: ignore[index]
 
 
-def varied(port: int, messages: int) -> None:
+def publish_random(port: int, messages: int) -> None:
     """Publish batches of 100 messages that are one-third random, to limit compression."""
     draws, third = random.Random(29), MESSAGE_BYTES // 3
 
@@ -135,17 +135,17 @@ def varied(port: int, messages: int) -> None:
     for number in range(messages // 100):
         request = bodies[number % len(bodies)]
         connection.request("POST", "/v1/topics/t/messages", request, headers)
-        answer = connection.getresponse()
-        data = answer.read()
-        if answer.status != 200:
-            raise SystemExit(f"bench: a batch: {answer.status} {data[:300]!r}")
+        response = connection.getresponse()
+        data = response.read()
+        if response.status != 200:
+            raise SystemExit(f"bench: a batch: {response.status} {data[:300]!r}")
     connection.close()
 
 
 def to_cloud(port: int, messages: int) -> float:
     """Trigger an upload and return the seconds until the cloud tier has ``messages``."""
     began = time.perf_counter()
-    ask(port, "POST", "/store/tiers", {"topic": "t", "tier": "cloud"})
+    send_request(port, "POST", "/store/tiers", {"topic": "t", "tier": "cloud"})
     while counts(port)["cloud"] < messages:
         if time.perf_counter() - began > DEADLINE_S:
             raise SystemExit(f"bench: {counts(port)} after {DEADLINE_S} s")
@@ -166,12 +166,12 @@ def p99(port: int, seconds: float = LATENCY_S) -> float:
 def move(folder: Path) -> dict[str, float]:
     """Measure upload throughput with 64 MiB windows and one core for node and worker."""
     with minio() as settings, node(folder, settings, {0}) as port:
-        varied(port, MOVED_MESSAGES)
-        ask(port, "POST", "/store/tiers", {"topic": "t", "tier": "disk"})
+        publish_random(port, MOVED_MESSAGES)
+        send_request(port, "POST", "/store/tiers", {"topic": "t", "tier": "disk"})
         while counts(port)["disk"] < MOVED_MESSAGES:
             time.sleep(0.05)
         took = to_cloud(port, MOVED_MESSAGES)
-        stored = ask(port, "GET", "/store")["cloud"]["stored_bytes"]  # type: ignore[index]
+        stored = send_request(port, "GET", "/store")["cloud"]["stored_bytes"]  # type: ignore[index]
     size = MOVED_MESSAGES * MESSAGE_BYTES
     return {
         "value": size / took / 1e6,
@@ -233,13 +233,13 @@ def during_moves(port: int, mover: int) -> dict[str, float]:
 
     def prepare() -> None:
         batches(mover, messages)
-        ask(mover, "POST", "/store/tiers", {"topic": "t", "tier": "disk"})
+        send_request(mover, "POST", "/store/tiers", {"topic": "t", "tier": "disk"})
         while counts(mover)["memory"] >= RATE:
             time.sleep(0.05)
 
     def busy() -> None:
         before = counts(mover)["cloud"]
-        ask(mover, "POST", "/store/tiers", {"topic": "t", "tier": "cloud"})
+        send_request(mover, "POST", "/store/tiers", {"topic": "t", "tier": "cloud"})
         moved.append(before)
 
     def done() -> None:
@@ -288,9 +288,9 @@ def read_p99(folder: Path) -> dict[str, float]:
 
         def read(offset: int) -> None:
             path = f"/v1/topics/t/messages?from=offset:{offset}&limit=1000"
-            assert len(ask(port, "GET", path)["messages"]) == 1000  # type: ignore[arg-type]
+            assert len(send_request(port, "GET", path)["messages"]) == 1000  # type: ignore[arg-type]
 
-        return read_all_over(port, read)
+        return p99_during_reads(port, read)
 
 
 def read_ceiling(folder: Path) -> dict[str, float]:
@@ -298,7 +298,7 @@ def read_ceiling(folder: Path) -> dict[str, float]:
     with minio() as settings, node(folder, settings, {0, 1}) as port:
         batches(port, MOVED_MESSAGES)
         to_cloud(port, MOVED_MESSAGES)
-        direct = Direct(settings)
+        direct = BucketReader(settings)
 
         def read(offset: int) -> None:
             # Match the worker process's affinity and priority.
@@ -306,10 +306,10 @@ def read_ceiling(folder: Path) -> dict[str, float]:
             os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), WORKER_NICENESS)
             direct.read(offset)
 
-        return read_all_over(port, read)
+        return p99_during_reads(port, read)
 
 
-def read_all_over(port: int, read: Callable[[int], None]) -> dict[str, float]:
+def p99_during_reads(port: int, read: Callable[[int], None]) -> dict[str, float]:
     """Measure publish p99 while calling ``read`` on scattered offsets; median of five runs."""
     counts: list[int] = []
 
@@ -328,7 +328,7 @@ def read_all_over(port: int, read: Callable[[int], None]) -> dict[str, float]:
     return found | {"reads_per_s": median(counts) / seconds}
 
 
-class Direct:
+class BucketReader:
     """Reads from the bucket as a node does: cached footer, one range request, decode."""
 
     def __init__(self, settings: dict[str, str]) -> None:
@@ -387,29 +387,29 @@ def requests(folder: Path) -> dict[str, float]:
             batches(port, 50_000, f"t{number}" if number else "t")
         to_cloud(port, 20 * 50_000)
         began = time.perf_counter()
-        read = ask(port, "GET", "/v1/topics/t7/messages?from=offset:20000&limit=1000")
+        read = send_request(port, "GET", "/v1/topics/t7/messages?from=offset:20000&limit=1000")
         took = time.perf_counter() - began
         assert len(read["messages"]) == 1000  # type: ignore[arg-type]
         (cloud,) = [
             tier
-            for tier in ask(port, "GET", "/v1/tiers")["tiers"]  # type: ignore[attr-defined]
+            for tier in send_request(port, "GET", "/v1/tiers")["tiers"]  # type: ignore[attr-defined]
             if tier["tier"] == "cloud"
         ]
     return {"value": cloud["requests"], "took_ms": took * 1e3}
 
 
-FIGURES: dict[str, Figure] = {
+FIGURES: dict[str, Benchmark] = {
     "cloud-move": ("messages moved from disk to the cloud", "MB/s", move),
     "cloud-move-p99": ("publish p99 during a move", "× p99 at rest", move_p99),
     "cloud-move-ceiling": (
-        "the same, with the move made by another node",
+        "publish p99 while an unrelated node uploads",
         "× p99 at rest",
         move_ceiling,
     ),
     "cloud-first-p99": ("publish p99 during the first upload", "× p99 at rest", first_p99),
     "cloud-read-p99": ("publish p99 during cold reads", "× p99 at rest", read_p99),
     "cloud-read-ceiling": (
-        "the same, with the reads past the node",
+        "publish p99 during cloud reads that bypass the node",
         "× p99 at rest",
         read_ceiling,
     ),
@@ -418,4 +418,4 @@ FIGURES: dict[str, Figure] = {
 
 
 if __name__ == "__main__":
-    sys.exit(take_figures("bench.cloud", __doc__ or "", FIGURES))
+    sys.exit(run_benchmarks("bench.cloud", __doc__ or "", FIGURES))

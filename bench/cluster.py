@@ -31,8 +31,8 @@ from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
-from bench import failover, fourth, holders, parts, shares
-from bench.disk import MIB, Figure, launch_at, take_figures
+from bench import failover, pruning, remote_shard, scale_out, storage_nodes
+from bench.disk import MIB, Benchmark, launch_at, run_benchmarks
 from bench.peers.measure import LOAD_CORE, SERVER_CORE, check, load_command, run_load
 from bench.peers.process import Launch, Server, memory_bytes
 from bench.peers.rows import BATCH, WINDOW
@@ -48,20 +48,20 @@ BATCHES = ("--connections", "16", "--form", "binary", "--batch", str(BATCH))
 PIPELINED = ("--pipeline", str(WINDOW // BATCH))
 
 
-def members_of(port: int) -> int:
+def member_count(port: int) -> int:
     """Return the member count reported by the node at ``port``."""
-    with urllib.request.urlopen(f"http://127.0.0.1:{port}/status", timeout=5) as answer:
-        return len(json.load(answer)["cluster_members"])
+    with urllib.request.urlopen(f"http://127.0.0.1:{port}/status", timeout=5) as response:
+        return len(json.load(response)["cluster_members"])
 
 
 def launches(folder: Path) -> tuple[tuple[int, Launch], tuple[int, Launch]]:
     """Return the HTTP port and launch configuration of a seed node and a joining node."""
     made = []
     for name in ("first", "second"):
-        home = folder / name
-        home.mkdir()
+        node_dir = folder / name
+        node_dir.mkdir()
         port = free_port()
-        made.append((port, launch_at(home, port, 64 * MIB)))
+        made.append((port, launch_at(node_dir, port, 64 * MIB)))
     (_, first), (port, second) = made
     (bind,) = [word.partition("=")[2] for word in first.command if word.startswith("-bindPort=")]
     command = [*second.command, f"-seeds=127.0.0.1:{bind}"]
@@ -76,19 +76,19 @@ def pair(folder: Path, cores: tuple[int, int]) -> Iterator[dict[int, Server]]:
         Server(first, folder / "first", cores[0]) as one,
         Server(second, folder / "second", cores[1]) as two,
     ):
-        failover.until(lambda: holders_count(other) == 2)
+        failover.until(lambda: min_isr_size(other) == 2)
         yield {leader: one, other: two}
 
 
 def form(folder: Path) -> dict[str, float]:
     """Measure the milliseconds until two new nodes form a cluster and accept publishes."""
-    (leader, first), (door, second) = launches(folder)
+    (leader, first), (follower, second) = launches(folder)
     is_first_ready, is_second_ready = first.ready, second.ready
 
     def is_formed() -> bool:
         ready = is_first_ready() and is_second_ready()
-        is_one = ready and members_of(leader) == members_of(door) == 2
-        return is_one and takes_publish(leader) and takes_publish(door)
+        is_one = ready and member_count(leader) == member_count(follower) == 2
+        return is_one and accepts_publish(leader) and accepts_publish(follower)
 
     at_once = replace(first, ready=lambda: True)
     began = time.perf_counter()
@@ -101,18 +101,18 @@ def form(folder: Path) -> dict[str, float]:
     return {"value": took * 1e3}
 
 
-def holders_count(port: int) -> int:
+def min_isr_size(port: int) -> int:
     """Return the smallest in-sync replica count of any slot."""
-    with urllib.request.urlopen(f"http://127.0.0.1:{port}/v1/slots", timeout=5) as answer:
-        return min(len(row["isr"]) for row in json.load(answer)["slots"])
+    with urllib.request.urlopen(f"http://127.0.0.1:{port}/v1/slots", timeout=5) as response:
+        return min(len(row["isr"]) for row in json.load(response)["slots"])
 
 
-def takes_publish(port: int) -> bool:
+def accepts_publish(port: int) -> bool:
     """Whether the node at ``port`` acknowledges a message."""
-    asked = urllib.request.Request(f"http://127.0.0.1:{port}{PATH}", b"x")
+    request = urllib.request.Request(f"http://127.0.0.1:{port}{PATH}", b"x")
     try:
-        with urllib.request.urlopen(asked, timeout=5) as answer:
-            return bool(answer.status == 201)
+        with urllib.request.urlopen(request, timeout=5) as response:
+            return bool(response.status == 201)
     except OSError:
         # The node is not listening yet, or returns 503 until it knows the leader.
         return False
@@ -128,16 +128,16 @@ def ten(folder: Path) -> dict[str, float]:
     began = time.perf_counter()
     with ExitStack() as running:
         for number in range(NODES):
-            home, port = folder / str(number), free_port()
-            home.mkdir()
-            launch = launch_at(home, port, 100 * MIB)
+            node_dir, port = folder / str(number), free_port()
+            node_dir.mkdir()
+            launch = launch_at(node_dir, port, 100 * MIB)
             command = [*launch.command, *([f"-seeds={seeds}"] if seeds else [])]
             launch = replace(launch, command=command, ready=lambda: True)
-            server = Server(launch, home, SERVER_CORE, LOAD_CORE)
+            server = Server(launch, node_dir, SERVER_CORE, LOAD_CORE)
             servers[port] = running.enter_context(server)
-            seeds = seeds or f"127.0.0.1:{(home / 'cluster-port').read_text()}"
+            seeds = seeds or f"127.0.0.1:{(node_dir / 'cluster-port').read_text()}"
         for port, server in servers.items():
-            while not (takes_publish(port) and members_of(port) == NODES):
+            while not (accepts_publish(port) and member_count(port) == NODES):
                 assert server.process.poll() is None, server.tail()
                 assert time.perf_counter() - began < FORM_S_MAX, server.tail()
                 time.sleep(0.01)
@@ -168,7 +168,7 @@ def third(folder: Path) -> dict[str, float]:
             began = time.perf_counter()
             nodes[-1].start()
         ready = time.perf_counter()
-        failover.until(lambda: all(failover.is_whole(node) for node in nodes))
+        failover.until(lambda: all(failover.is_in_sync(node) for node in nodes))
         took = time.perf_counter()
     return {"value": took - began, "after_ready_s": took - ready}
 
@@ -177,37 +177,39 @@ def subscribe(folder: Path) -> dict[str, float]:
     """Measure worst-case subscription propagation over all permutations of three nodes."""
     known_s, given_s = [], []
     with failover.three(folder) as nodes:
-        failover.until(partial(parts.is_spread, nodes["one"]))
-        for topic, three in zip(fourth.TOPICS, cycle(permutations(nodes.values()))):
-            found = hand_on(topic, *(node.port for node in three))
+        failover.until(partial(remote_shard.is_spread, nodes["one"]))
+        for topic, three in zip(scale_out.TOPICS, cycle(permutations(nodes.values()))):
+            found = time_propagation(topic, *(node.port for node in three))
             known_s.append(found[0])
             given_s.append(found[1])
     return {"value": max(*known_s, *given_s), "known_s": max(known_s), "given_s": max(given_s)}
 
 
-def hand_on(topic: str, first: int, second: int, third: int) -> tuple[float, float]:
+def time_propagation(topic: str, first: int, second: int, third: int) -> tuple[float, float]:
     """Time until ``second`` sees a subscription from ``first`` and a message from ``third``."""
     path = f"/v1/subscriptions/{topic}"
     made = json.dumps({"topics": [topic]})
-    failover.until(lambda: failover.ask(first, "PUT", path, made)[0] in {200, 201})
+    failover.until(lambda: failover.send_request(first, "PUT", path, made)[0] in {200, 201})
     made_s = time.perf_counter()
-    failover.until(lambda: failover.ask(second, "GET", path)[0] == 200)
+    failover.until(lambda: failover.send_request(second, "GET", path)[0] == 200)
     known_s = time.perf_counter() - made_s
-    fourth.put(third, topic, b"handed on", topic)
+    scale_out.put(third, topic, b"handed on", topic)
     published_s = time.perf_counter()
-    failover.until(lambda: b"handed on" in failover.ask(second, "POST", f"{path}:pull", "{}")[1])
+    failover.until(
+        lambda: b"handed on" in failover.send_request(second, "POST", f"{path}:pull", "{}")[1]
+    )
     return known_s, time.perf_counter() - published_s
 
 
 def route_hits(port: int) -> float:
     """Return the node's route cache hit ratio."""
-    _, data = failover.ask(port, "GET", "/metrics")
+    _, data = failover.send_request(port, "GET", "/metrics")
     router = json.loads(data)["router"]
     hits, misses = router["cache_hit_count"], router["cache_miss_count"]
     return float(hits / (hits + misses))
 
 
-class Turn(NamedTuple):
+class LoadResult(NamedTuple):
     """Result of one load run against one of the two nodes."""
 
     rate: float
@@ -222,10 +224,12 @@ class Turn(NamedTuple):
         return self.leader_us + self.other_us
 
 
-def turns(folder: Path, command: list[str], cores: tuple[int, int]) -> tuple[Turn, Turn]:
+def alternate_load(
+    folder: Path, command: list[str], cores: tuple[int, int]
+) -> tuple[LoadResult, LoadResult]:
     """Alternate the load between leader and follower and return the medians of each."""
     folder.mkdir()
-    found: dict[int, list[Turn]] = {}
+    found: dict[int, list[LoadResult]] = {}
     with pair(folder, cores) as nodes:
         for at in range(ROUNDS):
             for port in nodes if at % 2 else reversed(nodes):
@@ -238,35 +242,42 @@ def turns(folder: Path, command: list[str], cores: tuple[int, int]) -> tuple[Tur
                 busy_s = [each.user_s + each.system_s for each in used]
                 busy_s[cores.index(LOAD_CORE)] += report["generator_cpu_s"]
                 leader_us, other_us = (each * 1e6 / report["total"] for each in busy_s)
-                turn = Turn(report["rate"], leader_us, other_us, route_hits(port))
+                turn = LoadResult(report["rate"], leader_us, other_us, route_hits(port))
                 found.setdefault(port, []).append(turn)
-        leader, door = (Turn(*map(median, zip(*found[port], strict=True))) for port in nodes)
-    return leader, door
+        leader, follower = (
+            LoadResult(*map(median, zip(*found[port], strict=True))) for port in nodes
+        )
+    return leader, follower
 
 
 def forward(folder: Path, words: tuple[str, ...], path: str = PATH) -> dict[str, float]:
     """Compare the throughput and CPU cost of forwarded and direct publishes."""
     command = ["http-post", "--path", path, *words]
-    leader, door = turns(folder / "apart", command, (SERVER_CORE, LOAD_CORE))
-    loaded_leader, free_door = turns(folder / "swapped", command, (LOAD_CORE, SERVER_CORE))
+    leader, follower = alternate_load(folder / "apart", command, (SERVER_CORE, LOAD_CORE))
+    loaded_leader, dedicated_follower = alternate_load(
+        folder / "swapped", command, (LOAD_CORE, SERVER_CORE)
+    )
     return {
-        "value": free_door.rate / leader.rate,
+        "value": dedicated_follower.rate / leader.rate,
         "leader": leader.rate,
-        "forwarded": free_door.rate,
-        "beside_load": door.rate / leader.rate,
-        "leader_beside_load": free_door.rate / loaded_leader.rate,
+        "forwarded": dedicated_follower.rate,
+        "beside_load": follower.rate / leader.rate,
+        "leader_beside_load": dedicated_follower.rate / loaded_leader.rate,
         "cpu_us": leader.cpu_us,
-        "forwarded_cpu_us": door.cpu_us,
-        "cpu_ratio": leader.cpu_us / door.cpu_us,
-        "core_ratio": max(leader.leader_us, leader.other_us) / max(door.leader_us, door.other_us),
-        "route_hits": min(turn.route_hits for turn in (leader, door, loaded_leader, free_door)),
+        "forwarded_cpu_us": follower.cpu_us,
+        "cpu_ratio": leader.cpu_us / follower.cpu_us,
+        "core_ratio": max(leader.leader_us, leader.other_us)
+        / max(follower.leader_us, follower.other_us),
+        "route_hits": min(
+            turn.route_hits for turn in (leader, follower, loaded_leader, dedicated_follower)
+        ),
     }
 
 
-FIGURES: dict[str, Figure] = {
-    "cluster-form": ("two nodes, started at once, until each takes publishes", "ms", form),
+FIGURES: dict[str, Benchmark] = {
+    "cluster-form": ("time to form a two-node cluster", "ms", form),
     "cluster-ten": (
-        "ten nodes, started at once, until each knows all and takes publishes",
+        "time to form a ten-node cluster",
         "s",
         ten,
     ),
@@ -282,39 +293,43 @@ FIGURES: dict[str, Figure] = {
         subscribe,
     ),
     "forward-publish": (
-        "single publishes to two nodes on 64 connections, to the one that does not lead",
+        "single publishes forwarded by a follower, 64 connections",
         "× to the leader",
         partial(forward, words=SINGLY),
     ),
     "forward-batch": (
-        f"binary batches of {BATCH} to two nodes, to the one that does not lead",
+        f"binary batches of {BATCH} forwarded by a follower",
         "× to the leader",
         partial(forward, words=(*BATCHES, *PIPELINED)),
     ),
-    "fourth-node-join": ("p99 of publishes while a fourth node comes", "× before", fourth.join),
-    "fourth-node-copy": ("the same, and it has 256 MiB to copy", "× before", fourth.copy),
+    "fourth-node-join": ("p99 of publishes while a fourth node joins", "× before", scale_out.join),
+    "fourth-node-copy": (
+        "p99 of publishes while a fourth node copies 256 MiB",
+        "× before",
+        scale_out.copy,
+    ),
     "fourth-node-balance": (
-        "the busiest of four nodes, once they have shared 30,000 messages a second by themselves",
+        "load on the busiest of four nodes after rebalancing 30,000 messages/s",
         "above the mean",
-        fourth.balance,
+        scale_out.balance,
     ),
     "five-node-copies": (
-        "disks on which an old message of 1 KiB lies, of five, by the pages in use",
+        "copies of a 1 KiB message on five nodes after pruning, by used pages",
         "copies",
-        shares.copies,
+        pruning.copies,
     ),
     "ten-node-holders": (
-        "processor time of a node that leads all, for a message that ten hold",
+        "leader CPU time per message with ten storage nodes",
         "× with three",
-        holders.cost,
+        storage_nodes.cost,
     ),
     "subscription-part": (
         "pulls of 100 with their acks, where another node leads the partition",
         "× where it is the same",
-        parts.cost,
+        remote_shard.cost,
     ),
 }
 
 
 if __name__ == "__main__":
-    sys.exit(take_figures("bench.cluster", __doc__ or "", FIGURES))
+    sys.exit(run_benchmarks("bench.cluster", __doc__ or "", FIGURES))

@@ -154,7 +154,7 @@ def interleave(port: int, *, topics: int, rounds: int, ours: int, each: int) -> 
         head = f"POST /v1/topics/{name}/messages?durability=memory HTTP/1.1\r\nHost: b\r\nContent-Length: {len(PAYLOAD)}\r\n\r\n"
         return head.encode() + PAYLOAD
 
-    def answered(count: int) -> None:
+    def read_responses(count: int) -> None:
         for _ in range(count):
             status = reader.readline()
             assert b" 201 " in status, status
@@ -174,7 +174,7 @@ def interleave(port: int, *, topics: int, rounds: int, ours: int, each: int) -> 
             for at in range(0, len(names), 64):
                 piece = names[at : at + 64]
                 connection.sendall(b"".join(map(post, piece)))
-                answered(len(piece))
+                read_responses(len(piece))
     connection.close()
 
 
@@ -291,12 +291,12 @@ def written(folder: Path, path: str, *words: str, messages: int = 400_000) -> di
     return {"value": (after - before) / (messages * 1024), "device_bytes": after - before}
 
 
-Figure = tuple[str, str, Callable[[Path], dict[str, float]]]
+Benchmark = tuple[str, str, Callable[[Path], dict[str, float]]]
 """A benchmark: title, unit, and a function that takes one sample in an empty directory."""
 
-FIGURES: dict[str, Figure] = {
+FIGURES: dict[str, Benchmark] = {
     "read-sequential": (
-        "binary read of one topic that lies on disk",
+        "binary read of one topic from disk",
         "messages/s",
         read_sequential,
     ),
@@ -305,7 +305,7 @@ FIGURES: dict[str, Figure] = {
     "restart-1g": ("ready after kill -9 with 1 GiB on disk", "ms", restart_1g),
     "restart-topics": ("ready after kill -9 with 1 M topics", "ms", restart_topics),
     "ceiling-halts": (
-        "p99 of a bare synced append while the cores compute, by its p50 at rest",
+        "p99 of a bare synced append under CPU load, relative to its idle p50",
         "× p50",
         halts,
     ),
@@ -316,7 +316,7 @@ FIGURES: dict[str, Figure] = {
     ),
     **{
         f"ceiling-{messages}": (
-            f"commits of {messages} messages, the node's writer per appended and synced file",
+            f"commits of {messages} messages, journal relative to append and fdatasync",
             "×",
             partial(ceiling, messages=messages),
         )
@@ -328,17 +328,17 @@ FIGURES: dict[str, Figure] = {
         lambda folder: written(folder, "/v1/topics/t{n}/messages", *MANY),
     ),
     "written-one-ndjson": (
-        "the same, one topic, NDJSON batches of 100",
+        "device bytes per message byte, one topic, NDJSON batches of 100",
         "× message bytes",
         lambda folder: written(folder, "/v1/topics/t/messages", *NDJSON),
     ),
     "written-topics-ndjson": (
-        "the same, a topic per batch, NDJSON batches of 100",
+        "device bytes per message byte, a topic per batch, NDJSON batches of 100",
         "× message bytes",
         lambda folder: written(folder, "/v1/topics/t{n}/messages", *NDJSON),
     ),
     "written-lone": (
-        "the same, one connection: a commit per message",
+        "device bytes per message byte, one connection: a commit per message",
         "× message bytes",
         lambda folder: written(
             folder, "/v1/topics/t/messages", "--connections", "1", messages=10_000
@@ -347,8 +347,11 @@ FIGURES: dict[str, Figure] = {
 }
 
 
-def take_figures(
-    program: str, description: str, figures: dict[str, Figure], words: Sequence[str] | None = None
+def run_benchmarks(
+    program: str,
+    description: str,
+    figures: dict[str, Benchmark],
+    words: Sequence[str] | None = None,
 ) -> int:
     """Run the benchmarks named on the command line (default: all); print and save results."""
     parser = argparse.ArgumentParser(prog=f"python -m {program}", description=description)
@@ -387,4 +390,4 @@ def take_figures(
 
 
 if __name__ == "__main__":
-    sys.exit(take_figures("bench.disk", __doc__ or "", FIGURES))
+    sys.exit(run_benchmarks("bench.disk", __doc__ or "", FIGURES))

@@ -26,7 +26,7 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
-from bench.disk import MIB, Figure, launch_at, take_figures
+from bench.disk import MIB, Benchmark, launch_at, run_benchmarks
 from bench.peers.process import CpuTime, Server
 from sprawl._native import slot_of
 from tests.ports import free_port
@@ -39,11 +39,11 @@ SLOT = slot_of("t", 0)
 _PROBE = next(name for name in map("probe{}".format, count()) if slot_of(name, 0) == SLOT)
 PROBE = f"/v1/topics/{_PROBE}/messages"
 BETWEEN_S = 0.5
-TRY_S = 0.5
+TIMEOUT_S = 0.5
 CLIENTS = 3
 TURNS = 5
 # A request timeout long enough to cover a failover.
-PATIENT_S = 10
+FAILOVER_TIMEOUT_S = 10
 READY_S = 60
 
 
@@ -67,7 +67,7 @@ class Node:
 
     def cpu(self) -> CpuTime:
         """Return the CPU time used by the node and its children since it started."""
-        assert self._server is not None, "a node that runs"
+        assert self._server is not None, "the node was not started"
         return self._server.cpu()
 
     def start(self, **settings: str) -> None:
@@ -77,12 +77,12 @@ class Node:
 
     def kill(self) -> None:
         """Send SIGKILL."""
-        assert self._server is not None, "a node that runs"
+        assert self._server is not None, "the node was not started"
         self._server.process.send_signal(signal.SIGKILL)
 
     def reap(self) -> None:
         """Wait for the node's process to exit."""
-        assert self._server is not None, "a node that ran"
+        assert self._server is not None, "the node was not started"
         self._server.process.wait()
 
     def stop(self) -> None:
@@ -91,25 +91,30 @@ class Node:
             self._server.stop()
 
 
-def ask(
-    port: int, method: str, path: str, body: str | bytes = "", key: str = "", try_s: float = TRY_S
+def send_request(
+    port: int,
+    method: str,
+    path: str,
+    body: str | bytes = "",
+    key: str = "",
+    timeout_s: float = TIMEOUT_S,
 ) -> tuple[int, bytes]:
     """Send a request and return status and body; status 0 means timeout or connection error."""
-    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=try_s)
+    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=timeout_s)
     try:
         connection.request(method, path, body, {"Idempotency-Key": key} if key else {})
-        answer = connection.getresponse()
-        return answer.status, answer.read()
+        response = connection.getresponse()
+        return response.status, response.read()
     except (OSError, http.client.HTTPException):
         return 0, b""
     finally:
         connection.close()
 
 
-def until(holds: Callable[[], object]) -> None:
+def until(condition: Callable[[], object]) -> None:
     """Poll until the condition is true. Exit after ``READY_S``."""
     end_s = time.monotonic() + READY_S
-    while not holds():
+    while not condition():
         if time.monotonic() > end_s:
             raise SystemExit(f"bench: the cluster was not ready within {READY_S} s")
         time.sleep(0.01)
@@ -117,7 +122,7 @@ def until(holds: Callable[[], object]) -> None:
 
 def slots(node: Node) -> list[dict[str, Any]]:
     """Return the node's slot table, or an empty list if the request fails."""
-    status, data = ask(node.port, "GET", "/v1/slots")
+    status, data = send_request(node.port, "GET", "/v1/slots")
     found: list[dict[str, Any]] = json.loads(data)["slots"] if status == 200 else []
     return found
 
@@ -129,7 +134,7 @@ def topic_row(node: Node) -> dict[str, Any]:
     return next(row for row in rows if row["start"] <= SLOT < row["end"])
 
 
-def is_whole(node: Node) -> bool:
+def is_in_sync(node: Node) -> bool:
     """Return True if the node reports a leader and three in-sync replicas for every slot."""
     rows = slots(node)
     return bool(rows) and all(row["leader"] and set(row["isr"]) == set(NAMES) for row in rows)
@@ -145,7 +150,7 @@ def three(folder: Path) -> Iterator[dict[str, Node]]:
             nodes[name] = Node(folder, name, seeds)
             stack.callback(nodes[name].stop)
             nodes[name].start()
-        until(lambda: all(is_whole(node) for node in nodes.values()))
+        until(lambda: all(is_in_sync(node) for node in nodes.values()))
         yield nodes
 
 
@@ -178,7 +183,10 @@ class Client:
 
     def _publish(self, payload: str) -> bool:
         port = self._nodes[self._at % len(self._nodes)].port
-        return ask(port, "POST", TOPIC, payload, payload, PATIENT_S)[0] in {200, 201}
+        return send_request(port, "POST", TOPIC, payload, payload, FAILOVER_TIMEOUT_S)[0] in {
+            200,
+            201,
+        }
 
 
 @contextmanager
@@ -215,13 +223,13 @@ def failover(folder: Path) -> dict[str, float]:
             killed_s = time.monotonic()
             leader.kill()
             for node in cycle(others):
-                if ask(node.port, "POST", PROBE, str(number))[0] == 201:
+                if send_request(node.port, "POST", PROBE, str(number))[0] == 201:
                     break
                 time.sleep(0.01)
             gaps.append(time.monotonic() - killed_s)
             leader.reap()
             leader.start()
-            until(lambda: all(is_whole(node) for node in nodes.values()))
+            until(lambda: all(is_in_sync(node) for node in nodes.values()))
             # A restarted node briefly reports its stale slot table.
             until(lambda: len({topic_row(node)["epoch"] for node in nodes.values()}) == 1)
             if topic_row(nodes["one"])["epoch"] == before["epoch"]:
@@ -241,7 +249,7 @@ def planned_restart(folder: Path) -> dict[str, float]:
         for node in TURNS * list(nodes.values()):
             node.stop()
             node.start()
-            until(lambda: all(is_whole(one) for one in nodes.values()))
+            until(lambda: all(is_in_sync(one) for one in nodes.values()))
     return {
         "value": max(seconds for seconds, _ in taken.values()),
         "tried_again": sum(tries > 1 for _, tries in taken.values()),
@@ -256,8 +264,8 @@ def read(node: Node, messages: int) -> list[str]:
     path = f"{TOPIC}?from=earliest&limit=1000"
     found: list[str] = []
     while len(found) < messages:
-        status, answer = ask(node.port, "GET", path)
-        data = json.loads(answer) if status == 200 else {}
+        status, response = send_request(node.port, "GET", path)
+        data = json.loads(response) if status == 200 else {}
         page = data.get("messages")
         if not page:
             break
@@ -266,10 +274,10 @@ def read(node: Node, messages: int) -> list[str]:
     return found
 
 
-FIGURES: dict[str, Figure] = {
+FIGURES: dict[str, Benchmark] = {
     "failover": ("publishes resume after the leader was killed, p99", "s", failover),
     "planned-restart": (
-        "a client waits while each node is stopped in order and started again, at most",
+        "longest publish during a rolling restart",
         "s",
         planned_restart,
     ),
@@ -277,4 +285,4 @@ FIGURES: dict[str, Figure] = {
 
 
 if __name__ == "__main__":
-    sys.exit(take_figures("bench.failover", __doc__ or "", FIGURES))
+    sys.exit(run_benchmarks("bench.failover", __doc__ or "", FIGURES))

@@ -14,7 +14,7 @@ import time
 from functools import partial
 from pathlib import Path
 
-from bench.disk import Figure, node, take_figures
+from bench.disk import Benchmark, node, run_benchmarks
 from bench.peers.measure import subscribe
 from sprawl.limits import FETCH_BYTES_MAX
 
@@ -38,12 +38,12 @@ class Stream:
 
     def __init__(self, port: int, name: str) -> None:
         self.socket = socket.create_connection(("127.0.0.1", port))
-        asked = json.dumps({"max": MESSAGES, "max_bytes": FETCH_BYTES_MAX, "lease_s": 600}).encode()
+        body = json.dumps({"max": MESSAGES, "max_bytes": FETCH_BYTES_MAX, "lease_s": 600}).encode()
         head = (
             f"POST /v1/subscriptions/{name}:pull HTTP/1.0\r\nHost: b\r\nAccept: text/event-stream\r\n"
-            f"Content-Type: application/json\r\nContent-Length: {len(asked)}\r\n\r\n"
+            f"Content-Type: application/json\r\nContent-Length: {len(body)}\r\n\r\n"
         )
-        self.socket.sendall(head.encode() + asked)
+        self.socket.sendall(head.encode() + body)
         # The first heartbeat shows that the stream is ready.
         held = b""
         while b"\r\n\r\n:" not in held or not held.endswith(b"\n\n"):
@@ -90,7 +90,7 @@ def fanout(folder: Path, size: int) -> dict[str, float]:
     }
 
 
-FIGURES: dict[str, Figure] = {
+FIGURES: dict[str, Benchmark] = {
     f"subscriptions-{size}": (
         f"one topic, {STREAMS} subscriptions as SSE, messages of {size} bytes",
         "deliveries/s",
@@ -101,4 +101,4 @@ FIGURES: dict[str, Figure] = {
 
 
 if __name__ == "__main__":
-    sys.exit(take_figures("bench.fanout", __doc__ or "", FIGURES))
+    sys.exit(run_benchmarks("bench.fanout", __doc__ or "", FIGURES))

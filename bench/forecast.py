@@ -39,7 +39,7 @@ from bench.peers.systems import ROOT
 from sprawl.predictor.models import Floats
 from sprawl.predictor.selection import fill_gaps, select_forecaster
 
-ROW, TITLE, UNIT = "forecast", "error of a forecast, over that of the better simple rule", "ratio"
+ROW, TITLE, UNIT = "forecast", "forecast error relative to the better baseline", "ratio"
 RESULTS = ROOT / "perf" / "results"
 WHEELS = ROOT / "build" / "forecast-data"
 PACKAGES = ("statsmodels==0.15.0", "river==0.26.1", "sktime==1.2.0", "aeon==1.6.0")
@@ -150,7 +150,7 @@ def others() -> Iterator[Series]:
 
 
 @dataclass(frozen=True)
-class Said:
+class Forecast:
     """A forecast with an optional prediction interval."""
 
     middle: Floats
@@ -158,35 +158,35 @@ class Said:
     upper: Floats | None = None
 
 
-Model = Callable[[Floats, Series], Said]
+Model = Callable[[Floats, Series], Forecast]
 
 
-def ours(known: Floats, series: Series) -> Said:
+def sprawl_forecast(known: Floats, series: Series) -> Forecast:
     found = select_forecaster(known, series.steps, series.seasons)
     middle = found.forecast(fill_gaps(known))
-    return Said(middle, middle - found.below, middle + found.above)
+    return Forecast(middle, middle - found.below, middle + found.above)
 
 
-def newest(known: Floats, series: Series) -> Said:
-    return Said(np.full(series.steps, fill_gaps(known)[-1]))
+def naive(known: Floats, series: Series) -> Forecast:
+    return Forecast(np.full(series.steps, fill_gaps(known)[-1]))
 
 
-def season_before(known: Floats, series: Series) -> Said:
+def seasonal_naive(known: Floats, series: Series) -> Forecast:
     season = series.seasons[0]
-    return Said(fill_gaps(known)[-season:][np.arange(series.steps) % season])
+    return Forecast(fill_gaps(known)[-season:][np.arange(series.steps) % season])
 
 
-def auto_ets(known: Floats, series: Series) -> Said:
+def auto_ets(known: Floats, series: Series) -> Forecast:
     from statsforecast.models import AutoETS
 
     # AutoETS does not support seasons longer than 24.
     season = series.seasons[0] if series.seasons[0] <= 24 else 1
-    said = AutoETS(season_length=season).forecast(fill_gaps(known), h=series.steps, level=[80])
-    return Said(said["mean"], said["lo-80"], said["hi-80"])
+    forecast = AutoETS(season_length=season).forecast(fill_gaps(known), h=series.steps, level=[80])
+    return Forecast(forecast["mean"], forecast["lo-80"], forecast["hi-80"])
 
 
 def models() -> Mapping[str, Model]:
-    found: dict[str, Model] = {"newest": newest, "season": season_before, "sprawl": ours}
+    found: dict[str, Model] = {"newest": naive, "season": seasonal_naive, "sprawl": sprawl_forecast}
     if importlib.util.find_spec("statsforecast"):
         found["autoets"] = auto_ets
     return found
@@ -197,14 +197,14 @@ def measure(series: Series, model: Model) -> dict[str, float]:
     errors, inside = [], []
     began = time.process_time()
     for origin in series.origins():
-        said = model(series.values[:origin], series)
-        came = series.values[origin : origin + series.steps]
-        known = np.isfinite(came)
+        forecast = model(series.values[:origin], series)
+        actual = series.values[origin : origin + series.steps]
+        known = np.isfinite(actual)
         if not known.any():
             continue
-        errors.append(float(np.abs(said.middle - came)[known].mean()))
-        if said.lower is not None and said.upper is not None:
-            is_inside = (came >= said.lower) & (came <= said.upper)
+        errors.append(float(np.abs(forecast.middle - actual)[known].mean()))
+        if forecast.lower is not None and forecast.upper is not None:
+            is_inside = (actual >= forecast.lower) & (actual <= forecast.upper)
             inside.append(float(is_inside[known].mean()))
     spent_s = (time.process_time() - began) / ORIGINS
     figures = {"error": fmean(errors), "train_s": spent_s}
@@ -251,7 +251,7 @@ def main() -> None:
     """Measures, prints and writes."""
     parser = argparse.ArgumentParser(prog="bench.forecast", description=__doc__)
     parser.add_argument("series", nargs="*")
-    parser.add_argument("--others", action="store_true", help="series to make rules with")
+    parser.add_argument("--others", action="store_true", help="use the tuning series")
     parser.add_argument("--results", type=Path, default=RESULTS)
     options = parser.parse_args()
     known = others() if options.others else (*real(), *shapes())

@@ -27,7 +27,7 @@ from functools import partial
 from pathlib import Path
 from statistics import median
 
-from bench.disk import Figure, batches, node, read_count, take_figures
+from bench.disk import Benchmark, batches, node, read_count, run_benchmarks
 from bench.peers.measure import Invalid, check, load_command, run_load
 from bench.peers.process import Server
 from bench.witness import witness
@@ -40,11 +40,11 @@ TIMES = 5
 BATCH = 100
 SAMPLE_S = 1.5
 FIRST_S = 5.0
-BACK_S = 10.0
+RECOVERY_S = 10.0
 # Seconds until the node releases the memory used by a load.
 CALM_S = HEAP_CALM_COUNT + 3
 # Response timeout.
-ANSWERED_S = 60
+RESPONSE_TIMEOUT_S = 60
 
 
 class Load:
@@ -66,7 +66,7 @@ class Load:
             "--batch",
             str(BATCH),
             "--deadline",
-            str(ANSWERED_S),
+            str(RESPONSE_TIMEOUT_S),
         ]
         report = run_load(load_command([*form, *words], self.addr, seconds))
         self.acknowledged += report["total"]
@@ -85,12 +85,12 @@ class Load:
         if report["offered"] < 0.9 * rate:
             raise Invalid(f"{report['offered']:.0f} messages/s were offered, not {rate:.0f}")
         if not report["refused"]:
-            raise Invalid("nothing was refused: that was no overload")
+            raise Invalid("the node rejected no requests, so it was not overloaded")
         return report
 
 
 @contextmanager
-def greatest_memory(server: Server) -> Iterator[list[int]]:
+def peak_memory(server: Server) -> Iterator[list[int]]:
     """Yield a one-element list that tracks peak memory, sampled ten times per second."""
     seen, is_over = [server.first_bytes()], threading.Event()
 
@@ -109,7 +109,7 @@ def greatest_memory(server: Server) -> Iterator[list[int]]:
 
 def stored_count(port: int) -> int:
     """Return the number of offsets assigned in the topic."""
-    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=ANSWERED_S)
+    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=RESPONSE_TIMEOUT_S)
     connection.request("GET", TOPIC)
     (partition,) = json.loads(connection.getresponse().read())["partitions"]
     connection.close()
@@ -127,13 +127,13 @@ def overload(folder: Path, seconds: float) -> dict[str, float]:
         memory_before = server.first_bytes()
         before = median(load.normal() for _ in range(3))
         with witness(port, PATH) as seen:
-            with greatest_memory(server) as memory:
+            with peak_memory(server) as memory:
                 ended = time.perf_counter() + seconds
                 heavy = load.heavy(seconds, TIMES * before)
             # Start the next load without waiting for the witness's last response.
             seen.is_over.set()
             after, back_s = 0.0, time.perf_counter() - ended
-            while after < 0.95 * before and back_s < BACK_S - SAMPLE_S:
+            while after < 0.95 * before and back_s < RECOVERY_S - SAMPLE_S:
                 after = max(after, load.normal())
                 back_s = time.perf_counter() - ended
         time.sleep(CALM_S)
@@ -141,9 +141,9 @@ def overload(folder: Path, seconds: float) -> dict[str, float]:
         stored = stored_count(port)
         holes, lost = stored - read_count(port, "t", stored), seen.lost()
     acknowledged = load.acknowledged + seen.acknowledged
-    assert not lost, f"{lost} of {seen.acknowledged} messages are not where their receipts say"
+    assert not lost, f"{lost} of {seen.acknowledged} messages are missing from their offsets"
     assert not holes, f"{holes} of {stored} offsets are not in the log"
-    assert acknowledged <= stored, f"{acknowledged} were acknowledged, {stored} offsets were given"
+    assert acknowledged <= stored, f"{acknowledged} were acknowledged, {stored} offsets assigned"
     return {
         "value": after / before,
         "back_s": back_s,
@@ -168,9 +168,9 @@ def overload(folder: Path, seconds: float) -> dict[str, float]:
     }
 
 
-def figures(seconds: float) -> dict[str, Figure]:
+def figures(seconds: float) -> dict[str, Benchmark]:
     """Return the benchmark table for an overload of ``seconds``."""
-    title = f"rate within {BACK_S:g} s after an overload of {seconds:g} s, of the rate before"
+    title = f"rate within {RECOVERY_S:g} s after an overload of {seconds:g} s, of the rate before"
     return {"overload": (title, "× before", partial(overload, seconds=seconds))}
 
 
@@ -182,7 +182,7 @@ def main() -> int:
     parser.add_argument("--seconds", type=float, default=60.0, help="how long the overload is")
     options, words = parser.parse_known_args()
     program = f"bench.overload --seconds {options.seconds:g}"
-    return take_figures(program, __doc__ or "", figures(options.seconds), words)
+    return run_benchmarks(program, __doc__ or "", figures(options.seconds), words)
 
 
 if __name__ == "__main__":

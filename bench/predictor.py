@@ -29,7 +29,7 @@ os.environ["OPENBLAS_NUM_THREADS"] = "1"
 
 import numpy as np
 
-from bench.disk import Figure, take_figures
+from bench.disk import Benchmark, run_benchmarks
 from bench.peers.measure import check, load_command, run_load
 from bench.peers.process import Server, memory_bytes
 from bench.peers.systems import sprawl, sprawl_binary
@@ -53,9 +53,9 @@ LOAD_S = 3.0
 NAP_US = 20
 PAIRS = 5
 # Seconds until a new node has enough samples to forecast.
-YOUNG_S = 5.0
+WARMUP_S = 5.0
 # Delay from the start of the load to the first forecast request.
-ASKED_S = 1.0
+FIRST_REQUEST_S = 1.0
 
 
 def load_of(count: int) -> Floats:
@@ -124,24 +124,26 @@ def node() -> Iterator[tuple[Server, int]]:
         (predict,) = (folder / "data").rglob("predict")
         write_atomically(predict / SAMPLES, history())
         with Server(launch, folder, 0) as server:
-            time.sleep(YOUNG_S)
+            time.sleep(WARMUP_S)
             yield server, port
 
 
-def ask(port: int, path: str, body: bytes | None = None) -> dict[str, object]:
+def send_request(port: int, path: str, body: bytes | None = None) -> dict[str, object]:
     """Send a request and return the JSON response. HTTP errors propagate."""
-    with urllib.request.urlopen(f"http://127.0.0.1:{port}{path}", body, timeout=60) as answer:
-        found: dict[str, object] = json.load(answer)
+    with urllib.request.urlopen(f"http://127.0.0.1:{port}{path}", body, timeout=60) as response:
+        found: dict[str, object] = json.load(response)
     return found
 
 
 def memory(_folder: Path) -> dict[str, float]:
     """Measure the worker's private memory in MiB. ``resident`` includes mapped libraries."""
     with node() as (server, port):
-        ask(port, "/ai/train", b"{}")
+        send_request(port, "/ai/train", b"{}")
         for name in RESOURCES:
-            said = ask(port, f"/ai/predictions?resource={name}")
-            assert int(str(said["points"])) >= POINTS, f"it has learnt from {said['points']} points"
+            prediction = send_request(port, f"/ai/predictions?resource={name}")
+            assert int(str(prediction["points"])) >= POINTS, (
+                f"trained on only {prediction['points']} points"
+            )
         (worker,) = [
             pid
             for pid in server.tree()
@@ -168,7 +170,7 @@ def while_training(port: int) -> tuple[float, int]:
 
     def train_on() -> None:
         while not is_over.is_set():
-            rounds.append(ask(port, "/ai/train", b"{}"))
+            rounds.append(send_request(port, "/ai/train", b"{}"))
 
     trainer = threading.Thread(target=train_on)
     trainer.start()
@@ -183,7 +185,7 @@ def while_training(port: int) -> tuple[float, int]:
 def training_p99(_folder: Path) -> dict[str, float]:
     """Compare p99 with and without training, alternating on one node."""
     with node() as (_, port):
-        ask(port, "/ai/train", b"{}")
+        send_request(port, "/ai/train", b"{}")
         p99_us(port)
         pairs = []
         for _ in range(PAIRS):
@@ -199,13 +201,15 @@ def first_p99(_folder: Path) -> dict[str, float]:
     pairs = []
     for _ in range(PAIRS):
         found = []
-        for is_asked in (False, True):
+        for requests_forecast in (False, True):
             with node() as (_, port):
-                first = threading.Timer(ASKED_S, partial(ask, port, "/ai/predictions?resource=cpu"))
-                if is_asked:
+                first = threading.Timer(
+                    FIRST_REQUEST_S, partial(send_request, port, "/ai/predictions?resource=cpu")
+                )
+                if requests_forecast:
                     first.start()
                 found.append(p99_us(port))
-                if is_asked:
+                if requests_forecast:
                     first.join()
         without, during = found
         pairs.append((during / without, during, without))
@@ -223,21 +227,21 @@ def _middle(pairs: list[tuple[float, float, float]]) -> dict[str, float]:
     }
 
 
-FIGURES: dict[str, Figure] = {
-    "predictor-train": ("processor time to learn from 10,000 minutes", "s", train),
+FIGURES: dict[str, Benchmark] = {
+    "predictor-train": ("CPU time to train on 10,000 minutes", "s", train),
     "predictor-forecast": ("one forecast in the worker process", "ms", forecast),
     "predictor-memory": ("memory of the worker process with all models", "MiB", memory),
     "predictor-training-p99": (
-        "publish p99 while models are trained, of that without",
+        "publish p99 while models are trained, relative to baseline",
         "× without",
         training_p99,
     ),
     "predictor-first-p99": (
-        "publish p99 around the first forecast, of that without",
+        "publish p99 around the first forecast, relative to baseline",
         "× without",
         first_p99,
     ),
 }
 
 if __name__ == "__main__":
-    sys.exit(take_figures("bench.predictor", __doc__ or "", FIGURES))
+    sys.exit(run_benchmarks("bench.predictor", __doc__ or "", FIGURES))

@@ -20,10 +20,10 @@ from functools import partial
 from pathlib import Path
 from statistics import median
 
-from bench.disk import Figure, take_figures
-from bench.failover import NAMES, ask, slots, three, until
+from bench.disk import Benchmark, run_benchmarks
+from bench.failover import NAMES, send_request, slots, three, until
 from bench.peers.measure import LOAD_CORE, SERVER_CORE, binary_of, check, load_command, run_load
-from bench.peers.process import Launch, Server, answers_200
+from bench.peers.process import Launch, Server, returns_200
 from bench.peers.systems import SYSTEMS, create_stream
 from tests.ports import free_port
 
@@ -31,35 +31,43 @@ PUBLISHERS = 64
 ROUNDS = 5
 LOAD_S = 2.0
 PATH = "/v1/topics/t/messages?durability="
-OURS = ("http-post", "--connections", str(PUBLISHERS), "--path")
-THEIRS = ("jetstream-pub", "--connections", str(PUBLISHERS), "--batch", "1", "--window", "1")
+SPRAWL_LOAD = ("http-post", "--connections", str(PUBLISHERS), "--path")
+JETSTREAM_LOAD = (
+    "jetstream-pub",
+    "--connections",
+    str(PUBLISHERS),
+    "--batch",
+    "1",
+    "--window",
+    "1",
+)
 
 
 @contextmanager
-def theirs(folder: Path, options: str) -> Iterator[int]:
+def jetstream_cluster(folder: Path, options: str) -> Iterator[int]:
     """Start a three-replica JetStream stream with ``options`` and yield its leader's port."""
     binary = binary_of(SYSTEMS["jetstream"])
     ports, routes, monitors = ({name: free_port() for name in NAMES} for _ in range(3))
     peers = ", ".join(f"nats-route://127.0.0.1:{port}" for port in routes.values())
 
     def is_formed() -> bool:
-        return all(answers_200(f"http://127.0.0.1:{port}/healthz") for port in monitors.values())
+        return all(returns_200(f"http://127.0.0.1:{port}/healthz") for port in monitors.values())
 
     with ExitStack() as stack:
         for name in NAMES:
-            home = folder / f"nats-{name}"
-            home.mkdir()
-            config = home / "nats.conf"
+            node_dir = folder / f"nats-{name}"
+            node_dir.mkdir()
+            config = node_dir / "nats.conf"
             config.write_text(
                 f"server_name: {name}\nhost: 127.0.0.1\nport: {ports[name]}\n"
                 f"http: 127.0.0.1:{monitors[name]}\n"
                 f"cluster {{ name: c, host: 127.0.0.1, port: {routes[name]}, routes: [{peers}] }}\n"
-                f'jetstream {{ store_dir: "{home}/js", max_mem: 1G, max_file: 20G{options} }}\n'
+                f'jetstream {{ store_dir: "{node_dir}/js", max_mem: 1G, max_file: 20G{options} }}\n'
             )
             # Readiness requires the other servers, so wait only after starting the last.
             ready = is_formed if name == NAMES[-1] else lambda: True
             launch = Launch([binary, "-c", str(config)], ready)
-            stack.enter_context(Server(launch, home, SERVER_CORE, LOAD_CORE))
+            stack.enter_context(Server(launch, node_dir, SERVER_CORE, LOAD_CORE))
         leader = create_stream(ports[NAMES[0]], "file", len(NAMES))["cluster"]["leader"]
         yield ports[leader]
 
@@ -70,12 +78,12 @@ def compare(folder: Path, level: str, options: str) -> dict[str, float]:
     rates: dict[int, list[float]] = {}
     costs: list[float] = []
     kernel_costs: list[float] = []
-    with three(folder) as nodes, theirs(folder, options) as peer:
+    with three(folder) as nodes, jetstream_cluster(folder, options) as peer:
         node = nodes[slots(nodes["one"])[0]["leader"]].port
         # `quorum` requests use a stronger level until the cluster has enabled `quorum`.
         reached = b'"reached":"%s"' % level.encode()
-        until(lambda: reached in ask(node, "POST", path, "first")[1])
-        words = {node: (*OURS, path), peer: THEIRS}
+        until(lambda: reached in send_request(node, "POST", path, "first")[1])
+        words = {node: (*SPRAWL_LOAD, path), peer: JETSTREAM_LOAD}
         for at in range(ROUNDS):
             for port in (node, peer) if at % 2 else (peer, node):
                 before = [each.cpu() for each in nodes.values()]
@@ -107,10 +115,12 @@ def levels(folder: Path) -> dict[str, float]:
     rates: dict[str, list[float]] = {"quorum": [], "quorum-disk": []}
     with three(folder) as nodes:
         port = nodes[slots(nodes["one"])[0]["leader"]].port
-        until(lambda: b'"reached":"quorum"' in ask(port, "POST", f"{PATH}quorum", "first")[1])
+        until(
+            lambda: b'"reached":"quorum"' in send_request(port, "POST", f"{PATH}quorum", "first")[1]
+        )
         for at in range(ROUNDS):
             for level in sorted(rates, reverse=at % 2 == 0):
-                command = load_command((*OURS, PATH + level), f"127.0.0.1:{port}", LOAD_S)
+                command = load_command((*SPRAWL_LOAD, PATH + level), f"127.0.0.1:{port}", LOAD_S)
                 report = run_load(command)
                 check(report)
                 rates[level].append(report["rate"])
@@ -118,14 +128,14 @@ def levels(folder: Path) -> dict[str, float]:
     return {"value": synced / quorum, "quorum": quorum, "quorum-disk": synced}
 
 
-FIGURES: dict[str, Figure] = {
+FIGURES: dict[str, Benchmark] = {
     "replicas-unsynced": (
-        "single publishes to three nodes at quorum, against R3 as it is by default",
+        "single publishes to three nodes at quorum, against JetStream R3 with default settings",
         "× JetStream",
         partial(compare, level="quorum", options=""),
     ),
     "replicas-synced": (
-        "single publishes to three nodes at quorum-disk, against R3 that syncs always",
+        "single publishes to three nodes at quorum-disk, against JetStream R3 with fsync",
         "× JetStream",
         partial(compare, level="quorum-disk", options=", sync_interval: always"),
     ),
@@ -138,4 +148,4 @@ FIGURES: dict[str, Figure] = {
 
 
 if __name__ == "__main__":
-    sys.exit(take_figures("bench.replicas", __doc__ or "", FIGURES))
+    sys.exit(run_benchmarks("bench.replicas", __doc__ or "", FIGURES))

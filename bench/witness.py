@@ -15,17 +15,17 @@ from typing import Any
 BATCH = 100
 # Pause between batches, to leave the core to the load generator.
 PAUSE_S = 0.02
-ANSWER_S = 60
-REFUSED = (429, 503)
+RESPONSE_TIMEOUT_S = 60
+REJECTED = (429, 503)
 # Statuses for an offset before the log start or past the log end.
-GONE = (410, 416)
+OUT_OF_RANGE = (410, 416)
 
 
 class Witness:
     """Publishes numbered batches and verifies those that were acknowledged."""
 
     def __init__(self, port: int, path: str) -> None:
-        self._connection = HTTPConnection("127.0.0.1", port, timeout=ANSWER_S)
+        self._connection = HTTPConnection("127.0.0.1", port, timeout=RESPONSE_TIMEOUT_S)
         self._path = path
         # Payload by offset, for each acknowledged batch.
         self.batches: list[dict[int, str]] = []
@@ -43,16 +43,16 @@ class Witness:
             number += BATCH
             body = json.dumps({"messages": [{"payload": text} for text in texts]})
             try:
-                status, answer = self._ask("POST", f"{self._path}?atomic=true", body)
+                status, response = self._request("POST", f"{self._path}?atomic=true", body)
             except (OSError, HTTPException):
                 # An overloaded node closes connections. The batch was not acknowledged, and the
                 # next request reconnects.
                 self._connection.close()
                 continue
-            if status in REFUSED:
+            if status in REJECTED:
                 continue
-            assert status == 200, answer
-            offsets = [receipt["offset"] for receipt in answer["results"]]
+            assert status == 200, response
+            offsets = [receipt["offset"] for receipt in response["results"]]
             self.batches.append(dict(zip(offsets, texts, strict=True)))
         self._connection.close()
 
@@ -65,9 +65,9 @@ class Witness:
             while left:
                 first = min(left)
                 path = f"{self._path}?from=offset:{first}&limit={BATCH}"
-                status, answer = self._ask("GET", path)
-                assert status == 200 or status in GONE, answer
-                found = answer["messages"] if status == 200 else []
+                status, response = self._request("GET", path)
+                assert status == 200 or status in OUT_OF_RANGE, response
+                found = response["messages"] if status == 200 else []
                 there = {message["offset"]: message["payload"] for message in found}
                 there.setdefault(first, None)
                 lost += sum(there[offset] != left[offset] for offset in left if offset in there)
@@ -75,11 +75,13 @@ class Witness:
         self._connection.close()
         return lost
 
-    def _ask(self, method: str, path: str, body: str | None = None) -> tuple[int, dict[str, Any]]:
+    def _request(
+        self, method: str, path: str, body: str | None = None
+    ) -> tuple[int, dict[str, Any]]:
         kind = {} if body is None else {"Content-Type": "application/vnd.sprawl.messages+json"}
         self._connection.request(method, path, body, kind)
-        answer = self._connection.getresponse()
-        return answer.status, json.loads(answer.read())
+        response = self._connection.getresponse()
+        return response.status, json.loads(response.read())
 
 
 @contextmanager

@@ -45,4 +45,4 @@ mkdir -p ../perf/results
 out=../perf/results/fuzz-$(date -u +%Y-%m-%d).json
 { echo "["; (IFS=$'\n'; echo "${rows[*]}") | sed '$!s/$/,/'; echo "]"; } >"$out"
 say "written: perf/results/${out##*/}"
-[ ${#failed[@]} -eq 0 ] || die "found something: ${failed[*]}"
+[ ${#failed[@]} -eq 0 ] || die "failed targets: ${failed[*]}"

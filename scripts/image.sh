@@ -10,7 +10,7 @@ for engine in docker podman buildah; do
   say "building sprawl:$version with $engine"
   exec "$engine" build --tag "sprawl:$version" --tag sprawl:latest .
 done
-say "no container engine answers; proving the Dockerfile by hand"
+say "no container engine found; testing the Dockerfile in a chroot"
 [ "$(id -u)" = 0 ] || die "not root: install docker, podman or buildah, or run this as root"
 command -v debootstrap >/dev/null || die "debootstrap is missing: sudo apt install debootstrap"
 exec "$(find_python)" scripts/image_by_hand.py

@@ -131,7 +131,7 @@ def start_stage(rest: str) -> Stage:
     """FROM python:X-slim-RELEASE [AS NAME]."""
     match = re.fullmatch(r"python:[\d.]+-slim-(\w+)(?: AS (\w+))?", rest)
     if match is None:
-        raise SystemExit(f"FROM {rest}: only python:X-slim-RELEASE can be stood in for")
+        raise SystemExit(f"FROM {rest}: only python:X-slim-RELEASE is supported")
     name = match[2] or "final"
     root = WORK / name
     shutil.rmtree(root, ignore_errors=True)
@@ -214,7 +214,7 @@ def prove(stage: Stage) -> None:
                 raise SystemExit(f"the node ended with {node.returncode}")
             if time.monotonic() > deadline:
                 node.kill()
-                raise SystemExit(f"no healthy answer within {READY_S} s: {health.stderr}")
+                raise SystemExit(f"health check did not pass within {READY_S} s: {health.stderr}")
         pid = node_pid(node.pid)
         uid = Path(f"/proc/{pid}").stat().st_uid
         sent = run(stage, ["/app/sprawlctl", "publish", "-t", "image", "-m", "from the image"])

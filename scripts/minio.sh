@@ -25,7 +25,7 @@ lacking() {
 
 find_program() {
   if [ -n "${MINIO_BIN:-}" ]; then
-    [ -x "$MINIO_BIN" ] || lacking "MINIO_BIN=$MINIO_BIN is no program"
+    [ -x "$MINIO_BIN" ] || lacking "MINIO_BIN=$MINIO_BIN is not executable"
     echo "$MINIO_BIN"
   elif command -v minio; then
     :
@@ -115,7 +115,7 @@ start() { # [PORT]
   )
   deadline=$((SECONDS + READY_S))
   until is_ready "$port"; do
-    kill -0 "$pid" 2>/dev/null || die "MinIO ended at once: $(tail -n 3 "$folder/log")"
+    kill -0 "$pid" 2>/dev/null || die "MinIO exited during startup: $(tail -n 3 "$folder/log")"
     [ "$SECONDS" -lt "$deadline" ] || { kill "$pid"; die "MinIO is not ready after $READY_S s, see $folder/log"; }
     sleep 0.05
   done

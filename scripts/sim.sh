@@ -12,10 +12,10 @@ say "simulation from seed $first on"
 # shellcheck disable=SC2086 # T holds several options
 "$VENV/bin/python" -m tests.sim --first "$first" --seeds "${SEEDS:-20000}" --seconds "${SIM_S:-1e9}" \
   ${RESULTS:+--results "$RESULTS"} ${T:-}
-say "clusters of seven, in which some that lead have no vote"
+say "seven-node clusters, including non-voting slot leaders"
 "$VENV/bin/python" -m tests.sim --first "$first" --seeds $((${SEEDS:-20000} / 20 + 1)) --seconds "${SIM_S:-1e9}" --nodes 7 \
   ${RESULTS:+--results "$RESULTS"}
-say "lines of the cores"
+say "state machine line coverage"
 "$VENV/bin/python" -m tests.sim --first "$first" --seeds 200 --lines ${RESULTS:+--results "$RESULTS"}
-say "planted defects"
+say "injected bugs"
 exec "$VENV/bin/python" -m tests.sim --bugs ${RESULTS:+--results "$RESULTS"}

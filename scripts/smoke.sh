@@ -26,7 +26,7 @@ SPRAWL_HEALTH_PORT=$health "$bin/sprawl" -bindAddr=127.0.0.1 -httpAddr=127.0.0.1
 node=$!
 trap 'kill -9 $node 2>/dev/null || true' EXIT
 
-curl -s --fail --retry 100 --retry-connrefused --retry-delay 1 --retry-max-time 20 -o /dev/null "$url/health" || { echo "no answer from $url within 20 s" >&2; exit 1; }
+curl -s --fail --retry 100 --retry-connrefused --retry-delay 1 --retry-max-time 20 -o /dev/null "$url/health" || { echo "no response from $url within 20 s" >&2; exit 1; }
 curl -sS --fail -H 'Content-Type: text/plain' -d 'Hello, World!' "$url/v1/topics/smoke/messages"
 "$bin/sprawlctl" -n "$url" publish -t smoke -m 'Hello again'
 "$bin/python" -I - "$url" <<'END'

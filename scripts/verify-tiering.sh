@@ -65,7 +65,7 @@ for ((i = 0; i < count; i++)); do
   payload=$(head -c 5120 /dev/urandom | base64 | tr -d '\n')
   answer=$(post /publish "{\"topic\":\"$topic\",\"payload\":\"$payload\"}") || fail "publish $i: $answer"
   id=$(printf '%s' "$answer" | field id)
-  [ -n "$id" ] || fail "publish $i answered no id: $answer"
+  [ -n "$id" ] || fail "publish $i returned no id: $answer"
   echo "published $id"
   ids+=("$id")
   payloads+=("$payload")
@@ -109,7 +109,7 @@ move_to() { # TIER AGE_SECONDS
     wait_for "$1" $((age + 30))
   else
     echo "they would move to $1 after $age s, beyond the limit of $wait_s s: asking for the move"
-    post /store/tiers "{\"topic\":\"$topic\",\"tier\":\"$1\"}" >/dev/null || fail "the move to $1 was refused"
+    post /store/tiers "{\"topic\":\"$topic\",\"tier\":\"$1\"}" >/dev/null || fail "the move to $1 was rejected"
     wait_for "$1" "$wait_s"
   fi
   check_payloads "in the $1 tier"

@@ -10,7 +10,7 @@ say "sdist, and the wheel from it"
 rm -rf dist
 "$VENV/bin/python" -m build --outdir dist .
 wheel=$(realpath dist/*.whl)
-say "what $(basename "$wheel") holds"
+say "checking the contents of $(basename "$wheel")"
 "$VENV/bin/python" scripts/wheel_contents.py "$wheel"
 
 locks=$PWD/requirements/run.lock

@@ -356,7 +356,7 @@ FINDERS: dict[str, tuple[Callable[[], str | None], str]] = {
     "go": (go, "no go on PATH (https://go.dev/dl, Debian: apt install golang)"),
     "minio": (
         minio,
-        "no MinIO server (scripts/minio.sh build, which needs micromamba or Go; or MINIO_BIN=path); not proven: M1, M2, M4, M5",
+        "no MinIO server (scripts/minio.sh build, which needs micromamba or Go; or MINIO_BIN=path); untested fault scenarios: M1, M2, M4, M5",
     ),
     "s3s-fs": (
         s3s_fs,
@@ -367,46 +367,46 @@ FINDERS: dict[str, tuple[Callable[[], str | None], str]] = {
         "make run would install or build first (run the tests by make test)",
     ),
     "valgrind": (valgrind, "no valgrind on PATH (Debian: apt install valgrind)"),
-    "small-mount": (small_mount, "no right to mount a small file system (run as root)"),
+    "small-mount": (small_mount, "no permission to mount a small file system (run as root)"),
     "older-revision": (
         older_revision,
-        f"revision {OLDER} is not in this checkout (git fetch --unshallow); not proven: N6 with it",
+        f"revision {OLDER} is not in this checkout (git fetch --unshallow); untested fault scenarios: N6 with mixed versions",
     ),
     "strace": (
         strace,
-        "no strace that may inject (apt install strace, allow ptrace); not proven: K3, P5, P6",
+        "no strace that may inject (apt install strace, allow ptrace); untested fault scenarios: K3, P5, P6",
     ),
     "faketime": (
         faketime,
-        "no libfaketime that works (Debian: apt install faketime); not proven: T1, T2",
+        "no libfaketime that works (Debian: apt install faketime); untested fault scenarios: T1, T2",
     ),
     "power-cut": (
         power_cut,
-        "no ext4 on a loop device (root, /dev/loop-control, mkfs.ext4); not proven: P1, D1 and D2",
+        "no ext4 on a loop device (root, /dev/loop-control, mkfs.ext4); untested fault scenarios: P1, D1 and D2",
     ),
     "slow-disk": (
         slow_disk,
-        "no bound on a loop device (needs root, cgroup v1 with blkio.throttle); not proven: D2 at 1 MB/s",
+        "cannot throttle a loop device (needs root, cgroup v1 with blkio.throttle); untested fault scenarios: D2 at 1 MB/s",
     ),
     "time-namespace": (
         time_namespace,
-        "no program with another monotone clock (needs root, util-linux, Linux 6.2); not proven: T3",
+        "no time namespaces (needs root, util-linux, Linux 6.2); untested fault scenarios: T3",
     ),
     "namespaces": (
         namespaces,
-        "no network namespaces (root, apt install iproute2); not proven: K2, P2 to P4, B3, N1 to N5",
+        "no network namespaces (root, apt install iproute2); untested fault scenarios: K2, P2 to P4, B3, N1 to N5",
     ),
     "resets": (
         resets,
-        "no connection can be reset from outside (root, a kernel with INET_DIAG_DESTROY); not proven: N2",
+        "no connection can be reset from outside (root, a kernel with INET_DIAG_DESTROY); untested fault scenarios: N2",
     ),
     "slow-processor": (
         slow_processor,
-        "no bound on processors (root, cgroup v1 with cpu); not proven: N5 with a tenth of one",
+        "cannot set CPU quotas (root, cgroup v1 with cpu); untested fault scenarios: N5 at 10% CPU",
     ),
     "xfs": (
         xfs,
-        "no XFS on a loop device (needs root, apt install xfsprogs); not proven: P1 on XFS",
+        "no XFS on a loop device (needs root, apt install xfsprogs); untested fault scenarios: P1 on XFS",
     ),
     "debootstrap-root": (
         debootstrap,

@@ -17,7 +17,7 @@ BODY = (
     b'"timestamp":"2026-01-01T00:00:00.000000Z",'
     b'"durability":{"asked":"memory","reached":"memory","replicas":1,"fsynced":0}}\n'
 )
-ANSWER = (
+RESPONSE = (
     b"HTTP/1.1 201 Created\r\nContent-Type: application/json\r\nContent-Length: "
     + str(len(BODY)).encode()
     + b"\r\n\r\n"
@@ -34,7 +34,7 @@ class Constant(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         count = data.count(b"\r\n\r\n")
-        self.write(ANSWER if count == 1 else ANSWER * count)
+        self.write(RESPONSE if count == 1 else RESPONSE * count)
 
 
 async def serve(port: int) -> None:

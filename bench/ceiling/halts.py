@@ -29,14 +29,14 @@ def halts(folder: Path) -> dict[str, float]:
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as watch:
         os.sched_setaffinity(watch.pid, {0})
         busy = appends(folder / "log", computes=True)
-        said, _ = watch.communicate()
+        output, _ = watch.communicate()
     return {
         "value": busy[1] / rest[0],
         "p50_us": rest[0],
         "p99_us": rest[1],
         "busy_p50_us": busy[0],
         "busy_p99_us": busy[1],
-        "halted_ms": float(said),
+        "halted_ms": float(output),
     }
 
 
@@ -64,16 +64,16 @@ def appends(path: Path, *, computes: bool) -> tuple[float, float]:
     return took_us[len(took_us) // 2], took_us[len(took_us) * 99 // 100]
 
 
-def away_ms(seconds: float) -> float:
+def paused_ms(seconds: float) -> float:
     """Return the milliseconds per second during which this process did not run."""
     before = began = time.perf_counter()
-    away_s = 0.0
+    paused_s = 0.0
     while before < began + seconds:
         now = time.perf_counter()
-        away_s += now - before if now - before > HALT_S else 0
+        paused_s += now - before if now - before > HALT_S else 0
         before = now
-    return away_s * 1e3 / seconds
+    return paused_s * 1e3 / seconds
 
 
 if __name__ == "__main__":
-    print(away_ms(float(sys.argv[1])))
+    print(paused_ms(float(sys.argv[1])))

@@ -40,7 +40,7 @@ def links(name: str, port: int, up: asyncio.Event | None = None) -> Links:
     )
 
 
-async def answer(pipe: Connection) -> None:
+async def run_server(pipe: Connection) -> None:
     """Run the server, reporting its message count and CPU time over ``pipe`` on request."""
     taken = [0]
 
@@ -48,7 +48,7 @@ async def answer(pipe: Connection) -> None:
         taken[0] += 1
 
     with socket.create_server(("127.0.0.1", 0)) as bound:
-        node = links("answers", bound.getsockname()[1])
+        node = links("server", bound.getsockname()[1])
         node.on_request(Channel.FORWARD, lambda _, body: body)
         node.on_message(Channel.FORWARD, take)
         node.on_message(Channel.REPLICATION, take)
@@ -61,10 +61,10 @@ async def answer(pipe: Connection) -> None:
         await node.stop()
 
 
-async def ask(pipe: Connection) -> None:
+async def run_client(pipe: Connection) -> None:
     """Run the client and print the measurements."""
-    node = links("asks", 1, up := asyncio.Event())
-    node.connect("answers", ("127.0.0.1", pipe.recv()))
+    node = links("client", 1, up := asyncio.Event())
+    node.connect("server", ("127.0.0.1", pipe.recv()))
     await up.wait()
 
     def clocks() -> tuple[int, float, float, float]:
@@ -75,7 +75,7 @@ async def ask(pipe: Connection) -> None:
     async def caller(end: float) -> int:
         count = 0
         while time.perf_counter() < end:
-            await node.call("answers", Channel.FORWARD, BODY, 5.0)
+            await node.call("server", Channel.FORWARD, BODY, 5.0)
             count += 1
         return count
 
@@ -83,7 +83,7 @@ async def ask(pipe: Connection) -> None:
         """Wait until the server has processed every message on the channel."""
         while True:
             try:
-                await node.call("answers", channel, BODY, 5.0)
+                await node.call("server", channel, BODY, 5.0)
             except Unavailable:
                 await asyncio.sleep(0.001)
             else:
@@ -98,7 +98,7 @@ async def ask(pipe: Connection) -> None:
     end = before[1] + SECONDS
     while time.perf_counter() < end:
         for _ in range(CALLERS):
-            node.send("answers", Channel.FORWARD, BODY)
+            node.send("server", Channel.FORWARD, BODY)
         await asyncio.sleep(0)
     await drained(Channel.FORWARD)
     after = clocks()
@@ -108,16 +108,16 @@ async def ask(pipe: Connection) -> None:
 
     async def voter(end: float) -> None:
         while time.perf_counter() < end:
-            asked = time.perf_counter()
-            await node.call("answers", Channel.RAFT, BODY, 5.0)
-            waits.append(time.perf_counter() - asked)
+            sent_at = time.perf_counter()
+            await node.call("server", Channel.RAFT, BODY, 5.0)
+            waits.append(time.perf_counter() - sent_at)
             await asyncio.sleep(0.005)
 
     before = clocks()
     end = before[1] + SECONDS
     vote = asyncio.create_task(voter(end))
     while time.perf_counter() < end:
-        while node.send("answers", Channel.REPLICATION, BULK):
+        while node.send("server", Channel.REPLICATION, BULK):
             pass
         await asyncio.sleep(0)
     await vote
@@ -126,7 +126,7 @@ async def ask(pipe: Connection) -> None:
     report("messages of 256 KiB", after[0] - before[0], before, after)
     waits.sort()
     middle, late = waits[len(waits) // 2], waits[len(waits) * 99 // 100]
-    print(f"calls of consensus meanwhile: p50 {middle * 1e3:.1f} ms, p99 {late * 1e3:.1f} ms")
+    print(f"concurrent Raft calls: p50 {middle * 1e3:.1f} ms, p99 {late * 1e3:.1f} ms")
     pipe.send(False)
     await node.stop()
 
@@ -140,8 +140,8 @@ def report(
     """Print the rate and each side's CPU time per operation."""
     _, seconds, here, there = (b - a for a, b in zip(before, after, strict=True))
     print(
-        f"{name}: {count / seconds:,.0f}/s, {here / count * 1e6:.1f} µs of CPU where they are sent, "
-        f"{there / count * 1e6:.1f} µs at the other side"
+        f"{name}: {count / seconds:,.0f}/s, {here / count * 1e6:.1f} µs of CPU on the sender, "
+        f"{there / count * 1e6:.1f} µs on the receiver"
     )
 
 
@@ -150,13 +150,13 @@ def main() -> None:
     ours, theirs = multiprocessing.get_context("spawn").Pipe()
     process = multiprocessing.get_context("spawn").Process(target=serve, args=(theirs,))
     process.start()
-    uvloop.run(ask(ours))
+    uvloop.run(run_client(ours))
     process.join()
 
 
 def serve(pipe: Connection) -> None:
     """Run the server process's event loop."""
-    uvloop.run(answer(pipe))
+    uvloop.run(run_server(pipe))
 
 
 if __name__ == "__main__":

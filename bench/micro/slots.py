@@ -18,10 +18,12 @@ from sprawl.cluster.view import ClusterView
 def operations(names: tuple[str, ...]) -> dict[str, Callable[[], object]]:
     """Return the operations to time, on a table in which the first node leads every slot."""
     me = names[0]
-    entries = [(0, 1, [*map(names.index, seats)], 0b111) for seats in target_replicas(names, me)]
+    entries = [
+        (0, 1, [*map(names.index, replicas)], 0b111) for replicas in target_replicas(names, me)
+    ]
     table = SlotTable(names, entries, 1)
     state = ClusterState(me, table=table, leader_id=me, voters=frozenset(names[:3]))
-    sight = ClusterView(members=(), leader_id=me, table=table)
+    view = ClusterView(members=(), leader_id=me, table=table)
 
     def place() -> object:
         ring_replicas.cache_clear()
@@ -30,9 +32,9 @@ def operations(names: tuple[str, ...]) -> dict[str, Callable[[], object]]:
 
     return {
         "group equal slots": table.groups,
-        "judge the quorum": lambda: missing_quorum(state, names),
+        "check the quorum": lambda: missing_quorum(state, names),
         "read a new table": lambda: Assignments.of(table, me),
-        "count for /v1/cluster": sight.slot_counts,
+        "count for /v1/cluster": view.slot_counts,
         "place all replicas": place,
     }
 
@@ -42,7 +44,7 @@ def main() -> None:
     for names in (tuple("abc"), tuple("abcd")):
         for name, run in operations(names).items():
             best_s = min(repeat(run, number=1, repeat=ROUNDS))
-            print(f"{len(names)} holders, {name:<24} {best_s * 1e6:8.1f} µs")
+            print(f"{len(names)} storage nodes, {name:<24} {best_s * 1e6:8.1f} µs")
 
 
 if __name__ == "__main__":

@@ -32,7 +32,7 @@ def measure(row: Row, systems: list[str], rounds: int, seconds: float) -> dict[s
                 samples[name].append(take(row, name, seconds))
             except (Missing, Invalid, NotReady) as reason:
                 notes[name] = str(reason)
-                say(f"  {name}: no figure: {reason}")
+                say(f"  {name}: no result: {reason}")
     timed = seconds if row.how in ("rate", "stall", "crowd") else None
     commands = {
         name: " ".join(["sprawl-load", *load_command(arguments, "ADDR", timed)[1:]])
@@ -99,7 +99,7 @@ def show(_options: argparse.Namespace) -> int:
         print(f"{row.name:22} {row.title}; against {', '.join(row.peers) or 'a bound'}")
     print()
     for system in SYSTEMS.values():
-        print(f"{system.name:15} {system.find() or 'not here: ' + system.install}")
+        print(f"{system.name:15} {system.find() or 'not installed: ' + system.install}")
     return 0
 
 

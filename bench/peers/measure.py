@@ -56,7 +56,7 @@ def binary_of(system: System) -> str:
     """Return the system's executable, or raise ``Missing``."""
     found = system.find()
     if found is None:
-        raise Missing(f"{system.name}: not here; {system.install}")
+        raise Missing(f"{system.name}: not installed; {system.install}")
     return found
 
 
@@ -98,7 +98,7 @@ def run_load(command: Sequence[str]) -> Sample:
             process.kill()
             raise Invalid(f"the load did not end within {LOAD_S_MAX} s") from late
     if process.returncode != 0:
-        raise Invalid(errors.strip()[-600:] or f"the load ended with {process.returncode}")
+        raise Invalid(errors.strip()[-600:] or f"the generator exited with {process.returncode}")
     report: Sample = json.loads(out.splitlines()[-1])
     return report
 
@@ -112,7 +112,7 @@ def check(report: Sample) -> None:
     if report.get("stalled"):
         raise Invalid(f"stalled after {report['total']} deliveries")
     if not report.get("total"):
-        raise Invalid("nothing was answered")
+        raise Invalid("no responses received")
 
 
 FIGURES = ("p50_us", "p90_us", "p99_us", "p999_us", "max_us", "sent", "total", "generator_cpu_s")
@@ -335,10 +335,10 @@ def subscribe(addr: str, pattern: str, name: str, count: int) -> None:
     for number in range(count):
         path, kind = f"/v1/subscriptions/{name}-{number}", {"Content-Type": "application/json"}
         connection.request("PUT", path, json.dumps({"topics": [pattern]}), kind)
-        answer = connection.getresponse()
-        if answer.status != 201:
-            raise Invalid(answer.read().decode())
-        answer.read()
+        response = connection.getresponse()
+        if response.status != 201:
+            raise Invalid(response.read().decode())
+        response.read()
     connection.close()
 
 

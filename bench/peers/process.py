@@ -59,11 +59,11 @@ def accepts(port: int) -> bool:
     return True
 
 
-def answers_200(url: str) -> bool:
+def returns_200(url: str) -> bool:
     """Return True if a GET request returns 200."""
     try:
-        with urllib.request.urlopen(url, timeout=1) as answer:
-            return bool(answer.status == 200)
+        with urllib.request.urlopen(url, timeout=1) as response:
+            return bool(response.status == 200)
     except (urllib.error.URLError, OSError):
         return False
 

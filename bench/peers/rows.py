@@ -165,14 +165,14 @@ def queue_rows() -> list[Row]:
     return [
         Row(
             "queue-memory",
-            "a queue at memory, taken and acknowledged by 1 consumer",
+            "a memory queue, pulled and acknowledged by 1 consumer",
             "messages/s",
             {NODE: drain("sprawl", some), "jetstream": drain("jetstream", some)},
             "drain",
         ),
         Row(
             "queue-disk",
-            "a queue at disk, taken and acknowledged by 1 consumer",
+            "a disk queue, pulled and acknowledged by 1 consumer",
             "messages/s",
             {NODE: drain("sprawl", few), "jetstream-always": drain("jetstream", few)},
             "drain",
@@ -224,7 +224,7 @@ def stalled_rows() -> list[Row]:
     return [
         Row(
             "stalled-readers",
-            "10 SSE readers under full load beside 1,000 stalled ones, against these alone; memory",
+            "10 SSE readers under full load with and without 1,000 stalled readers; memory",
             "× budgets",
             {NODE: readers, "sprawl-alone": readers},
             "crowd",
@@ -232,7 +232,7 @@ def stalled_rows() -> list[Row]:
         ),
         Row(
             "stalled-consumers",
-            "a work queue at 5,000/s beside 1,000 stalled subscriptions of its topic, against it alone; memory",
+            "a work queue at 5,000/s with and without 1,000 stalled subscriptions; memory",
             "× budgets",
             {NODE: consumer, "sprawl-alone": consumer},
             "crowd",
@@ -240,7 +240,7 @@ def stalled_rows() -> list[Row]:
         ),
         Row(
             "poisoned-key",
-            "a work queue of 100 keys at 1,000/s of which one always fails, against none, without it",
+            "a work queue of 100 keys at 1,000/s with and without one failing key",
             "messages/s",
             {NODE: ("--poisoned",), "sprawl-sound": ()},
             "keys",
@@ -285,7 +285,12 @@ def memory_rows() -> list[Row]:
     xadd = f"redis-xadd --connections 4 {fill}"
     jetstream = f"jetstream-pub --connections 4 {fill}"
     binary = f"http-post --form binary --batch {BATCH} --pipeline 10 {fill}"
-    holders = {NODE: "sprawl-sse", "nchan": "nchan-sse", "redis": "redis-pubsub", "nats": "nats"}
+    storage_nodes = {
+        NODE: "sprawl-sse",
+        "nchan": "nchan-sse",
+        "redis": "redis-pubsub",
+        "nats": "nats",
+    }
     return [
         Row("start-ready", "start of the process to ready", "ms", alone, "start"),
         Row("memory-idle", "idle node, memory of its process", "bytes", alone, "idle"),
@@ -319,7 +324,10 @@ def memory_rows() -> list[Row]:
             "memory-readers",
             "1,000 idle readers (SSE; SUBSCRIBE and SUB elsewhere)",
             "bytes/reader",
-            {name: words(f"idle --kind {kind} --readers 1000") for name, kind in holders.items()},
+            {
+                name: words(f"idle --kind {kind} --readers 1000")
+                for name, kind in storage_nodes.items()
+            },
             "hold",
         ),
         Row(

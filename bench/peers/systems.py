@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
-from bench.peers.process import Launch, accepts, answers_200
+from bench.peers.process import Launch, accepts, returns_200
 from tests.ports import free_port
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -72,7 +72,7 @@ def sprawl(binary: str, _workdir: Path, port: int) -> Launch:
             "SPRAWL_STORAGE_DISK_ENABLED": "false",
             "SPRAWL_STORAGE_MEMORY_MAX_SIZE": str(RING_BYTES),
         },
-        ready=lambda: answers_200(f"http://127.0.0.1:{health}/ready"),
+        ready=lambda: returns_200(f"http://127.0.0.1:{health}/ready"),
     )
 
 
@@ -100,15 +100,15 @@ def create_stream(port: int, storage: str = "memory", replicas: int = 1) -> dict
     with socket.create_connection(("127.0.0.1", port), timeout=5) as connection:
         head = b"PUB $JS.API.STREAM.CREATE.j _INBOX.create %d\r\n" % len(request)
         connection.sendall(b"CONNECT {}\r\nSUB _INBOX.create 1\r\n" + head + request + b"\r\n")
-        answer = b""
-        while b'"type"' not in answer or not answer.endswith(b"\r\n"):
+        response = b""
+        while b'"type"' not in response or not response.endswith(b"\r\n"):
             piece = connection.recv(65536)
             if not piece:
                 raise ConnectionError("closed while creating the stream")
-            answer += piece
-    if b'"error"' in answer:
-        raise OSError(answer.decode(errors="replace"))
-    created: dict[str, Any] = json.loads(answer.splitlines()[-1])
+            response += piece
+    if b'"error"' in response:
+        raise OSError(response.decode(errors="replace"))
+    created: dict[str, Any] = json.loads(response.splitlines()[-1])
     return created
 
 
@@ -201,7 +201,7 @@ http {{
 
 
 def nchan_stored(binary: str, workdir: Path, port: int) -> Launch:
-    """Messages are kept, up to two million a channel for an hour."""
+    """Configure nchan to store two million messages per channel for an hour."""
     return nchan(
         binary, workdir, port, "nchan_message_buffer_length 2000000; nchan_message_timeout 1h;"
     )
@@ -254,7 +254,7 @@ def venv_python() -> str | None:
     return sys.executable
 
 
-APT = "apt install {}   (scripts/bench-peers.sh does it where it may)"
+APT = "apt install {}   (scripts/bench-peers.sh does this when run as root)"
 
 SYSTEMS = {
     system.name: system

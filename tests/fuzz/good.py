@@ -1,7 +1,7 @@
-"""What nodes tell each other when all is well: the seeds of ``targets``, as files.
+"""Valid peer messages that seed the fuzz targets.
 
-``python -m tests.fuzz.good`` writes those that are missing. Older ones stay as they are: what a version has said,
-the next one reads.
+``python -m tests.fuzz.good`` writes missing seed files. Existing files never change, because each
+version must decode the messages of earlier versions.
 """
 
 import struct
@@ -78,7 +78,7 @@ _MESSAGES: Final[tuple[Message, ...]] = (
 
 
 def _named(parts: Iterable[object], data: Iterable[bytes]) -> dict[str, bytes]:
-    # The first news had no report.
+    # The older "news" seeds contain no report.
     names = (type(part).__name__.lower().replace("news", "report") for part in parts)
     return dict(zip(names, data, strict=True))
 
@@ -113,7 +113,7 @@ def _links() -> dict[str, Mapping[str, bytes]]:
     ]
     told = ("no_leader", "slot 7 has no leader", "slot", 1, {"slot": 7})
     return {
-        # The first ones did not say which channels a node knows.
+        # Older handshake seeds do not list the supported channels.
         "greeting": {
             "dial-4": dial,
             "ask-4": ask,
@@ -241,7 +241,7 @@ def _others() -> dict[str, Mapping[str, bytes]]:
 
 
 def messages() -> dict[str, Mapping[str, bytes]]:
-    """Good messages by target and name."""
+    """Return valid messages by target and seed name."""
     return _gossip() | _links() | _control() | _parts() | _others()
 
 

@@ -1,8 +1,7 @@
-"""Whatever other nodes may send, given to what reads it.
+"""Fuzz targets for the peer protocol decoders.
 
-In: bytes. Out: whether something was taken of them. Invariants: no other error comes out than the one that the reader
-documents; what was taken has an effect that the rest of the node can live with. Each target is a pure function, so a
-file that fails fails again.
+Each target returns whether it accepted the input. A decoder may raise only its documented error,
+and accepted input must leave the node usable. Targets are deterministic.
 """
 
 import asyncio
@@ -65,7 +64,7 @@ from tests.unit.cluster.control.test_golden import COMMANDS, MEMBER
 
 T = TypeVar("T")
 
-# What is random of a node, once and for all.
+# Fixed values in place of a node's random ones.
 RING: Final = KeyRing([b"secret"])
 BOOT: Final = Boot(1, SECOND_NS)
 LINK_KEY: Final = b"k" * 32
@@ -80,7 +79,7 @@ ACCEPTOR_DRAW: Final = KeyMaterial(b"a" * 32, b"2" * 32)
 
 
 def _listen(datagram: Datagram) -> None:
-    """A node of a cluster hears it, and goes on for as long as a suspicion lasts."""
+    """Deliver a datagram and run gossip past the suspicion timeout."""
     now_ns = SECOND_NS
     me = Member("node-a", 0, "alive", ("10.0.0.1", 7_946), b"mine")
     swim = Swim(me, cluster_id="c1", timing=LAN, rng=Random(1), now_ns=now_ns)
@@ -96,7 +95,7 @@ def _listen(datagram: Datagram) -> None:
 
 
 def gossip_datagram(data: bytes) -> bool:
-    """What the socket gives, from anybody."""
+    """Fuzz an unauthenticated datagram."""
     sealer = Sealer(RING, "node-a", BOOT)
     sealer.seal(Datagram("node-a", "c1", Broadcast()))
     if sealer.decode_rejection(data) is not None:
@@ -111,7 +110,7 @@ def gossip_datagram(data: bytes) -> bool:
 
 
 def gossip_body(data: bytes) -> bool:
-    """What a key of the cluster has opened."""
+    """Fuzz a decrypted datagram body."""
     datagram = decoded("node-b", data)
     if datagram is not None:
         _listen(datagram)
@@ -119,7 +118,7 @@ def gossip_body(data: bytes) -> bool:
 
 
 def gossip_state(data: bytes) -> bool:
-    """A whole state, over a link."""
+    """Fuzz a full gossip state exchange."""
     state = decoded_state("node-b", data)
     if state is not None:
         _listen(state)
@@ -130,7 +129,7 @@ def gossip_state(data: bytes) -> bool:
 
 
 def greeting(data: bytes) -> bool:
-    """The first bytes of a connection, as they are, and again with tags of who has the secret."""
+    """Fuzz the handshake, both as given and with valid authentication tags."""
     received, is_taken = bytearray(data), False
     with suppress(LinkBroken, LinkRefused):
         while (message := take_greeting(received)) is not None:
@@ -167,14 +166,14 @@ def _greet(kind: Greeting, body: bytes) -> bool:
 
 
 def record(data: bytes) -> bool:
-    """Bytes of a connection that is up."""
+    """Fuzz encrypted records on an established link."""
     with suppress(LinkBroken):
         return bool(Link(RECORD_KEYS).receive(data))
     return False
 
 
 def frames(data: bytes) -> bool:
-    """What a peer has sealed."""
+    """Fuzz the frames inside a correctly encrypted record."""
     if not 0 < len(data) <= LINK_RECORD_BYTES_MAX:
         return False
     link = Link(RECORD_KEYS)
@@ -187,7 +186,7 @@ def frames(data: bytes) -> bool:
 
 
 def failure(data: bytes) -> bool:
-    """An error in the place of an answer: it is raised at the caller, and may be told to a client."""
+    """Fuzz an RPC error response, which must remain serializable for clients."""
     error = _decode_error(data)
     assert isinstance(error, SprawlError)
     assert isinstance(error.detail, str)
@@ -196,11 +195,11 @@ def failure(data: bytes) -> bool:
     return error.code != "internal_error"
 
 
-# --- The agreement. ---
+# --- Metadata Raft group. ---
 
 
 def raft(data: bytes) -> bool:
-    """A frame of the channel `raft`."""
+    """Fuzz a Raft frame."""
     frame = decode_frame(data)
     if frame is None:
         return False
@@ -219,7 +218,7 @@ def _founded() -> Machine:
 
 
 def _use(machine: Machine) -> None:
-    """Does with a state what a node does with it."""
+    """Check that the state yields a snapshot, a voter set and a slot table."""
     Machine().restore(machine.encode())
     machine.voters()
     if machine.state.cluster_id:
@@ -227,7 +226,7 @@ def _use(machine: Machine) -> None:
 
 
 def command(data: bytes) -> bool:
-    """An entry that was agreed on: every node applies it, whatever it is."""
+    """Fuzz a committed Raft entry, which every node must apply without crashing."""
     machine = _founded()
     _, outcome = machine.apply(data)
     assert outcome != DEFECT
@@ -237,7 +236,7 @@ def command(data: bytes) -> bool:
 
 
 def snapshot(data: bytes) -> bool:
-    """The pieces of a snapshot, put together."""
+    """Fuzz a reassembled Raft snapshot."""
     machine = Machine()
     try:
         machine.restore(decode_snapshot(data).state)
@@ -259,7 +258,7 @@ def _is_read(read: Callable[[bytes], object], refusal: type[Exception], data: by
 
 
 class _Log:
-    """A log that is lent, and the cloud tier of a node."""
+    """Fake snapshot source and cloud tier."""
 
     async def begin(self, who: str) -> int:
         return 1
@@ -332,12 +331,12 @@ def _ends(work: Coroutine[Any, Any, T]) -> T:
 
 
 def copy(data: bytes) -> bool:
-    """A question of who copies the log."""
+    """Fuzz a snapshot transfer request."""
     return _is_read(lambda body: _ends(handle_request(_Log(), "node-b", body)), LinkBroken, data)
 
 
 def cloud(data: bytes) -> bool:
-    """A question about moves to the cloud."""
+    """Fuzz a tiering request."""
     table = SlotTable.single("node-a", 1)
     state = ClusterState("node-a", "c1", table=table)
     moves = TieringRpc("node-a", _Links(), lambda: state, _Log())  # type: ignore[arg-type]
@@ -345,7 +344,7 @@ def cloud(data: bytes) -> bool:
 
 
 class _Shed:
-    """A log of which others ask for what they have shed."""
+    """Fake log that serves remote fetches of pruned data."""
 
     shed_slots = 0
 
@@ -355,7 +354,7 @@ class _Shed:
     async def lend(self, asked: Asked) -> Sequence[bytes | Absence]:
         places = [(*place, base) for *place, bases in asked for base in bases]
         assert len(places) <= BORROW_BATCHES_MAX
-        # As keys of the index have them; the offset behind each is looked at, too.
+        # The values, including the next offset, must fit in an index key.
         return [struct.pack(">QHq", topic_id, part, base + 1) for topic_id, part, base in places]
 
     async def lend_stream(self, slot: int, first: int, end: int) -> Envelopes | Absence:
@@ -380,7 +379,7 @@ def _shares(links: object = None) -> HistoryPlacement:
 
 
 def shares(data: bytes) -> bool:
-    """A question of who sheds."""
+    """Fuzz a request from a pruning node."""
     return _is_read(lambda body: _ends(_shares().handle(body)), LinkBroken, data)
 
 
@@ -393,17 +392,17 @@ class _Answering:
 
 
 def lent(data: bytes) -> bool:
-    """An answer to each of these questions."""
+    """Fuzz the responses to pruning status and remote fetch requests."""
     asking = _shares(_Answering(data))
     _ends(asking.vouched(Share(1, 0, may_shed=True)))
     is_word = bool(_ends(asking._fetch_statuses(["node-b"])))
     questions = (asking.batches("node-b", [(9, 0, [0, 7])]), asking.stream("node-b", 7, 1, 9))
-    taken = [_is_read(lambda _: _ends(one), LinkBroken, data) for one in questions]  # noqa: B023 # it has run before the next
+    taken = [_is_read(lambda _: _ends(one), LinkBroken, data) for one in questions]  # noqa: B023 # called within the iteration
     return is_word or any(taken)
 
 
 class _Sink:
-    """Answers all that it is told, as a protocol does."""
+    """Echoes the data it receives."""
 
     def __init__(self, stream: Stream) -> None:
         self._stream = stream
@@ -421,7 +420,7 @@ class _Sink:
 
 
 def forward(data: bytes) -> bool:
-    """Records of forwarded connections."""
+    """Fuzz the records of forwarded connections."""
     failures: list[Exception] = []
     taken = []
 

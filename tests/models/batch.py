@@ -165,7 +165,7 @@ def decode(data: bytes) -> list[tuple[int, Record]]:
         base, counted, _, magic, crc, attributes, _, base_ms, *_, count = HEADER.unpack_from(data)
         batch, data = data[: counted + 12], data[counted + 12 :]
         if len(batch) != counted + 12 or magic != 2 or crc != crc32c(batch[CHECKED_FROM:]):
-            raise ValueError("no whole batch")
+            raise ValueError("truncated or corrupt batch")
         body = batch[HEADER.size :]
         reader = _Reader(gzip.decompress(body) if attributes & 7 == 1 else body)
         for _ in range(count):

@@ -44,7 +44,7 @@ def check(data: bytes) -> tuple[Envelope, bytes]:
     rest = data[HEAD.size : length]
     seed = int.from_bytes(data[:8], "little")
     if len(data) < length or version != VERSION:
-        raise ValueError("no whole envelope of this version")
+        raise ValueError("truncated envelope or unsupported version")
     if xxhash.xxh3_64_intdigest(rest, seed) != checksum:
         raise ValueError("checksum")
     epoch, partition, spare, sequence, topic_id, *times, count, spare_too = REST.unpack_from(rest)

@@ -123,7 +123,7 @@ class PlainConnection:
         self.written += data
 
     def finish(self, close: bool) -> None:
-        assert self.finished is None, "an answer ends once"
+        assert self.finished is None, "finish was called twice"
         self.finished = close
 
     async def drained(self) -> None:

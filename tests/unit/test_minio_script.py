@@ -29,7 +29,7 @@ def test_invalid_minio_bin_exits_77_with_a_one_line_error(tmp_path: Path, verb: 
     result = _run(verb, *folder, MINIO_BIN="/no/such/program")
     assert result.returncode == 77
     assert result.stdout == ""
-    assert result.stderr == "no MinIO server: MINIO_BIN=/no/such/program is no program\n"
+    assert result.stderr == "no MinIO server: MINIO_BIN=/no/such/program is not executable\n"
 
 
 def test_without_go_nothing_is_built(tmp_path: Path) -> None:

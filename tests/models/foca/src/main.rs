@@ -1,7 +1,8 @@
 //! Nodes of foca (<https://github.com/caio/foca>) in one thread, on a virtual clock.
 //!
-//! In: lines `MILLISECONDS start NODE SEED`, `… kill NODE`, `… part NODE…`, `… heal`, `… look`, in the order of their times; nodes are
-//! numbers. Out: for each `look` a line with what each running node holds of each other one: `0:1=alive 0:2=suspect …`.
+//! Reads time-ordered lines `MILLISECONDS COMMAND`, where COMMAND is `start NODE SEED`,
+//! `kill NODE`, `part NODE…`, `heal` or `look`, and nodes are numbers.
+//! Each `look` prints every running node's view of its peers: `0:1=alive 0:2=suspect …`.
 
 use bytes::{Buf, BufMut};
 use foca::{
@@ -14,7 +15,7 @@ use std::io::{stdin, BufRead};
 use std::num::{NonZeroU8, NonZeroUsize};
 use std::time::Duration;
 
-/// A node in one of its lives.
+/// A node number and its generation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Node(u16, u16);
 
@@ -34,7 +35,7 @@ impl Identity for Node {
     }
 }
 
-/// All is in one process: a datagram has the places of what it says.
+/// In-process codec: datagrams carry indexes into thread-local tables.
 #[derive(Clone, Copy)]
 struct Places;
 
@@ -83,11 +84,11 @@ struct World {
     lives: BTreeMap<u16, u16>,
     events: BTreeMap<(Duration, u64), Event>,
     count: u64,
-    /// Those that are cut off from all others, not from each other.
+    /// The nodes on one side of the network partition.
     apart: BTreeSet<u16>,
 }
 
-/// The intervals of `sprawl/cluster/gossip/timing.py`, as far as there are such.
+/// The intervals of `sprawl/cluster/gossip/timing.py`, where foca has an equivalent.
 fn config() -> Config {
     let often = |ms, members| {
         Some(PeriodicParams {
@@ -116,7 +117,7 @@ impl World {
         self.events.insert((self.now + after, self.count), event);
     }
 
-    /// Has a node do something, and sees to what comes of it.
+    /// Runs an action on a node and schedules the resulting datagrams and timers.
     fn on(
         &mut self,
         node: u16,
@@ -127,7 +128,7 @@ impl World {
     ) {
         let Some((me, foca)) = self.nodes.get_mut(&node) else { return };
         let (me, mut effects) = (*me, AccumulatingRuntime::new());
-        // It refuses what is late, or said by who is dead: that is no fault.
+        // Errors are expected: foca rejects late messages and those from dead members.
         let _ = act(foca, &mut effects);
         while let Some((to, data)) = effects.to_send() {
             self.put(Duration::from_millis(1), Event::Datagram(node, to, data.to_vec()));
@@ -167,7 +168,7 @@ impl World {
         }
     }
 
-    /// Two that hold each other for dead never speak again there: whoever knows nobody alive comes anew.
+    /// Ends the partition and restarts isolated nodes, which foca would not reconnect.
     fn heal(&mut self) {
         self.apart.clear();
         let all: Vec<u16> = self.nodes.keys().copied().collect();

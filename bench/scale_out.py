@@ -25,7 +25,7 @@ from statistics import fmean
 from threading import Event, Thread
 from typing import Any
 
-from bench.failover import Node, ask, slots, until
+from bench.failover import Node, send_request, slots, until
 from sprawl.client import Client as Caller
 from sprawl.limits import BALANCE_LASTS_S, SLOTS_COUNT
 
@@ -33,22 +33,26 @@ TOPICS = tuple(f"t{number}" for number in range(48))
 CLIENTS = 8
 # Messages per second across all clients.
 RATE = 200
-WATCHED_S = 15
+BASELINE_S = 15
 # Data that the joining node must copy: 256 MiB in incompressible 64 KiB messages.
-HELD = 4_096
-HELD_BYTES = 65_536
+PRELOAD_COUNT = 4_096
+PRELOAD_MESSAGE_BYTES = 65_536
 # Messages per second; high enough to trigger the balancer.
 BUSY_RATE = 30_000
 BURST_S = 0.25
 BALANCED_S_MAX = 300
-CALM_S = 60
+STABLE_S = 60
 # Longer than the pause between two reassignment steps.
 STEP_S = 13
 
 
 def put(port: int, topic: str, body: bytes, key: str) -> None:
     """Publish a message, retrying until it is acknowledged."""
-    until(lambda: ask(port, "POST", f"/v1/topics/{topic}/messages", body, key)[0] in {200, 201})
+    until(
+        lambda: (
+            send_request(port, "POST", f"/v1/topics/{topic}/messages", body, key)[0] in {200, 201}
+        )
+    )
 
 
 class Client(Thread):
@@ -72,7 +76,7 @@ class Client(Thread):
             path = f"/v1/topics/{topic}/messages"
             for attempt in count(number):
                 port = self._ports[attempt % len(self._ports)]
-                if ask(port, "POST", path, key, key)[0] in {200, 201}:
+                if send_request(port, "POST", path, key, key)[0] in {200, 201}:
                     break
             self.took.append((due_s, time.monotonic() - due_s))
             due_s += every_s
@@ -89,16 +93,16 @@ def four(folder: Path) -> Iterator[list[Node]]:
             stack.callback(nodes[-1].stop)
             if name != "four":
                 nodes[-1].start()
-        until(lambda: all(is_held(node, 3) for node in nodes[:3]))
+        until(lambda: all(is_replicated(node, 3) for node in nodes[:3]))
         yield nodes
 
 
 def check_count(node: Node, sent: int) -> None:
     """Exit unless the topics contain exactly ``sent`` messages."""
     paths = (f"/v1/topics/{topic}" for topic in TOPICS)
-    found = sum(json.loads(ask(node.port, "GET", path)[1])["messages"] for path in paths)
+    found = sum(json.loads(send_request(node.port, "GET", path)[1])["messages"] for path in paths)
     if found != sent:
-        raise SystemExit(f"bench: {sent} were acknowledged, and {found} are there")
+        raise SystemExit(f"bench: {sent} messages were acknowledged, but {found} are stored")
 
 
 @contextmanager
@@ -126,7 +130,7 @@ def loaded(folder: Path, held: int = 0) -> Iterator[tuple[Node, list[Client]]]:
     """Yield the unstarted fourth node and running clients; check the message count on exit."""
     with four(folder) as (*old, fourth):
         for number in range(held):
-            put(old[0].port, "held", random.randbytes(HELD_BYTES), f"h{number}")
+            put(old[0].port, "held", random.randbytes(PRELOAD_MESSAGE_BYTES), f"h{number}")
         with publishing(old) as clients:
             yield fourth, clients
         check_count(old[0], sent_by(clients))
@@ -134,16 +138,16 @@ def loaded(folder: Path, held: int = 0) -> Iterator[tuple[Node, list[Client]]]:
 
 def copies(node: Node) -> Counter[str]:
     """Return the replica count of each storage node, as reported by ``node``."""
-    status, data = ask(node.port, "GET", "/v1/cluster")
+    status, data = send_request(node.port, "GET", "/v1/cluster")
     members = json.loads(data)["members"] if status == 200 else []
     return +Counter({member["node_id"]: member["replicas"] for member in members})
 
 
-def is_held(node: Node, holders: int) -> bool:
+def is_replicated(node: Node, storage_nodes: int) -> bool:
     """Check the storage node count, and that every slot has a leader and three replicas."""
     rows = slots(node)
     is_settled = all(row["leader"] and len(row["replicas"]) == 3 for row in rows)
-    return is_settled and len(copies(node)) == holders
+    return is_settled and len(copies(node)) == storage_nodes
 
 
 def wait_for(node: Node) -> float:
@@ -165,16 +169,16 @@ def p99_ms(clients: list[Client], from_s: float, to_s: float) -> float:
 
 def copy(folder: Path) -> dict[str, float]:
     """Run ``join`` with 256 MiB of existing data."""
-    return join(folder, HELD)
+    return join(folder, PRELOAD_COUNT)
 
 
 def join(folder: Path, held: int = 0) -> dict[str, float]:
     """Compare publish p99 during and before a join, and count the reassigned replicas."""
     with loaded(folder, held) as (fourth, clients):
         # Warm up: the first messages create the topics.
-        time.sleep(WATCHED_S / 3)
+        time.sleep(BASELINE_S / 3)
         before_s = time.monotonic()
-        time.sleep(WATCHED_S)
+        time.sleep(BASELINE_S)
         started_s = time.monotonic()
         fourth.start()
         # Exclude process startup, which would use another machine's CPU in production.
@@ -234,16 +238,16 @@ def balance(folder: Path) -> dict[str, float]:
         began_s = time.monotonic()
         try:
             with publishing(old) as clients:
-                changed_s, looks = watch_moves(fourth, first)
+                changed_s, samples = watch_moves(fourth, first)
         finally:
             over.set()
         check_count(old[0], busy.result() + sent_by(clients))
         pairs = zip(leaders(first), leaders(slots(fourth)), strict=True)
         moved = sum(before != after for before, after in pairs)
     # The first sample may predate the change.
-    rates = [fmean(of_one) for of_one in zip(*looks[1:], strict=True)]
+    rates = [fmean(of_one) for of_one in zip(*samples[1:], strict=True)]
     # The first messages make topics.
-    before = p99_ms(clients, began_s + WATCHED_S / 3, began_s + BALANCE_LASTS_S)
+    before = p99_ms(clients, began_s + BASELINE_S / 3, began_s + BALANCE_LASTS_S)
     during = p99_ms(clients, began_s + BALANCE_LASTS_S, changed_s)
     return {
         "value": max(rates) / fmean(rates) - 1,
@@ -259,21 +263,23 @@ def balance(folder: Path) -> dict[str, float]:
 def watch_moves(node: Node, table: list[dict[str, Any]]) -> tuple[float, list[list[float]]]:
     """Wait for a stable slot table; return its last change time and the rate samples since."""
     began_s = changed_s = time.monotonic()
-    looks = list[list[float]]()
-    while time.monotonic() - changed_s < CALM_S:
+    samples = list[list[float]]()
+    while time.monotonic() - changed_s < STABLE_S:
         if time.monotonic() - began_s > BALANCED_S_MAX:
             raise SystemExit(f"bench: slots still move after {BALANCED_S_MAX} s")
         time.sleep(5)
         # Treat a failed request as no change.
         if (found := slots(node) or table) != table:
-            table, changed_s, looks = found, time.monotonic(), []
+            table, changed_s, samples = found, time.monotonic(), []
         elif rates := appended(node):
-            looks.append(rates)
-    return changed_s, looks
+            samples.append(rates)
+    return changed_s, samples
 
 
 def appended(node: Node) -> list[float]:
     """Return each member's append rate as leader, or an empty list if any is unknown."""
-    members = json.loads(ask(node.port, "GET", "/v1/cluster?load=true", try_s=5)[1])["members"]
+    members = json.loads(send_request(node.port, "GET", "/v1/cluster?load=true", timeout_s=5)[1])[
+        "members"
+    ]
     loads = [member["load"] for member in members]
     return [load["appended_per_s"] for load in loads] if all(loads) else []

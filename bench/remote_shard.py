@@ -16,8 +16,8 @@ from itertools import count
 from pathlib import Path
 from statistics import median
 
-from bench import fourth
-from bench.failover import PATIENT_S, Node, ask, slots, three, until
+from bench import scale_out
+from bench.failover import FAILOVER_TIMEOUT_S, Node, send_request, slots, three, until
 from sprawl._native import slot_of
 
 TOPIC = "jobs"
@@ -37,63 +37,71 @@ def cost(folder: Path) -> dict[str, float]:
         leaders = [row["leader"] for row in table for _ in range(row["start"], row["end"])]
         own = leaders[slot_of(TOPIC, 0)]
         names = map("work{}".format, count())
-        asking = next(name for name in names if leaders[slot_of(name, 0)] != own)
-        ports = {name: nodes[leaders[slot_of(name, 0)]].port for name in (TOPIC, asking)}
-        made = json.dumps({"topics": [TOPIC], "from": "earliest", "order": "none"})
+        remote_name = next(name for name in names if leaders[slot_of(name, 0)] != own)
+        ports = {name: nodes[leaders[slot_of(name, 0)]].port for name in (TOPIC, remote_name)}
+        config = json.dumps({"topics": [TOPIC], "from": "earliest", "order": "none"})
         for name, port in ports.items():
-            status, said = ask(port, "PUT", f"/v1/subscriptions/{name}", made, try_s=PATIENT_S)
-            assert status == 201, said
+            status, response_body = send_request(
+                port, "PUT", f"/v1/subscriptions/{name}", config, timeout_s=FAILOVER_TIMEOUT_S
+            )
+            assert status == 201, response_body
         took_s: dict[tuple[str, int], list[float]] = {}
         for at in range(ROUNDS):
             for name in ports if at % 2 else reversed(ports):
                 for page in (PAGE, 1):
                     took_s.setdefault((name, page), []).append(drain(ports[name], name, page))
-        assert slots(nodes["one"]) == table, "no slot has moved meanwhile"
+        assert slots(nodes["one"]) == table, "the slot table changed during the run"
     pull_s = {key: median(found) / PULLS for key, found in took_s.items()}
     return {
-        "value": pull_s[TOPIC, PAGE] / pull_s[asking, PAGE],
+        "value": pull_s[TOPIC, PAGE] / pull_s[remote_name, PAGE],
         "own": PAGE / pull_s[TOPIC, PAGE],
-        "asked": PAGE / pull_s[asking, PAGE],
+        "asked": PAGE / pull_s[remote_name, PAGE],
         "own_ms": pull_s[TOPIC, 1] * 1e3,
-        "asked_ms": pull_s[asking, 1] * 1e3,
+        "asked_ms": pull_s[remote_name, 1] * 1e3,
     }
 
 
 def is_spread(node: Node) -> bool:
     """Generate load, request a rebalance and return True if all three nodes lead slots."""
-    for topic in fourth.TOPICS:
-        fourth.put(node.port, topic, b"work", "")
-    ask(node.port, "POST", "/v1/cluster:rebalance")
+    for topic in scale_out.TOPICS:
+        scale_out.put(node.port, topic, b"work", "")
+    send_request(node.port, "POST", "/v1/cluster:rebalance")
     return len({row["leader"] for row in slots(node)} - {None}) == 3
 
 
 def fill(port: int, messages: int) -> None:
     """Publish ``messages`` messages in batches of 1,000."""
     headers = {"Content-Type": "application/x-ndjson"}
-    with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=PATIENT_S)) as connection:
+    with closing(
+        http.client.HTTPConnection("127.0.0.1", port, timeout=FAILOVER_TIMEOUT_S)
+    ) as connection:
         for _ in range(messages // 1_000):
             connection.request("POST", f"/v1/topics/{TOPIC}/messages", LINE * 1_000, headers)
-            answer = connection.getresponse()
-            said = answer.read()
-            assert answer.status in {200, 201}, said
+            response = connection.getresponse()
+            response_body = response.read()
+            assert response.status in {200, 201}, response_body
 
 
 def drain(port: int, name: str, page: int) -> float:
     """Return the seconds needed to pull ``PULLS`` pages, acking each with the next pull."""
-    with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=PATIENT_S)) as connection:
+    with closing(
+        http.client.HTTPConnection("127.0.0.1", port, timeout=FAILOVER_TIMEOUT_S)
+    ) as connection:
 
-        def say(verb: str, **body: object) -> list[str]:
+        def call(verb: str, **body: object) -> list[str]:
             connection.request("POST", f"/v1/subscriptions/{name}:{verb}", json.dumps(body))
-            answer = json.load(connection.getresponse())
-            assert set(answer["results"]) <= {"ok"}, answer
-            return [message["ack_id"] for message in answer.get("messages", ())]
+            response = json.load(connection.getresponse())
+            assert set(response["results"]) <= {"ok"}, response
+            return [message["ack_id"] for message in response.get("messages", ())]
 
         ack_ids: list[str] = []
         left = PULLS * page
         began_s = time.perf_counter()
         while left:
-            ack_ids = say("pull", max=min(page, left), ack_ids=ack_ids, wait_s=PATIENT_S / 2)
+            ack_ids = call(
+                "pull", max=min(page, left), ack_ids=ack_ids, wait_s=FAILOVER_TIMEOUT_S / 2
+            )
             assert ack_ids, f"{left} messages are missing"
             left -= len(ack_ids)
-        say("ack", ack_ids=ack_ids)
+        call("ack", ack_ids=ack_ids)
         return time.perf_counter() - began_s

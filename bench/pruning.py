@@ -23,9 +23,9 @@ from statistics import fmean
 from typing import Any
 
 from bench.disk import MIB
-from bench.failover import PATIENT_S, Node, ask, slots, until
-from bench.fourth import copies as holders_of
-from bench.fourth import is_held
+from bench.failover import FAILOVER_TIMEOUT_S, Node, send_request, slots, until
+from bench.scale_out import copies as replica_counts
+from bench.scale_out import is_replicated
 from sprawl._native import slot_of
 from sprawl.cluster.history_placement import shares_of
 from sprawl.limits import SHED_AGAIN_S, SHED_LOOK_S
@@ -50,7 +50,7 @@ def copies(folder: Path) -> dict[str, float]:
             nodes[-1].start()
         for count in range(3, len(nodes) + 1):
             # Allow a full timeout for each node.
-            until(partial(holds_at_least, nodes[0], count))
+            until(partial(has_storage_nodes, nodes[0], count))
         with ThreadPoolExecutor(CLIENTS) as clients:
             some = (TOPICS[number::CLIENTS] for number in range(CLIENTS))
             list(clients.map(partial(publish, nodes[0].port), some))
@@ -60,10 +60,10 @@ def copies(folder: Path) -> dict[str, float]:
         for node in nodes:
             node.stop()
             node.start(SPRAWL_STORAGE_MEMORY_TO_DISK_AGE="1")
-            until(partial(is_held, node, len(nodes)))
-        until(partial(has_shed, nodes))
+            until(partial(is_replicated, node, len(nodes)))
+        until(partial(has_pruned, nodes))
         after = sizes(nodes)
-        kept, shed = read_rates(nodes)
+        kept, pruned = read_rates(nodes)
         refill = refill_mib_s(nodes)
     return {
         "value": len(nodes) * after[0] / before[0],
@@ -72,50 +72,52 @@ def copies(folder: Path) -> dict[str, float]:
         "files_before": before[1],
         "files_after": after[1],
         "read_kept": kept,
-        "read_shed": shed,
+        "read_shed": pruned,
         "refill_mib_s": refill,
     }
 
 
-def holds_at_least(node: Node, count: int) -> bool:
+def has_storage_nodes(node: Node, count: int) -> bool:
     """Return True if the node reports at least ``count`` storage nodes."""
-    return any(is_held(node, found) for found in range(count, len(NAMES) + 1))
+    return any(is_replicated(node, found) for found in range(count, len(NAMES) + 1))
 
 
 def publish(port: int, topics: Sequence[str]) -> None:
     """Publish ``COUNT`` messages to each topic, round-robin."""
-    with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=PATIENT_S)) as connection:
+    with closing(
+        http.client.HTTPConnection("127.0.0.1", port, timeout=FAILOVER_TIMEOUT_S)
+    ) as connection:
 
-        def is_taken(topic: str, key: str) -> bool:
+        def try_publish(topic: str, key: str) -> bool:
             body = random.randbytes(MESSAGE_BYTES // 2).hex()
             connection.request(
                 "POST", f"/v1/topics/{topic}/messages", body, {"Idempotency-Key": key}
             )
-            with connection.getresponse() as answer:
-                answer.read()
-                return answer.status in {200, 201}
+            with connection.getresponse() as response:
+                response.read()
+                return response.status in {200, 201}
 
         for number in range(COUNT):
             for topic in topics:
-                until(partial(is_taken, topic, f"{topic}-{number}"))
+                until(partial(try_publish, topic, f"{topic}-{number}"))
 
 
 def tiers(node: Node) -> list[dict[str, Any]]:
     """Return the node's tier statistics."""
     found: list[dict[str, Any]] = json.loads(
-        ask(node.port, "GET", "/v1/tiers", try_s=PATIENT_S)[1]
+        send_request(node.port, "GET", "/v1/tiers", timeout_s=FAILOVER_TIMEOUT_S)[1]
     )["tiers"]
     return found
 
 
 def has_all(node: Node) -> bool:
     """Request eviction from memory and return True if every message is in the disk tier."""
-    ask(
+    send_request(
         node.port,
         "POST",
         "/store/tiers",
         json.dumps({"topic": TOPICS[0], "tier": "disk"}),
-        try_s=PATIENT_S,
+        timeout_s=FAILOVER_TIMEOUT_S,
     )
     return bool(tiers(node)[1]["messages"] == COUNT * len(TOPICS))
 
@@ -127,16 +129,16 @@ def sizes(nodes: Sequence[Node]) -> tuple[float, float]:
     return sum(disk["stored_bytes"] for disk in disks) / payload_bytes, files / payload_bytes
 
 
-def share(name: str, nodes: Sequence[Node]) -> set[str]:
+def retained_topics(name: str, nodes: Sequence[Node]) -> set[str]:
     """Return the topics that node ``name`` retains in a cluster of ``nodes``."""
     bits = shares_of(frozenset(node.name for node in nodes))[name]
     return {topic for topic in TOPICS if bits >> slot_of(topic, 0) & 1}
 
 
-def has_shed(nodes: Sequence[Node]) -> bool:
+def has_pruned(nodes: Sequence[Node]) -> bool:
     """Return True if every node has pruned its surplus and a further round prunes nothing."""
     found = [tiers(node)[1]["shed_bytes"] for node in nodes]
-    surplus = (len(TOPICS) - len(share(node.name, nodes)) for node in nodes)
+    surplus = (len(TOPICS) - len(retained_topics(node.name, nodes)) for node in nodes)
     if any(
         size < count * COUNT * MESSAGE_BYTES for size, count in zip(found, surplus, strict=True)
     ):
@@ -151,7 +153,7 @@ def read_rates(nodes: Sequence[Node]) -> tuple[float, float]:
     took: dict[bool, list[float]] = {True: [], False: []}
     for topic in TOPICS:
         leader = next(row["leader"] for row in rows if slot_of(topic, 0) < row["end"])
-        took[topic in share(leader, nodes)].append(read_s(by_name[leader], topic))
+        took[topic in retained_topics(leader, nodes)].append(read_s(by_name[leader], topic))
     return COUNT / fmean(took[True]), COUNT / fmean(took[False])
 
 
@@ -161,7 +163,7 @@ def read_s(node: Node, topic: str) -> float:
     while count < COUNT:
         began_s = time.perf_counter()
         path = f"/v1/topics/{topic}/messages?from={place}&limit=1000"
-        status, data = ask(node.port, "GET", path, try_s=PATIENT_S)
+        status, data = send_request(node.port, "GET", path, timeout_s=FAILOVER_TIMEOUT_S)
         took_s += time.perf_counter() - began_s
         page = json.loads(data) if status == 200 else {}
         if not page.get("messages") or page.get("gaps"):
@@ -173,10 +175,14 @@ def read_s(node: Node, topic: str) -> float:
 def refill_mib_s(nodes: Sequence[Node]) -> float:
     """Remove the last node and return the rate at which the others restore its data."""
     *left, gone = nodes
-    count = sum(len(share(node.name, left) - share(node.name, nodes)) for node in left)
+    count = sum(
+        len(retained_topics(node.name, left) - retained_topics(node.name, nodes)) for node in left
+    )
     path = f"/v1/cluster/members/{gone.name}:remove"
-    until(lambda: ask(left[0].port, "POST", path, try_s=PATIENT_S)[0] == 200)
+    until(lambda: send_request(left[0].port, "POST", path, timeout_s=FAILOVER_TIMEOUT_S)[0] == 200)
     began_s = time.perf_counter()
     for node in left:
-        until(lambda: len(holders_of(node)) == len(left) and not tiers(node)[1]["lacking_slots"])  # noqa: B023 # it has run before the next
+        until(
+            lambda: len(replica_counts(node)) == len(left) and not tiers(node)[1]["lacking_slots"]  # noqa: B023 # called within the iteration
+        )
     return count * COUNT * MESSAGE_BYTES / MIB / (time.perf_counter() - began_s)

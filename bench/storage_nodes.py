@@ -19,7 +19,7 @@ from statistics import fmean
 from threading import Event, Timer
 
 from bench.failover import Node, until
-from bench.fourth import check_count, copies, keep_busy
+from bench.scale_out import check_count, copies, keep_busy
 from sprawl.cluster.history_placement import shares_of
 
 NODES = 10
@@ -39,9 +39,9 @@ def cost(folder: Path) -> dict[str, float]:
                 stack.callback(nodes[-1].stop)
                 nodes[-1].start()
             began_s = time.monotonic()
-            for holders in range(3, count + 1):
+            for storage_nodes in range(3, count + 1):
                 # Allow a full timeout for each node.
-                until(partial(has_holders, nodes[0], holders))
+                until(partial(has_storage_nodes, nodes[0], storage_nodes))
             figures["seconds"] = time.monotonic() - began_s
             more, (leader_us, *others_us) = load(nodes)
             figures |= {f"leader_us_{name}": leader_us, f"follower_us_{name}": fmean(others_us)}
@@ -54,7 +54,7 @@ def cost(folder: Path) -> dict[str, float]:
     }
 
 
-def has_holders(node: Node, count: int) -> bool:
+def has_storage_nodes(node: Node, count: int) -> bool:
     """Check for at least ``count`` storage nodes, sleeping first to limit polling overhead."""
     time.sleep(0.2)
     return len(copies(node)) >= count
