@@ -1,8 +1,5 @@
 """Subscription delivery with several slot leaders and across coordinator failover."""
 
-import json
-import subprocess
-import sys
 import time
 from functools import partial
 from typing import Any
@@ -11,10 +8,8 @@ import httpx
 import pytest
 
 from sprawl._native import slot_of
-from sprawl.clock import SystemClock
 from sprawl.delivery.groups import slot_of_group
 from sprawl.limits import SLOTS_COUNT
-from sprawl.log.store import FORMAT, FORMAT_STATE, LogStore, counter
 from tests.cluster.conftest import Nodes, ask, payloads, publish, unrefused, until, until_all_vote
 from tests.faults.node import NodeProcess
 
@@ -284,42 +279,3 @@ def test_groups_live_on_their_slot_leaders_and_are_served_by_any_node(nodes: Nod
         assert ask(home, f"/offsets/{jobs}/{group}")["committed_offset"] == 2
         assert ask(other, f"/consumer-groups/{group}")["members"] == ["m"]
     assert ask(other, "/consumer-groups")["count"] == 3
-
-
-@pytest.mark.long
-def test_finishing_an_upgrade_needs_all_nodes_and_locks_out_older_versions(nodes: Nodes) -> None:
-    home, other, old = start(nodes).values()
-    assert old.stop() == 0
-    old.program = "former"
-    old.start()
-    subscribe(other, "jobs", lease_s=2)
-    for payload in "12":
-        assert publish(home, "jobs", payload).status_code == 201
-    judge(old, "ack", pull(old, 2)[0])
-    finish = partial(httpx.post, f"{other.url}/v1/cluster:upgrade", timeout=60)
-    refused = finish().json()
-    assert (refused["status"], refused["code"]) == (409, "older_version")
-    assert old.stop() == 0
-    old.program = "sprawl"
-    old.start()
-    command = [sys.executable, "-m", "sprawl.cli.ctl", "cluster", "upgrade", "--finish"]
-    command += ["-n", old.url, "-o", "json"]
-    said: list[bytes] = []
-
-    def is_finished() -> bool:
-        """Peers learn the node's version shortly after it becomes ready."""
-        done = subprocess.run(command, capture_output=True, check=False, timeout=120)
-        said.append(done.stdout)
-        return done.returncode == 0
-
-    until(is_finished)
-    assert json.loads(said[-1]) == {"status": "finished", "changed": True}
-    assert texts(pull(other, 1)) == ["2"]
-    assert finish().json()["changed"] is False
-    assert old.stop() == 0
-    with LogStore(old.directory, disk_bytes_max=0, is_new=False, clock=SystemClock()) as store:
-        assert store.state_get(FORMAT_STATE) == counter(FORMAT)
-    old.program = "former"
-    old.spawn()
-    until(lambda: "no version of the link protocol in common" in old.log.read_text())
-    assert publish(other, "jobs", "3").status_code == 201

@@ -19,21 +19,16 @@ _ROOT = Path(__file__).resolve().parents[2]
 
 
 @pytest.mark.N6
-@pytest.mark.parametrize(
-    ("old", "new"), [("former", "sprawl"), ("sprawl", "following")], ids=["before", "next"]
-)
-def test_nodes_change_their_version_one_after_another(
-    tmp_path: Path, seed: int, old: str, new: str
-) -> None:
+def test_rolling_upgrade_to_a_future_version_and_back(tmp_path: Path, seed: int) -> None:
     def change(node: NodeProcess, is_new: bool) -> None:
-        node.program = new if is_new else old
+        node.program = "following" if is_new else "sprawl"
 
-    with _cluster(tmp_path, seed, old) as cluster:
+    with _cluster(tmp_path, seed, "sprawl") as cluster:
         cluster.begin()
         rounds = per_form(1, 1, 20)
         _go_and_come_back(cluster, change, rounds)
         title = "three nodes get another version one after another, and go back"
-        report = cluster.judge(f"N6-{old}", title, 6 * rounds)
+        report = cluster.judge("N6-sprawl", title, 6 * rounds)
     # The shorter forms share the machine with other runs.
     assert FORM != "long" or report.longest_gap_s <= 1
 

@@ -38,12 +38,11 @@ MemberState = Literal["active", "draining"]
 
 
 # Feature levels, in order: follow slots without being their replica; support durability level
-# `quorum`; withdraw from a two-node cluster on shutdown; upload from each slot leader; serve
-# subscriptions from their slots; read pruned data from peers and shard subscriptions. Levels 4 to 6
-# describe members only, and are never the level of the cluster.
+# `quorum`; upload from each slot leader; serve subscriptions from their slots; read pruned data
+# from peers and shard subscriptions. Level 4 is unused. Levels 5 and 6 describe members only, and
+# are never the level of the cluster.
 FEATURE_HOLDERS: Final = 2
 FEATURE_QUORUM: Final = 3
-FEATURE_PAIRS: Final = 4
 FEATURE_UPLOADS: Final = 5
 FEATURE_SUBSCRIPTIONS: Final = 6
 FEATURE_SHEDDING: Final = 7

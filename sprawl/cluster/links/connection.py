@@ -127,8 +127,6 @@ class Connection(asyncio.Protocol):
         self.expected: Final = expected
         self.stage = Stage.HANDSHAKE
         self.peer: Identity | None = None
-        # The highest protocol version that the peer supports.
-        self.version = 0
         self.host = ""
         self.error: SprawlError | None = None
         self.up: Final[asyncio.Future[None]] = asyncio.get_running_loop().create_future()
@@ -358,7 +356,7 @@ class Connection(asyncio.Protocol):
                 raise LinkBroken(f"unexpected {kind.name} message in the handshake")
 
     def _start_link(self, peer: Hello, keys: Keys) -> None:
-        self.peer, self.version = peer.identity, peer.versions[1]
+        self.peer = peer.identity
         self.stage = Stage.AUTHENTICATED
         self._link = Link(keys, peer.channel_max)
         self._dialer = self._acceptor = None

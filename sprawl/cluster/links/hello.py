@@ -12,17 +12,11 @@ from sprawl.cluster.links.channels import CHANNELS_END
 from sprawl.errors import LinkBroken
 from sprawl.limits import HOST_BYTES_MAX, LINK_GREETING_BYTES_MAX, NODE_ID_BYTES_MAX
 
-VERSION_MIN: Final = 1
+VERSION_MIN: Final = 3
 VERSION_MAX: Final = 3
-VERSION_SLOTS: Final = 2
-"""The first version that serves subscriptions at their slots' leaders. The format is unchanged."""
-VERSION_PARTS: Final = 3
-"""The first version that shards subscriptions by partition."""
 NONCE_BYTES: Final = 32
 PUBLIC_BYTES: Final = 32
 CLUSTER_ID_BYTES_MAX: Final = 64
-# Assumed for a peer that does not send its highest channel.
-_FIRST_CHANNEL_MAX: Final = 7
 
 MAGIC: Final = b"SPRL"
 HEAD: Final = struct.Struct("<4sBBH")
@@ -122,8 +116,7 @@ class Hello:
         if not node_id or low > high:
             raise LinkBroken("invalid hello: empty node id or reversed version range")
         identity = Identity(node_id, boot, (host, port), cluster_id)
-        known = channel_max or _FIRST_CHANNEL_MAX
-        return cls(identity, nonce, public_key, bool(is_one_shot), (low, high), known)
+        return cls(identity, nonce, public_key, bool(is_one_shot), (low, high), channel_max)
 
 
 def greeting(kind: Greeting, *parts: bytes) -> bytes:

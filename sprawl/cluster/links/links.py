@@ -19,7 +19,7 @@ from sprawl.cluster.addresses import Address, format_address
 from sprawl.cluster.links.channels import Channel
 from sprawl.cluster.links.connection import Connection, Stage
 from sprawl.cluster.links.handshake import PRIVATE_BYTES, PURPOSE, KeyMaterial, rejection_error
-from sprawl.cluster.links.hello import NONCE_BYTES, VERSION_MIN, Hello, Identity, Rejection
+from sprawl.cluster.links.hello import NONCE_BYTES, Hello, Identity, Rejection
 from sprawl.cluster.links.log_throttle import LogThrottle
 from sprawl.errors import (
     Closed,
@@ -122,7 +122,6 @@ class Links:
         self._throttle = LogThrottle()
         self._heartbeat_task: asyncio.Task[None] | None = None
         self._is_stopped = False
-        self._version_min = VERSION_MIN
 
     @property
     def node_ids(self) -> tuple[str, ...]:
@@ -217,17 +216,6 @@ class Links:
         for connection in (*self._links.values(), *coming):
             if connection.peer and connection.peer.cluster_id != cluster_id:
                 connection.close(rejection_error(Rejection.WRONG_CLUSTER))
-
-    def older(self, version: int) -> set[str]:
-        """Return the connected peers that do not support protocol ``version``."""
-        return {node_id for node_id, link in self._links.items() if link.version < version}
-
-    def require(self, version: int) -> None:
-        """Close and from now on reject links to peers that do not support protocol ``version``."""
-        self._version_min = version
-        for connection in (*self._links.values(), *self._pending):
-            if connection.peer and connection.version < version:
-                connection.close(rejection_error(Rejection.NO_COMMON_VERSION))
 
     def use_ring(self, ring: KeyRing) -> None:
         """Use new cluster secrets for later handshakes. Established links stay up."""
@@ -351,8 +339,6 @@ class Links:
                 raise rejection_error(Rejection.SELF)
             context = f"it is node {short_id(remote.node_id)}, as this one is, at {format_address(*remote.address)}; "
             raise rejection_error(Rejection.ID_IN_USE, context)
-        if peer.versions[1] < self._version_min:
-            raise rejection_error(Rejection.NO_COMMON_VERSION)
         # A removed node may still send one-shot requests, to rejoin or to identify a caller.
         if not connection.is_one_shot and self._is_removed(remote.node_id):
             raise rejection_error(Rejection.REMOVED)

@@ -16,7 +16,6 @@ from sprawl._native import Replicas, SlotTable
 from sprawl.cluster.control import ClusterState
 from sprawl.cluster.control.commands import (
     FEATURE_HOLDERS,
-    FEATURE_PAIRS,
     FEATURE_PARTS,
     FEATURE_QUORUM,
     FEATURE_SHEDDING,
@@ -27,7 +26,6 @@ from sprawl.cluster.control.commands import (
 )
 from sprawl.cluster.control.state_machine import Outcome
 from sprawl.cluster.links import Channel, Links
-from sprawl.cluster.links.hello import VERSION_PARTS, VERSION_SLOTS
 from sprawl.cluster.replication.effects import ReadRange
 from sprawl.cluster.replication.replicator import Replicator
 from sprawl.cluster.replication.snapshot_rpc import (
@@ -301,8 +299,8 @@ class Replication:
         self._renew_at_s = 0.0
         # The last reason logged for each subject.
         self._warned: dict[str, str] = {}
-        log.succession.older = partial(self._older, FEATURE_SUBSCRIPTIONS, VERSION_SLOTS)
-        log.succession.older_than_parts = partial(self._older, FEATURE_PARTS, VERSION_PARTS)
+        log.succession.older = partial(self._older, FEATURE_SUBSCRIPTIONS)
+        log.succession.older_than_parts = partial(self._older, FEATURE_PARTS)
         self._leaders.serve(log.succession.connect(self._leaders))
         links.on_message(Channel.REPLICATION, self._receive)
         links.on_message(Channel.ACKS, self._receive)
@@ -314,11 +312,6 @@ class Replication:
         if self._held.is_replica:
             await self._held.become_replica(self._changed)
         while True:
-            if self._held.succession.in_slots:
-                # An older node acting as coordinator would serve the same subscriptions again.
-                self._links.require(
-                    VERSION_PARTS if self._held.succession.in_parts else VERSION_SLOTS
-                )
             await asyncio.sleep(REPLICA_TICK_S if self._replicator.context.is_active else _INVITE_S)
             if self._replicator.context.is_active:
                 before, self._head_lsn = self._head_lsn, self._held.head_lsn
@@ -399,14 +392,10 @@ class Replication:
             self._update_redundancy()
             self._changed()
 
-    def _older(self, level: int, version: int) -> list[str]:
-        """Return the members below a feature level or link version.
-
-        The link version reveals a downgrade before the metadata does.
-        """
+    def _older(self, level: int) -> list[str]:
+        """Return the members below a feature level."""
         members = self._state.members.values()
-        agreed = {one.node_id for one in members if one.feature_level < level}
-        return sorted(agreed | self._links.older(version))
+        return sorted(one.node_id for one in members if one.feature_level < level)
 
     def _suspend_retention(self) -> None:
         """Suspend retention, because this node may miss the holds of new subscriptions."""
@@ -656,8 +645,8 @@ class Replication:
             return
         # Prefer nodes that need no snapshot, and keep the order stable between attempts.
         eligible.sort(key=lambda node_id: (node_id not in self._ready, node_id))
-        chosen = await self._prepared(eligible, counts[-1]) if self._may_begin(eligible) else []
-        if self._may_begin(chosen) and self._admissible_counts() == counts:
+        chosen = await self._prepared(eligible, counts[-1]) if eligible else []
+        if chosen and self._admissible_counts() == counts:
             await self._held.become_replica(self._changed)
             self._replicator.add_candidates(chosen)
             for node_id in chosen:
@@ -675,13 +664,6 @@ class Replication:
         can_shed = all(one.feature_level >= FEATURE_SHEDDING for one in state.members.values())
         may_shed = (is_new or state.feature_level < FEATURE_HOLDERS) and not self._held.is_volatile
         return FEATURE_SHEDDING if can_shed and may_shed else FEATURE_HOLDERS
-
-    def _may_begin(self, chosen: list[str]) -> bool:
-        """Return whether these nodes may be added. The second of two must support withdrawal."""
-        if len(self._replicator.storage_nodes) + len(chosen) != 2:
-            return bool(chosen)
-        member = self._state.members.get(chosen[0]) if chosen else None
-        return member is not None and member.feature_level >= FEATURE_PAIRS
 
     def _begin_quorum(self) -> None:
         """Enable level ``quorum`` once a client requests it and all members support it."""

@@ -125,8 +125,9 @@ def test_low_order_public_key_is_rejected() -> None:
         Acceptor(KEYS, false).accept(TWO, key_material(2))
 
 
-def test_peer_without_a_common_version_is_rejected() -> None:
-    hello = replace(Hello(ONE, bytes(32), b"\x09" * 32), versions=(7, 9)).encode()
+@pytest.mark.parametrize("versions", [(1, 2), (7, 9)])
+def test_peer_without_a_common_version_is_rejected(versions: tuple[int, int]) -> None:
+    hello = replace(Hello(ONE, bytes(32), b"\x09" * 32), versions=versions).encode()
     later = Acceptor(KEYS, hello + handshake._tag(KEYS[0], Greeting.DIAL, hello))
     with pytest.raises(LinkRefused) as caught:
         later.accept(TWO, key_material(2))
@@ -151,11 +152,6 @@ def test_hello_round_trips_and_ignores_trailing_bytes(
         Identity(node_id, boot, (host, port), cluster), b"n" * 32, b"p" * 32, is_one_shot=True
     )
     assert Hello.decode(hello.encode() + later) == hello
-
-
-def test_hello_without_a_channel_count_defaults_to_seven() -> None:
-    hello = replace(Hello(ONE, bytes(32), bytes(32)), channel_max=0)
-    assert Hello.decode(hello.encode()).channel_max == 7
 
 
 @given(st.binary(max_size=400))

@@ -12,7 +12,7 @@ import pytest
 
 from sprawl._native import Replicas, SegmentManifest, SlotTable, slot_of
 from sprawl.cluster.control import ClusterState
-from sprawl.cluster.control.commands import FEATURE_PAIRS, Member
+from sprawl.cluster.control.commands import FEATURE_QUORUM, Member
 from sprawl.cluster.tiering_rpc import TieringRpc
 from sprawl.errors import Unavailable
 from sprawl.limits import SLOTS_COUNT
@@ -82,7 +82,7 @@ async def two(
     place: StorePlace,
     tmp_path: Path,
     coordinator: str = ONE,
-    level: int = FEATURE_PAIRS,
+    level: int = FEATURE_QUORUM,
 ) -> AsyncIterator[tuple[Side, Side]]:
     """Start two connected replicas of one log that share a slot table.
 

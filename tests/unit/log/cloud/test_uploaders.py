@@ -11,7 +11,7 @@ import pytest
 
 from sprawl._native import SlotTable, slot_of
 from sprawl.clock import SystemClock
-from sprawl.cluster.control.commands import FEATURE_PAIRS, FEATURE_UPLOADS, Member
+from sprawl.cluster.control.commands import FEATURE_QUORUM, FEATURE_UPLOADS, Member
 from sprawl.errors import StoreUnreachable, Timeout
 from sprawl.limits import SLOTS_COUNT
 from sprawl.log.cloud.layout import SUBSCRIPTIONS_KEY
@@ -199,7 +199,7 @@ async def test_timed_out_commit_recovers_under_an_older_coordinator(
     one.cloud.recorder.commit = commit  # type: ignore[method-assign]
     one.cloud.ask()
     await was_asked.wait()
-    members = {**one.state.members, ONE: Member(ONE, "127.0.0.1", 1, 1, 2, FEATURE_PAIRS)}
+    members = {**one.state.members, ONE: Member(ONE, "127.0.0.1", 1, 1, 2, FEATURE_QUORUM)}
     for side in pair:
         side.state = dataclasses.replace(side.state, members=members)
     await until(lambda: has_uploaded(one)() and not other.cloud._mover.is_uploading)
