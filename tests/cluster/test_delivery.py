@@ -38,8 +38,8 @@ def topic_of(leader: str, prefix: str) -> str:
 def subscribe(node: NodeProcess, *topics: str, name: str = "work", **settings: object) -> None:
     body = {"topics": topics, "from": "earliest", "order": "none"} | settings
     url = f"{node.url}/v1/subscriptions/{name}"
-    answer = unrefused(lambda: httpx.put(url, json=body, timeout=60))
-    assert answer.status_code == 201, answer.text
+    response = unrefused(lambda: httpx.put(url, json=body, timeout=60))
+    assert response.status_code == 201, response.text
 
 
 def pull(node: NodeProcess, count: int, name: str = "work") -> list[dict[str, Any]]:
@@ -49,11 +49,11 @@ def pull(node: NodeProcess, count: int, name: str = "work") -> list[dict[str, An
     def is_all() -> bool:
         url = f"{node.url}/v1/subscriptions/{name}:pull"
         try:
-            answer = httpx.post(url, json={"wait_s": 1}, timeout=60)
+            response = httpx.post(url, json={"wait_s": 1}, timeout=60)
         except httpx.TransportError:
             return False
-        assert answer.status_code in {200, 503, 504}, answer.text
-        found.extend(answer.json().get("messages", ()))
+        assert response.status_code in {200, 503, 504}, response.text
+        found.extend(response.json().get("messages", ()))
         return len(found) >= count
 
     until(is_all)
@@ -63,8 +63,8 @@ def pull(node: NodeProcess, count: int, name: str = "work") -> list[dict[str, An
 def judge(node: NodeProcess, verb: str, *messages: dict[str, Any], name: str = "work") -> None:
     ids = {"ack_ids": [message["ack_id"] for message in messages]}
     url = f"{node.url}/v1/subscriptions/{name}:{verb}"
-    answer = unrefused(lambda: httpx.post(url, json=ids, timeout=60))
-    assert answer.json() == {"results": ["ok"] * len(messages)}
+    response = unrefused(lambda: httpx.post(url, json=ids, timeout=60))
+    assert response.json() == {"results": ["ok"] * len(messages)}
 
 
 def texts(messages: list[dict[str, Any]]) -> list[str]:
@@ -91,11 +91,11 @@ def _is_answered(node: NodeProcess, path: str, body: dict[str, Any], status: int
 @pytest.mark.long
 def test_a_pattern_spans_three_leaders_and_survives_coordinator_loss(nodes: Nodes) -> None:
     made = start(nodes, "spread")
-    home, other = made["one"], made["two"]
+    coordinator, other = made["one"], made["two"]
     topics = [topic_of(name, "jobs.") for name in NAMES]
     letters = topic_of("three", "letters")
     subscribe(other, "jobs.*", dead_letter=letters, lease_s=5)
-    until(lambda: {row["leader"] for row in ask(home, "/v1/slots")["slots"]} == set(NAMES))
+    until(lambda: {row["leader"] for row in ask(coordinator, "/v1/slots")["slots"]} == set(NAMES))
     for number, topic in enumerate(topics * 2):
         assert publish(other, topic, str(number)).status_code == 201
     given = pull(other, 6)
@@ -107,7 +107,7 @@ def test_a_pattern_spans_three_leaders_and_survives_coordinator_loss(nodes: Node
     asked = {"topic": topic_of("two", "made.by.asking")}
     assert httpx.post(f"{other.url}/subscribe", json=asked, timeout=60).status_code == 200
     commit_and_seek(other, topic_of("three", "read"), topics[1])
-    home.kill()
+    coordinator.kill()
     for number, topic in enumerate(topics, 6):
         until(lambda: publish(other, topic, str(number)).status_code == 201)  # noqa: B023 # it has run before the next
     assert texts(pull(other, 5)) == list("45678")
@@ -116,7 +116,7 @@ def test_a_pattern_spans_three_leaders_and_survives_coordinator_loss(nodes: Node
 @pytest.mark.long
 def test_delivery_state_survives_a_coordinator_crash(nodes: Nodes) -> None:
     """Covers acks, attempts, dead letters and TTLs, all through followers."""
-    home, two, three = start(nodes).values()
+    coordinator, two, three = start(nodes).values()
     for payload in ("acked", "again", "dead"):
         assert publish(two, "jobs", payload).status_code == 201
     assert publish(two, "jobs", "short", headers={"Sprawl-TTL": "5"}).status_code == 201
@@ -132,7 +132,7 @@ def test_delivery_state_survives_a_coordinator_crash(nodes: Nodes) -> None:
     # The response is sent before the dead letter is stored, which creates the topic.
     until(lambda: httpx.get(f"{three.url}/v1/topics/jobs.dead/messages", timeout=60).is_success)
     until(lambda: payloads(three, "jobs.dead") == ["dead"])
-    home.kill()
+    coordinator.kill()
     until(lambda: time.monotonic() > ends_s)
     (third,) = pull(three, 1)
     assert (third["payload"], third["attempt"]) == ("again", 3)
@@ -140,22 +140,25 @@ def test_delivery_state_survives_a_coordinator_crash(nodes: Nodes) -> None:
     for node in (two, three):
         assert payloads(node, "jobs") == ["acked", "again", "dead"]
         assert payloads(node, "jobs.dead") == ["dead"]
-    answer = httpx.post(f"{two.url}/v1/subscriptions/work:pull", json={"wait_s": 1}, timeout=60)
-    assert answer.json()["messages"] == []
+    response = httpx.post(f"{two.url}/v1/subscriptions/work:pull", json={"wait_s": 1}, timeout=60)
+    assert response.json()["messages"] == []
 
 
 def test_retention_keeps_unsettled_messages_across_coordinator_failover(nodes: Nodes) -> None:
     made = start(nodes)
-    home, other = made["one"], made["two"]
+    coordinator, other = made["one"], made["two"]
     for topic in ("jobs", "free"):
         kept = {"retention": {"count": 2}}
-        assert httpx.put(f"{home.url}/v1/topics/{topic}", json=kept, timeout=60).status_code == 201
-    subscribe(home, "jobs", hold_retention=True)
+        assert (
+            httpx.put(f"{coordinator.url}/v1/topics/{topic}", json=kept, timeout=60).status_code
+            == 201
+        )
+    subscribe(coordinator, "jobs", hold_retention=True)
     for number in range(6):
         for topic in ("jobs", "free"):
-            assert publish(home, topic, str(number)).status_code == 201
-    judge(home, "ack", *pull(home, 6)[:2])
-    home.kill()
+            assert publish(coordinator, topic, str(number)).status_code == 201
+    judge(coordinator, "ack", *pull(coordinator, 6)[:2])
+    coordinator.kill()
     until(lambda: payloads(other, "free") == ["4", "5"])
     assert payloads(other, "jobs")[-4:] == list("2345")
 
@@ -164,17 +167,19 @@ def test_retention_keeps_unsettled_messages_across_coordinator_failover(nodes: N
 def test_a_dead_letter_of_any_content_type_reaches_a_remote_topic(
     nodes: Nodes,
 ) -> None:
-    home = start(nodes, "spread")["one"]
-    until(lambda: len({row["leader"] for row in ask(home, "/v1/slots")["slots"]}) == len(NAMES))
+    coordinator = start(nodes, "spread")["one"]
+    until(
+        lambda: len({row["leader"] for row in ask(coordinator, "/v1/slots")["slots"]}) == len(NAMES)
+    )
     dead = topic_of("three", "dead")
-    assert httpx.put(f"{home.url}/v1/topics/{dead}", json={}, timeout=60).status_code == 201
+    assert httpx.put(f"{coordinator.url}/v1/topics/{dead}", json={}, timeout=60).status_code == 201
     for kind in ("x", "text/plain"):
-        url = f"{home.url}/v1/topics/jobs/messages"
-        answer = httpx.post(url, content=kind, headers={"Content-Type": kind}, timeout=60)
-        assert answer.status_code == 201
-    subscribe(home, "jobs", dead_letter=dead)
-    judge(home, "term", *pull(home, 2))
-    until(lambda: sorted(payloads(home, dead)) == ["text/plain", "x"])
+        url = f"{coordinator.url}/v1/topics/jobs/messages"
+        response = httpx.post(url, content=kind, headers={"Content-Type": kind}, timeout=60)
+        assert response.status_code == 201
+    subscribe(coordinator, "jobs", dead_letter=dead)
+    judge(coordinator, "term", *pull(coordinator, 2))
+    until(lambda: sorted(payloads(coordinator, dead)) == ["text/plain", "x"])
 
 
 def spread(nodes: Nodes) -> dict[str, NodeProcess]:
@@ -192,8 +197,8 @@ def _has_three_leaders(node: NodeProcess) -> bool:
 
 def served_count(node: NodeProcess) -> int:
     """Return the number of subscriptions that the node serves locally."""
-    answer = httpx.get(f"{node.url}/metrics", headers={"Accept": "text/plain"}, timeout=60)
-    lines = answer.text.splitlines()
+    response = httpx.get(f"{node.url}/metrics", headers={"Accept": "text/plain"}, timeout=60)
+    lines = response.text.splitlines()
     (line,) = (line for line in lines if line.startswith("sprawl_subscriptions "))
     return int(float(line.split()[-1]))
 
@@ -203,22 +208,22 @@ def test_a_leader_failure_affects_only_its_own_subscriptions(
     nodes: Nodes,
 ) -> None:
     made = spread(nodes)
-    home, other = made["one"], made["two"]
+    coordinator, other = made["one"], made["two"]
     names = {leader: topic_of(leader, "of") for leader in NAMES}
     jobs = topic_of("two", "jobs")
     for name in names.values():
         subscribe(other, jobs, name=name, lease_s=600)
     assert [served_count(node) for node in made.values()] == [1, 1, 1]
     for payload in "12":
-        assert publish(home, jobs, payload).status_code == 201
+        assert publish(coordinator, jobs, payload).status_code == 201
     given = {name: pull(made["three"], 2, name) for name in names.values()}
     for name, (first, _) in given.items():
-        judge(home, "ack", first, name=name)
+        judge(coordinator, "ack", first, name=name)
     for node in made.values():
         listed = ask(node, "/v1/subscriptions")["subscriptions"]
         assert [one["name"] for one in listed] == sorted(names.values())
         assert ask(node, f"/topics/{jobs}")["subscriber_count"] == 3
-    home.kill()
+    coordinator.kill()
     until(lambda: httpx.get(f"{other.url}/v1/subscriptions/{names['one']}", timeout=60).is_success)
     for leader in NAMES:
         # The lease is still valid, so the message is not redelivered.
@@ -252,23 +257,25 @@ def test_consumers_keep_their_leases_during_a_rolling_restart(nodes: Nodes) -> N
 @pytest.mark.long
 def test_groups_live_on_their_slot_leaders_and_are_served_by_any_node(nodes: Nodes) -> None:
     made = spread(nodes)
-    home, other = made["one"], made["two"]
+    coordinator, other = made["one"], made["two"]
     groups = {NAMES[slot_of_group(f"g:{number}") % 3]: f"g:{number}" for number in range(30)}
     jobs = topic_of("one", "jobs")
     for payload in "012":
-        assert publish(home, jobs, payload).status_code == 201
+        assert publish(coordinator, jobs, payload).status_code == 201
     shared = {}
-    for (leader, group), node in zip(sorted(groups.items()), (other, home, home), strict=True):
+    for (leader, group), node in zip(
+        sorted(groups.items()), (other, coordinator, coordinator), strict=True
+    ):
         about = {"group_id": group, "topic": jobs}
         for path, body, status in (
             ("/consumer-groups", about | {"members": ["m"]}, 201),
             ("/offsets", about | {"offset": 2}, 200),
             ("/subscribe", about, 200),
         ):
-            answer = httpx.post(f"{node.url}{path}", json=body, timeout=60)
-            assert answer.status_code == status, answer.text
-        assert answer.json()["node_id"] == leader
-        shared[leader] = answer.json()["id"]
+            response = httpx.post(f"{node.url}{path}", json=body, timeout=60)
+            assert response.status_code == status, response.text
+        assert response.json()["node_id"] == leader
+        shared[leader] = response.json()["id"]
     until(lambda: ask(other, "/consumer-groups")["count"] == 3)
     drawn = httpx.post(f"{other.url}/subscribe", json={"topic": jobs}, timeout=60).json()["id"]
     assert ask(made["three"], f"/v1/subscriptions/{drawn}")["name"] == drawn
@@ -276,6 +283,6 @@ def test_groups_live_on_their_slot_leaders_and_are_served_by_any_node(nodes: Nod
     made["three"].kill()
     assert texts(pull(other, 1, shared["three"])) == ["2"]
     for group in groups.values():
-        assert ask(home, f"/offsets/{jobs}/{group}")["committed_offset"] == 2
+        assert ask(coordinator, f"/offsets/{jobs}/{group}")["committed_offset"] == 2
         assert ask(other, f"/consumer-groups/{group}")["members"] == ["m"]
     assert ask(other, "/consumer-groups")["count"] == 3

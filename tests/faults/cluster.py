@@ -140,7 +140,7 @@ class Cluster:
         """Return all nodes except this one."""
         return [other for other in self.nodes if other is not node]
 
-    def home(self) -> NodeProcess:
+    def coordinator(self) -> NodeProcess:
         """Wait for a live leader of slot 0 and return it."""
         found: list[NodeProcess] = []
 
@@ -170,7 +170,7 @@ class Cluster:
         found: set[tuple[int, str]] = set()
 
         def is_led() -> bool:
-            found.update(self._leaders(self.home()))
+            found.update(self._leaders(self.coordinator()))
             return bool(found)
 
         self.wait_until(is_led)
@@ -340,7 +340,7 @@ class Cluster:
         for (topic, partition), slot in self._places.items():
             self._workloads[_NAMES[0]].read_epochs(topic, partition, slot, _PATIENCE_S)
         # Reading from the next leader checks a second replica.
-        leader = self.home()
+        leader = self.coordinator()
         leader.kill()
         for node in self.others(leader):
             self._final_read(node)

@@ -165,7 +165,7 @@ def test_leaders_and_whole_clusters_are_killed(cluster: Cluster) -> None:
     count = per_form(1, 3, 50)
     for _ in range(count):
         cluster.wait_for(cluster.draw.randint(1, 2 * _ACKS))
-        leader, fault = cluster.home(), Kill9(cluster.history)
+        leader, fault = cluster.coordinator(), Kill9(cluster.history)
         with fault.active(leader):
             cluster.wait_for(_ACKS, cluster.others(leader))
             cluster.start_all()
@@ -225,7 +225,7 @@ def read_aside(cluster: Cluster) -> set[str]:
 
     def is_read() -> bool:
         nonlocal place
-        url = f"{cluster.home().url}/v1/topics/{ASIDE}/messages?from={place}&limit=1000"
+        url = f"{cluster.coordinator().url}/v1/topics/{ASIDE}/messages?from={place}&limit=1000"
         if (response := httpx.get(url, timeout=60)).status_code == 503:
             return False
         page = response.json()
@@ -246,7 +246,7 @@ def test_all_nodes_lose_their_power(tmp_path: Path, seed: int, program: str) -> 
         count, hasty = per_form(1, 1, 50), list[str]()
         for number in range(count):
             goal = len(hasty) + _ACKS
-            client = threads.submit(publish_at_quorum, cluster.home(), str(number), hasty)
+            client = threads.submit(publish_at_quorum, cluster.coordinator(), str(number), hasty)
             try:
                 cluster.wait_until(lambda goal=goal: len(hasty) >= goal)
                 cluster.wait_for(cluster.draw.randint(1, 2 * _ACKS))
@@ -275,7 +275,7 @@ def test_pauses_during_recovery_from_a_power_failure_lose_nothing(
         count = 25
         for _ in range(count):
             cluster.wait_for(cluster.draw.randint(1, 2 * _ACKS))
-            leader = cluster.home()
+            leader = cluster.coordinator()
             others = cluster.others(leader)
             cut_all_power(cluster, volumes)
             for node in others:
@@ -308,7 +308,7 @@ def test_leadership_moves_when_the_leader_cannot_write(
         count = per_form(1, 2, 20)
         for _ in range(count):
             cluster.wait_for(_ACKS)
-            leader = cluster.home()
+            leader = cluster.coordinator()
             with kind(cluster.history).active(volumes[leader.name]):
                 cluster.wait_for(_ACKS, cluster.others(leader))
         cluster.wait_for(_ACKS)
@@ -327,7 +327,7 @@ def test_leadership_moves_when_the_leader_disk_fills_gradually(tmp_path: Path, s
             cluster.begin(body_bytes=8_192)
             leader = cluster.nodes[0]
             with DiskFull(cluster.history, leave_bytes=12 << 20).active(volume):
-                cluster.wait_until(lambda: cluster.home() is not leader)
+                cluster.wait_until(lambda: cluster.coordinator() is not leader)
                 cluster.wait_for(_ACKS)
             cluster.judge("D1-filling", "the disk of the leader fills gradually", 1)
 
@@ -364,7 +364,9 @@ def test_members_are_removed_and_rejoin_empty(cluster: Cluster) -> None:
     for number in range(count):
         cluster.wait_for(_ACKS)
         # Alternate between the leader and a follower.
-        gone = cluster.home() if number % 2 == 0 else cluster.others(cluster.home())[0]
+        gone = (
+            cluster.coordinator() if number % 2 == 0 else cluster.others(cluster.coordinator())[0]
+        )
         others = cluster.others(gone)
         Removal(cluster.history, by=others[0]).start(gone)
         cluster.wait_for(_ACKS, others)

@@ -62,7 +62,7 @@ def halves(two: Sequence[NodeProcess], three: Sequence[NodeProcess]) -> Cuts:
 
 def minority(cluster: Cluster, *, has_coordinator: bool) -> Cuts:
     """Split the nodes into a minority of two and a majority of three that can accept publishes."""
-    coordinator, draw = cluster.home(), cluster.draw
+    coordinator, draw = cluster.coordinator(), cluster.draw
     pairs = [
         pair for pair in combinations(cluster.nodes, 2) if (coordinator in pair) == has_coordinator
     ]
@@ -135,7 +135,7 @@ _WAYS: Final[dict[str, Callable[[Cluster], None]]] = {
         cluster, minority(cluster, has_coordinator=False)
     ),
     "ring": ring,
-    "one_way": lambda cluster: one_way(cluster, cluster.home()),
+    "one_way": lambda cluster: one_way(cluster, cluster.coordinator()),
     "flap": flap,
 }
 
@@ -177,7 +177,7 @@ def test_concurrent_crashes_partitions_removal_and_replacement(five: Cluster) ->
         five.wait_for(_ACKS)
         # Kill the leader, then its successor.
         for _ in range(2):
-            Kill9(five.history).start(five.home())
+            Kill9(five.history).start(five.coordinator())
         alive = [node for node in five.nodes if node.is_running()]
         if five.can_publish(alive):
             five.wait_for(_ACKS, alive)

@@ -85,7 +85,7 @@ def test_corruption_on_all_replicas_is_reported_and_the_rest_is_served(
     named = report.figures["removed, named by a gap"]
     assert named >= count
     # From the leader at the time of the final read.
-    listed = tier(cluster.home(), "disk")["damaged"]
+    listed = tier(cluster.coordinator(), "disk")["damaged"]
     assert sum(found["to"] - found["from"] for found in listed) >= count
     title = "the same bits flipped on three nodes, and others on two"
     cluster.note("B3", title, report, damaged_on_three=count, damaged_on_two=count, named=named)

@@ -89,7 +89,7 @@ def test_successive_faults_lose_nothing(cluster: Cluster, tmp_path: Path, progra
         if time.monotonic() > end_s:
             break
         # Choose the leader twice as often as other nodes.
-        with strike(cluster, cluster.draw.choice([cluster.home(), *cluster.nodes])):
+        with strike(cluster, cluster.draw.choice([cluster.coordinator(), *cluster.nodes])):
             # Duration of the fault.
             time.sleep(cluster.draw.uniform(*_FAULT_S))
         cluster.start_all()

@@ -1,4 +1,4 @@
-"""Row N6: the nodes of a cluster get another version one after another, and go back, while messages come."""
+"""Row N6: rolling upgrade and rollback under load."""
 
 import subprocess
 from collections.abc import Callable
@@ -29,14 +29,14 @@ def test_rolling_upgrade_to_a_future_version_and_back(tmp_path: Path, seed: int)
         _go_and_come_back(cluster, change, rounds)
         title = "three nodes get another version one after another, and go back"
         report = cluster.judge("N6-sprawl", title, 6 * rounds)
-    # The shorter forms share the machine with other runs.
+    # The shorter modes share the machine with other runs.
     assert FORM != "long" or report.longest_gap_s <= 1
 
 
 @pytest.mark.N6
 @pytest.mark.skipif(FORM != "long", reason="make faults")
 @pytest.mark.needs("older-revision")
-def test_nodes_of_an_older_revision_get_this_one_and_go_back(tmp_path: Path, seed: int) -> None:
+def test_upgrade_from_an_older_revision_and_roll_back(tmp_path: Path, seed: int) -> None:
     command = [str(_ROOT / "scripts/older.sh"), OLDER]
     built = subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True)
     roots = Path(built.stdout.strip()), _ROOT
@@ -54,10 +54,8 @@ def test_nodes_of_an_older_revision_get_this_one_and_go_back(tmp_path: Path, see
 
 
 @pytest.mark.N6
-def test_a_version_that_can_do_less_than_was_agreed_on_is_refused(
-    tmp_path: Path, seed: int
-) -> None:
-    """Level `quorum` ends the way back: the node says so and ends, and all is as it was for the newer one."""
+def test_a_version_below_the_cluster_feature_level_is_rejected(tmp_path: Path, seed: int) -> None:
+    """Using `quorum` prevents rollback: the old version exits with an error and changes nothing."""
     with _cluster(tmp_path, seed, "sprawl") as cluster:
         cluster.begin()
         cluster.wait_until(lambda: _reached(cluster.nodes[0]) == "quorum")
@@ -75,7 +73,7 @@ def test_a_version_that_can_do_less_than_was_agreed_on_is_refused(
 
 
 def _reached(node: NodeProcess) -> str:
-    """The level of a publish that asks for `quorum`, which has no part in the history."""
+    """Publish at `quorum` outside the history and return the level reached."""
     url, asked = f"{node.url}/v1/topics/{ASIDE}/messages", {"Sprawl-Durability": "quorum"}
     return httpx.post(url, content=b"", headers=asked, timeout=60).headers["Sprawl-Durability"]
 
@@ -91,7 +89,7 @@ def _go_and_come_back(
     *,
     kills: bool = False,
 ) -> None:
-    """With ``kills`` whoever leads is killed after each change, too."""
+    """Change versions and roll back. With ``kills``, also kill the leader after each change."""
     for is_new in (True, False) * rounds:
         for node in cluster.nodes:
             cluster.wait_for(_ACKS)
@@ -99,10 +97,10 @@ def _go_and_come_back(
             change(node, is_new)
             cluster.start_all([node])
             if kills:
-                home = cluster.home()
-                home.kill()
-                cluster.wait_for(_ACKS, cluster.others(home))
-                cluster.start_all([home])
+                coordinator = cluster.coordinator()
+                coordinator.kill()
+                cluster.wait_for(_ACKS, cluster.others(coordinator))
+                cluster.start_all([coordinator])
             cluster.wait_until_agreed()
     cluster.wait_for(_ACKS)
     refusals = (

@@ -26,8 +26,8 @@ def following() -> int:
 
 
 def _set_feature_level(level: int) -> None:
-    said = local_node.FEATURE_SHEDDING  # type: ignore[attr-defined]
-    assert said == FEATURE_SHEDDING, "it is what a node says of itself"
+    advertised = local_node.FEATURE_SHEDDING  # type: ignore[attr-defined]
+    assert advertised == FEATURE_SHEDDING, "the advertised feature level has changed"
     admin.FEATURE_SHEDDING = local_node.FEATURE_SHEDDING = level  # type: ignore[attr-defined]
 
 
