@@ -117,6 +117,13 @@ class Reader(Protocol):
     def cursor(self) -> str:
         """The position after the last message returned."""
 
+    @property
+    def want(self) -> Want | None:
+        """The page that must be loaded from disk or cloud before the next pull, if any."""
+
+    def feed(self, page: Page) -> None:
+        """Supply the page requested by ``want``."""
+
     def pull(self, bytes_max: int, messages_max: int, now_ns: int) -> bytes | None:
         """Return the next encoded messages, or None if there are none.
 
@@ -176,6 +183,11 @@ class Engine(Protocol):
         ``after`` is the creation time and id of a topic, which need not exist any more. None starts
         at the beginning.
         """
+
+    def topics_for_segment(
+        self, ids: Sequence[int]
+    ) -> list[tuple[int, str | None, list[tuple[int, int]]]]:
+        """Look up topics by id. The second field is the name, or None for an unknown topic."""
 
     def leads_topic(self, name: str) -> bool:
         """Return True if this node leads all of the topic's partitions, or would create it."""

@@ -154,6 +154,17 @@ class Subscriptions:
         if not self.serves(name):
             raise not_leader_error()
 
+    def applies_start(self, name: str, config: SubscriptionConfig, *, replaces: bool) -> bool:
+        """Return True if ``put`` would add topics, which begin at ``config.start``."""
+        known = self.table.by_name.get(name)
+        if known is None:
+            return True
+        # Patterns may now match the previous dead-letter topic, so that counts as a new topic.
+        return replaces and (
+            config.dead_letter != known.config.dead_letter
+            or bool(set(config.topics) - set(known.config.topics))
+        )
+
     def put(
         self,
         name: str,
@@ -186,12 +197,7 @@ class Subscriptions:
         live = self.factory.create(
             secrets.randbits(64) if known is None else known.number, name, config
         )
-        # Patterns may now match the previous dead-letter topic, so that counts as a new topic.
-        has_new = (
-            known is None
-            or config.dead_letter != known.config.dead_letter
-            or bool(set(config.topics) - set(known.config.topics))
-        )
+        has_new = self.applies_start(name, config, replaces=replaces)
         if has_new:
             self._seek(live, config.start)
             live.native.seek_in([one for one in offsets if live.native.reads(*one[:2])])

@@ -465,6 +465,8 @@ def _subscriptions() -> Iterator[Endpoint]:
             "missing_member",
             "invalid_parameter",
             "invalid_topic",
+            "invalid_cursor",
+            "cursor_diverged",
             "offset_out_of_range",
             "subscription_conflict",
             "too_many_requests",

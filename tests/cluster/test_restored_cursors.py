@@ -13,6 +13,7 @@ from tests.cluster.test_pruning import _storage_nodes
 from tests.faults.bucket import settings_of
 
 READ = "/v1/topics/t/messages"
+BATCH = "application/x-sprawl-batch"
 NEW = [f"new-{number}" for number in range(5)]
 
 
@@ -43,6 +44,36 @@ def assert_diverged(node, cursor, unseen):
         gap, *messages = (json.loads(line.removeprefix("data:")) for line in lines)
         assert gap == {"partition": 0, "from": 5, "to": 2, "reason": "restored"}
         assert [message["payload"] for message in messages] == unseen
+
+
+def assert_subscription_rejects(node, name, stale, valid, unseen=NEW):
+    def send(method, action="", **body):
+        url = f"{node.url}/v1/subscriptions/{name}{action}"
+        return unrefused(lambda: httpx.request(method, url, json=body, timeout=60))
+
+    def start(cursor):
+        return {"from": f"cursor:{cursor}"}
+
+    created = send("PUT", topics=["t"], **start(stale))
+    assert send("POST", ":seek", **start(stale)).status_code == 404
+    assert send("PUT", topics=["t"], **start(valid)).status_code == 201
+    assert send("POST", ":seek", **start("bad")).json()["code"] == "invalid_cursor"
+    assert send("POST", ":seek", **{"from": "latest"}).is_success
+    for response in (created, send("POST", ":seek", **start(stale))):
+        assert (response.status_code, response.json().get("code")) == (410, "cursor_diverged")
+        assert send("POST", ":seek", **start(response.json()["cursor"])).is_success
+        pulled = []
+        while len(pulled) < len(unseen):
+            messages = send("POST", ":pull", max=10, wait_s=30).json()["messages"]
+            assert messages
+            pulled += [message["payload"] for message in messages]
+        assert pulled == unseen
+
+
+def assert_binary_stream_ends(node, cursor):
+    url = f"{node.url}{READ}?from=cursor:{cursor}&follow=true"
+    response = unrefused(lambda: httpx.get(url, headers={"Accept": BATCH}, timeout=30))
+    assert (response.status_code, response.content) == (200, b"")
 
 
 def restart(cluster, while_stopped=lambda _: None):
@@ -82,12 +113,12 @@ def test_a_cursor_past_the_recovery_point_is_rejected(nodes, tmp_path, method):
     for count, text in enumerate(NEW, 1):
         current = publish_and_read(node, [text])
         assert_diverged(node, stale, NEW[:count])
-    subscription = {"topics": ["t"], "from": f"cursor:{stale}"}
-    created = httpx.put(f"{node.url}/v1/subscriptions/s", json=subscription, timeout=60)
-    assert created.json()["code"] == "cursor_diverged"
+    assert_subscription_rejects(node, "memory", stale, valid)
 
     # After a restart the messages are only on disk.
     restart([node])
+    assert_subscription_rejects(node, "disk", stale, valid)
+    assert_binary_stream_ends(node, stale)
     assert_diverged(node, stale, NEW)
     assert read_from(node, valid) == NEW
     assert read_from(node, current) == []
@@ -105,6 +136,7 @@ def test_sprawlctl_is_told_when_the_new_messages_are_in_the_cloud_tier(nodes, tm
     restart([node], put_copy_back)
     publish_and_read(node, NEW)
     move_to("cloud", node, "t")
+    assert_subscription_rejects(node, "cloud", stale, valid)
     assert_diverged(node, stale, NEW)
     assert read_from(node, valid) == NEW
     words = ("sub", "t", "--from", f"cursor:{stale}", "--end", "-o", "raw", "-n", node.url)
@@ -122,7 +154,18 @@ def test_every_node_of_a_restored_cluster_rejects_the_cursor(nodes):
     restart(cluster, save_copy)
     stale = publish_and_read(cluster[1], ["lost"] * 3)
     restart(cluster, put_copy_back)
-    publish_and_read(cluster[2], NEW)
+    publish_and_read(cluster[2], NEW[:1])
+    for node in cluster:
+        assert_diverged(node, stale, NEW[:1])
+    # The new message is only on disk, and the log ends before the cursor.
+    restart(cluster)
+    for number, node in enumerate(cluster):
+        assert_subscription_rejects(node, f"short-{number}", stale, valid, NEW[:1])
+    publish_and_read(cluster[2], NEW[1:])
     for node in cluster:
         assert_diverged(node, stale, NEW)
         assert read_from(node, valid) == NEW
+    restart(cluster)
+    for number, node in enumerate(cluster):
+        assert_subscription_rejects(node, f"disk-{number}", stale, valid)
+        assert_binary_stream_ends(node, stale)

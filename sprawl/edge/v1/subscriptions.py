@@ -7,6 +7,7 @@ from starlette.responses import Response
 
 from sprawl._native import topic_id_text
 from sprawl.broker.acks import AckCommand
+from sprawl.broker.cursor_check import reject_diverged_cursor
 from sprawl.broker.subscription_admin import (
     delete_subscription,
     flush_dead_letters,
@@ -49,6 +50,8 @@ async def put(call: Call) -> Response:
         await call.context.pushing.check(name, config.push)
     if (response := await reroute_on_first_use(call)) is not None:
         return response
+    if call.context.delivery.applies_start(name, config, replaces=replaces):
+        await _check_cursor(call, config.start)
     is_new = await put_subscription(
         call.engine, call.context.delivery, call.context.pushing, name, config, replaces=replaces
     )
@@ -132,9 +135,15 @@ def stream(call: Call) -> Response:
 async def seek(call: Call) -> Response:
     """Move a subscription to a new position."""
     start = _seek_target(decode(call.body, requests.Seek))
+    if isinstance(start, str) and call.path["name"] in call.context.delivery:
+        await _check_cursor(call, start)
     await flush_dead_letters(call.context.delivery, call.path["name"])
     await seek_subscription(call.engine, call.context.delivery, call.path["name"], start)
     return await _describe_when_durable(call)
+
+
+async def _check_cursor(call: Call, start: str) -> None:
+    await reject_diverged_cursor(call.engine, call.context.disk, start, call.view.now_ns())
 
 
 def _seek_target(request: requests.Seek) -> str | Offsets:

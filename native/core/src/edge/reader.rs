@@ -431,6 +431,10 @@ impl Reader {
         for at in 0..self.places.len() {
             log.settle(self.places[at].part);
             if let Check::Diverged(offset) = self.places[at].check {
+                if self.form == Form::Binary {
+                    // A binary stream has sent its status and cannot carry a gap event.
+                    return Pulled { ended: true, ..Pulled::default() };
+                }
                 self.places[at].check = Check::Valid;
                 self.write_gap(at, offset, "restored", out);
             }
