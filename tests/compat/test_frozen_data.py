@@ -67,6 +67,11 @@ def _assert_matches(actual, expected, path):
         assert actual == expected, path
 
 
+def _has_caught_up(node, expected):
+    topics = expected["messages"].items()
+    return all(len(read(node, topic)[0]) >= len(messages) for topic, messages in topics)
+
+
 def _assert_readable(node, expected):
     for topic, messages in expected["messages"].items():
         _assert_matches(read(node, topic)[0], messages, topic)
@@ -80,6 +85,9 @@ def _assert_readable(node, expected):
 def test_directories_keep_messages_cursors_and_progress(case, expected, nodes):
     _start(nodes)
     for node in nodes:
+        # A read of several partitions uses follower copies, which lag after a full restart.
+        if case.nodes > 1:
+            until(lambda node=node: _has_caught_up(node, expected))
         _assert_readable(node, expected)
 
     node = nodes[-1]
