@@ -31,7 +31,7 @@ from bench.disk import Benchmark, batches, node, read_count, run_benchmarks
 from bench.peers.measure import Invalid, check, load_command, run_load
 from bench.peers.process import Server
 from bench.witness import witness
-from sprawl.limits import HEAP_CALM_COUNT
+from sprawl.limits import HEAP_IDLE_COUNT
 
 TOPIC = "/v1/topics/t"
 PATH = f"{TOPIC}/messages"
@@ -42,7 +42,7 @@ SAMPLE_S = 1.5
 FIRST_S = 5.0
 RECOVERY_S = 10.0
 # Seconds until the node releases the memory used by a load.
-CALM_S = HEAP_CALM_COUNT + 3
+CALM_S = HEAP_IDLE_COUNT + 3
 # Response timeout.
 RESPONSE_TIMEOUT_S = 60
 

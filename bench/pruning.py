@@ -28,7 +28,7 @@ from bench.scale_out import copies as replica_counts
 from bench.scale_out import is_replicated
 from sprawl._native import slot_of
 from sprawl.cluster.history_placement import shares_of
-from sprawl.limits import SHED_AGAIN_S, SHED_LOOK_S
+from sprawl.limits import PRUNE_CHECK_S, PRUNE_RETRY_S
 from sprawl.log.store import DATA_NAME
 
 NAMES = ("one", "two", "three", "four", "five")
@@ -143,7 +143,7 @@ def has_pruned(nodes: Sequence[Node]) -> bool:
         size < count * COUNT * MESSAGE_BYTES for size, count in zip(found, surplus, strict=True)
     ):
         return False
-    time.sleep(SHED_AGAIN_S + SHED_LOOK_S)
+    time.sleep(PRUNE_RETRY_S + PRUNE_CHECK_S)
     return found == [tiers(node)[1]["shed_bytes"] for node in nodes]
 
 

@@ -27,7 +27,7 @@ from typing import Any
 
 from bench.failover import Node, send_request, slots, until
 from sprawl.client import Client as Caller
-from sprawl.limits import BALANCE_LASTS_S, SLOTS_COUNT
+from sprawl.limits import BALANCE_SUSTAINED_S, SLOTS_COUNT
 
 TOPICS = tuple(f"t{number}" for number in range(48))
 CLIENTS = 8
@@ -247,8 +247,8 @@ def balance(folder: Path) -> dict[str, float]:
     # The first sample may predate the change.
     rates = [fmean(of_one) for of_one in zip(*samples[1:], strict=True)]
     # The first messages make topics.
-    before = p99_ms(clients, began_s + BASELINE_S / 3, began_s + BALANCE_LASTS_S)
-    during = p99_ms(clients, began_s + BALANCE_LASTS_S, changed_s)
+    before = p99_ms(clients, began_s + BASELINE_S / 3, began_s + BALANCE_SUSTAINED_S)
+    during = p99_ms(clients, began_s + BALANCE_SUSTAINED_S, changed_s)
     return {
         "value": max(rates) / fmean(rates) - 1,
         "seconds": changed_s - began_s,

@@ -190,7 +190,7 @@ class CommitSignal:
 
     def __new__(cls) -> Self: ...
     def fileno(self) -> int:
-        """Return a descriptor that is readable while ``take_told`` has a result."""
+        """Return a descriptor that is readable while ``take_subscription_records`` has a result."""
 
     def ring(self) -> None:
         """Wake the commit thread because new data is ready."""
@@ -201,7 +201,7 @@ class CommitSignal:
     def wait(self, timeout_s: float) -> None:
         """Block without the GIL until ``ring``, ``call`` or the timeout. Earlier signals count."""
 
-    def take_told(self) -> tuple[int, int] | None:
+    def take_synced(self) -> tuple[int, int] | None:
         """Take (end LSN, mark) of the last commit synced by ``Engine.commit_into``, if any."""
 
     def counts(self) -> tuple[int, int, int, list[int]]:
@@ -499,10 +499,10 @@ class Replicas:
         topic record is missing.
         """
 
-    def have(self, peer: int) -> bytes | None:
+    def build_position_report(self, peer: int) -> bytes | None:
         """Build a position report for the slots that ``peer`` leads but is not streaming yet."""
 
-    def took(self, peer: int) -> bytes | None:
+    def build_ack(self, peer: int) -> bytes | None:
         """Build an ack for ``peer`` with the received and synced positions that have changed."""
 
     def feed(self, peer: int, bytes_max: int) -> bytes | None:
@@ -511,12 +511,12 @@ class Replicas:
     def committed(self, peer: int) -> bytes | None:
         """Build a message with the high watermarks not yet sent to a follower, if any."""
 
-    def hear(
+    def handle_message(
         self, peer: int, message: _Buffer, now_ns: int
     ) -> tuple[list[int], bool, bool, list[tuple[int, str]]]:
         """Handle a replication message. Raises InvalidRequest if it is malformed.
 
-        Returns the partitions to wake, whether to send ``have`` now, whether memory was full, and
+        Returns the partitions to wake, whether to report positions, whether memory was full, and
         (slot, reason) for rejected envelopes.
         """
 
@@ -534,7 +534,7 @@ class Replicas:
     def lose_peer(self, peer: int) -> None:
         """Reset replication with a peer after messages may have been lost."""
 
-    def stands(
+    def positions(
         self, slots: Sequence[int] | None = None
     ) -> list[tuple[int, int, int, int, int, int]]:
         """Return this node's log position in ``slots``, or in all replicated slots.
@@ -573,19 +573,19 @@ class Replicas:
     def unsettled(self) -> list[int]:
         """Return the led slots that still have uncommitted envelopes from earlier epochs."""
 
-    def give_up_answers(self, slots: Sequence[int]) -> None:
+    def abandon_responses(self, slots: Sequence[int]) -> None:
         """Abandon the responses waiting on slots that lost their leader. See ``void_mark``."""
 
     def void_mark(self) -> int | None:
         """Return the oldest tick with a truncated or abandoned write, if any.
 
-        The caller must fail the responses from that tick onward, then call ``pass_void``.
+        The caller must fail the responses from that tick onward, then call ``clear_void_mark``.
         """
 
-    def pass_void(self) -> None:
+    def clear_void_mark(self) -> None:
         """Unblock later responses after those from ``void_mark`` onward have been failed."""
 
-    def take_told(self) -> list[tuple[bytes, bytes | None]]:
+    def take_subscription_records(self) -> list[tuple[bytes, bytes | None]]:
         """Take the ``$sys.subscriptions`` records committed since the last call.
 
         A value of None is a tombstone. Progress is included only if there may be retention holds.
@@ -605,10 +605,10 @@ class Replicas:
     def knows_committed(self) -> bool:
         """Return whether every slot has a leader and this node has its committed data."""
 
-    def await_holders(self) -> None:
+    def await_retention_holds(self) -> None:
         """Suspend retention until the retention holds are reloaded, as ``replay`` does."""
 
-    def know_holders(self) -> None:
+    def mark_holds_loaded(self) -> None:
         """Resume retention once all retention holds are registered."""
 
 @final
@@ -750,7 +750,7 @@ class Engine:
         Requests for its other led slots wait. Unless ``by_name``, all go to the coordinator.
         """
 
-    def expect_answers(self, nodes: Sequence[tuple[str, int]]) -> None:
+    def set_read_latencies(self, nodes: Sequence[tuple[str, int]]) -> None:
         """Set the peers eligible for replica reads, each with its expected response time in ns."""
 
     @property
@@ -827,7 +827,7 @@ class Engine:
         """The latest tick that is fsynced locally and on a majority of replicas."""
 
     @property
-    def spread_mark(self) -> int:
+    def replicated_mark(self) -> int:
         """The latest ``quorum`` mark that a majority has in memory.
 
         These marks sort above all others. The value advances only while responses are waiting.
@@ -1015,16 +1015,18 @@ class Engine:
     def retire_cold(self, spans: Sequence[_PartitionRange]) -> bool:
         """Apply retention to one partition's cloud ranges. Return True if more may follow."""
 
-    def pass_over_cold(self, spans: Sequence[_PartitionRange]) -> None:
+    def skip_cold_ranges(self, spans: Sequence[_PartitionRange]) -> None:
         """Advance start offsets past whole cloud ranges, even if they are still readable."""
 
-    def take_doubts(self, is_cloud: bool, count_max: int) -> list[tuple[int, int, int, int]]:
+    def take_oldest_lookups(
+        self, is_cloud: bool, count_max: int
+    ) -> list[tuple[int, int, int, int]]:
         """Dequeue partitions whose oldest-record time in a tier is stale, oldest first.
 
         Each is (topic id, partition, from, end). The caller must search those offsets.
         """
 
-    def doubt_again(self, topic_id: int, partition: int, is_cloud: bool) -> None:
+    def requeue_oldest_lookup(self, topic_id: int, partition: int, is_cloud: bool) -> None:
         """Requeue a partition whose oldest-record lookup did not finish."""
 
     def find_on_disk(
@@ -1078,7 +1080,7 @@ class Engine:
         Works in steps like ``cold_value``. Raises LogDamaged.
         """
 
-    def pass_over(self, value: _Buffer, lifespans: Lifespans, start: int) -> int | None:
+    def skip_expired_batches(self, value: _Buffer, lifespans: Lifespans, start: int) -> int | None:
         """Advance start offsets past the fully expired leading batches of an index value.
 
         Applies only to disk-only data. Works in steps like ``cold_value``. Raises LogDamaged.
@@ -1108,7 +1110,7 @@ class Engine:
     def kept_until(self, since_ns: int, until_ns: int) -> int:
         """Return the deadline ``until_ns``, extended by the downtime since ``since_ns``."""
 
-    def take_lows(self, count_max: int) -> list[tuple[int, int, int]]:
+    def take_start_offsets(self, count_max: int) -> list[tuple[int, int, int]]:
         """Take changed log start offsets to persist, as (topic id, partition, offset)."""
 
     def take_forgotten(self) -> list[int]:
@@ -1206,7 +1208,7 @@ class Connection:
 
     held: int
     inside: int
-    is_away: bool
+    is_proxied: bool
     """Whether forwarded requests are awaiting responses from another node."""
 
     is_streaming: bool

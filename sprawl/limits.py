@@ -87,12 +87,12 @@ ROUTES_COUNT_MAX: Final = 10_000
 FETCH_MESSAGES_MAX: Final = 10_000
 FETCH_BYTES_MAX: Final = 16 * MIB
 # Bytes that a reader may scan and skip before it yields to the event loop.
-READ_LOOK_BYTES_MAX: Final = 256 * KIB
+READ_SCAN_BYTES_MAX: Final = 256 * KIB
 # Gaps reported in one read response.
 READ_GAPS_MAX: Final = 32
 # Time that a non-waiting read scans for a match before it returns an empty page with an advanced
 # cursor.
-READ_LOOK_S_MAX: Final = 1
+READ_SCAN_S_MAX: Final = 1
 # Seconds that a read may wait for its first message.
 FETCH_WAIT_S_MAX: Final = 300
 # Bytes of a request body that is not a publish (topics, subscriptions, administration).
@@ -103,7 +103,7 @@ BUFFERED_BYTES_MAX: Final = 64 * MIB
 FORWARDED_BYTES_MAX: Final = 128 * MIB
 # Bytes of responses that wait for fsync. Above it publishes get 429, and connections with waiting
 # responses are not read.
-HELD_ANSWERS_BYTES_MAX: Final = 64 * MIB
+HELD_RESPONSES_BYTES_MAX: Final = 64 * MIB
 # Client addresses tracked by the rate limiter. At the limit it evicts those under their rate or, if
 # they are too few, all of them.
 RATED_ADDRESSES_MAX: Final = 65_536
@@ -144,23 +144,23 @@ LEADER_WAIT_NS: Final = 1_000_000_000
 # Time that a long poll or stream waits for a leader. Detecting a silent host takes several seconds.
 LEADER_PAUSE_NS: Final = 30_000_000_000
 # Time that a request waits for an offset assigned by another leader to be replicated here.
-LEADER_WORD_S: Final = 1
+OFFSET_WAIT_S: Final = 1
 # Time that an ack, nack or seek waits for a partition leader, and the retry interval.
-PART_WAIT_S: Final = 3
-PART_AGAIN_S: Final = 0.05
+SHARD_LEADER_WAIT_S: Final = 3
+SHARD_RETRY_S: Final = 0.05
 # Subscription shard RPC timeouts: with a commit, without one, and the part spent waiting for disk
 # reads.
-PART_TIMEOUT_S: Final = 20.0
-PART_TAKE_TIMEOUT_S: Final = 3.0
-PART_READ_S: Final = 0.25
+SHARD_COMMIT_TIMEOUT_S: Final = 20.0
+SHARD_RPC_TIMEOUT_S: Final = 3.0
+SHARD_READ_WAIT_S: Final = 0.25
 # Polling intervals for a remote shard with messages in flight, and with pending dead letters.
-PART_LOOK_S: Final = 2.0
-PART_DEAD_S: Final = 0.25
+SHARD_POLL_S: Final = 2.0
+SHARD_DEAD_LETTER_POLL_S: Final = 0.25
 # Partitions in one shard seek request, and message bytes in one shard response.
-PART_POSITIONS_MAX: Final = 8_192
-PART_ANSWER_BYTES_MAX: Final = 8 * MIB
+SHARD_POSITIONS_MAX: Final = 8_192
+SHARD_RESPONSE_BYTES_MAX: Final = 8 * MIB
 # Time after which a new subscription owner treats a topic it has not heard of as deleted.
-EARLY_KEPT_S: Final = 60
+UNKNOWN_TOPIC_GRACE_S: Final = 60
 # Outstanding forwarded requests per connection; further ones wait.
 FORWARDED_REQUESTS_MAX: Final = 1_024
 
@@ -205,14 +205,14 @@ SHARED: Final = (
     "ROUTES_COUNT_MAX",
     "FETCH_MESSAGES_MAX",
     "FETCH_BYTES_MAX",
-    "READ_LOOK_BYTES_MAX",
+    "READ_SCAN_BYTES_MAX",
     "READ_GAPS_MAX",
-    "READ_LOOK_S_MAX",
+    "READ_SCAN_S_MAX",
     "FETCH_WAIT_S_MAX",
     "COLD_BODY_BYTES_MAX",
     "BUFFERED_BYTES_MAX",
     "FORWARDED_BYTES_MAX",
-    "HELD_ANSWERS_BYTES_MAX",
+    "HELD_RESPONSES_BYTES_MAX",
     "RATED_ADDRESSES_MAX",
     "UNSENT_BYTES_MAX",
     "WRITE_BUFFER_BYTES_MAX",
@@ -288,7 +288,7 @@ TOPICS_PAGE_DEFAULT: Final = 1_000
 # Topics in one page of `/v1/topics`.
 TOPICS_PAGE_MAX: Final = 1_000
 # Topics in one page of the legacy `/topics`.
-TOPICS_ORIGINAL_PAGE_MAX: Final = 10_000
+TOPICS_LEGACY_PAGE_MAX: Final = 10_000
 # Topic names listed inside `/metrics`, `/store` and `/dht`; the count beside the list is the true
 # one.
 TOPIC_NAMES_LISTED_MAX: Final = 1_000
@@ -336,27 +336,27 @@ KNOWN_PULL_BYTES_MAX: Final = 256
 # Subscriptions of the node; one more is 429.
 SUBSCRIPTIONS_MAX: Final = 100_000
 # Subscriptions checked for idle expiry per second.
-IDLE_LOOKS_MAX: Final = 1_000
+IDLE_CHECKS_MAX: Final = 1_000
 # Characters of `from` of a subscription: enough for any cursor that fits a request head.
 SUBSCRIPTION_FROM_LENGTH_MAX: Final = 32 * KIB
 # Subscriptions in one page of a list.
 SUBSCRIPTIONS_PAGE_MAX: Final = 1_000
 # Partitions whose subscription stats are computed in one event loop iteration.
-STANDINGS_AT_ONCE: Final = 1_000
+PARTITION_STATS_AT_ONCE: Final = 1_000
 # Partitions listed in a subscription's description.
-STANDINGS_LISTED_MAX: Final = 1_000
+PARTITION_STATS_LISTED_MAX: Final = 1_000
 # Topics that one subscription or group names.
 SUBSCRIPTION_TOPICS_MAX: Final = 1_000
 # Lead time of a retention loss warning, and the horizon of the loss forecast.
 LOSS_WARNING_S: Final = 1_800
-LOSS_FORESEEN_S: Final = 7 * 86_400
+LOSS_HORIZON_S: Final = 7 * 86_400
 # Age of its oldest unsettled message at which a subscription counts as lagging.
 LOSS_LAG_S: Final = 5
 # Time for which the loss forecast caches a topic's retention settings.
 LOSS_CONFIG_S: Final = 60
 # Partitions that the loss forecast scans per second, and the weight of a lagging one.
-LOSS_LOOKS_MAX: Final = 1_024
-LOSS_LOOK_COST: Final = 32
+LOSS_CHECKS_MAX: Final = 1_024
+LOSS_CHECK_COST: Final = 32
 # Subscriptions named in the time-to-loss metric, most urgent first.
 LOSS_SHOWN_MAX: Final = 100
 
@@ -369,7 +369,7 @@ PUSH_LANES_MAX: Final = 16
 # Webhook connections of the node, beyond the first of each subscription.
 PUSH_SPARE_LANES_MAX: Final = 1_000
 # Longest webhook response timeout. Changing a subscription can wait this long.
-PUSH_ANSWER_S_MAX: Final = 300
+PUSH_RESPONSE_S_MAX: Final = 300
 # Timeout of DNS resolution and of connecting.
 PUSH_CONNECT_TIMEOUT_S: Final = 10.0
 # Seconds after which a connection is not used again: its host may have other addresses by then.
@@ -379,7 +379,7 @@ PUSH_IDLE_S: Final = 15.0
 # Time by which a pushed message's lease exceeds the response timeout.
 PUSH_LEASE_GRACE_S: Final = 15.0
 # Webhook response bytes read before the connection is closed.
-PUSH_ANSWER_BYTES_MAX: Final = 64 * KIB
+PUSH_RESPONSE_BYTES_MAX: Final = 64 * KIB
 # Consecutive failures that open the circuit breaker, and the range of its exponential backoff.
 PUSH_FAILURES_MAX: Final = 5
 PUSH_PAUSE_S_MIN: Final = 1.0
@@ -437,7 +437,7 @@ OBJECT_KEY_BYTES_MAX: Final = 1_024
 # Objects in one page of a list (the bound of S3 itself).
 OBJECTS_PAGE_MAX: Final = 1_000
 # Bytes of a listing or error response from the object store.
-STORE_ANSWER_BYTES_MAX: Final = 16 * MIB
+STORE_RESPONSE_BYTES_MAX: Final = 16 * MIB
 # Bytes transferred between checks of the deadline and the bandwidth limit.
 STORE_PIECE_BYTES: Final = 64 * KIB
 # Connections to the object store; a call above waits for one until its deadline.
@@ -481,7 +481,7 @@ WORKER_START_TIMEOUT_S: Final = 15.0
 # Range of the restart backoff, and the uptime that resets it.
 WORKER_RESTART_S_MIN: Final = 0.1
 WORKER_RESTART_S_MAX: Final = 10.0
-WORKER_SOUND_S: Final = 60.0
+WORKER_STABLE_S: Final = 60.0
 # Time past a request's deadline at which the worker is killed as hung.
 WORKER_STUCK_S: Final = 10.0
 # Seconds that the worker has to end by itself; then it is killed.
@@ -489,9 +489,9 @@ WORKER_STOP_S: Final = 5.0
 # Added to the niceness of the worker: the node comes first.
 WORKER_NICENESS: Final = 5
 # Response delay after which an idle-priority worker gets a higher priority.
-WORKER_PATIENCE_S: Final = 5.0
+WORKER_STARVED_S: Final = 5.0
 # Time after which that worker returns to idle priority.
-WORKER_HURRY_S: Final = 3_600.0
+WORKER_BOOST_S: Final = 3_600.0
 
 # --- The load predictor. ---
 
@@ -513,13 +513,13 @@ PREDICTOR_MODEL_BYTES_MAX: Final = 4 * MIB
 PREDICTOR_TRAIN_TIMEOUT_S: Final = 60.0
 PREDICTOR_FORECAST_TIMEOUT_S: Final = 30.0
 # Ratio of sleep to work during training, which leaves the CPU to publishes.
-PREDICTOR_REST_SHARE: Final = 20
+PREDICTOR_IDLE_FACTOR: Final = 20
 # Anomalies that are remembered; the oldest goes first.
 PREDICTOR_ANOMALIES_MAX: Final = 100
 # Topics whose rates are watched, the busiest ones; each takes up to 50 KB in a day.
 PREDICTOR_TOPICS_MAX: Final = 50
 # Batches sampled per second to find the busiest topics.
-PREDICTOR_LOOKS_MAX: Final = 10_000
+PREDICTOR_SCAN_MAX: Final = 10_000
 # Interval between training runs.
 PREDICTOR_RETRAIN_S: Final = 900
 # Slots that are forecast, the busiest ones, and minutes of them that are remembered: 184 KB.
@@ -549,7 +549,7 @@ SAMPLE_INTERVAL_S: Final = 1.0
 # Buffered bytes that count as a load peak, after which free heap is returned to the system.
 HEAP_LOAD_BYTES: Final = 8 * MIB
 # Consecutive seconds below that level before the heap is trimmed.
-HEAP_CALM_COUNT: Final = 3
+HEAP_IDLE_COUNT: Final = 3
 
 # --- Node time. ---
 
@@ -583,13 +583,13 @@ DISK_READERS_COUNT: Final = 2
 # Windows searched per step of an idempotency key lookup; other disk reads run between steps.
 KEY_WINDOWS_COUNT: Final = 256
 # Deduplication index values carried over per transaction when a window is deleted: 4 MiB.
-KNOWN_VALUES_PUT_MAX: Final = 64
+DEDUP_VALUES_PUT_MAX: Final = 64
 # The index of publisher-assigned ids in the cloud tier may use 1/N of the disk limit. Older
 # messages are then found only by Sprawl's ids.
-SENT_SHARE: Final = 10
+PUBLISHER_IDS_SHARE: Final = 10
 # Checkpoint entries written per transaction, and log start offsets collected per step.
 STATES_PUT_MAX: Final = 4_096
-LOWS_TAKEN_MAX: Final = 4_096
+START_OFFSETS_TAKEN_MAX: Final = 4_096
 # Retention work: partitions per second, then cloud ranges, disk batches and records per lookup.
 # These are evaluated on the event loop.
 RETIRE_PARTITIONS_MAX: Final = 256
@@ -597,7 +597,7 @@ RETIRE_RANGES_MAX: Final = 1_024
 RETIRE_BATCHES_MAX: Final = 1_024
 RETIRE_RECORDS_MAX: Final = 4_096
 # Batches read per second to check their TTL before a window is deleted.
-CLEAN_LOOKS_MAX: Final = 2_048
+CLEAN_CHECKS_MAX: Final = 2_048
 # A window is cleaned when at most 1/N of it is live and the minimum is freed. Each run of live
 # batches has a fixed overhead.
 CLEANED_SHARE: Final = 4
@@ -618,7 +618,7 @@ CLEAN_VALUES_MAX: Final = 64
 # 507, and rejects `discard=old` publishes with 503 until old data is dropped.
 DISK_WARN_PERCENT: Final = 80
 DISK_CLEAN_PERCENT: Final = 90
-DISK_REFUSE_PERCENT: Final = 95
+DISK_REJECT_PERCENT: Final = 95
 DISK_DROP_PERCENT: Final = 97
 # Largest part of the disk limit that is freed ahead of forecast load.
 DISK_AHEAD_PERCENT: Final = 50
@@ -630,7 +630,7 @@ SCRUB_PAUSE_S: Final = 3_600.0
 # Seconds after the start at which the first round begins.
 SCRUB_START_S: Final = 60.0
 # Time that a read waits for a corrupt index to be rebuilt.
-MEND_TIMEOUT_S: Final = 20.0
+REPAIR_TIMEOUT_S: Final = 20.0
 # Damaged ranges that are listed; all are counted.
 DAMAGED_LISTED_MAX: Final = 100
 # Damaged ranges that are remembered, so that each counts once.
@@ -645,19 +645,19 @@ CLOUD_RETRY_S_MIN: Final = 1
 CLOUD_RETRY_S_MAX: Final = 60
 # Time that an upload waits for a leader or coordinator change before the tier is degraded, and the
 # retry interval.
-CLOUD_PASSING_S: Final = 10
-CLOUD_PASSING_AGAIN_S: Final = 0.2
+CLOUD_TRANSIENT_S: Final = 10
+CLOUD_TRANSIENT_RETRY_S: Final = 0.2
 # Windows in one request that asks slot leaders to upload early.
-CLOUD_HURRIED_WINDOWS_MAX: Final = 8
+CLOUD_EXPEDITED_WINDOWS_MAX: Final = 8
 # Interval at which a replica that is short of disk space seals a window to apply other leaders'
 # uploads.
-CLOUD_LEARN_S: Final = 5
+CLOUD_MANIFEST_APPLY_S: Final = 5
 # Time for which only its peers must have reached the bucket before a node transfers its slots, and
 # the polling interval.
-CLOUD_ALONE_S: Final = 60
-CLOUD_ALONE_ASK_S: Final = 5
+CLOUD_LOCAL_OUTAGE_S: Final = 60
+CLOUD_OUTAGE_POLL_S: Final = 5
 # Times in a row that an object may read back different before the step counts as failed.
-CLOUD_DIFFERS_MAX: Final = 3
+CLOUD_MISMATCHES_MAX: Final = 3
 # Interval between scans for orphaned objects, and the grace period before deletion.
 JANITOR_INTERVAL_S: Final = 3_600
 JANITOR_OBJECT_AGE_S: Final = 86_400
@@ -688,7 +688,7 @@ CLOUD_UPLOAD_BYTES_PER_S: Final = 256 * MIB
 # Object store timeouts at startup: for connecting, short enough that `/health` responds within a
 # second, and for the access check that can fail the start.
 CLOUD_REACH_TIMEOUT_S: Final = 0.6
-CLOUD_LOOK_TIMEOUT_S: Final = 2.0
+CLOUD_ACCESS_CHECK_TIMEOUT_S: Final = 2.0
 # Timeouts of opening the bucket, of building a window's segments and of one object transfer. The
 # last is extended by the object's size at the minimum rate.
 CLOUD_OPEN_TIMEOUT_S: Final = 5.0
@@ -696,7 +696,7 @@ CLOUD_BUILD_TIMEOUT_S: Final = 120.0
 CLOUD_OBJECT_TIMEOUT_S: Final = 10.0
 CLOUD_OBJECT_BYTES_PER_S: Final = 256 * KIB
 # Timeout of a peer request to record an upload or to read data that is corrupt here.
-CLOUD_ASK_TIMEOUT_S: Final = 30.0
+CLOUD_RPC_TIMEOUT_S: Final = 30.0
 
 # --- Links between nodes. ---
 
@@ -707,7 +707,7 @@ CLUSTER_SECRET_BYTES_MIN: Final = 16
 # Body bytes of a handshake message, the most that an unauthenticated peer can make a node buffer.
 LINK_GREETING_BYTES_MAX: Final = 1_024
 # Unauthenticated connections; one more closes the oldest.
-LINK_STRANGERS_MAX: Final = 256
+LINK_UNAUTHENTICATED_MAX: Final = 256
 # Seconds that a handshake may take, and the connection before it.
 LINK_HANDSHAKE_S: Final = 5.0
 # Plaintext bytes of one encrypted record, and so of one frame. Larger bodies are split.
@@ -729,15 +729,15 @@ LINK_WRITE_BYTES_MAX: Final = 128 * KIB
 # Unsent bytes of a link, all in all, at which the peer counts as stalled and the link is closed.
 LINK_UNSENT_BYTES_MAX: Final = 96 * MIB
 # Heartbeat interval of a peer connection.
-LINK_LOOK_S: Final = 0.4
+LINK_HEARTBEAT_S: Final = 0.4
 # Silent heartbeat intervals after which a peer is dead. Counting intervals rather than time keeps a
 # paused node from declaring its peers dead.
-LINK_SILENT_LOOKS_MAX: Final = 7
+LINK_SILENT_HEARTBEATS_MAX: Final = 7
 # The same limit for a peer that is already suspected.
-LINK_DOUBTED_LOOKS_MAX: Final = 2
+LINK_SUSPECT_HEARTBEATS_MAX: Final = 2
 # Unanswered heartbeats that indicate a one-way partition. This takes at most 1.6 s, within the 2 s
 # in which a node without a quorum must reject publishes.
-LINK_UNANSWERED_LOOKS_MAX: Final = 3
+LINK_UNACKED_HEARTBEATS_MAX: Final = 3
 # Seconds between two tries to connect; doubled each time.
 LINK_RETRY_S_MIN: Final = 0.05
 LINK_RETRY_S_MAX: Final = 2.0
@@ -746,8 +746,8 @@ LINK_RETRY_S_MAX: Final = 2.0
 LINK_LOST_RETRY_S_MAX: Final = 0.4
 # Interval between log lines for one host and rejection reason, and the number of such pairs
 # tracked.
-LINK_TOLD_S: Final = 60
-LINK_TOLD_MAX: Final = 256
+LINK_LOG_THROTTLE_S: Final = 60
+LINK_LOG_THROTTLE_KEYS_MAX: Final = 256
 
 # --- Replication. ---
 
@@ -756,10 +756,10 @@ REPLICAS_WANTED_COUNT: Final = 3
 # Weight of each member on the ring: all count as ordinary machines.
 RING_WEIGHT: Final = 128
 # Storage nodes. Each follows all slots, so a leader sends each one a copy of every message.
-HOLDERS_COUNT_MAX: Final = 16
+STORAGE_NODES_MAX: Final = 16
 # Bytes of one replication message, and messages sent to a peer per event loop iteration.
-REPLICA_RUNS_BYTES: Final = 256 * KIB
-REPLICA_RUNS_COUNT: Final = 4
+REPLICA_MESSAGE_BYTES: Final = 256 * KIB
+REPLICA_MESSAGES_COUNT: Final = 4
 # Log entries by which a new replica may lag. It delays acknowledgements until it catches up.
 REPLICA_BEHIND_MAX: Final = 1_000
 # Interval of the replication tick, the unit of the `_TICKS` limits.
@@ -777,75 +777,75 @@ BALANCE_EXCESS_END: Final = 0.05
 # CPU usage at which a node takes no slots from a less busy one.
 BALANCE_CPU_PERCENT_MAX: Final = 80
 # Interval between load checks.
-BALANCE_LOOK_S: Final = 5.0
+BALANCE_CHECK_S: Final = 5.0
 # Duration of an imbalance before the first step, and the interval between steps.
-BALANCE_LASTS_S: Final = 20.0
+BALANCE_SUSTAINED_S: Final = 20.0
 BALANCE_STEP_S: Final = 10.0
 # Seconds for which a slot stays where balancing has moved it.
-BALANCE_REST_S: Final = 120.0
+BALANCE_COOLDOWN_S: Final = 120.0
 # Time for which balancing continues regardless of load once started. A light load never evens out.
-BALANCE_ASKED_S: Final = 300.0
+BALANCE_FORCED_S: Final = 300.0
 # Slots that one step moves; each takes no publishes for a moment.
 BALANCE_SLOTS_MAX: Final = 256
 # Busiest slots in a load report. With the forecast slots they fill one datagram.
 LOAD_SLOTS_MAX: Final = 256
 # Ticks between an idle follower's position reports: soon after a change, which the leader may learn
 # of later, then once a second.
-REPLICA_ASK_SOON_TICKS: Final = 3
-REPLICA_ASK_TICKS: Final = 10
+REPLICA_REPORT_SOON_TICKS: Final = 3
+REPLICA_REPORT_TICKS: Final = 10
 # Ticks without a connection after which adding a storage node is abandoned.
-REPLICA_AWAY_TICKS: Final = 300
+REPLICA_ABANDON_TICKS: Final = 300
 # Ticks without a connection after which a replica is replaced: a minute, to allow for restarts.
-REPLICA_GONE_TICKS: Final = 600
+REPLICA_REPLACE_TICKS: Final = 600
 # Ticks without a connection to a live peer before a partial partition is reported and Raft
 # leadership moves to a fully connected node. Longer than a reconnect.
-REPLICA_APART_TICKS: Final = 5
+REPLICA_PARTITIONED_TICKS: Final = 5
 # Ticks without a connection to a live peer after which other nodes take over its work.
-REPLICA_LOST_TICKS: Final = 15
+REPLICA_FAILOVER_TICKS: Final = 15
 # Time without fsync progress after which a leader gives up its slots. Publishing must resume within
 # 5 s.
 DISK_STUCK_S: Final = 2.5
 # Ticks for which two storage nodes are disconnected before one node takes all slots. Longer than
 # failure detection.
-REPLICA_TORN_TICKS: Final = 50
+REPLICA_DISCONNECTED_TICKS: Final = 50
 # Ticks that an election waits for silent replicas when most others may have lost unsynced data.
-REPLICA_DOUBT_TICKS: Final = 50
+REPLICA_ELECTION_WAIT_TICKS: Final = 50
 # Ticks after which a leadership transfer to a lagging replica is cancelled.
-REPLICA_GIVE_TICKS: Final = 5
+REPLICA_TRANSFER_TICKS: Final = 5
 # Ticks that a new replica has to catch up, and that it waits for every slot to have a leader.
-REPLICA_COME_TICKS: Final = 50
+REPLICA_CATCH_UP_TICKS: Final = 50
 # Ticks for which the coordinator keeps all slots after the last request to gather them.
-REPLICA_JOINT_TICKS: Final = 300
+REPLICA_CONSOLIDATE_TICKS: Final = 300
 # Fully replicated slots reassigned per step. Publishes to them are briefly delayed.
 REPLICA_STEP_SLOTS: Final = 1_024
 # Ticks from a slot table change to the next reassignment step, and half the ticks between steps.
 # Every node rescans the table per step, which should delay under 1% of publishes.
 REPLICA_STEP_TICKS: Final = 50
 # Longest backoff before a replica that failed to catch up is assigned again: an hour.
-REPLICA_REST_TICKS_MAX: Final = 36_000
+REPLICA_BACKOFF_TICKS_MAX: Final = 36_000
 # Log entries located per disk read for a follower.
-REPLICA_PLACES_MAX: Final = 1_024
+REPLICA_READ_ENTRIES_MAX: Final = 1_024
 # Bytes of one snapshot page, which the receiver writes in one transaction.
-COPY_PAGE_BYTES: Final = 2 * MIB
+SNAPSHOT_PAGE_BYTES: Final = 2 * MIB
 # Time after a snapshot request in which the log is not deleted or cleaned.
-COPY_HOLD_S: Final = 60
+SNAPSHOT_HOLD_S: Final = 60
 # The same hold after the last page, while the receiver restarts and catches up.
-COPY_REST_S: Final = 10
+SNAPSHOT_FINAL_HOLD_S: Final = 10
 # Interval at which a replica with a corrupt log retries a snapshot transfer.
-COPY_MEND_S: Final = 3_600
+SNAPSHOT_REPAIR_S: Final = 3_600
 # Timeout of a snapshot request. The coordinator may wait for its disk and for other replicas.
-COPY_ANSWER_S: Final = 30.0
+SNAPSHOT_TIMEOUT_S: Final = 30.0
 # Log bytes pruned or refilled per transaction, rounded up to a whole entry.
-SHED_STEP_BYTES: Final = 2 * MIB
+PRUNE_STEP_BYTES: Final = 2 * MIB
 # Interval between scans for windows to prune or refill, and the retry delay.
-SHED_LOOK_S: Final = 1.0
-SHED_AGAIN_S: Final = 5
+PRUNE_CHECK_S: Final = 1.0
+PRUNE_RETRY_S: Final = 5
 # Batches and bytes in one remote fetch; a larger request is rejected.
-BORROW_BATCHES_MAX: Final = 65_536
-BORROW_BYTES_MAX: Final = 20 * MIB
+REMOTE_FETCH_BATCHES_MAX: Final = 65_536
+REMOTE_FETCH_BYTES_MAX: Final = 20 * MIB
 # Timeout of a remote fetch before the next peer is tried, and the delay before all are retried.
-BORROW_TIMEOUT_S: Final = 5.0
-BORROW_AGAIN_S: Final = 1.0
+REMOTE_FETCH_TIMEOUT_S: Final = 5.0
+REMOTE_FETCH_RETRY_S: Final = 1.0
 
 # --- Request forwarding. ---
 
@@ -887,11 +887,11 @@ GOSSIP_SEEDS_MAX: Final = 64
 GOSSIP_RELAYS_MAX: Final = 256
 GOSSIP_PULLS_MAX: Final = 128
 # Addresses with their own log rate limit; further ones share one.
-GOSSIP_COMPLAINTS_MAX: Final = 256
+GOSSIP_LOGGED_REJECTIONS_MAX: Final = 256
 # Datagrams read from one socket per event loop iteration.
 GOSSIP_READS_MAX: Final = 64
 # Rejections sent per second. Each is shorter than the datagram it rejects.
-GOSSIP_REFUSALS_PER_S_MAX: Final = 20
+GOSSIP_REJECTIONS_PER_S_MAX: Final = 20
 
 # --- Metadata Raft group. ---
 

@@ -11,16 +11,16 @@ Level = Literal["memory", "disk", "quorum", "quorum-disk"]
 
 LEVELS: Final[tuple[Level, ...]] = get_args(Level)
 
-HOME_SLOT: Final = 0
+COORDINATOR_SLOT: Final = 0
 """The leader of this slot is the coordinator, which runs cluster-wide tasks."""
 
-IN_SLOTS_KEY: Final = b"u\0\0"
+SLOTTED_MARKER_KEY: Final = b"u\0\0"
 """Key of a migration marker in ``$sys.subscriptions``, written to the coordinator's slot.
 
 After the marker, each subscription's records are stored in that subscription's own slot.
 """
 
-IN_PARTS_KEY: Final = b"v\0\0"
+SHARDED_MARKER_KEY: Final = b"v\0\0"
 """Key of the migration marker after which subscription progress is stored per partition."""
 
 SHORT_ID_CHARS: Final = 8
@@ -51,7 +51,7 @@ def first_start_after(number: int) -> int:
     return (number // _STARTS_COUNT_MAX + 1) * _STARTS_COUNT_MAX + 1
 
 
-def is_of_one_directory(number: int, other: int) -> bool:
+def is_same_directory(number: int, other: int) -> bool:
     """Return True if two start numbers belong to the same data directory."""
     return number // _STARTS_COUNT_MAX == other // _STARTS_COUNT_MAX
 

@@ -92,7 +92,7 @@ impl CommitSignal {
         self.take_call();
     }
 
-    fn take_told(&self) -> PyResult<Option<(u64, u64)>> {
+    fn take_synced(&self) -> PyResult<Option<(u64, u64)>> {
         let mut completed = locked(&self.completed);
         let newest = completed.newest.take();
         if newest.is_some() {

@@ -164,7 +164,7 @@ impl Connection {
     }
 
     #[getter]
-    fn is_away(&self) -> bool {
+    fn is_proxied(&self) -> bool {
         self.lock().is_forwarding()
     }
 

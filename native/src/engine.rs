@@ -161,7 +161,7 @@ impl Engine {
         self.lock().edge.log.slots_changes()
     }
 
-    fn expect_answers(&self, nodes: Vec<(String, u64)>) {
+    fn set_read_latencies(&self, nodes: Vec<(String, u64)>) {
         let nodes = nodes.into_iter().map(|(id, answer_ns)| (id.into_boxed_str(), answer_ns)).collect();
         self.lock().edge.set_peer_latencies(nodes);
     }
@@ -219,7 +219,7 @@ impl Engine {
         let mut inner = self.lock();
         inner.shared.clear();
         let woken = inner.edge.log.end_tick(now_ns);
-        let born = inner.edge.log.take_born();
+        let born = inner.edge.log.take_created_topics();
         (woken, born, inner.edge.log.has_commit())
     }
 
@@ -281,8 +281,8 @@ impl Engine {
     }
 
     #[getter]
-    fn spread_mark(&self) -> u64 {
-        self.lock().edge.log.spread_mark()
+    fn replicated_mark(&self) -> u64 {
+        self.lock().edge.log.replicated_mark()
     }
 
     fn has_reached(&self, mark: u64) -> bool {
@@ -520,18 +520,18 @@ impl Engine {
         self.lock().edge.log.retire_cold(&ranges)
     }
 
-    fn pass_over_cold(&self, spans: Vec<PyRange>) {
+    fn skip_cold_ranges(&self, spans: Vec<PyRange>) {
         let ranges: Vec<_> = spans.into_iter().map(|span| cold_range(&from_range(span))).collect();
-        self.lock().edge.log.pass_over_cold(&ranges);
+        self.lock().edge.log.skip_cold_ranges(&ranges);
     }
 
-    fn take_doubts(&self, is_cloud: bool, count_max: usize) -> Vec<(u64, u16, u64, u64)> {
-        let taken = self.lock().edge.log.take_doubts(tier(is_cloud), count_max);
+    fn take_oldest_lookups(&self, is_cloud: bool, count_max: usize) -> Vec<(u64, u16, u64, u64)> {
+        let taken = self.lock().edge.log.take_oldest_lookups(tier(is_cloud), count_max);
         taken.iter().map(|found| (found.topic_id, found.partition, found.from, found.end)).collect()
     }
 
-    fn doubt_again(&self, topic_id: u64, partition: u16, is_cloud: bool) {
-        self.lock().edge.log.doubt_again(topic_id, partition, tier(is_cloud));
+    fn requeue_oldest_lookup(&self, topic_id: u64, partition: u16, is_cloud: bool) {
+        self.lock().edge.log.requeue_oldest_lookup(topic_id, partition, tier(is_cloud));
     }
 
     fn find_on_disk(&self, place: (u64, u16), batches: Vec<PyStored>, lifespans: &Lifespans) -> bool {
@@ -622,7 +622,7 @@ impl Engine {
         Ok((bytes, next.map(|_| start + batches.len())))
     }
 
-    fn pass_over(
+    fn skip_expired_batches(
         &self,
         py: Python<'_>,
         value: View,
@@ -633,7 +633,7 @@ impl Engine {
         py.detach(|| {
             let mut inner = self.lock();
             for batch in &batches {
-                inner.edge.log.pass_over(batch, &lifespans.inner);
+                inner.edge.log.skip_expired_batches(batch, &lifespans.inner);
             }
         });
         Ok(next.map(|_| start + batches.len()))
@@ -667,8 +667,8 @@ impl Engine {
         self.lock().edge.log.lapses.kept_until(since_ns, until_ns)
     }
 
-    fn take_lows(&self, count_max: usize) -> Vec<(u64, u16, u64)> {
-        self.lock().edge.log.take_lows(count_max)
+    fn take_start_offsets(&self, count_max: usize) -> Vec<(u64, u16, u64)> {
+        self.lock().edge.log.take_start_offsets(count_max)
     }
 
     fn take_forgotten(&self) -> Vec<u64> {

@@ -9,7 +9,7 @@ use sprawl_core::problem::Code;
 
 /// Slot, current epoch, last envelope's epoch, end sequence, synced sequence and high watermark.
 type PyPosition = (u16, u32, u32, u64, u64, u64);
-/// Partitions to wake, whether to send `have` now, whether memory was full, and errors by slot.
+/// Partitions to wake, whether to report positions, whether memory was full, and errors by slot.
 type PyOutcome = (Vec<u32>, bool, bool, Vec<(u16, String)>);
 type PyWant = (u16, u64, u64);
 /// A record's key and value. `None` is a tombstone.
@@ -52,12 +52,12 @@ impl Replicas {
         self.engine.get().lock().edge.log.replay(&bytes, was_clean).map_err(to_py)
     }
 
-    fn have<'py>(&self, py: Python<'py>, peer: u16) -> Option<Bound<'py, PyBytes>> {
-        to_bytes(py, self.engine.get().lock().edge.log.have(peer))
+    fn build_position_report<'py>(&self, py: Python<'py>, peer: u16) -> Option<Bound<'py, PyBytes>> {
+        to_bytes(py, self.engine.get().lock().edge.log.build_position_report(peer))
     }
 
-    fn took<'py>(&self, py: Python<'py>, peer: u16) -> Option<Bound<'py, PyBytes>> {
-        to_bytes(py, self.engine.get().lock().edge.log.took(peer))
+    fn build_ack<'py>(&self, py: Python<'py>, peer: u16) -> Option<Bound<'py, PyBytes>> {
+        to_bytes(py, self.engine.get().lock().edge.log.build_ack(peer))
     }
 
     fn feed<'py>(&self, py: Python<'py>, peer: u16, bytes_max: usize) -> Option<Bound<'py, PyBytes>> {
@@ -68,8 +68,9 @@ impl Replicas {
         to_bytes(py, self.engine.get().lock().edge.log.committed(peer))
     }
 
-    fn hear(&self, peer: u16, message: View, now_ns: i64) -> PyResult<PyOutcome> {
-        let heard = self.engine.get().lock().edge.log.hear(peer, &message, now_ns).map_err(to_py)?;
+    fn handle_message(&self, peer: u16, message: View, now_ns: i64) -> PyResult<PyOutcome> {
+        let heard =
+            self.engine.get().lock().edge.log.handle_message(peer, &message, now_ns).map_err(to_py)?;
         // A batch that arrives before its topic record is resent, so it is not an error.
         let faults = heard.faults.into_iter().filter(|(_, problem)| problem.code != Code::TopicNotFound);
         let faults = faults.map(|(slot, problem)| (slot, problem.detail)).collect();
@@ -98,14 +99,14 @@ impl Replicas {
     }
 
     #[pyo3(signature = (slots = None))]
-    fn stands(&self, slots: Option<Vec<u16>>) -> Vec<PyPosition> {
+    fn positions(&self, slots: Option<Vec<u16>>) -> Vec<PyPosition> {
         let log = &self.engine.get().lock().edge.log;
         let stands = if let Some(mut slots) = slots {
             slots.sort_unstable();
             slots.dedup();
-            slots.into_iter().filter_map(|slot| log.stand(slot)).collect()
+            slots.into_iter().filter_map(|slot| log.position(slot)).collect()
         } else {
-            log.stands()
+            log.positions()
         };
         stands.iter().map(|s| (s.slot, s.epoch, s.last, s.end, s.synced, s.committed)).collect()
     }
@@ -167,20 +168,20 @@ impl Replicas {
         self.engine.get().lock().edge.log.takes_quorum = is_taken;
     }
 
-    fn give_up_answers(&self, slots: Vec<u16>) {
-        self.engine.get().lock().edge.log.give_up_answers(&slots);
+    fn abandon_responses(&self, slots: Vec<u16>) {
+        self.engine.get().lock().edge.log.abandon_responses(&slots);
     }
 
     fn void_mark(&self) -> Option<u64> {
         self.engine.get().lock().edge.log.void_mark()
     }
 
-    fn pass_void(&self) {
-        self.engine.get().lock().edge.log.pass_void();
+    fn clear_void_mark(&self) {
+        self.engine.get().lock().edge.log.clear_void_mark();
     }
 
-    fn take_told(&self, py: Python<'_>) -> Vec<PyState> {
-        to_states(py, self.engine.get().lock().edge.log.take_told())
+    fn take_subscription_records(&self, py: Python<'_>) -> Vec<PyState> {
+        to_states(py, self.engine.get().lock().edge.log.take_subscription_records())
     }
 
     fn unsealed_subscriptions(&self, py: Python<'_>) -> Option<Vec<PyState>> {
@@ -195,11 +196,11 @@ impl Replicas {
         self.engine.get().lock().edge.log.knows_committed()
     }
 
-    fn await_holders(&self) {
-        self.engine.get().lock().edge.log.await_holders(true);
+    fn await_retention_holds(&self) {
+        self.engine.get().lock().edge.log.await_retention_holds(true);
     }
 
-    fn know_holders(&self) {
-        self.engine.get().lock().edge.log.await_holders(false);
+    fn mark_holds_loaded(&self) {
+        self.engine.get().lock().edge.log.await_retention_holds(false);
     }
 }

@@ -17,7 +17,7 @@ use sprawl_core::edge::encode::Form;
 use sprawl_core::edge::fetch::{self, From};
 use sprawl_core::edge::reader::Filter;
 use sprawl_core::edge::Edge;
-use sprawl_core::envelope::HOME_SLOT;
+use sprawl_core::envelope::COORDINATOR_SLOT;
 use sprawl_core::limits::SUBSCRIPTION_HELD_MAX;
 use sprawl_core::log::replica::{key_in_slot, LEASES, PART, PROGRESS};
 use sprawl_core::log::Log;
@@ -157,7 +157,7 @@ impl Subscription {
     }
 
     fn slot(&self) -> u16 {
-        self.slot.unwrap_or(HOME_SLOT)
+        self.slot.unwrap_or(COORDINATOR_SLOT)
     }
 
     /// Returns `true` if another node could take the subscription over.

@@ -7,5 +7,5 @@ cdef class ConnectionCallbacks:
     cdef void upstream_released(self)
     cdef void upstream_lost(self, object unseen, bint is_clean, bint has_ended)
     cdef void split_done(self, bytes response, bint closes)
-    cpdef void choke(self, bint is_choked)
+    cpdef void set_backpressure(self, bint is_backpressured)
     cpdef void dismiss(self)

@@ -41,7 +41,7 @@ cdef class ConnectionCallbacks:
         """Send the merged response of a split publish."""
         raise NotImplementedError
 
-    cpdef void choke(self, bint is_choked):
+    cpdef void set_backpressure(self, bint is_backpressured):
         """Pause or resume reading from the client."""
         raise NotImplementedError
 

@@ -55,7 +55,7 @@ class Listener:
     def read_page(self, want: Want, done: Callable[[Page | None], None]) -> None:
         """Read a page from a lower tier and call ``done`` with it, or with None on failure."""
 
-    def heard(self, woken: list[int]) -> None:
+    def on_replicated(self, woken: list[int]) -> None:
         """Handle replication progress: release responses and wake the ``woken`` partitions."""
 
     def synced(self, end_lsn: int, mark: int) -> None:
@@ -70,7 +70,7 @@ class Listener:
     def park(self, reader: object) -> None:
         """Suspend notifications until ``unpark``, so that blocked readers cost nothing per tick."""
 
-    def turn_away(self) -> None:
+    def fail_pending_commits(self) -> None:
         """Fail every request that waits for a commit with an unknown outcome."""
 
     def unpark(self, reader: object) -> None:

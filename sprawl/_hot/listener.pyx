@@ -109,7 +109,7 @@ cdef class Listener:
     cdef void release_committed(self, list woken):
         cdef Protocol protocol
         # These marks cover both the local fsync and any required replication.
-        mark, quorum = self.port.engine.synced_mark, self.port.engine.spread_mark
+        mark, quorum = self.port.engine.synced_mark, self.port.engine.replicated_mark
         if mark != self.released_mark or quorum != self.released_quorum:
             self.released_mark, self.released_quorum = mark, quorum
             held, self.port.held = self.port.held, []
@@ -128,7 +128,7 @@ cdef class Listener:
         if woken:
             self.port.watches.wake_readers(woken)
 
-    def heard(self, woken):
+    def on_replicated(self, woken):
         """Handle replication progress: release responses and wake the ``woken`` partitions."""
         self.release_committed(woken)
         if self.port.leaderless and self.port.engine.slots_changes != self.slots_changes:
@@ -146,7 +146,7 @@ cdef class Listener:
                 protocol.retry_leaderless()
             self.port.schedule()
 
-    def turn_away(self):
+    def fail_pending_commits(self):
         """Fail every request that waits for a commit with an unknown outcome."""
         cdef Protocol protocol
         for protocol in list(self.port.held):

@@ -42,7 +42,7 @@ cdef class Protocol(ConnectionCallbacks):
     # How many times the requests were forwarded before reaching this node.
     cdef int hops
     # Reading is paused by backpressure from the upstream node or the upgrade handler.
-    cdef bint is_choked
+    cdef bint is_backpressured
     cdef bint has_upstream_timer
     cdef long long upstream_timer_ns
     cdef long long upstream_activity_ns
@@ -56,7 +56,7 @@ cdef class Protocol(ConnectionCallbacks):
     cdef object open_upstream(self, object node_id, object sink)
     cdef void upstream_released(self)
     cdef void upstream_lost(self, object unseen, bint is_clean, bint has_ended)
-    cpdef void choke(self, bint is_choked)
+    cpdef void set_backpressure(self, bint is_backpressured)
     cdef void start_split(self, object split)
     cdef void split_done(self, bytes response, bint closes)
     cdef void start_upstream_timer(self, long long since_ns)

@@ -326,7 +326,7 @@ cdef class Protocol(ConnectionCallbacks):
     # Forwarding
 
     cdef bint is_forwarding(self):
-        return self.upstreams is not None and self.upstreams.active is not None and self.connection.is_away
+        return self.upstreams is not None and self.upstreams.active is not None and self.connection.is_proxied
 
     cdef void forward(self, tuple requests):
         node_id, data = requests
@@ -362,12 +362,12 @@ cdef class Protocol(ConnectionCallbacks):
         return self.port.open_stream(node_id, self.address[0], self.address[1], self.hops + 1, sink)
 
     cdef void upstream_released(self):
-        if self.is_choked:
-            self.choke(False)
+        if self.is_backpressured:
+            self.set_backpressure(False)
 
     cdef void upstream_lost(self, object unseen, bint is_clean, bint has_ended):
         step = self.connection.lost(unseen, self.port.now())
-        self.is_choked = False
+        self.is_backpressured = False
         if type(step) is tuple and step[0] is None and step[1] == CLOSE and not is_clean:
             # The response is truncated and must not appear complete.
             self.abort()
@@ -379,10 +379,10 @@ cdef class Protocol(ConnectionCallbacks):
         else:
             self.continue_with(step)
 
-    cpdef void choke(self, bint is_choked):
+    cpdef void set_backpressure(self, bint is_backpressured):
         """Pause or resume reading because the consumer of the input is backed up."""
-        self.is_choked = is_choked
-        self.set_reading(not is_choked and not self.is_paused)
+        self.is_backpressured = is_backpressured
+        self.set_reading(not is_backpressured and not self.is_paused)
 
     cdef void start_split(self, object split):
         cdef SplitPublish publish = SplitPublish.__new__(SplitPublish)
@@ -550,7 +550,7 @@ cdef class Protocol(ConnectionCallbacks):
             self.set_unsent(left)
 
     cdef void set_reading(self, bint wanted):
-        wanted = wanted and not self.is_choked
+        wanted = wanted and not self.is_backpressured
         if wanted == self.is_reading or self.transport.is_closing():
             return
         self.is_reading = wanted

@@ -25,10 +25,10 @@ cdef class Upstream:
         self.lost(unseen, False)
 
     def write_paused(self):
-        self.client.choke(True)
+        self.client.set_backpressure(True)
 
     def write_resumed(self):
-        self.client.choke(False)
+        self.client.set_backpressure(False)
 
     cdef void lost(self, object unseen, bint is_clean):
         self.pool.remove(self)

@@ -12,15 +12,15 @@ from sprawl.client.caller import Caller
 from sprawl.client.http import Request
 from sprawl.client.retry import Retry
 from sprawl.errors import BadAnswer
-from sprawl.limits import COPY_HOLD_S
+from sprawl.limits import SNAPSHOT_HOLD_S
 from sprawl.log.backup_protocol import BACKUP_PATH, BackupRequest, PrunedRange, Started, Step
 from sprawl.log.store import Database
 
-_NO_RETRY: Final = Retry(tries_max=1, timeout_s=COPY_HOLD_S)
+_NO_RETRY: Final = Retry(tries_max=1, timeout_s=SNAPSHOT_HOLD_S)
 _RETRIES: Final[dict[Step, Retry]] = {
     "abort": Retry(tries_max=1, timeout_s=5),
-    "list_objects": Retry(tries_max=5, timeout_s=5 * COPY_HOLD_S),
-    "read_object": Retry(tries_max=5, timeout_s=5 * COPY_HOLD_S),
+    "list_objects": Retry(tries_max=5, timeout_s=5 * SNAPSHOT_HOLD_S),
+    "read_object": Retry(tries_max=5, timeout_s=5 * SNAPSHOT_HOLD_S),
 }
 
 
@@ -85,7 +85,7 @@ class BackupSession:
 
         async def send() -> None:
             retry, rng = _RETRIES.get(step, _NO_RETRY), random.SystemRandom()
-            caller = Caller(self._url, retry=retry, answer_timeout_s=COPY_HOLD_S, rng=rng)
+            caller = Caller(self._url, retry=retry, answer_timeout_s=SNAPSHOT_HOLD_S, rng=rng)
             try:
                 responses.append((await caller.call(request)).body)
             finally:

@@ -6,7 +6,7 @@ from typing import Final, TypeVar
 
 from sprawl.broker.engine import Engine
 from sprawl.errors import InvalidRequest, Unavailable
-from sprawl.limits import LEADER_WORD_S
+from sprawl.limits import OFFSET_WAIT_S
 
 AHEAD: Final = "offset_out_of_range"
 """Error code for an offset past the local end of a partition. Replication may resolve it."""
@@ -19,11 +19,11 @@ async def await_offset(engine: Engine, operation: Callable[[], _T]) -> _T:
     """Call ``operation`` and return its result, retrying while its offset is past the local end.
 
     ``operation`` must have no effect when it raises. There is no retry if this node leads all
-    slots. After ``LEADER_WORD_S``, re-raises its error, or raises Unavailable if this node is still
+    slots. After ``OFFSET_WAIT_S``, re-raises its error, or raises Unavailable if this node is still
     catching up with a leader.
     """
     loop = asyncio.get_running_loop()
-    deadline = loop.time() + LEADER_WORD_S
+    deadline = loop.time() + OFFSET_WAIT_S
     wait_s = _FIRST_RETRY_S
     while True:
         try:

@@ -118,7 +118,7 @@ class PendingPull(ABC):
             return False
         if self._wait_s <= 0 and self._is_queued:
             self._live.leave(self)
-            self.give(None)
+            self.deliver(None)
             return False
         self._deadline = self._scheduler.loop.time() + self._wait_s
         self._bucket = self._scheduler.timeout_bucket(self._deadline)
@@ -141,7 +141,7 @@ class PendingPull(ABC):
         if self._is_done:
             return
         if self._has_acked:
-            self.give(None)
+            self.deliver(None)
         else:
             self._finish()
             self.send_error(error)
@@ -150,7 +150,7 @@ class PendingPull(ABC):
         """Send an empty response if still queued. A pull in a task handles its own timeout."""
         if self._is_queued:
             self._live.leave(self)
-            self.give(None)
+            self.deliver(None)
 
     @property
     def outlet(self) -> Self:
@@ -162,7 +162,7 @@ class PendingPull(ABC):
         """Whether the pull can still accept messages."""
         return not self._is_done and not self._client.is_closing
 
-    def give(self, given: PulledBatch | None) -> None:
+    def deliver(self, given: PulledBatch | None) -> None:
         """Complete the pull with these messages."""
         self._finish()
         self.send(given)
@@ -189,7 +189,7 @@ class PendingPull(ABC):
         if has_turn:
             self._task = self._scheduler.spawn("edge.pull", self._pull())
         else:
-            self.give(None)
+            self.deliver(None)
 
     async def _pull(self) -> None:
         remaining_s = self._deadline - self._scheduler.loop.time()
@@ -198,4 +198,4 @@ class PendingPull(ABC):
         except SprawlError as error:
             self.fail(error)
         else:
-            self.give(batch)
+            self.deliver(batch)

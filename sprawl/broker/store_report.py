@@ -99,7 +99,7 @@ def store_report(
     )
     on_disk = in_cloud = None
     if disk is not None:
-        disk_stats = disk.figures()
+        disk_stats = disk.stats()
         gone_bytes = disk_stats.first_lsn + disk_stats.cleaned_bytes
         # The newest log window may overlap the memory tier.
         newest_ns = min(disk_stats.newest_ns, in_ring[0] if in_ring else disk_stats.newest_ns)
@@ -118,7 +118,7 @@ def store_report(
             ),
         )
     if cloud is not None:
-        segments = cloud.figures()
+        segments = cloud.stats()
         in_cloud = TierReport(
             message_count=cold,
             used_bytes=segments.stored_bytes,

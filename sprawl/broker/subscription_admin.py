@@ -41,7 +41,7 @@ async def flush_dead_letters(delivery: Subscriptions, name: str) -> None:
     """
     live = delivery.table.get(name)
     if delivery.edge is not None:
-        await delivery.edge.bury(live)
+        await delivery.edge.flush_dead_letters(live)
     await delivery.flush_remote_dead_letters(live)
 
 

@@ -19,10 +19,10 @@ class Disk(Protocol):
     def backups(self) -> BackupSource:
         """Return the service that backs up this log."""
 
-    def figures(self) -> DiskStats:
+    def stats(self) -> DiskStats:
         """Return the tier's current statistics without blocking."""
 
-    async def let_go(self) -> None:
+    async def evict_memory(self) -> None:
         """Evict from memory everything that is already on disk."""
 
     async def compact(self, timeout_s: float) -> bool:
@@ -32,7 +32,7 @@ class Disk(Protocol):
 class Cloud(Protocol):
     """The cloud tier operations that the broker uses."""
 
-    def figures(self) -> CloudStats:
+    def stats(self) -> CloudStats:
         """Return the tier's current statistics without blocking."""
 
     async def check_store(self) -> str:
@@ -66,7 +66,7 @@ async def move_topic(
     if tier == "cloud" and cloud is not None and (why := await cloud.check_store()):
         raise Unavailable(f"the cloud tier is unavailable: {why}", retry_after_s=1)
     # All topics share one log, so this evicts the messages of other topics too.
-    await disk.let_go()
+    await disk.evict_memory()
     if tier == "cloud" and cloud is not None:
         cloud.ask()
 

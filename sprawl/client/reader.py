@@ -290,7 +290,7 @@ class Reader:
         )
         error = LogDamaged(
             f"messages of {self._topic} are lost: {', '.join(map(str, lost))}; "
-            f"go on with from=cursor:{resume_cursor}",
+            f"resume with from=cursor:{resume_cursor}",
             members={"cursor": resume_cursor},
         )
         return _Page(messages, cursor, is_up_to_date=False, gaps=[], error=error)

@@ -18,12 +18,12 @@ from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.replication.reassignment import ring_replicas
 from sprawl.errors import LinkBroken, SprawlError, Unavailable
 from sprawl.limits import (
-    BORROW_AGAIN_S,
-    BORROW_BATCHES_MAX,
-    BORROW_TIMEOUT_S,
-    COPY_ANSWER_S,
+    REMOTE_FETCH_BATCHES_MAX,
+    REMOTE_FETCH_RETRY_S,
+    REMOTE_FETCH_TIMEOUT_S,
     REPLICAS_WANTED_COUNT,
     SLOTS_COUNT,
+    SNAPSHOT_TIMEOUT_S,
 )
 from sprawl.log.pruning.remote_fetch import Asked, Envelopes
 from sprawl.model import ALL_SLOTS, Absence, Share, Slots, slot_bits, slots_of
@@ -44,16 +44,16 @@ class PrunedLog(Protocol):
     def kept_ends(self) -> Mapping[int, int]:
         """Return, per slot, the sequence below which everything is committed and fsynced here."""
 
-    async def lend(self, asked: Asked) -> Sequence[bytes | Absence]:
+    async def serve_batches(self, asked: Asked) -> Sequence[bytes | Absence]:
         """Return each requested batch, or the reason that it is absent."""
 
-    async def lend_stream(self, slot: int, first: int, end: int) -> Envelopes | Absence:
+    async def serve_entries(self, slot: int, first: int, end: int) -> Envelopes | Absence:
         """Return a slot's log entries from sequence ``first``, or why they are absent."""
 
 
 _Offset = Annotated[int, Meta(ge=0, lt=2**63 - 1)]
 _Partition = Annotated[int, Meta(ge=0, lt=SLOTS_COUNT)]
-_Many: Final = Meta(max_length=BORROW_BATCHES_MAX)
+_Many: Final = Meta(max_length=REMOTE_FETCH_BATCHES_MAX)
 
 
 class _GetStatus(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=1):
@@ -162,13 +162,13 @@ class HistoryPlacement:
         state = self._state()
         if (seen := (state.table_epoch, state.feature_level)) != self._seen:
             self._seen, self._share = seen, None
-            if self._me in (holders := state.holders):
+            if self._me in (holders := state.storage_nodes):
                 is_many = len(holders) > REPLICAS_WANTED_COUNT
                 may_shed = is_many and state.feature_level >= FEATURE_SHEDDING
                 self._share = Share(state.table_epoch, shares_of(holders)[self._me], may_shed)
         return self._share
 
-    async def vouched(self, share: Share) -> Mapping[int, int]:
+    async def prunable_sequences(self, share: Share) -> Mapping[int, int]:
         """Map each slot outside ``share`` to the sequence below which three peers retain it all.
 
         Only peers at the table epoch of ``share`` count.
@@ -176,9 +176,11 @@ class HistoryPlacement:
         state = self._state()
         if state.table_epoch != share.table_epoch:
             return {}
-        shares = shares_of(state.holders)
+        shares = shares_of(state.storage_nodes)
         confirmed: dict[int, list[int]] = {}
-        for node_id, status in (await self._fetch_statuses(state.holders - {self._me})).items():
+        for node_id, status in (
+            await self._fetch_statuses(state.storage_nodes - {self._me})
+        ).items():
             if status.table_epoch == share.table_epoch:
                 slots = status.complete & shares[node_id] & ~share.slots
                 for slot, end in status.ends.items():
@@ -205,14 +207,14 @@ class HistoryPlacement:
         if state.leader_id is None or None in state.leaders or peers - reports.keys():
             raise Unavailable("some slots have no reachable leader", retry_after_s=1)
         targets = [target for report in reports.values() for target in report.ends.items()]
-        deadline_s = asyncio.get_running_loop().time() + COPY_ANSWER_S
+        deadline_s = asyncio.get_running_loop().time() + SNAPSHOT_TIMEOUT_S
         while targets:
             ends = log.kept_ends()
             if all(ends.get(slot, 0) >= end for slot, end in targets):
                 return
             if asyncio.get_running_loop().time() >= deadline_s:
                 raise Unavailable("this node is still behind the slot leaders", retry_after_s=1)
-            await asyncio.sleep(BORROW_AGAIN_S)
+            await asyncio.sleep(REMOTE_FETCH_RETRY_S)
 
     async def count_sole_copies(self, node_id: str) -> int:
         """Count the slots whose full history no responding node would have without ``node_id``.
@@ -224,7 +226,7 @@ class HistoryPlacement:
             return 0
 
         async def staying() -> list[_Status]:
-            statuses = await self._fetch_statuses(state.holders - {self._me, node_id})
+            statuses = await self._fetch_statuses(state.storage_nodes - {self._me, node_id})
             return [*statuses.values(), *([] if node_id == self._me else [self._local_status()])]
 
         statuses, wanted = await staying(), ALL_SLOTS
@@ -237,16 +239,16 @@ class HistoryPlacement:
         lacking = _lacking(wanted, statuses, ends)
         if lacking and not _lacking(wanted, statuses, {}):
             # Under load some replica always lags slightly, so check once more.
-            await asyncio.sleep(BORROW_AGAIN_S)
+            await asyncio.sleep(REMOTE_FETCH_RETRY_S)
             lacking = _lacking(wanted, await staying(), ends)
         return lacking.bit_count()
 
-    def lenders(self) -> Mapping[str, Slots]:
+    def peer_slots(self) -> Mapping[str, Slots]:
         """Map each peer to its retained slots. Raises Unavailable until the members are known."""
         state = self._state()
         if not self._has_booted():
             raise Unavailable("the cluster's members are not known yet", retry_after_s=1)
-        shares = shares_of(state.holders)
+        shares = shares_of(state.storage_nodes)
         return {
             name: shares.get(name, 0)
             for name, member in state.members.items()
@@ -283,13 +285,15 @@ class HistoryPlacement:
             result = self._local_status()
         elif isinstance(request, _Stream):
             place = request.slot, request.first, request.end
-            result = Absence.LACKING if self._log is None else await self._log.lend_stream(*place)
-        elif (count := sum(len(bases) for *_, bases in request.asked)) > BORROW_BATCHES_MAX:
-            raise LinkBroken(f"{count} batches exceed borrow_batches_max {BORROW_BATCHES_MAX}")
+            result = Absence.LACKING if self._log is None else await self._log.serve_entries(*place)
+        elif (count := sum(len(bases) for *_, bases in request.asked)) > REMOTE_FETCH_BATCHES_MAX:
+            raise LinkBroken(
+                f"{count} batches exceed borrow_batches_max {REMOTE_FETCH_BATCHES_MAX}"
+            )
         elif self._log is None:
             result = [Absence.LACKING] * count
         else:
-            result = await self._log.lend(request.asked)
+            result = await self._log.serve_batches(request.asked)
         return msgspec.msgpack.encode(result)
 
     def _local_status(self) -> _Status:
@@ -315,7 +319,7 @@ class HistoryPlacement:
 
     async def _call(self, node_id: str, request: _Request, kind: type[T]) -> T:
         body = msgspec.msgpack.encode(request)
-        response = await self._links.call(node_id, Channel.TABLE, body, BORROW_TIMEOUT_S)
+        response = await self._links.call(node_id, Channel.TABLE, body, REMOTE_FETCH_TIMEOUT_S)
         try:
             return msgspec.msgpack.decode(response, type=kind)
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:

@@ -17,7 +17,7 @@ from sprawl.cluster.control import ClusterState
 from sprawl.cluster.control.commands import FEATURE_UPLOADS, Epoch, SlotNumber
 from sprawl.cluster.links import Channel, Links
 from sprawl.errors import LinkBroken, NotAvailable, SprawlError, Unavailable
-from sprawl.limits import CLOUD_ASK_TIMEOUT_S, SLOTS_COUNT
+from sprawl.limits import CLOUD_RPC_TIMEOUT_S, SLOTS_COUNT
 from sprawl.model import short_id
 
 _log: Final = logging.getLogger("sprawl.cluster")
@@ -45,7 +45,7 @@ class Recorder(Protocol):
     def ends(self) -> Mapping[int, int]:
         """Return each slot's committed end sequence (exclusive)."""
 
-    async def grant(self, node_id: str, epochs: BySlot, lasts: BySlot) -> tuple[int, BySlot]:
+    async def grant_permit(self, node_id: str, epochs: BySlot, lasts: BySlot) -> tuple[int, BySlot]:
         """On the coordinator, permit a node to upload slots up to the sequences in ``lasts``.
 
         Return the permit number and how far each slot has already been uploaded.
@@ -235,7 +235,7 @@ class TieringRpc:
         member = self._state().members.get(node_id)
         return member is not None and member.feature_level >= FEATURE_UPLOADS
 
-    async def grant(self, epochs: BySlot, lasts: BySlot) -> tuple[int, BySlot]:
+    async def grant_permit(self, epochs: BySlot, lasts: BySlot) -> tuple[int, BySlot]:
         """Request a permit from the coordinator to upload slots up to ``lasts``.
 
         Return the permit number and how far each slot has already been uploaded.
@@ -352,7 +352,7 @@ class TieringRpc:
 
     async def _call(self, node_id: str, request: _Request) -> bytes:
         body = msgspec.msgpack.encode(request)
-        return await self._links.call(node_id, Channel.CLOUD, body, CLOUD_ASK_TIMEOUT_S)
+        return await self._links.call(node_id, Channel.CLOUD, body, CLOUD_RPC_TIMEOUT_S)
 
     async def _call_coordinator(self, request: _Request) -> bytes:
         coordinator = self._leader(self._table(), 0)
@@ -403,7 +403,7 @@ class TieringRpc:
                 raise Unavailable(detail, code="no_leader", retry_after_s=1)
         recorded = [(slot, records) for slot, _, records in request.slots]
         try:
-            async with asyncio.timeout(CLOUD_ASK_TIMEOUT_S):
+            async with asyncio.timeout(CLOUD_RPC_TIMEOUT_S):
                 await self._cloud.recorder.append(recorded)
         except TimeoutError as error:
             raise Unavailable(
@@ -428,7 +428,7 @@ async def _dispatch_upload(
     match request:
         case _RequestPermit(slots):
             epochs = {slot: epoch for slot, epoch, _ in slots}
-            return await cloud.recorder.grant(
+            return await cloud.recorder.grant_permit(
                 node_id, epochs, {slot: last for slot, _, last in slots}
             )
         case _Announce(number, keys):

@@ -12,7 +12,7 @@ from typing import Any, Final, Literal, cast
 from sprawl._native import valid_pattern
 from sprawl.clock import SECOND_NS
 from sprawl.errors import InvalidRequest
-from sprawl.limits import PUSH_ANSWER_S_MAX, TOPIC_BYTES_MAX
+from sprawl.limits import PUSH_RESPONSE_S_MAX, TOPIC_BYTES_MAX
 
 DEAD_LETTER_SUFFIX: Final = ".dead"
 
@@ -152,9 +152,9 @@ def _read_push(given: Mapping[str, object]) -> PushConfig:
                 location=f"/{name}",
             )
     lease_s = cast("float", given.get("lease_s", 0))
-    if lease_s > PUSH_ANSWER_S_MAX:
+    if lease_s > PUSH_RESPONSE_S_MAX:
         raise InvalidRequest(
-            f"lease_s of a push subscription must be at most {PUSH_ANSWER_S_MAX}, got {lease_s:g}",
+            f"lease_s of a push subscription must be at most {PUSH_RESPONSE_S_MAX}, got {lease_s:g}",
             code="invalid_member",
             location="/lease_s",
         )

@@ -305,12 +305,12 @@ class Groups:
         group = self.get(place[0])
         if generation != group.generation:
             raise Conflict(
-                f"generation {generation} of consumer group {group.name[:64]!r} is over, it is at {group.generation}",
+                f"generation {generation} of consumer group {group.name[:64]!r} is stale; the current generation is {group.generation}",
                 code="stale_generation",
             )
         if offset > end:
             raise InvalidRequest(
-                f"offset {offset} is ahead of what could be read: partition {place[2]} of topic {place[1][:64]!r} ends at {end}",
+                f"offset {offset} is out of range: partition {place[2]} of topic {place[1][:64]!r} ends at {end}",
                 code="offset_out_of_range",
                 location="/offset",
             )

@@ -8,7 +8,7 @@ from sprawl.delivery.ack_keys import AckKeys
 from sprawl.delivery.records import (
     Records,
 )
-from sprawl.model import HOME_SLOT
+from sprawl.model import COORDINATOR_SLOT
 
 
 class Keyring:
@@ -34,7 +34,7 @@ class Keyring:
     def renew_keys(self) -> None:
         """Rotate and persist the keys if their term is over and this node is the coordinator."""
         now_ns = self._now_ns()
-        if HOME_SLOT in self._slots and self._keys.is_due(now_ns):
+        if COORDINATOR_SLOT in self._slots and self._keys.is_due(now_ns):
             keys = self._keys.renewed(now_ns)
             self._records.write_keys(keys)
             self._use(keys)

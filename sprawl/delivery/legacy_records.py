@@ -23,7 +23,7 @@ from sprawl.delivery.records import (
     slot_of_subscription,
     stored_of,
 )
-from sprawl.model import IN_PARTS_KEY, IN_SLOTS_KEY
+from sprawl.model import SHARDED_MARKER_KEY, SLOTTED_MARKER_KEY
 
 MARK_KEY: Final = b"m\0\0"
 """Key of the marker that a slot's legacy records have been copied."""
@@ -63,10 +63,10 @@ def load_standalone(found: Mapping[bytes, bytes], records: Records) -> SlotRecor
     Also sets the layout flags of ``records`` and completes pending migrations.
     """
     own, unslotted = by_slot(found)
-    records.in_slots = IN_SLOTS_KEY in unslotted
+    records.in_slots = SLOTTED_MARKER_KEY in unslotted
     if not records.in_slots:
         return unslotted
-    records.in_parts = IN_PARTS_KEY in unslotted
+    records.is_sharded = SHARDED_MARKER_KEY in unslotted
     _unshard(own, records)
     for slot, legacy in legacy_by_slot(unslotted).items():
         own[slot] = migrate_slot(slot, own.get(slot, {}), legacy, records)

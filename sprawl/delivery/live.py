@@ -78,7 +78,7 @@ class Outlet(Protocol):
     def is_open(self) -> bool:
         """Whether the connection can accept messages now."""
 
-    def give(self, batch: PulledBatch) -> None:
+    def deliver(self, batch: PulledBatch) -> None:
         """Write messages to the consumer. Called only while ``is_open``."""
 
 
@@ -477,7 +477,7 @@ class LiveSubscription:
             self._is_empty = blocked == self._blocked
             self._enqueue(waiter, is_first=is_first)
             return True
-        outlet.give(batch)
+        outlet.deliver(batch)
         if not is_all:
             # Start the disk read now, so that new messages cannot starve older ones.
             self._read_ahead()

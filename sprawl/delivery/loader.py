@@ -50,7 +50,7 @@ class SubscriptionLoader:
         return (
             self._table.new_shard_client is not None
             and self._records.in_slots
-            and self._records.in_parts
+            and self._records.is_sharded
         )
 
     def take_over(

@@ -41,18 +41,18 @@ from sprawl.delivery.stats import collect_stats
 from sprawl.delivery.subscriptions import Subscriptions
 from sprawl.errors import SprawlError, Timeout
 from sprawl.limits import (
-    LEADER_WORD_S,
-    PART_ANSWER_BYTES_MAX,
-    PART_DEAD_S,
-    PART_READ_S,
-    PART_TAKE_TIMEOUT_S,
-    PART_TIMEOUT_S,
+    OFFSET_WAIT_S,
+    SHARD_COMMIT_TIMEOUT_S,
+    SHARD_DEAD_LETTER_POLL_S,
+    SHARD_READ_WAIT_S,
+    SHARD_RESPONSE_BYTES_MAX,
+    SHARD_RPC_TIMEOUT_S,
 )
 from sprawl.model import Slots, slot_bits
 
 # Number of subscriptions whose start positions are read in one batch.
 _AT_ONCE: Final = 64
-_DEAD_NS: Final = int(PART_DEAD_S * SECOND_NS)
+_DEAD_NS: Final = int(SHARD_DEAD_LETTER_POLL_S * SECOND_NS)
 
 Read = Callable[[Iterable[int], Sequence[bytes]], Awaitable[list[SavedProgress]]]
 """Reads the committed progress records with the given key prefixes from the given slots."""
@@ -287,7 +287,9 @@ class LocalShards:
             raise not_leader_error()
         if node_id == self.node_id:
             return await self._execute(address, request, is_own=True)
-        timeout_s = PART_TAKE_TIMEOUT_S if isinstance(request, Pull | GetStats) else PART_TIMEOUT_S
+        timeout_s = (
+            SHARD_RPC_TIMEOUT_S if isinstance(request, Pull | GetStats) else SHARD_COMMIT_TIMEOUT_S
+        )
         return decode_response(
             await self._leaders.call(node_id, encode((address, request)), timeout_s)
         )
@@ -309,12 +311,12 @@ class LocalShards:
 
     def _chunk(self, response: Response, data: memoryview) -> Response:
         """Put as much of ``data`` in the response as fits, and briefly keep the remainder."""
-        response.data = bytes(data[:PART_ANSWER_BYTES_MAX])
-        if len(data) > PART_ANSWER_BYTES_MAX:
+        response.data = bytes(data[:SHARD_RESPONSE_BYTES_MAX])
+        if len(data) > SHARD_RESPONSE_BYTES_MAX:
             response.rest = next(self._numbers)
-            self._chunks[response.rest] = data[PART_ANSWER_BYTES_MAX:]
+            self._chunks[response.rest] = data[SHARD_RESPONSE_BYTES_MAX:]
             loop = asyncio.get_running_loop()
-            loop.call_later(PART_TIMEOUT_S, self._chunks.pop, response.rest, None)
+            loop.call_later(SHARD_COMMIT_TIMEOUT_S, self._chunks.pop, response.rest, None)
         return response
 
     async def _execute(self, address: Address, request: Request, *, is_own: bool) -> Response:
@@ -340,7 +342,7 @@ class LocalShards:
                 response.has_more = True
                 await self._await_commit(delivery.writer.write_soon(live))
             case FlushDeadLetters():
-                await self._edge.bury(live)
+                await self._edge.flush_dead_letters(live)
             case GetStats():
                 response.standings = await collect_stats(live)
                 response.leased_for_ns = max(0, native.leased_until_ns - self._now_ns())
@@ -365,7 +367,7 @@ class LocalShards:
         )
         try:
             # Respond early during a slow disk read, so that the owner can try other shards.
-            async with asyncio.timeout(PART_READ_S):
+            async with asyncio.timeout(SHARD_READ_WAIT_S):
                 batch = await live.pull(options, 0, is_shard=True)
         except TimeoutError:
             batch = None
@@ -400,7 +402,7 @@ class LocalShards:
     async def _await_shard(self, address: Address) -> LiveSubscription:
         """Wait briefly for the addressed shard to serve its slots. Raises Unavailable otherwise."""
         slots = int.from_bytes(address.slots, "little")
-        deadline_s = asyncio.get_running_loop().time() + LEADER_WORD_S
+        deadline_s = asyncio.get_running_loop().time() + OFFSET_WAIT_S
         while True:
             live = self._delivery.table.find(address.number)
             if (
@@ -421,7 +423,7 @@ class LocalShards:
             if left_s <= 0 or slots & ~self._leaders.led().get(self.node_id, 0):
                 raise not_leader_error()
             with suppress(TimeoutError):
-                async with asyncio.timeout(min(left_s, LEADER_WORD_S / 50)):
+                async with asyncio.timeout(min(left_s, OFFSET_WAIT_S / 50)):
                     await self._loaded.wait()
 
 

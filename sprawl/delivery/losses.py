@@ -12,10 +12,10 @@ from sprawl._native import Engine, PartitionStats
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.live import LiveSubscription
 from sprawl.limits import (
+    LOSS_CHECK_COST,
+    LOSS_CHECKS_MAX,
     LOSS_CONFIG_S,
     LOSS_LAG_S,
-    LOSS_LOOK_COST,
-    LOSS_LOOKS_MAX,
     LOSS_SHOWN_MAX,
 )
 from sprawl.predictor.loss import (
@@ -28,8 +28,8 @@ from sprawl.predictor.loss import (
 )
 
 # Work budget for each of the ten steps per second, and partitions inspected per batch.
-_LOOKS_MAX: Final = LOSS_LOOKS_MAX // 10
-_AT_ONCE: Final = _LOOKS_MAX // LOSS_LOOK_COST
+_LOOKS_MAX: Final = LOSS_CHECKS_MAX // 10
+_AT_ONCE: Final = _LOOKS_MAX // LOSS_CHECK_COST
 
 _log: Final = logging.getLogger("sprawl.delivery")
 
@@ -104,7 +104,7 @@ class LossMonitor:
                 count = min(_AT_ONCE, partitions_count - first)
                 cost += max(count, 1)
                 if live.native.backlog(first, count):
-                    cost += count * LOSS_LOOK_COST
+                    cost += count * LOSS_CHECK_COST
                     for one in live.native.partition_stats(first, count):
                         found += filter(None, self._losses(live, one, before, memory))
                 if cost >= _LOOKS_MAX:

@@ -12,7 +12,7 @@ from sprawl.delivery.records import (
 from sprawl.limits import (
     PULL_PARTITIONS_MAX,
 )
-from sprawl.model import HOME_SLOT
+from sprawl.model import COORDINATOR_SLOT
 
 _COUNTED: Final = (
     "subscription_deliveries",
@@ -84,7 +84,7 @@ class DeliveryMetrics:
 
     def _count_delivered(self, live: LiveSubscription, count: int) -> None:
         """Attribute deliveries evenly to the slots that served them, for load balancing."""
-        own = live.slot if self._records.in_slots else HOME_SLOT
+        own = live.slot if self._records.in_slots else COORDINATOR_SLOT
         slots = (live.native.slots if live.revision and count else None) or [own]
         each, rest = divmod(count, len(slots))
         for at, slot in enumerate(slots if each else slots[:rest]):

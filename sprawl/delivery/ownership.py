@@ -41,8 +41,8 @@ from sprawl.delivery.registry import SubscriptionInfo
 from sprawl.delivery.retention_holds import RetentionHolds
 from sprawl.delivery.subscriptions import Subscriptions
 from sprawl.errors import Conflict, InvalidRequest, SprawlError
-from sprawl.limits import EARLY_KEPT_S, SLOTS_COUNT
-from sprawl.model import HOME_SLOT, IN_PARTS_KEY, IN_SLOTS_KEY
+from sprawl.limits import SLOTS_COUNT, UNKNOWN_TOPIC_GRACE_S
+from sprawl.model import COORDINATOR_SLOT, SHARDED_MARKER_KEY, SLOTTED_MARKER_KEY
 
 _log: Final = logging.getLogger("sprawl.delivery")
 
@@ -83,7 +83,7 @@ class Ownership:
         """Returns the members too old to serve sharded subscriptions."""
         self._note_slots: Final = note_slots
         # Whether the per-slot and the sharded format have been persisted.
-        self._noted = records.in_slots, records.in_parts
+        self._noted = records.in_slots, records.is_sharded
         self._shards: LocalShards | None = None
         # Sharded subscriptions whose progress must be read to initialize their retention holds.
         self._unread: Final[dict[int, None]] = {}
@@ -127,9 +127,9 @@ class Ownership:
         return self._records.in_slots
 
     @property
-    def in_parts(self) -> bool:
+    def is_sharded(self) -> bool:
         """Whether subscriptions are sharded across partition leaders."""
-        return self._records.in_parts
+        return self._records.is_sharded
 
     @property
     def holds_retention(self) -> bool:
@@ -159,7 +159,7 @@ class Ownership:
         Call this while the log still accepts writes to the slots being released.
         """
         self._led = slots
-        self._is_closed &= HOME_SLOT in slots
+        self._is_closed &= COORDINATOR_SLOT in slots
         self._reconcile_slots()
 
     def write_progress(self) -> None:
@@ -173,10 +173,10 @@ class Ownership:
         """
         if not self._is_unused():
             return self._is_closed
-        in_parts = not self.older_than_parts()
-        await self._note_alone(in_parts=in_parts)
+        is_sharded = not self.older_than_parts()
+        await self._note_alone(is_sharded=is_sharded)
         if self._is_unused():
-            self._close(in_parts=in_parts and not self.older_than_parts())
+            self._close(is_sharded=is_sharded and not self.older_than_parts())
         return self._led is not None
 
     async def finish(self) -> bool:
@@ -185,16 +185,16 @@ class Ownership:
         Raises Conflict if the cluster cannot upgrade yet, and Unavailable unless this node is the
         coordinator.
         """
-        if self.in_parts:
+        if self.is_sharded:
             return False
         self._check_able()
-        await self._note_alone(in_parts=True)
-        if not self.in_parts and not self._is_closed:
+        await self._note_alone(is_sharded=True)
+        if not self.is_sharded and not self._is_closed:
             self._check_able()
             if self.in_slots:
                 self._write_sharded_marker()
             else:
-                self._close(in_parts=True)
+                self._close(is_sharded=True)
         return True
 
     def _is_unused(self) -> bool:
@@ -206,7 +206,7 @@ class Ownership:
             detail = f"node {', '.join(older)} has an older version: start it with this one first"
             raise Conflict(detail, code="older_version")
         if self.in_slots:
-            if HOME_SLOT not in self._delivery.table.slots:
+            if COORDINATOR_SLOT not in self._delivery.table.slots:
                 raise not_leader_error()
             return
         if self._led is None and not self._is_unused():
@@ -215,28 +215,28 @@ class Ownership:
         if len(self._delivery.table.slots) < SLOTS_COUNT:
             raise not_leader_error()
 
-    async def _note_alone(self, *, in_parts: bool) -> None:
+    async def _note_alone(self, *, is_sharded: bool) -> None:
         """Persist the format on an unreplicated node. Replicas wait for the marker to commit."""
         if self._led is None:
-            await self._note(in_parts=in_parts)
+            await self._note(is_sharded=is_sharded)
 
-    async def _note(self, *, in_parts: bool) -> None:
-        if self._noted < (True, in_parts):
-            await self._note_slots(in_parts)
-            self._noted = max(self._noted, (True, in_parts))
+    async def _note(self, *, is_sharded: bool) -> None:
+        if self._noted < (True, is_sharded):
+            await self._note_slots(is_sharded)
+            self._noted = max(self._noted, (True, is_sharded))
 
     def _write_sharded_marker(self) -> None:
-        self._records.write_in_parts()
-        self._records.in_parts = self._records.in_parts or self._led is None
+        self._records.write_sharded_marker()
+        self._records.is_sharded = self._records.is_sharded or self._led is None
 
-    def _close(self, *, in_parts: bool) -> None:
+    def _close(self, *, is_sharded: bool) -> None:
         """Write the per-slot marker. On a replicated log, serving stops until it is committed."""
         self._delivery.keyring.renew_keys()
         self._is_closed = self._led is not None
         if self._is_closed:
             self._reconcile_slots()
-        self._records.write_in_slots()
-        if in_parts:
+        self._records.write_slotted_marker()
+        if is_sharded:
             self._write_sharded_marker()
         self._records.in_slots = not self._is_closed
         self._publish_slots()
@@ -246,7 +246,7 @@ class Ownership:
         led = self._led or frozenset()
         if self.in_slots:
             return led
-        return _ALL if HOME_SLOT in led and not self._is_closed else frozenset()
+        return _ALL if COORDINATOR_SLOT in led and not self._is_closed else frozenset()
 
     def _reconcile_slots(self) -> None:
         """Release the slots that are no longer led, and schedule loading of the new ones."""
@@ -264,11 +264,11 @@ class Ownership:
     def suspend_retention(self) -> None:
         """Suspend retention until this node has caught up, in case it has missed a new hold."""
         self._is_retention_suspended = True
-        self._replicas.await_holders()
+        self._replicas.await_retention_holds()
 
     def apply_commits(self) -> None:
         """Apply the records committed since the last call."""
-        if not (committed := self._replicas.take_told()):
+        if not (committed := self._replicas.take_subscription_records()):
             return
         if self._newest is None:
             self._apply(committed)
@@ -287,7 +287,7 @@ class Ownership:
         may_know = self._is_retention_suspended and self._newest is None
         if may_know and self._replicas.knows_committed():
             self._is_retention_suspended = False
-            self._replicas.know_holders()
+            self._replicas.mark_holds_loaded()
         is_due = self._sweep_ns is not None and self._delivery.now_ns() >= self._sweep_ns
         if (
             is_due
@@ -314,7 +314,7 @@ class Ownership:
         while (found := self._replicas.unsealed_subscriptions()) is None:  # noqa: ASYNC110
             await asyncio.sleep(_POLL_S)
         # The pending commits are already included in ``found``.
-        self._replicas.take_told()
+        self._replicas.take_subscription_records()
         self._newest = dict(found)
         known: dict[bytes, bytes | None] = {**await self._sealed([b""])}
         while known or self._newest:
@@ -375,7 +375,7 @@ class Ownership:
         self.apply_commits()
         if self.in_slots:
             try:
-                await self._note(in_parts=self.in_parts)
+                await self._note(is_sharded=self.is_sharded)
             except SprawlError as error:
                 # Retried on the next load. Other nodes also keep older versions out.
                 _log.warning("Could not persist the log format: %s", error)
@@ -385,7 +385,7 @@ class Ownership:
         if not slots:
             return
         legacy = await self._read_legacy()
-        if HOME_SLOT in self._loading:
+        if COORDINATOR_SLOT in self._loading:
             self._delivery.keyring.use_keys(self._keys)
         used = slots & (self._used | legacy.keys())
         self._delivery.loader.take_over(self._loading - used, {})
@@ -394,7 +394,7 @@ class Ownership:
             await self._take_over(sorted(used), legacy)
         if self._shards is not None:
             self._shards.slots_added()
-            self._sweep_ns = self._delivery.now_ns() + EARLY_KEPT_S * SECOND_NS
+            self._sweep_ns = self._delivery.now_ns() + UNKNOWN_TOPIC_GRACE_S * SECOND_NS
 
     async def _read_legacy(self) -> dict[int, SlotRecords]:
         """Read the unprefixed legacy records, grouped by owner slot."""
@@ -498,14 +498,14 @@ class Ownership:
     def _apply_unprefixed(self, key: bytes, value: bytes | None) -> None:
         if key == ACK_KEYS_KEY:
             self._keys = None if value is None else AckKeys.decode(value)
-            if HOME_SLOT not in self._delivery.table.slots:
+            if COORDINATOR_SLOT not in self._delivery.table.slots:
                 self._delivery.keyring.use_keys(self._keys)
-        elif key == IN_SLOTS_KEY:
+        elif key == SLOTTED_MARKER_KEY:
             self._records.in_slots, self._is_closed = True, False
             self._route()
             self._is_due.set()
-        elif key == IN_PARTS_KEY:
-            self._records.in_parts = True
+        elif key == SHARDED_MARKER_KEY:
+            self._records.is_sharded = True
             self._is_due.set()
         else:
             self._has_legacy = True

@@ -32,7 +32,7 @@ from sprawl.delivery.ack_keys import AckKeys
 from sprawl.delivery.config import SubscriptionConfig, read_config
 from sprawl.errors import InvalidRequest, LogDamaged
 from sprawl.limits import TOPIC_STATE_BYTES_MAX
-from sprawl.model import HOME_SLOT, IN_PARTS_KEY, IN_SLOTS_KEY
+from sprawl.model import COORDINATOR_SLOT, SHARDED_MARKER_KEY, SLOTTED_MARKER_KEY
 
 ACK_KEYS_KEY: Final = b"k\0\0"
 """Key of the cluster-wide record that stores the ack signing keys."""
@@ -69,7 +69,7 @@ class Records:
         self.has_disk: Final = has_disk
         self.in_slots = False
         """Whether records are stored in their own slots, instead of unprefixed in slot 0."""
-        self.in_parts = False
+        self.is_sharded = False
         """Whether subscriptions are sharded once the log is replicated."""
         self._now_ns = now_ns
 
@@ -83,19 +83,19 @@ class Records:
             head = key_in_slot(slot)
             self._append(slot, [(head + key, value) for key, value in records])
         else:
-            self._append(HOME_SLOT, records)
+            self._append(COORDINATOR_SLOT, records)
 
-    def write_in_slots(self) -> None:
+    def write_slotted_marker(self) -> None:
         """Append the marker that enables ``in_slots`` once committed. Coordinator only."""
-        self._append(HOME_SLOT, [(IN_SLOTS_KEY, b"\1")])
+        self._append(COORDINATOR_SLOT, [(SLOTTED_MARKER_KEY, b"\1")])
 
-    def write_in_parts(self) -> None:
-        """Append the marker that enables ``in_parts`` once committed. Coordinator only."""
-        self._append(HOME_SLOT, [(IN_PARTS_KEY, b"\1")])
+    def write_sharded_marker(self) -> None:
+        """Append the marker that enables ``is_sharded`` once committed. Coordinator only."""
+        self._append(COORDINATOR_SLOT, [(SHARDED_MARKER_KEY, b"\1")])
 
     def write_keys(self, keys: AckKeys) -> None:
         """Append the ack signing keys. Coordinator only."""
-        self._append(HOME_SLOT, [(ACK_KEYS_KEY, keys.encode())])
+        self._append(COORDINATOR_SLOT, [(ACK_KEYS_KEY, keys.encode())])
 
     def _append(self, slot: int, records: Sequence[tuple[bytes, bytes | None]]) -> None:
         if self.has_disk:

@@ -41,20 +41,20 @@ from sprawl.delivery.stats import SubscriptionStats
 from sprawl.errors import SprawlError, Timeout, Unavailable
 from sprawl.limits import (
     DISK_READ_S_MAX,
-    LEADER_WORD_S,
-    PART_AGAIN_S,
-    PART_LOOK_S,
-    PART_POSITIONS_MAX,
-    PART_WAIT_S,
+    OFFSET_WAIT_S,
     PULL_MESSAGES_MAX,
+    SHARD_LEADER_WAIT_S,
+    SHARD_POLL_S,
+    SHARD_POSITIONS_MAX,
+    SHARD_RETRY_S,
 )
 from sprawl.model import Slots, slot_bits, slots_of
 
 ELSEWHERE: Final = "elsewhere"
 """Internal ack result for a partition that another node serves. Consumers never see it."""
 
-_RETRY_NS: Final = int(PART_AGAIN_S * SECOND_NS)
-_POLL_NS: Final = int(PART_LOOK_S * SECOND_NS)
+_RETRY_NS: Final = int(SHARD_RETRY_S * SECOND_NS)
+_POLL_NS: Final = int(SHARD_POLL_S * SECOND_NS)
 _BYTES_MAX: Final = 2**32 - 1
 
 
@@ -191,9 +191,9 @@ class RemoteShards:
                 continue
             if failure is None or not poll_all:
                 return None
-            if waited_s >= LEADER_WORD_S:
+            if waited_s >= OFFSET_WAIT_S:
                 raise _unreached(failure)
-            await asyncio.sleep(PART_AGAIN_S)
+            await asyncio.sleep(SHARD_RETRY_S)
 
     async def _round(
         self, options: PullOptions
@@ -306,10 +306,10 @@ class RemoteShards:
         self, action: Acknowledge, outcome: list[str], slots: dict[int, int | None]
     ) -> None:
         loop = asyncio.get_running_loop()
-        known_s = loop.time() + LEADER_WORD_S
+        known_s = loop.time() + OFFSET_WAIT_S
         # A shard may have delivered from a topic that has not been replicated here yet.
         while unknown := [at for at, slot in slots.items() if slot is None]:
-            await asyncio.sleep(PART_AGAIN_S)
+            await asyncio.sleep(SHARD_RETRY_S)
             slots |= self._slots_of(action, unknown)
             if loop.time() >= known_s:
                 # The partitions may have turned out to be local, so try the owner's shard.
@@ -329,7 +329,7 @@ class RemoteShards:
 
         wanted = slots_of(slot for slot in slots.values() if slot is not None)
         try:
-            await self._at_all_leaders(wanted, forward_to, PART_WAIT_S)
+            await self._at_all_leaders(wanted, forward_to, SHARD_LEADER_WAIT_S)
         except Unavailable as error:
             if "ok" in outcome:
                 raise _unknown(error) from error
@@ -342,12 +342,12 @@ class RemoteShards:
         found = self._live.native.slots_of([action.ack_ids[at] for at in places])
         return dict(zip(places, found, strict=True))
 
-    async def bury(self) -> None:
+    async def flush_dead_letters(self) -> None:
         """Make all remote shards store their dead letters. Raises Unavailable or Timeout."""
         await self._at_all_leaders(
             self._remote_slots,
             lambda node_id, led: self._request(node_id, led, FlushDeadLetters()),
-            PART_WAIT_S,
+            SHARD_LEADER_WAIT_S,
         )
 
     async def seek(self, sought: Sequence[tuple[int, Position]]) -> None:
@@ -360,16 +360,16 @@ class RemoteShards:
         async def seek_at(node_id: str | None, led: Slots) -> None:
             nonlocal is_begun
             positions = [position for slot, position in sought if led >> slot & 1]
-            for first in range(0, len(positions), PART_POSITIONS_MAX):
+            for first in range(0, len(positions), SHARD_POSITIONS_MAX):
                 await self._request(
-                    node_id, led, Seek(positions[first : first + PART_POSITIONS_MAX])
+                    node_id, led, Seek(positions[first : first + SHARD_POSITIONS_MAX])
                 )
                 is_begun = True
 
         try:
             with self._coordination.seeking():
                 await self._at_all_leaders(
-                    slots_of({slot for slot, _ in sought}), seek_at, PART_WAIT_S
+                    slots_of({slot for slot, _ in sought}), seek_at, SHARD_LEADER_WAIT_S
                 )
         except Unavailable as error:
             if is_begun:
@@ -388,7 +388,7 @@ class RemoteShards:
 
         try:
             slots = self._remote_slots | slots_of(self._live.native.slots)
-            await self._at_all_leaders(slots, stats_at, LEADER_WORD_S)
+            await self._at_all_leaders(slots, stats_at, OFFSET_WAIT_S)
         except (Unavailable, Timeout):
             found.is_whole = False
         for stats in by_node.values():
@@ -409,7 +409,7 @@ class RemoteShards:
 
         async def check() -> None:
             try:
-                await self._at_all_leaders(self._remote_slots, check_at, LEADER_WORD_S)
+                await self._at_all_leaders(self._remote_slots, check_at, OFFSET_WAIT_S)
             except (Unavailable, Timeout):
                 ends.append(self._now_ns())
             done(max(ends))
@@ -443,7 +443,7 @@ class RemoteShards:
             if failure is not None:
                 if loop.time() >= deadline_s:
                     raise _unreached(failure) from failure
-                await asyncio.sleep(PART_AGAIN_S)
+                await asyncio.sleep(SHARD_RETRY_S)
 
     async def _notify(self, node_id: str | None, request: Request) -> None:
         """Send a best-effort request to a node. On failure, drop its cached consumer state."""

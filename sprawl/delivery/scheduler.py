@@ -11,8 +11,8 @@ from sprawl.clock import SECOND_NS
 from sprawl.delivery.live import NEVER_NS, LiveSubscription
 from sprawl.delivery.metrics import DeliveryMetrics
 from sprawl.limits import (
-    EARLY_KEPT_S,
     PAGE_KEPT_S,
+    UNKNOWN_TOPIC_GRACE_S,
 )
 
 # Number of subscriptions maintained per call before yielding to the event loop.
@@ -56,7 +56,7 @@ class Scheduler:
 
     def await_topics(self) -> None:
         """Keep restored progress for unknown topics until they have had time to replicate."""
-        self._topics_deadline_ns = self._now_ns() + EARLY_KEPT_S * SECOND_NS
+        self._topics_deadline_ns = self._now_ns() + UNKNOWN_TOPIC_GRACE_S * SECOND_NS
 
     def tick(self, find: Callable[[int], LiveSubscription | None]) -> bool:
         """Expire leases, advance retention holds, and maintain active subscriptions once a second.

@@ -13,9 +13,9 @@ from sprawl.delivery.stats import SubscriptionStats
 from sprawl.errors import LinkBroken
 from sprawl.limits import (
     LEASE_S_MAX,
-    PART_POSITIONS_MAX,
     PULL_MESSAGES_MAX,
     REASON_LENGTH_MAX,
+    SHARD_POSITIONS_MAX,
     SLOTS_COUNT,
 )
 
@@ -115,7 +115,7 @@ class FlushDeadLetters(_Request, tag=6):
 class Seek(_Request, tag=7):
     """Move partitions to new positions."""
 
-    positions: Annotated[list[Position], Meta(max_length=PART_POSITIONS_MAX)]
+    positions: Annotated[list[Position], Meta(max_length=SHARD_POSITIONS_MAX)]
 
 
 class NextChunk(_Request, tag=8):

@@ -9,7 +9,7 @@ from operator import attrgetter
 from typing import Final, NamedTuple, Protocol
 
 from sprawl._native import PartitionStats, Subscription
-from sprawl.limits import STANDINGS_AT_ONCE, STANDINGS_LISTED_MAX
+from sprawl.limits import PARTITION_STATS_AT_ONCE, PARTITION_STATS_LISTED_MAX
 from sprawl.predictor.loss import Loss
 
 
@@ -98,8 +98,8 @@ class SubscriptionStats:
         self.held += one.held
         self.dead += one.dead
         self._take_times(one)
-        is_shown = one.backlog or self.partitions_count <= STANDINGS_LISTED_MAX
-        if is_shown and len(self.partitions) < STANDINGS_LISTED_MAX:
+        is_shown = one.backlog or self.partitions_count <= PARTITION_STATS_LISTED_MAX
+        if is_shown and len(self.partitions) < PARTITION_STATS_LISTED_MAX:
             self.partitions.append(PartitionSummary(*_shown(one)))
 
     def join(self, other: "SubscriptionStats") -> None:
@@ -108,9 +108,9 @@ class SubscriptionStats:
             setattr(self, name, getattr(self, name) + getattr(other, name))
         self._take_times(other)
         both = (*self.partitions, *other.partitions)
-        is_few = self.partitions_count <= STANDINGS_LISTED_MAX
+        is_few = self.partitions_count <= PARTITION_STATS_LISTED_MAX
         self.partitions = sorted(one for one in both if is_few or one.backlog)[
-            :STANDINGS_LISTED_MAX
+            :PARTITION_STATS_LISTED_MAX
         ]
 
     def _take_times(self, one: "PartitionStats | SubscriptionStats") -> None:
@@ -124,10 +124,10 @@ async def collect_stats(live: Served) -> SubscriptionStats:
     """Collect statistics for the local partitions, yielding to the event loop between batches."""
     native = live.native
     standings = SubscriptionStats(partitions_count=native.partitions_count)
-    for first in range(0, standings.partitions_count, STANDINGS_AT_ONCE):
+    for first in range(0, standings.partitions_count, PARTITION_STATS_AT_ONCE):
         if first:
             await asyncio.sleep(0)
-        for one in native.partition_stats(first, STANDINGS_AT_ONCE):
+        for one in native.partition_stats(first, PARTITION_STATS_AT_ONCE):
             standings.add(one)
     if live.loss is not None and standings.backlog:
         standings.until_ns = _earlier(standings.until_ns, live.loss.at_ns)

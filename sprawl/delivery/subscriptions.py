@@ -44,7 +44,7 @@ from sprawl.errors import (
     RateLimited,
 )
 from sprawl.limits import (
-    IDLE_LOOKS_MAX,
+    IDLE_CHECKS_MAX,
     SLOTS_COUNT,
     SUBSCRIPTIONS_MAX,
 )
@@ -63,7 +63,7 @@ class Edge(Protocol):
     async def settled(self) -> None:
         """Wait until all changes so far are committed. Raises Timeout."""
 
-    async def bury(self, live: LiveSubscription) -> None:
+    async def flush_dead_letters(self, live: LiveSubscription) -> None:
         """Store a subscription's pending dead letters. Raises Unavailable or Timeout."""
 
 
@@ -121,7 +121,7 @@ class Subscriptions:
     async def flush_remote_dead_letters(self, live: LiveSubscription) -> None:
         """Make remote shards store their dead letters. Raises Unavailable or Timeout."""
         if (shards := remote_shards_of(live)) is not None:
-            await shards.bury()
+            await shards.flush_dead_letters()
 
     def count(self, topic: str) -> int:
         """Count the subscriptions in the cluster that list exactly this topic."""
@@ -367,7 +367,7 @@ class Subscriptions:
             yield False
 
     def _end_idle(self, now_ns: int) -> None:
-        for live in self._idle.expired(now_ns, IDLE_LOOKS_MAX // TICKS_PER_S):
+        for live in self._idle.expired(now_ns, IDLE_CHECKS_MAX // TICKS_PER_S):
             idle_s = live.config.idle_expiry_s
             _log.info("subscription %s was idle for %g s: deleted", live.name, idle_s)
             self.delete(live.name)

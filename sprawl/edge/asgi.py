@@ -145,7 +145,7 @@ class _Exchange:
         """Set the final bytes with which to end the body cleanly if the task is cancelled."""
         self._end = data
 
-    def break_off(self) -> None:
+    def mark_interrupted(self) -> None:
         """Omit the last chunk of a forwarded stream, so that the proxy resumes it elsewhere."""
         self._is_interrupted = self._connection.is_forwarded
 

@@ -72,12 +72,12 @@ class Context:
         }
         stages = dict(ports.stages)
         if self.tier is not None:
-            disk = self.tier.figures()
+            disk = self.tier.stats()
             stages["commit"] = (list(disk.commit_counts), disk.commit_sum_ns)
             counters |= disk_counters(disk)
             gauges |= disk_gauges(disk)
         if self.cloud is not None:
-            cloud = self.cloud.figures()
+            cloud = self.cloud.stats()
             counters |= cloud_counters(cloud)
             gauges |= cloud_gauges(cloud)
         return {

@@ -35,7 +35,7 @@ from sprawl.limits import (
     READ_BYTES_MAX,
     READ_LIMIT_MAX,
     READ_WAIT_S_MAX,
-    TOPICS_ORIGINAL_PAGE_MAX,
+    TOPICS_LEGACY_PAGE_MAX,
     TOPICS_PAGE_MAX,
 )
 from sprawl.log.backup_protocol import BackupRequest
@@ -716,7 +716,7 @@ def _legacy() -> Iterator[Endpoint]:
         handler=legacy_topics.page,
         parameters=(
             Parameter(
-                "limit", _integer(1, TOPICS_ORIGINAL_PAGE_MAX), "Maximum number of items to return."
+                "limit", _integer(1, TOPICS_LEGACY_PAGE_MAX), "Maximum number of items to return."
             ),
             _PAGE[1],
         ),

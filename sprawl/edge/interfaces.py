@@ -78,7 +78,7 @@ class Body(Protocol):
     def prepare_end(self, data: bytes) -> None:
         """Set the final bytes with which to end the body cleanly if its task is cancelled."""
 
-    def break_off(self) -> None:
+    def mark_interrupted(self) -> None:
         """Mark the stream as interrupted, so that a forwarding node resumes it elsewhere."""
 
 
@@ -117,8 +117,8 @@ class Connection(Protocol):
         that never reads.
         """
 
-    def choke(self, is_choked: bool) -> None:
-        """Pause reading from the client if ``is_choked`` is true, else resume it."""
+    def set_backpressure(self, is_backpressured: bool) -> None:
+        """Pause reading from the client if ``is_backpressured`` is true, else resume it."""
 
     def close(self) -> None:
         """Close the connection after sending the queued data."""
@@ -252,10 +252,10 @@ class Listener(Watcher, Protocol):
     def synced(self, end_lsn: int, mark: int) -> None:
         """Release the responses and readers waiting for writes up to ``mark`` to reach the disk."""
 
-    def heard(self, woken: list[int]) -> None:
+    def on_replicated(self, woken: list[int]) -> None:
         """Wake the readers and responses that replication progress has unblocked."""
 
-    def turn_away(self) -> None:
+    def fail_pending_commits(self) -> None:
         """Fail all requests that are waiting for durability, with an unknown outcome."""
 
     def read_page(self, want: Want, done: Callable[[Page | None], None]) -> None:

@@ -15,13 +15,13 @@ class Peers(Protocol):
         """The reason this node lacks a write quorum, or None if it has one."""
 
     @property
-    def obstacle(self) -> str:
+    def join_error(self) -> str:
         """The reason this node cannot join a cluster or reach its members. Empty if unknown."""
 
     async def topics(self) -> tuple[int, Sequence[str]]:
         """Return the cluster's topic count and up to ``TOPIC_NAMES_LISTED_MAX`` topic names."""
 
-    async def let_go(self) -> None:
+    async def evict_memory(self) -> None:
         """Make all other nodes evict their memory tiers.
 
         Raises Unavailable if one is unreachable.

@@ -181,7 +181,7 @@ class EdgeServer:
         """Wait until all writes so far are durable. Raises Timeout."""
         await self._disk.synced(self._engine.mark())
 
-    async def bury(self, live: LiveSubscription) -> None:
+    async def flush_dead_letters(self, live: LiveSubscription) -> None:
         """Store the subscription's pending local dead letters. Raises Unavailable or Timeout."""
         await self._store_dead_letters(
             live, live.native.partitions_count * SUBSCRIPTION_IN_FLIGHT_MAX

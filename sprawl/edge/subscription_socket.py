@@ -81,7 +81,7 @@ class SubscriptionSocket:
         self._commands.put_nowait(message)
         self._commands_bytes += len(message)
         if self._commands_bytes > PENDING_INPUT_BYTES_MAX:
-            self.socket.choke(True)
+            self.socket.set_backpressure(True)
 
     def binary(self, message: bytes) -> None:
         """Reject a binary message. Commands must be text."""
@@ -144,7 +144,7 @@ class SubscriptionSocket:
                 size += len(messages[-1])
             self._commands_bytes -= size
             if self._commands_bytes <= PENDING_INPUT_BYTES_MAX:
-                self.socket.choke(False)
+                self.socket.set_backpressure(False)
             # Commands that arrive during this sync form the next batch.
             await self._execute(messages)
 

@@ -152,7 +152,7 @@ class TopicSocket:
             self._forward_queue.append(line)
             self._forward_queue_bytes += len(line)
             if self._forward_queue_bytes > PENDING_INPUT_BYTES_MAX:
-                self.socket.choke(True)
+                self.socket.set_backpressure(True)
             self._forward()
             return
         reply, mark = self._engine.publish_json(self._topic, line, self._now_ns(), self._peer[0])
@@ -206,7 +206,7 @@ class TopicSocket:
             self._send_result(result)
         self._forward()
         if self._forward_queue_bytes <= PENDING_INPUT_BYTES_MAX:
-            self.socket.choke(False)
+            self.socket.set_backpressure(False)
 
     def _respond(self, kind: str, value: object) -> None:
         """Send a response after the responses to all earlier commands."""
@@ -214,7 +214,7 @@ class TopicSocket:
             self._forward_queue.append((kind, value))
             self._forward_queue_bytes += _RESPONSE_BYTES
             if self._forward_queue_bytes > PENDING_INPUT_BYTES_MAX:
-                self.socket.choke(True)
+                self.socket.set_backpressure(True)
         else:
             self._respond_when_synced(kind, value)
 

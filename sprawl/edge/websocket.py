@@ -186,9 +186,9 @@ class WebSocket:
         else:
             self._connection.write(frames)
 
-    def choke(self, is_choked: bool) -> None:
-        """Pause reading from the client if ``is_choked`` is true, else resume it."""
-        self._connection.choke(is_choked)
+    def set_backpressure(self, is_backpressured: bool) -> None:
+        """Pause reading from the client if ``is_backpressured`` is true, else resume it."""
+        self._connection.set_backpressure(is_backpressured)
 
     def keep_alive(self) -> None:
         """Ping an idle client, or disconnect an unresponsive one. Call this periodically.

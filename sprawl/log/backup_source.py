@@ -2,7 +2,7 @@
 
 The snapshot is the one a new replica receives, plus the batches that this node has pruned and the
 objects of the cloud tier. One backup runs at a time, independently of transfers to replicas.
-Retention and pruning pause until the session ends or has been idle for ``COPY_HOLD_S``.
+Retention and pruning pause until the session ends or has been idle for ``SNAPSHOT_HOLD_S``.
 """
 
 from bisect import bisect_left
@@ -11,7 +11,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from sprawl.errors import Conflict, InvalidRequest, NotAvailable, SprawlError, Unavailable
-from sprawl.limits import COPY_HOLD_S, COPY_PAGE_BYTES
+from sprawl.limits import SNAPSHOT_HOLD_S, SNAPSHOT_PAGE_BYTES
 from sprawl.log.backup_protocol import BackupRequest, Origin, PrunedRange, Started
 from sprawl.log.pool import Run
 from sprawl.log.pruning.remote_fetch import Engine, RemoteFetcher
@@ -72,7 +72,7 @@ class BackupSource:
             raise Unavailable("this node has not joined its cluster yet", retry_after_s=1)
         if self.is_active and session != self._session:
             raise Conflict(
-                f"another backup of this node is running; an abandoned one expires after {COPY_HOLD_S} s",
+                f"another backup of this node is running; an abandoned one expires after {SNAPSHOT_HOLD_S} s",
                 code="operation_in_progress",
             )
         self._session = session
@@ -108,7 +108,7 @@ class BackupSource:
             if request.step == "list_objects":
                 page = await self.bucket.page(prefix, after=key)
                 return [info.key.removeprefix(prefix) for info in page]
-            start, length = request.position, COPY_PAGE_BYTES
+            start, length = request.position, SNAPSHOT_PAGE_BYTES
             return bytes(await self.bucket.get(key, start=start, length=length, is_urgent=False))
         except SprawlError as error:
             raise Unavailable(f"cannot read the bucket: {error.detail}", retry_after_s=1) from error

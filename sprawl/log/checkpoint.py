@@ -21,7 +21,7 @@ from itertools import islice
 from typing import Final, Protocol
 
 from sprawl._native import last_entries, last_sequences, snapshot_entries
-from sprawl.limits import KNOWN_VALUES_PUT_MAX, STATES_PUT_MAX
+from sprawl.limits import DEDUP_VALUES_PUT_MAX, STATES_PUT_MAX
 from sprawl.log.store import LogStore, counter, counter_of, epoch_of
 from sprawl.log.windows import Window
 
@@ -219,7 +219,7 @@ def dedup_states(store: LogStore, window: Window) -> Iterator[dict[bytes, bytes]
             )
         )
         missing = ((name, value) for name, value in named if name not in there)
-        while some := dict(islice(missing, KNOWN_VALUES_PUT_MAX)):
+        while some := dict(islice(missing, DEDUP_VALUES_PUT_MAX)):
             yield some
 
 

@@ -58,7 +58,7 @@ class Engine(Protocol):
         Return the sum and the next ``start``, which is None at the end.
         """
 
-    def pass_over(self, value: bytes, lifespans: Lifespans, start: int) -> int | None:
+    def skip_expired_batches(self, value: bytes, lifespans: Lifespans, start: int) -> int | None:
         """Advance log start offsets past the leading expired batches in an index value.
 
         Runs one step from batch ``start``. Return the next ``start``, or None at the end.
@@ -151,7 +151,7 @@ class SparseWindows:
         for value in values:
             start = 0
             while start is not None:
-                start = self._engine.pass_over(value, lifespans, start)
+                start = self._engine.skip_expired_batches(value, lifespans, start)
         return True
 
     def _ranges_to_keep(self, window: Window) -> tuple[list[Run] | None, int]:

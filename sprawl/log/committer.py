@@ -365,7 +365,7 @@ class Committer:
 
     def _report_native_commits(self) -> None:
         """Report the newest commit that the source made durable itself."""
-        if (newest := self._signal.take_told()) is not None:
+        if (newest := self._signal.take_synced()) is not None:
             self._report_durable(*newest)
 
     def _report_durable(self, end_lsn: int, tick: int) -> None:

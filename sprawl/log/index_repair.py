@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Final, TypeVar
 
 from sprawl.errors import SprawlError
-from sprawl.limits import MEND_TIMEOUT_S
+from sprawl.limits import REPAIR_TIMEOUT_S
 from sprawl.log.pool import Run
 from sprawl.log.scrub import Scrubber
 from sprawl.log.windows import IndexDamaged, Window
@@ -25,7 +25,7 @@ class IndexRepair:
     async def rebuild(self, window: Window) -> None:
         """Rebuild the index of ``window``. A failure or timeout is logged, not raised."""
         try:
-            async with asyncio.timeout(MEND_TIMEOUT_S):
+            async with asyncio.timeout(REPAIR_TIMEOUT_S):
                 await self._scrubber.repair_index(window)
         except (SprawlError, TimeoutError) as error:
             _log.error("failed to rebuild the index of window %d: %r", window.first_lsn, error)

@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 
 from sprawl.errors import LogDamaged
-from sprawl.limits import REPLICA_RUNS_BYTES
+from sprawl.limits import REPLICA_MESSAGE_BYTES
 from sprawl.log.checkpoint import cut_sequence, load_subscriptions
 from sprawl.log.index_repair import IndexRepair
 from sprawl.log.pool import Run
@@ -58,7 +58,7 @@ class LogLookups:
         if is_behind:
             return Absence.LACKING
         read = partial(
-            read_stream, self._store, self._windows, slot, first, end, REPLICA_RUNS_BYTES
+            read_stream, self._store, self._windows, slot, first, end, REPLICA_MESSAGE_BYTES
         )
         try:
             found = await self._repair.run(read)

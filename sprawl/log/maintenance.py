@@ -21,13 +21,13 @@ from sprawl.limits import (
     DISK_AHEAD_PERCENT,
     DISK_CLEAN_PERCENT,
     DISK_DROP_PERCENT,
-    DISK_REFUSE_PERCENT,
+    DISK_REJECT_PERCENT,
     DISK_WARN_PERCENT,
-    LOWS_TAKEN_MAX,
     MAP_GROW_PERCENT,
+    PUBLISHER_IDS_SHARE,
     RETIRE_PARTITIONS_MAX,
     RETIRE_RANGES_MAX,
-    SENT_SHARE,
+    START_OFFSETS_TAKEN_MAX,
 )
 from sprawl.log.checkpoint import (
     cleaned_state,
@@ -69,7 +69,7 @@ start at. Returns the next start, or None when done.
 class Engine(RetentionEngine, CleaningEngine, Protocol):
     """The engine operations that log maintenance uses."""
 
-    def take_lows(self, count_max: int) -> Sequence[tuple[int, int, int]]:
+    def take_start_offsets(self, count_max: int) -> Sequence[tuple[int, int, int]]:
         """Take the changed log start offsets as (topic id, partition, offset)."""
 
     def take_forgotten(self) -> Sequence[int]:
@@ -108,7 +108,7 @@ class Engine(RetentionEngine, CleaningEngine, Protocol):
     def retire_cold(self, spans: Sequence[ColdSpan]) -> bool:
         """Apply retention to cloud-only spans. Return True if later spans may be due too."""
 
-    def pass_over_cold(self, spans: Sequence[ColdSpan]) -> None:
+    def skip_cold_ranges(self, spans: Sequence[ColdSpan]) -> None:
         """Advance log start offsets past cloud-only spans."""
 
     def is_known(self, topic_id: int) -> bool:
@@ -238,7 +238,7 @@ class LogMaintenance:
         async with self._windows.rewriting:
             return await self._run(self._cleaner.can_drop)
 
-    async def hand_over(self, window: Window, lost: Lost | None = None) -> None:
+    async def release_to_cloud(self, window: Window, lost: Lost | None = None) -> None:
         """Delete the oldest window after it has been uploaded. Do nothing if it is already gone.
 
         Log start offsets advance past the spans that ``lost`` returns. This waits for snapshot
@@ -279,7 +279,7 @@ class LogMaintenance:
         if forgotten := self._engine.take_forgotten():
             self._forgotten += forgotten
             await self.put_states(time_state(self._now_ns(), self._engine.lapses()))
-        while lows := self._engine.take_lows(LOWS_TAKEN_MAX):
+        while lows := self._engine.take_start_offsets(START_OFFSETS_TAKEN_MAX):
             if states := low_states(lows):
                 await self.put_states(states)
 
@@ -306,7 +306,7 @@ class LogMaintenance:
         for states in await self._run(lambda: list(publisher_id_states(self._store, window))):
             await self.put_states(states)
         # These records need their own budget, because uploading never frees them.
-        bytes_max = self.bytes_max // SENT_SHARE
+        bytes_max = self.bytes_max // PUBLISHER_IDS_SHARE
         if names := await self._run(lambda: excess_publisher_id_keys(self._store, bytes_max)):
             await self.put_states({}, names)
 
@@ -339,7 +339,7 @@ class LogMaintenance:
         if low < due[-1]:
             # The leader deleted the rest from the cloud while it was still in a local window, so no
             # tier has it now.
-            self._engine.pass_over_cold([(*due[0], 0, low, due[-1] - 1, 0, 0, 0, 0, 0)])
+            self._engine.skip_cold_ranges([(*due[0], 0, low, due[-1] - 1, 0, 0, 0, 0, 0)])
 
     async def _retire_stored(self, due: Overdue) -> None:
         low = due[1]
@@ -376,7 +376,7 @@ class LogMaintenance:
             # end.
             spans = await self._run(partial(lost, window))
             for at in range(0, len(spans), RETIRE_RANGES_MAX):
-                self._engine.pass_over_cold(spans[at : at + RETIRE_RANGES_MAX])
+                self._engine.skip_cold_ranges(spans[at : at + RETIRE_RANGES_MAX])
                 await asyncio.sleep(0)
         await self.save_start_offsets()
         parts = await self._run(
@@ -483,11 +483,11 @@ class LogMaintenance:
                 await self._clean(full_scan=True)
             percent = await self._measure_percent()
         can_discard = False
-        while percent >= DISK_REFUSE_PERCENT and await self._discard():
+        while percent >= DISK_REJECT_PERCENT and await self._discard():
             can_discard = True
             percent = await self._measure_percent()
         refuse_lsn, drop_lsn = self._growth_limits()
-        is_refusing = percent >= DISK_REFUSE_PERCENT
+        is_refusing = percent >= DISK_REJECT_PERCENT
         self.is_out_of_space = is_refusing and not can_discard and not self._bytes_max
         if is_refusing:
             self._set_growth_limits(0, drop_lsn if can_discard else 0)
@@ -506,7 +506,7 @@ class LogMaintenance:
 
     def _growth_limits(self) -> tuple[int, int]:
         """Return the positions at which discard-new and discard-old topics reject publishes."""
-        refuse_lsn = self._lsn_at(DISK_REFUSE_PERCENT)
+        refuse_lsn = self._lsn_at(DISK_REJECT_PERCENT)
         # With a cloud tier, data is never dropped to free space.
         is_dropped = self._cold_ranges is None
         return refuse_lsn, self._lsn_at(DISK_DROP_PERCENT) if is_dropped else refuse_lsn
@@ -526,7 +526,7 @@ class LogMaintenance:
 
     def _has_grown(self) -> bool:
         """Return True if the log has grown enough to justify another full cleaning scan."""
-        room = self.bytes_max * (100 - DISK_REFUSE_PERCENT) // 100
+        room = self.bytes_max * (100 - DISK_REJECT_PERCENT) // 100
         return self._scanned_lsn is None or self._end_lsn() - self._scanned_lsn >= room
 
     async def age_out(self, before_ns: int) -> None:

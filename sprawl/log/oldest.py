@@ -30,10 +30,10 @@ StalePartition = tuple[int, int, int, int]
 class Engine(Protocol):
     """The engine operations that track each partition's oldest append time."""
 
-    def take_doubts(self, is_cloud: bool, count_max: int) -> Sequence[StalePartition]:
+    def take_oldest_lookups(self, is_cloud: bool, count_max: int) -> Sequence[StalePartition]:
         """Take partitions whose oldest time in the disk or cloud tier may be too early."""
 
-    def doubt_again(self, topic_id: int, partition: int, is_cloud: bool) -> None:
+    def requeue_oldest_lookup(self, topic_id: int, partition: int, is_cloud: bool) -> None:
         """Requeue a partition whose lookup did not finish."""
 
     def find_on_disk(
@@ -68,21 +68,25 @@ class OldestTimes:
 
     async def look(self) -> None:
         """Refresh a bounded number of partitions. Call every second."""
-        for topic_id, partition, offset, end in self._engine.take_doubts(False, OLDEST_ON_DISK_MAX):
+        for topic_id, partition, offset, end in self._engine.take_oldest_lookups(
+            False, OLDEST_ON_DISK_MAX
+        ):
             try:
                 await self._refresh_from_disk((topic_id, partition), offset, end)
             except IndexDamaged as error:
-                self._engine.doubt_again(topic_id, partition, False)
+                self._engine.requeue_oldest_lookup(topic_id, partition, False)
                 await self._repair_index(error.window)
         if self._clock.monotonic_ns() < self._cloud_from_ns:
             return
-        for topic_id, partition, offset, end in self._engine.take_doubts(True, OLDEST_IN_CLOUD_MAX):
+        for topic_id, partition, offset, end in self._engine.take_oldest_lookups(
+            True, OLDEST_IN_CLOUD_MAX
+        ):
             page = await self._read((topic_id, partition, offset, 0, end, 0))
             if page is None:
                 self._cloud_from_ns = self._clock.monotonic_ns() + OLDEST_PAUSE_S * SECOND_NS
             # The next call continues with the rest of the partition.
             if page is None or not self._engine.find_in_cloud(page):
-                self._engine.doubt_again(topic_id, partition, True)
+                self._engine.requeue_oldest_lookup(topic_id, partition, True)
 
     async def _refresh_from_disk(self, place: tuple[int, int], offset: int, end: int) -> None:
         while found := await self._run(partial(self._next_batches, place, offset, end)):

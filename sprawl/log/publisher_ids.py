@@ -15,7 +15,7 @@ from itertools import islice
 from typing import Final
 
 from sprawl._native import key_hash
-from sprawl.limits import KEY_WINDOWS_COUNT, KNOWN_VALUES_PUT_MAX
+from sprawl.limits import DEDUP_VALUES_PUT_MAX, KEY_WINDOWS_COUNT
 from sprawl.log.store import LogStore
 from sprawl.log.windows import Found, Window, places_of_key
 
@@ -31,7 +31,7 @@ def publisher_id_states(store: LogStore, window: Window) -> Iterator[dict[bytes,
     """Yield a window's idempotency key index as batches of state records."""
     prefix = _SENT + _WINDOW.pack(window.first_lsn, window.newest_ns)
     values = store.index_iter(_SECTION.pack(window.first_lsn, _KEYS))
-    while some := list(islice(values, KNOWN_VALUES_PUT_MAX)):
+    while some := list(islice(values, DEDUP_VALUES_PUT_MAX)):
         yield {prefix + key[_SECTION.size :]: value for key, value in some}
 
 

@@ -46,7 +46,7 @@ from sprawl.log.corruption import Claim
 from sprawl.log.starts import Starts, start_state, was_clean_shutdown
 from sprawl.log.store import FORMAT, FORMAT_IN_SLOTS, REPLICA_STATE, Item, LogStore, counter_of
 from sprawl.log.windows import Window, newest_in, window_of
-from sprawl.model import IN_PARTS_KEY, IN_SLOTS_KEY
+from sprawl.model import SHARDED_MARKER_KEY, SLOTTED_MARKER_KEY
 
 _log: Final = logging.getLogger("sprawl.log")
 _PARTITIONS, _SLOTS, _BLOOM, _SNAPSHOT = range(1, 5)
@@ -263,9 +263,11 @@ def restore(
             f"the log holds messages of topic id {nameless:x}, but not the topic's config record"
         )
     state = start_state(start) | lost
-    if IN_SLOTS_KEY in subscriptions:
+    if SLOTTED_MARKER_KEY in subscriptions:
         # A log restored from a bucket has not raised its format yet.
-        state |= store.raised_format(FORMAT if IN_PARTS_KEY in subscriptions else FORMAT_IN_SLOTS)
+        state |= store.raised_format(
+            FORMAT if SHARDED_MARKER_KEY in subscriptions else FORMAT_IN_SLOTS
+        )
     forgotten: list[bytes] = []
     for states, names in subscription_changes(later, found.sealed_lsn):
         state |= states

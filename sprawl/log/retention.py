@@ -13,7 +13,7 @@ from msgspec import Struct
 from sprawl._native import Lifespans
 from sprawl.errors import LogDamaged
 from sprawl.limits import (
-    CLEAN_LOOKS_MAX,
+    CLEAN_CHECKS_MAX,
     DISK_PAGE_BYTES,
     RETIRE_BATCHES_MAX,
     RETIRE_RECORDS_MAX,
@@ -199,7 +199,7 @@ class Cleaner:
                     window, place.blocked, window.first_lsn + lsn, length
                 )
                 checked += 1
-                if self._blocks_deletion(place, now_ns) or checked > CLEAN_LOOKS_MAX:
+                if self._blocks_deletion(place, now_ns) or checked > CLEAN_CHECKS_MAX:
                     return False
                 place.index += 1
             place.key, place.index = place.key + b"\0", 0

@@ -14,7 +14,7 @@ from typing import Final, Protocol
 from sprawl._native import Slice, seal_window
 from sprawl.clock import SECOND_NS, Clock
 from sprawl.errors import DiskFailed, SprawlError, Unavailable
-from sprawl.limits import COPY_ANSWER_S
+from sprawl.limits import SNAPSHOT_TIMEOUT_S
 from sprawl.log.catalogue import CatalogueUpdate
 from sprawl.log.checkpoint import Changes, subscription_changes, subscription_records
 from sprawl.log.committer import Committer
@@ -136,7 +136,7 @@ class WindowSealer:
         head_lsn = self._engine.head_lsn()
         before_lsn, since_s, is_reappended = -1, self._loop.time(), False
         try:
-            async with asyncio.timeout(COPY_ANSWER_S):
+            async with asyncio.timeout(SNAPSHOT_TIMEOUT_S):
                 await self._wait_synced(head_lsn)
                 while self._sealed_lsn < head_lsn:
                     await self.seal_synced()

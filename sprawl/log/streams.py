@@ -8,7 +8,7 @@ from typing import Final
 
 from sprawl._native import find_sequences
 from sprawl.errors import LogDamaged
-from sprawl.limits import REPLICA_PLACES_MAX
+from sprawl.limits import REPLICA_READ_ENTRIES_MAX
 from sprawl.log.store import LogStore, Pruned
 from sprawl.log.windows import IndexDamaged, Window, Windows
 
@@ -61,7 +61,9 @@ def _places(store: LogStore, window: Window, slot: int, sequence: int) -> list[t
         try:
             found = index.seek_le(key, section) or index.seek_ge(key, section)
             while found is not None:
-                entries, is_more = find_sequences(found[1], slot, sequence, REPLICA_PLACES_MAX)
+                entries, is_more = find_sequences(
+                    found[1], slot, sequence, REPLICA_READ_ENTRIES_MAX
+                )
                 if entries or not is_more:
                     return [(number, window.first_lsn + lsn) for number, lsn, _ in entries]
                 found = index.seek_ge(found[0] + b"\0", section)

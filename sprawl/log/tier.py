@@ -16,7 +16,7 @@ from sprawl._native import CommitSignal
 from sprawl.clock import SECOND_NS, Clock
 from sprawl.errors import Conflict, SprawlError
 from sprawl.limits import (
-    LOWS_TAKEN_MAX,
+    START_OFFSETS_TAKEN_MAX,
     TIME_NOTE_S,
     WINDOW_BYTES,
 )
@@ -337,7 +337,7 @@ class DiskTier:
             self.maintenance,
             self.replica,
             run=self.pool.run,
-            skip_spans=self._engine.pass_over_cold,
+            skip_spans=self._engine.skip_cold_ranges,
         )
 
     # --- Lifecycle ---
@@ -378,7 +378,7 @@ class DiskTier:
                 task.cancel()
         self.sealer.cancel()
         self.reader.cancel()
-        while lows := self._engine.take_lows(LOWS_TAKEN_MAX):
+        while lows := self._engine.take_start_offsets(START_OFFSETS_TAKEN_MAX):
             self.committer.submit((), lambda: None, state=low_states(lows))
         is_drained = await self.committer.stop()
         if is_drained:
@@ -436,7 +436,7 @@ class DiskTier:
             self._early_maintenance = self._loop.create_task(self.maintain(), name="log.bound")
             self._early_maintenance.add_done_callback(_log_failure)
 
-    async def let_go(self) -> None:
+    async def evict_memory(self) -> None:
         """Seal and evict everything that is in memory now, up to the end of its last window.
 
         With concurrent publishes, that window ends inside the next chunk. A second pass closes that
@@ -473,12 +473,12 @@ class DiskTier:
         self._engine.add_lapse(start_ns, end_ns)
         await self.maintenance.put_states(time_state(end_ns, self._engine.lapses()))
 
-    async def note_slots(self, in_parts: bool = False) -> None:
+    async def note_slots(self, is_sharded: bool = False) -> None:
         """Raise the stored format version before writing per-slot or sharded subscription records.
 
         Older versions would silently ignore those records.
         """
-        number = FORMAT if in_parts else FORMAT_IN_SLOTS
+        number = FORMAT if is_sharded else FORMAT_IN_SLOTS
         # A replica calls this after every restart, so skip the write if nothing changes.
         if raised := await self.pool.run(partial(self.store.raised_format, number)):
             await self.maintenance.put_states(raised)
@@ -513,7 +513,7 @@ class DiskTier:
         is_stalled = self.synced.check_stalled(self._engine.head_lsn())
         return self.is_full or self.maintenance.is_out_of_space or is_stalled
 
-    def figures(self) -> DiskStats:
+    def stats(self) -> DiskStats:
         """Return the current statistics of the disk tier."""
         stats, windows = self.committer.stats, self.windows.all
         tail_lsn = self._engine.tail_lsn()

@@ -24,8 +24,8 @@ class TieringSource:
         self.durable: Final = tier.synced.wait
         self.put_states: Final = tier.maintenance.put_states
         self.save_start_offsets: Final = tier.maintenance.save_start_offsets
-        self.hand_over: Final = tier.maintenance.hand_over
-        self.let_go: Final = tier.let_go
+        self.release_to_cloud: Final = tier.maintenance.release_to_cloud
+        self.evict_memory: Final = tier.evict_memory
         self.seal_until_now: Final = tier.sealer.seal_until_now
 
     @property

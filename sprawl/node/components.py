@@ -301,7 +301,7 @@ def build_components(
     clock.use_log(disk.add_lapse, engine.lapses, engine.newest_ns)
     cloud = None
     if store_check is not None:
-        worker = store_check.hand_over(tasks)
+        worker = store_check.take_worker(tasks)
         cloud = _cloud_tier(
             settings,
             view,
@@ -334,7 +334,7 @@ def build_components(
         disk,
         succession,
         cloud=cloud,
-        start_again=tasks.start_again,
+        request_restart=tasks.request_restart,
         is_volatile=is_volatile,
     )
     predictor = _predictor(settings, view, tasks, directory, engine)
@@ -476,7 +476,7 @@ class _LazyCluster:
             on_fatal=self._tasks.fail,
             log=self._storage,
             restart_with_log=self._begin_log,
-            restart=self._tasks.start_again,
+            restart=self._tasks.request_restart,
             cloud=self._cloud,
             now_ns=view.now_ns,
             certificates=self._certificates,
@@ -492,7 +492,7 @@ class _LazyCluster:
         from sprawl.log.volatile import begin_volatile
 
         begin_volatile(self._directory.path)
-        self._tasks.start_again(why)
+        self._tasks.request_restart(why)
 
     async def _renew_secrets(self) -> None:
         """Poll the secret file, since the tool that rotates it may be unable to send a signal."""
@@ -533,7 +533,7 @@ class _LazyCluster:
         return None if self._cluster is None else self._cluster.missing_quorum
 
     @property
-    def obstacle(self) -> str:
+    def join_error(self) -> str:
         """Why this node has not joined a cluster yet."""
         return "" if self._cluster is None else self._cluster.not_ready_reason
 
@@ -569,7 +569,7 @@ class _LazyCluster:
             is_in_sync=self._engine.is_in_sync and self._view.state == "ready",
         )
 
-    async def let_go(self) -> None:
+    async def evict_memory(self) -> None:
         """Ask all peers to evict their memory tiers."""
         if self._cluster is not None:
             await self._cluster.admin.evict_peers()
@@ -709,7 +709,7 @@ def _cloud_tier(
         now_ns=view.now_ns,
         run=disk.pool.run,
         locate=disk.reader.read_unverified,
-        positions=Replicas(engine).stands,
+        positions=Replicas(engine).positions,
         peers=others,
         # An empty node that may join a cluster must not claim a prefix; it adopts the cluster's.
         may_claim=lambda: not may_join or engine.head_lsn() > 0,

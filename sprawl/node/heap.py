@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from sprawl.limits import HEAP_CALM_COUNT, HEAP_LOAD_BYTES
+from sprawl.limits import HEAP_IDLE_COUNT, HEAP_LOAD_BYTES
 
 BUFFER_GAUGES: Final = ("buffered_bytes", "held_answers_bytes", "unsent_bytes", "unsynced_bytes")
 """Gauges of buffered data: partial requests, unsent responses and data awaiting fsync."""
@@ -56,11 +56,11 @@ class HeapTrimmer:
         self._idle_ticks: int | None = None
 
     async def tick(self) -> None:
-        """Trim once the load has been low for ``HEAP_CALM_COUNT`` ticks."""
+        """Trim once the load has been low for ``HEAP_IDLE_COUNT`` ticks."""
         if self._held_bytes() >= HEAP_LOAD_BYTES:
             self._idle_ticks = 0
         elif self._idle_ticks is not None:
             self._idle_ticks += 1
-            if self._idle_ticks == HEAP_CALM_COUNT:
+            if self._idle_ticks == HEAP_IDLE_COUNT:
                 self._idle_ticks = None
                 await asyncio.to_thread(self._trim)

@@ -65,7 +65,7 @@ class Node:
         reload: Callable[[], Loaded] | None = None,
     ) -> None:
         self.view: Final = LiveView(settings, directory, ports, clock, version)
-        self.tasks: Final = Tasks(self._task_failed, self.start_again)
+        self.tasks: Final = Tasks(self._task_failed, self.request_restart)
         self._ports = ports
         self._directory = directory
         self._clock = clock
@@ -186,7 +186,7 @@ class Node:
         self._cluster = new_cluster(self._ports.cluster)
         await self._cluster.start()
 
-    def start_again(self, why: str) -> None:
+    def request_restart(self, why: str) -> None:
         """Drain and make ``run`` return ``RESTART``. A stop signal cancels the restart."""
         if not self._stop_requested.is_set():
             _log.info("starting again: %s", why)

@@ -45,35 +45,35 @@ class ReplicaStorage:
         self,
         engine: Engine,
         disk: DiskTier,
-        succession: Ownership,
+        ownership: Ownership,
         *,
         cloud: "CloudTier | None",
-        start_again: Callable[[str], None],
+        request_restart: Callable[[str], None],
         is_volatile: bool = False,
     ) -> None:
         self.replicas: Final = Replicas(engine)
         self._engine = engine
         self._disk = disk
-        self.succession: Final = succession
+        self.ownership: Final = ownership
         self._cloud = cloud
         self.is_volatile: Final = is_volatile
         if disk.replica.is_replica:
-            succession.suspend_retention()
+            ownership.suspend_retention()
         # The last claim that was verified against this node's bucket.
         self._verified_claim = ""
-        self.start_again: Final = start_again
-        self.lent: Final = disk.snapshots
+        self.request_restart: Final = request_restart
+        self.snapshot_source: Final = disk.snapshots
         self.new_copy: Final = disk.new_copy
         self.read_stream: Final = disk.lookups.read_stream
-        self.lend: Final = disk.remote_fetcher.lend
+        self.serve_batches: Final = disk.remote_fetcher.serve_batches
         self.note_shared: Final = disk.replica.set_shared
-        self.note_recalled: Final = disk.replica.mark_recovered
+        self.record_refetched: Final = disk.replica.mark_recovered
         self._listener: Listener | None = None
 
     def use(self, listener: Listener) -> None:
         """Attach the listener whose clients wait for commits."""
         self._listener = listener
-        self.succession.attach(listener, lambda: listener.heard([]))
+        self.ownership.attach(listener, lambda: listener.on_replicated([]))
 
     @property
     def is_replica(self) -> bool:
@@ -112,17 +112,17 @@ class ReplicaStorage:
 
     def kept_ends(self) -> dict[int, int]:
         """Return, per slot, the sequence below which all entries are committed and fsynced."""
-        stands = self.replicas.stands()
+        stands = self.replicas.positions()
         return {slot: min(synced, committed) for slot, *_, synced, committed in stands}
 
-    async def lend_stream(self, slot: int, first: int, end: int) -> Envelopes | Absence:
+    async def serve_entries(self, slot: int, first: int, end: int) -> Envelopes | Absence:
         """Serve a slot's entries from ``first``. This node may itself be the lagging follower."""
-        is_behind = any(synced <= first for *_, synced, _ in self.replicas.stands([slot]))
+        is_behind = any(synced <= first for *_, synced, _ in self.replicas.positions([slot]))
         return await self._disk.lookups.serve_stream(slot, first, end, is_behind=is_behind)
 
     async def shed(self, placement: "HistoryPlacement") -> None:
         """Prune surplus replicas until cancelled, and fetch pruned data from peers."""
-        self._disk.remote_fetcher.lenders = self._disk.pruner.holders = placement
+        self._disk.remote_fetcher.peer_slots = self._disk.pruner.holders = placement
         self._disk.backups.catch_up = placement.catch_up
         await self._disk.pruner.run()
 
@@ -137,13 +137,13 @@ class ReplicaStorage:
         return self._disk.is_stuck
 
     @property
-    def relievers(self) -> frozenset[str]:
+    def bucket_failover_nodes(self) -> frozenset[str]:
         """Nodes that should take over leadership because they can upload and this one cannot."""
         return frozenset() if self._cloud is None else self._cloud.outage.preferred_leaders
 
-    async def let_go(self) -> None:
+    async def evict_memory(self) -> None:
         """Evict the current contents of the memory tier."""
-        await self._disk.let_go()
+        await self._disk.evict_memory()
 
     @property
     def is_empty(self) -> bool:
@@ -167,7 +167,7 @@ class ReplicaStorage:
         """Return why other nodes cannot replicate this log, or an empty string."""
         return "" if self._cloud is None else await self._cloud.admission.prepare_source()
 
-    async def objection(self, claim: bytes) -> str:
+    async def binding_conflict(self, claim: bytes) -> str:
         """Return why this node cannot replicate a log with ``claim``, or an empty string."""
         if self.is_volatile != (claim == _VOLATILE):
             here, there = ("off", "on") if self.is_volatile else ("on", "off")
@@ -206,25 +206,25 @@ class ReplicaStorage:
                 await self._disk.replica.become_replica()
         self._disk.watch_progress(changed)
 
-    def heard(self, woken: list[int]) -> None:
+    def on_replicated(self, woken: list[int]) -> None:
         """Handle replication progress, waking readers and pending responses."""
         assert self._listener is not None, "the edge must start before the cluster"
-        self.succession.apply_commits()
-        self._listener.heard(woken)
+        self.ownership.apply_commits()
+        self._listener.on_replicated(woken)
         # The memory tier may be unable to accept more entries until a window is sealed.
         self._disk.sealer.seal_if_full()
 
-    def turn_away(self) -> None:
+    def fail_pending_commits(self) -> None:
         """Fail all pending requests with an unknown outcome."""
         assert self._listener is not None, "the edge must start before the cluster"
-        self._listener.turn_away()
+        self._listener.fail_pending_commits()
 
     def take_over(self) -> None:
         """Start coordinating uploads, because this node has become the coordinator."""
         if self._cloud is not None:
             # The sum exceeds any earlier coordinator's: no epoch decreases, and slot 0's has
             # increased.
-            self._cloud.lead(sum(epoch for _, epoch, *_ in self.replicas.stands()))
+            self._cloud.lead(sum(epoch for _, epoch, *_ in self.replicas.positions()))
 
     def give_up(self) -> None:
         """Stop coordinating uploads."""

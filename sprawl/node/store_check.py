@@ -1,7 +1,7 @@
 """Check the object store before the node starts serving.
 
 The check modifies neither the data directory nor an existing bucket. An unreachable store delays
-startup by at most ``CLOUD_REACH_TIMEOUT_S`` and an unresponsive one by ``CLOUD_LOOK_TIMEOUT_S``;
+startup by at most ``CLOUD_REACH_TIMEOUT_S`` and an unresponsive one by ``CLOUD_ACCESS_CHECK_TIMEOUT_S``;
 ``CloudTier.open`` then retries.
 """
 
@@ -17,7 +17,7 @@ from urllib.parse import urlsplit
 
 from sprawl.clock import Clock
 from sprawl.errors import LogDamaged, SprawlError, StartError, StoreRefused, StoreUnreachable
-from sprawl.limits import CLOUD_LOOK_TIMEOUT_S, CLOUD_OPEN_TIMEOUT_S, CLOUD_REACH_TIMEOUT_S
+from sprawl.limits import CLOUD_ACCESS_CHECK_TIMEOUT_S, CLOUD_OPEN_TIMEOUT_S, CLOUD_REACH_TIMEOUT_S
 from sprawl.log.catalogue import Claim, claim_of
 from sprawl.log.cloud.history import check_before_start
 from sprawl.log.cloud.place import StorePlace
@@ -57,14 +57,14 @@ class StoreCheck:
             # The store is unavailable. ``CloudTier.open`` retries and logs the outage.
             return
 
-    def hand_over(self, tasks: Tasks) -> Worker:
+    def take_worker(self, tasks: Tasks) -> Worker:
         """Return the worker for the cloud tier, and have ``tasks`` supervise it."""
         for task in self._worker_tasks:
             tasks.adopt(task)
         return self._worker
 
     async def stop(self) -> None:
-        """Stop the worker process, even after ``hand_over``. Idempotent."""
+        """Stop the worker process, even after ``take_worker``. Idempotent."""
         self._check_task.cancel()
         await self._worker.stop()
 
@@ -82,7 +82,7 @@ class StoreCheck:
         # Worker startup does not count against the store's timeout. If the store is unreachable,
         # the wait ends early and the worker keeps starting.
         await asyncio.gather(reach(place), store.load())
-        async with asyncio.timeout(CLOUD_LOOK_TIMEOUT_S):
+        async with asyncio.timeout(CLOUD_ACCESS_CHECK_TIMEOUT_S):
             await check_before_start(store, cluster_id, claim)
 
     def _spawn(self, name: str, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":

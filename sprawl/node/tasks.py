@@ -14,16 +14,16 @@ from sprawl.errors import SprawlError, TaskFailed
 class Tasks:
     """Tracks a node's tasks and calls ``on_failure`` for each one that fails.
 
-    ``start_again(reason)`` restarts the node gracefully.
+    ``request_restart(reason)`` restarts the node gracefully.
     """
 
     def __init__(
         self,
         on_failure: Callable[[TaskFailed], None],
-        start_again: Callable[[str], None] = lambda _: None,
+        request_restart: Callable[[str], None] = lambda _: None,
     ) -> None:
         self._on_failure = on_failure
-        self.start_again: Final = start_again
+        self.request_restart: Final = request_restart
         self._running: dict[asyncio.Task[None], None] = {}
         self._is_stopping = False
 

@@ -10,7 +10,7 @@ from bisect import bisect_right
 from typing import Final, Literal, NamedTuple, TypeAlias
 
 from sprawl.clock import SECOND_NS
-from sprawl.limits import LOSS_FORESEEN_S, LOSS_WARNING_S
+from sprawl.limits import LOSS_HORIZON_S, LOSS_WARNING_S
 
 Cause: TypeAlias = Literal["age", "bytes", "count", "memory"]
 
@@ -105,7 +105,7 @@ def lost_by_size(
     arrivals_count = max(kept_max - behind, 0) / unit + 1
     soon = 1 - 1 / (9 * arrivals_count) - _NORMAL_90 / (3 * math.sqrt(arrivals_count))
     left = arrivals_count * soon**3 * unit
-    if left > per_s * LOSS_FORESEEN_S:
+    if left > per_s * LOSS_HORIZON_S:
         return None
     at_ns = now_ns + int(left / per_s * SECOND_NS)
     return Loss(at_ns, cause, min(behind / kept_max, 1.0))

@@ -10,7 +10,7 @@ from typing import Final, Protocol
 
 from msgspec import Struct
 
-from sprawl.limits import PREDICTOR_LOOKS_MAX, PREDICTOR_TOPICS_MAX
+from sprawl.limits import PREDICTOR_SCAN_MAX, PREDICTOR_TOPICS_MAX
 from sprawl.predictor.anomalies import Anomaly, Detector
 from sprawl.predictor.samples import MINUTE
 
@@ -51,7 +51,7 @@ class TopicRates:
     def poll(self) -> None:
         """Count the messages since the previous call. Called once a second."""
         found, self._since = self._log.busiest(
-            self._since, PREDICTOR_LOOKS_MAX, PREDICTOR_TOPICS_MAX, list(self._watched)
+            self._since, PREDICTOR_SCAN_MAX, PREDICTOR_TOPICS_MAX, list(self._watched)
         )
         counts = dict(found)
         self._counts.update(counts)

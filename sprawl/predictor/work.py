@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from sprawl.errors import ModelDamaged, StorageFull
-from sprawl.limits import PREDICTOR_REST_SHARE, PREDICTOR_STEPS_COUNT
+from sprawl.limits import PREDICTOR_IDLE_FACTOR, PREDICTOR_STEPS_COUNT
 from sprawl.predictor.resources import RESOURCES
 from sprawl.predictor.samples import MINUTE
 from sprawl.worker.work import Call, Handler, Response
@@ -53,7 +53,7 @@ class _CpuThrottle:
 
     def rest(self) -> None:
         """Sleep for a multiple of the CPU time this thread used since the previous call."""
-        self._call.rest(PREDICTOR_REST_SHARE * (time.thread_time() - self._worked_s))
+        self._call.rest(PREDICTOR_IDLE_FACTOR * (time.thread_time() - self._worked_s))
         self._worked_s = time.thread_time()
 
 

@@ -35,15 +35,15 @@ from sprawl.errors import (
     error_for,
 )
 from sprawl.limits import (
-    WORKER_HURRY_S,
+    WORKER_BOOST_S,
     WORKER_NICENESS,
-    WORKER_PATIENCE_S,
     WORKER_PIECE_BYTES,
     WORKER_REQUEST_BYTES_MAX,
     WORKER_REQUESTS_MAX,
     WORKER_RESTART_S_MAX,
     WORKER_RESTART_S_MIN,
-    WORKER_SOUND_S,
+    WORKER_STABLE_S,
+    WORKER_STARVED_S,
     WORKER_STOP_S,
     WORKER_STUCK_S,
 )
@@ -82,8 +82,8 @@ class Worker:
 
     ``modules`` names the handler modules that the worker imports (see ``sprawl.worker.work``).
     ``spawn`` starts a named task. A ``SPARE`` worker is restarted as ``SOME`` if a request takes
-    longer than ``WORKER_PATIENCE_S``, excluding voluntary sleep. It returns to ``SPARE`` after
-    ``WORKER_HURRY_S``.
+    longer than ``WORKER_STARVED_S``, excluding voluntary sleep. It returns to ``SPARE`` after
+    ``WORKER_BOOST_S``.
     """
 
     def __init__(
@@ -170,7 +170,7 @@ class Worker:
         elif self._link:
             self._link.pump()
         request.starvation_timer = self._loop.call_later(
-            WORKER_PATIENCE_S, self._boost_priority, request
+            WORKER_STARVED_S, self._boost_priority, request
         )
         try:
             async with asyncio.timeout(timeout_s):
@@ -277,13 +277,13 @@ class Worker:
             request.rest_s = 0.0
             return
         _log.info("Worker process is starved of CPU; temporarily raising its priority")
-        self._loop.call_later(WORKER_HURRY_S, self._restore_idle_priority)
+        self._loop.call_later(WORKER_BOOST_S, self._restore_idle_priority)
         self._restart(SOME)
 
     def _restore_idle_priority(self) -> None:
         """Return the worker to idle priority once no requests are pending."""
         if self._open_count:
-            self._loop.call_later(WORKER_PATIENCE_S, self._restore_idle_priority)
+            self._loop.call_later(WORKER_STARVED_S, self._restore_idle_priority)
             return
         _log.info("Returning the worker process to idle priority")
         self._restart(SPARE)
@@ -307,7 +307,7 @@ class Worker:
                 _log.error("Failed to start the worker process: %s", error)
             if self._closing.is_set():
                 return
-            if self._clock.monotonic_ns() - began_ns >= WORKER_SOUND_S * SECOND_NS:
+            if self._clock.monotonic_ns() - began_ns >= WORKER_STABLE_S * SECOND_NS:
                 backoff_s = WORKER_RESTART_S_MIN
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._closing.wait(), backoff_s * self._rng.uniform(0.5, 1))

@@ -38,7 +38,7 @@ _PROGRAMS: Final = {
     "spread and yielding": [
         "-c",
         (
-            "from sprawl.log.cloud import outage; outage.CLOUD_ALONE_ASK_S = outage.CLOUD_ALONE_S = 1; "
+            "from sprawl.log.cloud import outage; outage.CLOUD_OUTAGE_POLL_S = outage.CLOUD_LOCAL_OUTAGE_S = 1; "
             "from tests.cluster.transferring_node import spread; raise SystemExit(spread())"
         ),
     ],
@@ -46,7 +46,7 @@ _PROGRAMS: Final = {
     "impatient": [
         "-c",
         (
-            "from sprawl import limits; limits.REPLICA_GONE_TICKS = 20; "
+            "from sprawl import limits; limits.REPLICA_REPLACE_TICKS = 20; "
             "limits.REPLICA_STEP_TICKS = 1; "
             "from sprawl.cli.node import main; raise SystemExit(main())"
         ),
@@ -97,7 +97,7 @@ _PROGRAMS: Final = {
         (
             "from sprawl import limits; from sprawl.log.cloud import builder, mover, session; "
             "from sprawl.worker import host as worker; worker.WORKER_STUCK_S = 60; "
-            "limits.COLD_TIMEOUT_S = builder.CLOUD_OBJECT_TIMEOUT_S = 3; limits.CLOUD_LOOK_TIMEOUT_S = 0.3; "
+            "limits.COLD_TIMEOUT_S = builder.CLOUD_OBJECT_TIMEOUT_S = 3; limits.CLOUD_ACCESS_CHECK_TIMEOUT_S = 0.3; "
             "session.CLOUD_OPEN_TIMEOUT_S = mover.CLOUD_RETRY_S_MAX = mover.JANITOR_INTERVAL_S = 1; "
             "from sprawl.cli.node import main; raise SystemExit(main())"
         ),
@@ -106,7 +106,7 @@ _PROGRAMS: Final = {
     "asking": [
         "-c",
         (
-            "from sprawl import limits; limits.CLOUD_REACH_TIMEOUT_S = limits.CLOUD_LOOK_TIMEOUT_S = 60; "
+            "from sprawl import limits; limits.CLOUD_REACH_TIMEOUT_S = limits.CLOUD_ACCESS_CHECK_TIMEOUT_S = 60; "
             "limits.CLOUD_OPEN_TIMEOUT_S = 60; "
             "from sprawl.cli.node import main; raise SystemExit(main())"
         ),
@@ -116,7 +116,7 @@ _PROGRAMS: Final = {
         "-c",
         (
             "from sprawl import limits; from sprawl.log.cloud import session; "
-            "limits.COLD_TIMEOUT_S = session.CLOUD_OPEN_TIMEOUT_S = 3600; limits.CLOUD_LOOK_TIMEOUT_S = 0.3; "
+            "limits.COLD_TIMEOUT_S = session.CLOUD_OPEN_TIMEOUT_S = 3600; limits.CLOUD_ACCESS_CHECK_TIMEOUT_S = 0.3; "
             "from sprawl.cli.node import main; raise SystemExit(main())"
         ),
     ],

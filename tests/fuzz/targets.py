@@ -51,10 +51,10 @@ from sprawl.cluster.tiering_rpc import TieringRpc
 from sprawl.delivery import shard_rpc
 from sprawl.errors import LinkBroken, LinkRefused, SprawlError
 from sprawl.limits import (
-    BORROW_BATCHES_MAX,
     GOSSIP_DATAGRAM_BYTES_MAX,
     LINK_RECORD_BYTES_MAX,
     MEMBERS_COUNT_MAX,
+    REMOTE_FETCH_BATCHES_MAX,
 )
 from sprawl.log.cloud.permits import Permits
 from sprawl.log.pruning.remote_fetch import Asked, Envelopes
@@ -288,7 +288,7 @@ class _Log:
         assert len(bytes.fromhex(claim)) in {0, 32}
         return "", "bucket", claim, claim, False
 
-    async def grant(
+    async def grant_permit(
         self, node_id: str, epochs: Mapping[int, int], lasts: Mapping[int, int]
     ) -> tuple[int, Mapping[int, int]]:
         assert epochs.keys() == lasts.keys()
@@ -351,13 +351,13 @@ class _Shed:
     def kept_ends(self) -> Mapping[int, int]:
         return {7: 1}
 
-    async def lend(self, asked: Asked) -> Sequence[bytes | Absence]:
+    async def serve_batches(self, asked: Asked) -> Sequence[bytes | Absence]:
         places = [(*place, base) for *place, bases in asked for base in bases]
-        assert len(places) <= BORROW_BATCHES_MAX
+        assert len(places) <= REMOTE_FETCH_BATCHES_MAX
         # The values, including the next offset, must fit in an index key.
         return [struct.pack(">QHq", topic_id, part, base + 1) for topic_id, part, base in places]
 
-    async def lend_stream(self, slot: int, first: int, end: int) -> Envelopes | Absence:
+    async def serve_entries(self, slot: int, first: int, end: int) -> Envelopes | Absence:
         assert 0 <= slot < 4_096
         return struct.pack(">QQ", first, end), end
 
@@ -394,7 +394,7 @@ class _Answering:
 def lent(data: bytes) -> bool:
     """Fuzz the responses to pruning status and remote fetch requests."""
     asking = _shares(_Answering(data))
-    _ends(asking.vouched(Share(1, 0, may_shed=True)))
+    _ends(asking.prunable_sequences(Share(1, 0, may_shed=True)))
     is_word = bool(_ends(asking._fetch_statuses(["node-b"])))
     questions = (asking.batches("node-b", [(9, 0, [0, 7])]), asking.stream("node-b", 7, 1, 9))
     taken = [_is_read(lambda _: _ends(one), LinkBroken, data) for one in questions]  # noqa: B023 # called within the iteration

@@ -105,7 +105,7 @@ class PlainConnection:
         self.finished: bool | None = None
         self.is_closed = False
         self.is_aborted = False
-        self.is_choked = False
+        self.is_backpressured = False
         self.handler: UpgradeHandler | None = None
         self.may_write = asyncio.Event()
         self.may_write.set()
@@ -132,8 +132,8 @@ class PlainConnection:
     def take_over(self, handler: UpgradeHandler) -> None:
         self.handler = handler
 
-    def choke(self, is_choked: bool) -> None:
-        self.is_choked = is_choked
+    def set_backpressure(self, is_backpressured: bool) -> None:
+        self.is_backpressured = is_backpressured
 
     def close(self) -> None:
         self.is_closed = True

@@ -105,7 +105,7 @@ class Node:
 class Link:
     """An ordered in-memory link.
 
-    ``is_held`` delays frames until ``let_go`` is called. Sends fail while the link is down or
+    ``is_held`` delays frames until ``release`` is called. Sends fail while the link is down or
     ``has_room`` is false.
     """
 
@@ -125,7 +125,7 @@ class Link:
             asyncio.get_running_loop().call_soon(self._bring, sender)
         return True
 
-    def let_go(self) -> None:
+    def release(self) -> None:
         self.is_held = False
         for node in self.nodes:
             for _ in range(len(node.sent)):

@@ -51,7 +51,7 @@ class Calls:
         self._loop.call_later(timeout_s, self._time_out, number)
         return response
 
-    def hear(self, peer: str, frame: bytes) -> None:
+    def handle_message(self, peer: str, frame: bytes) -> None:
         """Handle an incoming request or response frame."""
         (kind, number), body = _HEAD.unpack_from(frame), frame[_HEAD.size :]
         if kind == _REQUEST:

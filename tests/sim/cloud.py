@@ -33,7 +33,7 @@ from sprawl.errors import (
     Unavailable,
     error_for,
 )
-from sprawl.limits import LOWS_TAKEN_MAX
+from sprawl.limits import START_OFFSETS_TAKEN_MAX
 from sprawl.log.catalogue import CLUSTER_STATE, HISTORY_STATE, Catalogue
 from sprawl.log.checkpoint import (
     low_states,
@@ -251,10 +251,10 @@ class _Disk:
         self._shelf.store.put_commit((), state=states, state_deletes=deletes)
 
     async def save_start_offsets(self) -> None:
-        while lows := self._host.engine.take_lows(LOWS_TAKEN_MAX):
+        while lows := self._host.engine.take_start_offsets(START_OFFSETS_TAKEN_MAX):
             await self.put_states(low_states(lows))
 
-    async def let_go(self) -> None:
+    async def evict_memory(self) -> None:
         await self.seal_until_now()
 
     async def seal_until_now(self) -> int:
@@ -272,7 +272,7 @@ class _Disk:
     async def envelope(self, topic_id: int, partition: int, offset: int) -> bytes:
         raise AssertionError(f"unexpected repair read of offset {offset} in topic {topic_id}")
 
-    async def hand_over(self, window: Window, lost: Lost | None = None) -> None:
+    async def release_to_cloud(self, window: Window, lost: Lost | None = None) -> None:
         """Delete a local log segment, asserting that the bucket has all of its messages."""
         shelf, name = self._shelf, self._host.name
         held = self._host.disk.offsets(window.first_lsn, window.end_lsn)
@@ -367,7 +367,7 @@ class _Links:
         for number in [number for number, (asked, _) in self._open.items() if asked == peer]:
             self._end(number, ConnectionFailed(f"the link to node {peer} ended"))
 
-    def hear(self, peer: str, body: bytes) -> None:
+    def handle_message(self, peer: str, body: bytes) -> None:
         kind, number = _HEAD.unpack_from(body)
         rest = body[_HEAD.size :]
         if kind == _REQUEST:
@@ -417,7 +417,7 @@ class Cloud:
             now_ns=host.node_ns,
             run=_unexpected_read,
             locate=_unexpected_read,
-            positions=host.log.stands,
+            positions=host.log.positions,
             peers=lambda: moves,
         )
         ownership = tier.recorder.ownership
@@ -434,7 +434,7 @@ class Cloud:
     def lead(self) -> None:
         """Tell the tier that this node has become the coordinator."""
         if self._tier is not None:
-            epochs = sum(position[1] for position in self._host.log.stands())
+            epochs = sum(position[1] for position in self._host.log.positions())
             self._loop.within(partial(self._tier.lead, epochs))
 
     def follow(self) -> None:
@@ -442,10 +442,10 @@ class Cloud:
         if self._tier is not None:
             self._loop.within(self._tier.follow)
 
-    def hear(self, peer: str, body: bytes) -> None:
+    def handle_message(self, peer: str, body: bytes) -> None:
         """Handle a peer's message on the cloud channel."""
         if self._tier is not None:
-            self._loop.within(partial(self._links.hear, peer, body))
+            self._loop.within(partial(self._links.handle_message, peer, body))
 
     def lose(self, peer: str) -> None:
         """Handle the loss of a peer connection."""

@@ -16,7 +16,7 @@ from sprawl.delivery.live import LiveSubscription, Outlet, PulledBatch, PullOpti
 from sprawl.delivery.records import slot_of_subscription
 from sprawl.delivery.shard_rpc import Verb
 from sprawl.errors import Conflict, NotFound
-from sprawl.model import HOME_SLOT
+from sprawl.model import COORDINATOR_SLOT
 from tests.sim import slots
 from tests.sim.delivery import Delivery, draw_from
 from tests.sim.ledger import Account, Lease, Ledger
@@ -80,7 +80,7 @@ class Consumers:
     def begin(self) -> None:
         """Schedule the creation of subscriptions. The first may precede replication."""
         world, rng = self._world, self._rng
-        names = _names((HOME_SLOT, next(iter(self.topics.values()))))
+        names = _names((COORDINATOR_SLOT, next(iter(self.topics.values()))))
         for number, name in enumerate(rng.sample(names, SUBSCRIPTIONS_COUNT)):
             config = SubscriptionConfig(
                 topics=tuple(rng.sample(list(self.topics), rng.randint(1, 3))),
@@ -135,7 +135,7 @@ class Consumers:
 
         async def finish(at: Delivery) -> bool:
             try:
-                await at.succession.finish()
+                await at.ownership.finish()
             except Conflict:
                 # The log is not replicated yet.
                 return False
@@ -208,7 +208,7 @@ class Consumers:
             live, ask = self._ask(at, account, is_stream=True)
             had: list[tuple[Lease, Link | None]] = []
 
-            def give(given: PulledBatch | None) -> None:
+            def deliver(given: PulledBatch | None) -> None:
                 leases = self._get(at, live, ask, given)
                 had.extend((lease, at.host.links.get(lease.node)) for lease in leases)
                 had[:] = [one for one in had if _counts(at, account, *one)]
@@ -217,9 +217,9 @@ class Consumers:
                 )
                 self._work(account, leases)
 
-            outlet = cast("Outlet", SimpleNamespace(is_open=True, give=give))
+            outlet = cast("Outlet", SimpleNamespace(is_open=True, deliver=deliver))
             while True:
-                give(
+                deliver(
                     await live.pull(ask, _WAIT_S, outlet if live.config.consumers_settle else None)
                 )
 

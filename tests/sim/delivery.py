@@ -23,7 +23,7 @@ from sprawl.delivery.ownership import Ownership
 from sprawl.delivery.records import Records, slot_of_subscription
 from sprawl.errors import NotFound, Timeout, Unavailable
 from sprawl.log.reads import Want
-from sprawl.model import HOME_SLOT
+from sprawl.model import COORDINATOR_SLOT
 from tests.sim import slots
 from tests.sim.calls import Calls
 from tests.sim.loop import Loop
@@ -43,7 +43,7 @@ def draw_from(rng: Random) -> None:
     secrets = SimpleNamespace(randbits=rng.getrandbits, token_bytes=rng.randbytes)
     subscriptions.secrets = ack_keys.secrets = secrets  # type: ignore[attr-defined,assignment]
     # In half of the runs, orphaned records expire before the run ends.
-    ownership.EARLY_KEPT_S = rng.choice((3, 60))  # type: ignore[attr-defined]
+    ownership.UNKNOWN_TOPIC_GRACE_S = rng.choice((3, 60))  # type: ignore[attr-defined]
     # Yield at every opportunity, so that the run does not depend on CPU speed.
     ownership._TURN_S = 0
 
@@ -71,7 +71,7 @@ class Delivery:
             self, engine, found, records, now_ns=host.node_ns, slots=served
         )
         self.all.edge = self
-        self.succession: Final = Ownership(
+        self.ownership: Final = Ownership(
             engine,
             records,
             self.all,
@@ -80,20 +80,20 @@ class Delivery:
             note_slots=lambda _: self._wait_for_disk(),
             changed=lambda _: None,
         )
-        self.succession.older = lambda: consumers.older
-        self.succession.older_than_parts = lambda: consumers.older_than_parts
+        self.ownership.older = lambda: consumers.older
+        self.ownership.older_than_parts = lambda: consumers.older_than_parts
         self.calls: Final = Calls(host, self._loop, self._spawn)
         self._leaders: Final = SubscriptionRpc(
             host.name, cast("Links", self.calls), lambda _, work: self._spawn(work)
         )
-        self._leaders.serve(self.succession.connect(self._leaders))
+        self._leaders.serve(self.ownership.connect(self._leaders))
         self._table: SlotTable | None = None
         if disk.is_replica:
-            self.succession.suspend_retention()
+            self.ownership.suspend_retention()
         self._waits: Final = DiskWaits()
         self._waits.attach(self)
         self.all.table.attach(self)
-        self.succession.attach(self, self._turn_soon)
+        self.ownership.attach(self, self._turn_soon)
 
     @property
     def waits_for_commit(self) -> bool:
@@ -102,7 +102,7 @@ class Delivery:
 
     def holder(self, number: int) -> Subscription | None:
         """Return this node's retention hold for a subscription id, if any."""
-        held = self.succession._holds._by_number.get(number)
+        held = self.ownership._holds._by_number.get(number)
         return None if held is None else held.native
 
     def records(self) -> dict[bytes, bytes | None]:
@@ -119,8 +119,8 @@ class Delivery:
 
     def slot_for(self, name: str | None) -> int:
         """Return the slot that handles a subscription's requests, or with None cluster-wide ones."""
-        is_own = name is not None and self.succession.in_slots
-        return slot_of_subscription(name or "") if is_own else HOME_SLOT
+        is_own = name is not None and self.ownership.in_slots
+        return slot_of_subscription(name or "") if is_own else COORDINATOR_SLOT
 
     def request(
         self,
@@ -156,7 +156,7 @@ class Delivery:
         """Wait until everything appended so far is committed."""
         await self._waits.synced(self.host.engine.mark())
 
-    async def bury(self, live: LiveSubscription) -> None:
+    async def flush_dead_letters(self, live: LiveSubscription) -> None:
         """Do nothing, because simulated subscriptions never dead-letter."""
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
@@ -179,27 +179,27 @@ class Delivery:
 
     def _doubt(self) -> None:
         if self._is_succeeding:
-            self.succession.suspend_retention()
+            self.ownership.suspend_retention()
 
     def lead(self, led: frozenset[int]) -> None:
-        self._loop.within(lambda: self.succession.lead(led))
+        self._loop.within(lambda: self.ownership.lead(led))
         if not self._is_succeeding:
             self._is_succeeding = True
             self._spawn(self._succeed())
 
     async def _succeed(self) -> None:
         slots.hold_others(self.host.engine, self.host.node_ns())
-        await self.succession.run()
+        await self.ownership.run()
 
-    def heard(self, woken: list[int]) -> None:
-        self.succession.apply_commits()
+    def on_replicated(self, woken: list[int]) -> None:
+        self.ownership.apply_commits()
         self.progress(woken)
 
     def tick(self) -> None:
         while self._loop.within(self.all.tick):
             pass
         if self.host.replicator.context.is_active:
-            self._loop.within(self.succession.tick)
+            self._loop.within(self.ownership.tick)
         else:
             self._turn_soon()
 
@@ -250,7 +250,7 @@ class Delivery:
         self._unsynced.append((mark, callback))
         self._turn_soon()
 
-    def turn_away(self) -> None:
+    def fail_pending_commits(self) -> None:
         lost, self._unsynced = self._unsynced, []
         for _, callback in lost:
             callback(False)

@@ -14,7 +14,7 @@ from sprawl.cluster.control.commands import (
     BeginFailover,
     Boot,
     Command,
-    Found,
+    CreateCluster,
     Join,
     Leave,
     Mark,
@@ -164,7 +164,7 @@ def _step_down(world: "World") -> None:
     coordinator = world.coordinator()
     if coordinator is not None:
         if coordinator.delivery is not None:
-            coordinator.delivery.succession.write_progress()
+            coordinator.delivery.ownership.write_progress()
         coordinator.replicator.leadership.step_down()
         world.later(world.rng.uniform(0.1, 0.7), _stop, world, coordinator.name)
         world.later(world.rng.uniform(1, 3), world.restart, coordinator.name)
@@ -230,7 +230,7 @@ def _force_removal(world: "World", left: str, gone: str) -> None:
         # It is already the only voter, after a forced removal or a withdrawal.
         host.agree(Leave(gone), lambda _: None)
     else:
-        host.go_on_alone(gone)
+        host.force_sole_voter(gone)
 
 
 def _remove(world: "World") -> None:
@@ -315,7 +315,7 @@ def _requests(world: "World") -> list[tuple[Command, tuple[str, ...]]]:
         (Mark(name, "active"), ("ok", gone)),
         (SetFeatureLevel(1), ("ok", "conflict")),
         (SetFeatureLevel(FEATURE_UPLOADS + 1), ("unsupported",)),
-        (Found("d", member_of(name, 1), key), ("already_founded",)),
+        (CreateCluster("d", member_of(name, 1), key), ("already_founded",)),
         (Boot(member_of(name, 0)), ("stale_boot", gone)),
         (Leave("z"), (gone,)),
         (BeginFailover("z"), (gone,)),

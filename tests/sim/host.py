@@ -31,7 +31,7 @@ from sprawl.cluster.links import Channel
 from sprawl.cluster.membership.quorum import missing_quorum
 from sprawl.cluster.replication.connectivity import decode_link_report, encode_link_report
 from sprawl.cluster.replication.effects import ReadRange
-from sprawl.limits import REPLICA_RUNS_BYTES
+from sprawl.limits import REPLICA_MESSAGE_BYTES
 from tests.sim.cloud import Cloud
 from tests.sim.delivery import Delivery
 from tests.sim.disk import Disk
@@ -218,9 +218,9 @@ class Host(ReplicaNode):
             self.consensus.forget(key)
             done(None)
 
-    def go_on_alone(self, gone: str) -> None:
+    def force_sole_voter(self, gone: str) -> None:
         """Try to force the removal of the other voter, ignoring a rejection."""
-        if gone not in self.links and not self.consensus.go_on_alone(gone):
+        if gone not in self.links and not self.consensus.force_sole_voter(gone):
             self.world.at(self, 0, self._step_raft)
 
     # --- Stand-in for `Cluster` ---
@@ -255,7 +255,7 @@ class Host(ReplicaNode):
     def _withdraw(self, end_ns: int, ended: Callable[[], None]) -> None:
         state = self.state
         is_left = not self.replicator.has_partner and (
-            state.voters == state.holders == state.leaders
+            state.voters == state.storage_nodes == state.leaders
         )
         if is_left or self.world.now_ns >= end_ns:
             ended()
@@ -325,16 +325,16 @@ class Host(ReplicaNode):
 
     # --- Stand-in for `Replication` ---
 
-    def hear(self, peer: str, channel: Channel, body: bytes) -> None:
+    def handle_message(self, peer: str, channel: Channel, body: bytes) -> None:
         if channel == Channel.RAFT:
             self.consensus.receive(peer, body, self._monotone_ns())
             self._step_raft()
         elif channel == Channel.CLOUD:
             if self.cloud is not None:
-                self.cloud.hear(peer, body)
+                self.cloud.handle_message(peer, body)
         elif channel == Channel.FORWARD:
             assert self.delivery is not None, "all nodes of a run have subscriptions, or none"
-            self.delivery.calls.hear(peer, body)
+            self.delivery.calls.handle_message(peer, body)
         else:
             self.replicator.receive(peer, body)
             self.turn()
@@ -353,12 +353,12 @@ class Host(ReplicaNode):
         self.agree(command, lambda _: self.replicator.proposals.finished())
 
     def transfer_raft_leadership(self, node_id: str) -> None:
-        self.consensus.hand_over(node_id)
+        self.consensus.request_transfer(node_id)
         self.world.at(self, 0, self._step_raft)
 
     def report_unreachable(self, node_ids: frozenset[str]) -> None:
         self.world.gossip_meta(
-            self.name, encode_link_report(node_ids, self.state.voters, self.state.holders)
+            self.name, encode_link_report(node_ids, self.state.voters, self.state.storage_nodes)
         )
 
     def route(self, table: FewSlots) -> None:
@@ -374,7 +374,7 @@ class Host(ReplicaNode):
 
     def _stored(self, node_id: str, wanted: ReadRange) -> None:
         self.replicator.streams.read_completed(
-            node_id, wanted, self.disk.read(*wanted, REPLICA_RUNS_BYTES)
+            node_id, wanted, self.disk.read(*wanted, REPLICA_MESSAGE_BYTES)
         )
         self.turn()
 
@@ -395,11 +395,11 @@ class Host(ReplicaNode):
 
     def notify_progress(self, woken: list[int]) -> None:
         if self.delivery is not None:
-            self.delivery.heard(woken)
+            self.delivery.on_replicated(woken)
 
     def fail_pending(self) -> None:
         if self.delivery is not None:
-            self.delivery.turn_away()
+            self.delivery.fail_pending_commits()
         while self.waiting:
             self.world.unknown(self.waiting.popleft().message)
 
@@ -473,7 +473,7 @@ class Host(ReplicaNode):
             self.seal(self.world.memory_bytes // 8)
         self._commit()
         if self.replicator.context.is_active and not self._is_flushing:
-            send_commits = delivery is not None and delivery.succession.holds_retention
+            send_commits = delivery is not None and delivery.ownership.holds_retention
             self._is_flushing = self.replicator.flush(send_commits=send_commits)
             if self._is_flushing:
                 self.world.at(self, 0, self._flush_on)

@@ -18,7 +18,7 @@ from sprawl.delivery.live import LiveSubscription
 from sprawl.delivery.records import by_slot
 from sprawl.delivery.remote_shards import ELSEWHERE
 from sprawl.delivery.shard_rpc import Verb
-from sprawl.model import HOME_SLOT
+from sprawl.model import COORDINATOR_SLOT
 from tests.sim.delivery import Delivery
 
 if TYPE_CHECKING:
@@ -165,15 +165,15 @@ class Ledger:
         """Return the current term of the slot that owns a subscription, as a node sees it."""
         table = at.host.table
         assert table is not None, "a serving node has a slot table"
-        return Term(at.succession.in_slots, table.epoch(at.slot_for(account.name)))
+        return Term(at.ownership.in_slots, table.epoch(at.slot_for(account.name)))
 
     @staticmethod
     def _place(at: Delivery, live: LiveSubscription, message: "Message") -> tuple[Term, int]:
         """Return the term and slot in which a node stores the progress of a message's partition."""
-        stage, slot = ON_COORDINATOR, HOME_SLOT
+        stage, slot = ON_COORDINATOR, COORDINATOR_SLOT
         if live.revision:
             stage, slot = SHARDED, message.slot
-        elif at.succession.in_slots:
+        elif at.ownership.in_slots:
             stage, slot = IN_NAME_SLOT, live.slot
         table = at.host.table
         assert table is not None, "a serving node has a slot table"
@@ -225,8 +225,8 @@ class Ledger:
     def _end(self, at: Delivery, key: tuple[int, int, int]) -> None:
         tenure = self._tenures[at].pop(key)
         tenure.is_over = True
-        if at.succession.in_slots:
-            ((_, _, epoch, end, _, _),) = at.host.log.stands([tenure.slot])
+        if at.ownership.in_slots:
+            ((_, _, epoch, end, _, _),) = at.host.log.positions([tenure.slot])
             tenure.end = end, epoch
 
     # --- Messages. ---

@@ -30,7 +30,7 @@ class Side(Protocol):
     links: dict[str, "Link"]
     paused_until_ns: int
 
-    def hear(self, peer: str, channel: Channel, body: bytes) -> None:
+    def handle_message(self, peer: str, channel: Channel, body: bytes) -> None:
         """Handle a peer's message."""
 
     def up(self, peer: str, link: "Link") -> None:
@@ -249,4 +249,4 @@ class Net(Network):
             )
             return
         self._trace.update(_ARRIVAL.pack(self.now_ns, channel) + receiver.encode() + body)
-        side.hear(sender, channel, body)
+        side.handle_message(sender, channel, body)

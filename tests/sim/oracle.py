@@ -144,7 +144,7 @@ class Oracle:
         assert 2 * held_bytes <= 3 * self._world.memory_bytes, (
             f"{host.name} holds {held_bytes} bytes"
         )
-        stands = host.log.stands()
+        stands = host.log.positions()
         marks = tuple([position[5] for position in stands])
         before = self._marks.get(host, marks)
         if marks == before and host in self._marks:

@@ -73,7 +73,7 @@ class Owner:
         account, config = self._account, self._account.config
 
         async def put(at: Delivery) -> bool:
-            if await at.succession.begin_if_unused():
+            if await at.ownership.begin_if_unused():
                 # Subscriptions have just moved to their slots, so retry on the new owner.
                 return False
             if at.all.put(account.name, config, replaces=True) == "created":

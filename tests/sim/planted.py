@@ -19,7 +19,7 @@ from sprawl.cluster.control.consensus import Consensus
 from sprawl.cluster.control.engine import Engine
 from sprawl.cluster.control.journal import Journal
 from sprawl.cluster.control.state_machine import Machine, Outcome
-from sprawl.cluster.control.wire import Canvass, Frame, VoteRequest
+from sprawl.cluster.control.wire import Frame, PreVoteRequest, VoteRequest
 from sprawl.cluster.replication.elections import Elections
 from sprawl.cluster.replication.failover import Failover
 from sprawl.cluster.replication.leadership import Leadership
@@ -112,8 +112,8 @@ def _confirm_before_sync() -> None:
     """A follower reports entries as synced while they are only in memory."""
 
     class BuggyLog(_LogProxy):
-        def took(self, peer: int) -> bytes | None:
-            body = self._log.took(peer)
+        def build_ack(self, peer: int) -> bytes | None:
+            body = self._log.build_ack(peer)
             if body is None:
                 return None
             entries = _TOOK.iter_unpack(body[4:])
@@ -132,9 +132,10 @@ def _quorum_of_one() -> None:
             runs: bytes | None = self._log.feed(peer, bytes_max)
             if runs is not None:
                 body = (
-                    _TOOK.pack(slot, 0, epoch, 2**63, 0) for slot, epoch, *_ in self._log.stands()
+                    _TOOK.pack(slot, 0, epoch, 2**63, 0)
+                    for slot, epoch, *_ in self._log.positions()
                 )
-                self._log.hear(peer, b"\1\3\0\0" + b"".join(body), 0)
+                self._log.handle_message(peer, b"\1\3\0\0" + b"".join(body), 0)
             return runs
 
     _wrap_logs(BuggyLog)
@@ -167,9 +168,9 @@ def _truncated_acked() -> None:
     """Publishes whose entries were truncated are acknowledged instead of failed."""
 
     class BuggyLog(_LogProxy):
-        def hear(self, *args: Any) -> Any:
-            heard = self._log.hear(*args)
-            self._log.pass_void()
+        def handle_message(self, *args: Any) -> Any:
+            heard = self._log.handle_message(*args)
+            self._log.clear_void_mark()
             return heard
 
     _wrap_logs(BuggyLog)
@@ -258,7 +259,7 @@ def _stale_candidate_elected() -> None:
     receive = Engine.receive
 
     def buggy(self: Engine, node_id: str, frame: Frame, now_ns: int) -> None:
-        if isinstance(frame, Canvass | VoteRequest):
+        if isinstance(frame, PreVoteRequest | VoteRequest):
             _, index, term = self._journal[-1]
             frame = structs.replace(frame, last_index=index, last_term=term)
         receive(self, node_id, frame, now_ns)
@@ -322,10 +323,10 @@ def _forced_removal_unchecked() -> None:
 
     def buggy(self: Consensus, gone: str) -> str:
         if self._engine.leader_id is None:
-            self._engine.go_on_alone(gone)
+            self._engine.force_sole_voter(gone)
         return ""
 
-    Consensus.go_on_alone = buggy  # type: ignore[method-assign]
+    Consensus.force_sole_voter = buggy  # type: ignore[method-assign]
 
 
 def _removed_without_epoch() -> None:

@@ -118,8 +118,8 @@ class FewReplicas:
     def __setattr__(self, name: str, value: object) -> None:
         setattr(self._log, name, value)
 
-    def stands(self, slots: Sequence[int] = range(COUNT)) -> Any:
-        return self._log.stands(slots)
+    def positions(self, slots: Sequence[int] = range(COUNT)) -> Any:
+        return self._log.positions(slots)
 
 
 def hold_others(engine: Engine, now_ns: int) -> None:

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 import pytest
 
 from sprawl.clock import SECOND_NS, ManualClock, SystemClock
-from sprawl.limits import BALANCE_LOOK_S
+from sprawl.limits import BALANCE_CHECK_S
 from sprawl.predictor.predictor import WORK_MODULE
 from sprawl.predictor.slots import SlotForecasts
 from sprawl.worker.host import Worker
@@ -39,7 +39,7 @@ async def _run(worker: Worker | None = None) -> tuple[float, float]:
         return {} if forecasts is None else forecasts.peaks
 
     world = World(_work, peaks=peaks)
-    for _ in range(int(MINUTES * 60 / BALANCE_LOOK_S)):
+    for _ in range(int(MINUTES * 60 / BALANCE_CHECK_S)):
         totals = world.totals().values()
         # The forecast needs two full periods of history.
         if world.time_s >= 2.5 * PERIOD_S:
@@ -50,7 +50,7 @@ async def _run(worker: Worker | None = None) -> tuple[float, float]:
             if world.time_s % 60 == 0:
                 await forecasts.refresh()
         world.step()
-        clock.advance(int(BALANCE_LOOK_S * SECOND_NS))
+        clock.advance(int(BALANCE_CHECK_S * SECOND_NS))
     return statistics.fmean(excesses), most
 
 

@@ -119,7 +119,7 @@ class World:
 
     def _learn(self, loads: dict[str, Load]) -> None:
         self._latencies.learn(loads, self._table)
-        self._engine.expect_answers(list(self._latencies.expected.items()))
+        self._engine.set_read_latencies(list(self._latencies.expected.items()))
 
 
 def _at_random(seed: int) -> Callable[[], str]:

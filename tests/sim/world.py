@@ -22,7 +22,7 @@ from sprawl.cluster.control import consensus
 from sprawl.cluster.control.commands import (
     FEATURE_QUORUM,
     SECRET_BYTES,
-    Found,
+    CreateCluster,
     Join,
     Leave,
     SetFeatureLevel,
@@ -174,19 +174,19 @@ class World(Net):
         # In a fifth of the runs, Raft compacts its log and sends snapshots to lagging nodes.
         consensus.CONTROL_JOURNAL_BYTES_COMPACT = self.rng.choice((*4 * (8 << 20,), 1_500))  # type: ignore[attr-defined]
         # In half of the runs, a replica is replaced after a few seconds offline.
-        limits.REPLICA_GONE_TICKS = self.rng.choice((5, 360))  # type: ignore[misc]
+        limits.REPLICA_REPLACE_TICKS = self.rng.choice((5, 360))  # type: ignore[misc]
         limits.REPLICA_STEP_TICKS = 3  # type: ignore[misc]
         # The same duration as in production, given the longer simulated tick.
-        limits.REPLICA_DOUBT_TICKS = 7  # type: ignore[misc]
+        limits.REPLICA_ELECTION_WAIT_TICKS = 7  # type: ignore[misc]
         # Suppresses crashes during uploads while a graceful shutdown is being checked.
         self._is_spared = False
         self.kills_count = 0
         """How many more leaders to kill right after an ack at `quorum`."""
-        limits.REPLICA_COME_TICKS = 3  # type: ignore[misc]
-        limits.REPLICA_TORN_TICKS = 7  # type: ignore[misc]
+        limits.REPLICA_CATCH_UP_TICKS = 3  # type: ignore[misc]
+        limits.REPLICA_DISCONNECTED_TICKS = 7  # type: ignore[misc]
         # One simulated tick is already longer than a reconnect.
-        limits.REPLICA_APART_TICKS = 1  # type: ignore[misc]
-        limits.REPLICA_LOST_TICKS = 3  # type: ignore[misc]
+        limits.REPLICA_PARTITIONED_TICKS = 1  # type: ignore[misc]
+        limits.REPLICA_FAILOVER_TICKS = 3  # type: ignore[misc]
         self._values = count(1)
         self._is_healing = False
 
@@ -329,7 +329,9 @@ class World(Net):
         first, *others = self.names
         first_host = self.start(first, (first,))
         assert self.play_until(lambda: first_host.state.is_leader, 5), "no Raft leader"
-        self._agree(first_host, Found("c", member_of(first, 1), SigningKey(1, bytes(SECRET_BYTES))))
+        self._agree(
+            first_host, CreateCluster("c", member_of(first, 1), SigningKey(1, bytes(SECRET_BYTES)))
+        )
         if len(self.names) > 3 or self.rng.random() < 0.8:
             self._agree(first_host, SetFeatureLevel(FEATURE_QUORUM))
         self.burst(3)
@@ -363,7 +365,7 @@ class World(Net):
         )
         self.restart(stops)
 
-    def _agree(self, host: Host, command: Found | Join | SetFeatureLevel) -> None:
+    def _agree(self, host: Host, command: CreateCluster | Join | SetFeatureLevel) -> None:
         outcomes: list[Outcome | None] = []
         host.agree(command, outcomes.append)
         assert self.play_until(lambda: bool(outcomes), 6)
@@ -598,7 +600,7 @@ class World(Net):
         return all(host.disk.slots == first for host in storage_nodes) and all(
             position[3] == position[4] == position[5]
             for host in storage_nodes
-            for position in host.log.stands()
+            for position in host.log.positions()
         )
 
     @staticmethod

@@ -2,7 +2,7 @@
 
 from uuid import UUID
 
-from sprawl.model import first_start, is_of_one_directory, node_id_of, short_id, start_of
+from sprawl.model import first_start, is_same_directory, node_id_of, short_id, start_of
 
 
 def test_a_node_id_is_a_version_4_uuid_of_the_bytes_given() -> None:
@@ -16,5 +16,5 @@ def test_starts_are_numbered_from_one_and_no_two_directories_share_a_number() ->
     first, later = first_start(1_800_000_000_000_000_000), first_start(1_800_000_000_001_000_000)
     assert [start_of(first + more) for more in range(3)] == [1, 2, 3]
     assert later > first + 900_000
-    assert is_of_one_directory(first, first + 900_000) and not is_of_one_directory(first, later)
+    assert is_same_directory(first, first + 900_000) and not is_same_directory(first, later)
     assert first_start(9_000_000_000_000_000_000) < 2**63, "peers receive only 63 bits"

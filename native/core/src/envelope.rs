@@ -23,7 +23,7 @@ pub const KIND_MANIFEST: u8 = 3;
 pub const KIND_SUBSCRIPTIONS: u8 = 4;
 /// The slot whose leader is the cluster coordinator. Older versions wrote most subscription records
 /// there.
-pub const HOME_SLOT: u16 = 0;
+pub const COORDINATOR_SLOT: u16 = 0;
 /// Envelope kind for a truncation marker, which invalidates the slot's earlier envelopes from
 /// `sequence` onward. It is never replicated.
 pub const KIND_TRUNCATION: u8 = 5;

@@ -67,11 +67,11 @@ pub const FETCH_MESSAGES_MAX: u64 = 10_000;
 pub const FETCH_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Bytes that one pull scans beyond those it returns, so that a selective filter cannot block the
 /// event loop.
-pub const READ_LOOK_BYTES_MAX: usize = 256 * 1024;
+pub const READ_SCAN_BYTES_MAX: usize = 256 * 1024;
 /// Gaps reported in one non-streaming read response. The next read continues after them.
 pub const READ_GAPS_MAX: usize = 32;
 /// Seconds that a read without a wait time scans for its first match.
-pub const READ_LOOK_S_MAX: u32 = 1;
+pub const READ_SCAN_S_MAX: u32 = 1;
 /// Seconds that a read may wait for its first message.
 pub const FETCH_WAIT_S_MAX: u32 = 300;
 /// Bytes of a request body that is not a publish.
@@ -81,7 +81,7 @@ pub const BUFFERED_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Client addresses tracked for publish rate limiting.
 pub const RATED_ADDRESSES_MAX: usize = 65_536;
 /// Response bytes waiting for durability, across all connections.
-pub const HELD_ANSWERS_BYTES_MAX: usize = 64 * 1024 * 1024;
+pub const HELD_RESPONSES_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Unsent bytes of responses larger than [`WRITE_BUFFER_BYTES_MAX`], across all connections.
 pub const UNSENT_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Buffered response bytes at which a connection stops processing requests.

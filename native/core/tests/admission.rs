@@ -3,7 +3,7 @@
 use serde_json::Value;
 use sprawl_core::edge::admission::{Address, Admission};
 use sprawl_core::edge::{Connection, Edge, Step};
-use sprawl_core::limits::HELD_ANSWERS_BYTES_MAX;
+use sprawl_core::limits::HELD_RESPONSES_BYTES_MAX;
 use sprawl_core::log::{Log, Setup};
 use sprawl_core::slots::SlotTable;
 use std::sync::Arc;
@@ -123,7 +123,7 @@ fn held_responses_use_bounded_memory() {
     let topic = "t".repeat(249); // each receipt names it
     let (mut request, mut out) = (raw(&topic), Vec::new());
     let mut waiting = Vec::new();
-    while edge.held_response_bytes() < HELD_ANSWERS_BYTES_MAX {
+    while edge.held_response_bytes() < HELD_RESPONSES_BYTES_MAX {
         let mut connection = Connection::new(waiting.len() as u64, true);
         assert!(matches!(edge.receive(&mut connection, &request, NOW, &mut out), Step::More));
         request = batch(&topic, 10_000);

@@ -1231,10 +1231,10 @@ fn a_replica_rejects_reads_of_a_partition_until_it_catches_up() {
     }
     let mut leader = self::edge("b", 2, &table(None));
     leader.log.replicate(&[(slot, 1)], &Duty::Lead(&[(0, true)]), NOW);
-    let have = edge.log.have(1).unwrap();
-    leader.log.hear(0, &have, NOW).unwrap();
+    let have = edge.log.build_position_report(1).unwrap();
+    leader.log.handle_message(0, &have, NOW).unwrap();
     let run = leader.log.feed(0, 1 << 16).unwrap();
-    edge.log.hear(1, &run, NOW).unwrap();
+    edge.log.handle_message(1, &run, NOW).unwrap();
     for (path, _) in &reads {
         assert_eq!(call(&mut edge, path), "200", "{path}");
     }

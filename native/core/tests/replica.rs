@@ -14,7 +14,7 @@ use sprawl_core::delivery::progress::Policy;
 use sprawl_core::delivery::subscription::{PullRequest, Subscription};
 use sprawl_core::disk;
 use sprawl_core::edge::encode::Form;
-use sprawl_core::edge::encoded::Encoded;
+use sprawl_core::edge::encode_cache::EncodeCache;
 use sprawl_core::edge::reader::Filter;
 use sprawl_core::edge::time::Clock;
 use sprawl_core::envelope::{
@@ -315,7 +315,9 @@ impl Node {
     }
 
     fn write_lows(&mut self) {
-        self.lows.extend(self.log.take_lows(100).into_iter().map(|(id, number, low)| ((id, number), low)));
+        self.lows.extend(
+            self.log.take_start_offsets(100).into_iter().map(|(id, number, low)| ((id, number), low)),
+        );
     }
 
     fn seal(&mut self) {
@@ -516,7 +518,7 @@ impl World {
 
     /// Queues a follower's position report to a leader.
     fn ask(&mut self, from: usize, to: usize) {
-        if let Some(message) = self.nodes[from].log.have(to as u16) {
+        if let Some(message) = self.nodes[from].log.build_position_report(to as u16) {
             self.links.entry((from, to)).or_default()[1].push_back(message);
         }
     }
@@ -598,7 +600,7 @@ impl World {
     fn talk(&mut self, from: usize, to: usize, bytes_max: usize, is_idle: bool) {
         let log = &mut self.nodes[from].log;
         let [runs, others] = self.links.entry((from, to)).or_default();
-        others.extend(log.took(to as u16));
+        others.extend(log.build_ack(to as u16));
         runs.extend(log.feed(to as u16, bytes_max));
         others.extend(is_idle.then(|| log.committed(to as u16)).flatten());
         for want in log.take_wants(to as u16) {
@@ -612,7 +614,8 @@ impl World {
         let queue = &mut self.links.entry((from, to)).or_default()[channel];
         let Some(message) = queue.pop_front() else { return false };
         (from, to, &message).hash(&mut self.trace);
-        let heard = self.nodes[to].log.hear(from as u16, &message, self.now_ns).expect("a whole message");
+        let heard =
+            self.nodes[to].log.handle_message(from as u16, &message, self.now_ns).expect("a whole message");
         for (slot, problem) in heard.faults {
             assert_eq!(problem.code, Code::TopicNotFound, "slot {slot}: {problem:?}");
         }
@@ -699,7 +702,7 @@ impl World {
         let table = self.slots();
         let mut ask = |node: usize| {
             self.nodes[node].learn(node, &table, self.now_ns);
-            let stands = self.nodes[node].log.stands();
+            let stands = self.nodes[node].log.positions();
             let stand: &ReplicaPosition =
                 stands.iter().find(|stand| stand.slot == slot).expect("it holds the slot");
             assert_eq!(stand.epoch, epoch);
@@ -730,14 +733,14 @@ impl World {
         for node in &mut self.nodes {
             if let Some(void) = node.log.void_mark() {
                 node.waiting.retain(|published| published.mark << 1 >> 1 < void);
-                node.log.pass_void();
+                node.log.clear_void_mark();
             }
             let waiting = std::mem::take(&mut node.waiting);
             let (done, waiting): (Vec<_>, _) =
                 waiting.into_iter().partition(|p| node.log.has_reached(p.mark));
             node.waiting = waiting;
             acked.extend(done);
-            for stand in node.log.stands() {
+            for stand in node.log.positions() {
                 let before = node.committed.insert(stand.slot, stand.committed).unwrap_or(0);
                 assert!(
                     before <= stand.committed && stand.committed <= stand.end,
@@ -780,7 +783,7 @@ impl World {
             format!(
                 "\n{at}: sealed {sealed}, synced {}, head {head}, queued {others:?}, {:?}",
                 node.disk.len(),
-                node.log.stands()
+                node.log.positions()
             )
         };
         self.nodes.iter().enumerate().map(one).collect()
@@ -1123,14 +1126,16 @@ fn damaged_messages_are_rejected_or_harmless() {
                 let mut changed = message.clone();
                 changed[at] ^= 1 << (at % 8);
                 for bytes in [&changed[..], &message[..at]] {
-                    count += usize::from(world.nodes[to].log.hear(from as u16, bytes, world.now_ns).is_err());
+                    count += usize::from(
+                        world.nodes[to].log.handle_message(from as u16, bytes, world.now_ns).is_err(),
+                    );
                 }
             }
             world.deliver(from, to, channel);
         }
         world.nodes[1].log.end_tick(world.now_ns);
         world.nodes[1].commit();
-        let stands = world.nodes.iter().flat_map(|node| node.log.stands());
+        let stands = world.nodes.iter().flat_map(|node| node.log.positions());
         for stand in stands {
             assert!(stand.committed <= stand.end && stand.synced <= stand.end, "{stand:?}");
         }
@@ -1155,7 +1160,7 @@ fn deleted_topic_is_purged_only_after_catch_up() {
         }
     }
     let elsewhere = slot_of(b"three", 1);
-    assert!(world.nodes[0].log.stands().iter().any(|stand| stand.slot == elsewhere && stand.end > 0));
+    assert!(world.nodes[0].log.positions().iter().any(|stand| stand.slot == elsewhere && stand.end > 0));
     world.configure(0, 2, |log, name, now_ns| assert!(log.delete_topic(name, now_ns)));
     world.now_ns += 1_000_601 * SECOND;
     world.lose(0, 1);
@@ -1268,7 +1273,7 @@ fn quorum_ack_does_not_wait_for_fsync() {
         world.exchange(0, 1);
         world.check();
     }
-    assert!(world.nodes[1].log.stands().iter().any(|stand| stand.synced < stand.end));
+    assert!(world.nodes[1].log.positions().iter().any(|stand| stand.synced < stand.end));
     assert_eq!(world.acked.iter().map(|published| published.level).collect::<Vec<_>>(), [Level::Quorum]);
 }
 
@@ -1313,12 +1318,13 @@ fn values_near_overflow_are_rejected() {
         let mut changed = bytes.to_vec();
         changed[ENVELOPE_LEN..ENVELOPE_LEN + 8].copy_from_slice(&base.to_be_bytes());
         Envelope { sequence, append_ns, ..first }.seal(&mut changed[..length]);
-        let heard = world.nodes[1].log.hear(0, &[&head[..], &changed].concat(), world.now_ns).unwrap();
+        let heard =
+            world.nodes[1].log.handle_message(0, &[&head[..], &changed].concat(), world.now_ns).unwrap();
         let codes: Vec<Code> = heard.faults.iter().map(|(_, problem)| problem.code).collect();
         assert_eq!(codes, [Code::InvalidBatch], "{sequence} {base} {append_ns}");
-        assert!(world.nodes[1].log.stands().iter().all(|stand| stand.end == 0));
+        assert!(world.nodes[1].log.positions().iter().all(|stand| stand.end == 0));
     }
-    let heard = world.nodes[1].log.hear(0, &message, world.now_ns).unwrap();
+    let heard = world.nodes[1].log.handle_message(0, &message, world.now_ns).unwrap();
     assert!(heard.faults.is_empty(), "{:?}", heard.faults);
 }
 
@@ -1350,12 +1356,12 @@ fn invalid_internal_records_are_rejected() {
             changed[ENVELOPE_LEN + 17..ENVELOPE_LEN + 21].copy_from_slice(&sum.to_be_bytes());
         }
         envelope.seal(&mut changed[..length]);
-        let heard = world.nodes[1].log.hear(0, &[head, &changed].concat(), world.now_ns).unwrap();
+        let heard = world.nodes[1].log.handle_message(0, &[head, &changed].concat(), world.now_ns).unwrap();
         let codes: Vec<Code> = heard.faults.iter().map(|(_, problem)| problem.code).collect();
         assert_eq!(codes, [Code::InvalidBatch], "{envelope:?} {changed_at:?}");
-        assert!(world.nodes[1].log.stands().iter().all(|stand| stand.end == 0));
+        assert!(world.nodes[1].log.positions().iter().all(|stand| stand.end == 0));
     }
-    let heard = world.nodes[1].log.hear(0, &message, world.now_ns).unwrap();
+    let heard = world.nodes[1].log.handle_message(0, &message, world.now_ns).unwrap();
     assert!(heard.faults.is_empty(), "{:?}", heard.faults);
 }
 
@@ -1456,7 +1462,7 @@ fn subscriptions_wait_for_offsets_skipped_by_recovery() {
         made
     });
     let (keys, mut clock, mut encoded) =
-        (AckKeys::new(&[(0, [7; 16])]), Clock::default(), Encoded::default());
+        (AckKeys::new(&[(0, [7; 16])]), Clock::default(), EncodeCache::default());
     let ask =
         PullRequest { messages_max: 9, bytes_max: 1 << 20, lease_ns: SECOND, form: Form::Json, consumer: 1 };
     let mut pull = |log: &mut Log, now_ns: i64| {
@@ -1585,7 +1591,7 @@ fn start_offset_may_be_beyond_the_recovered_log() {
     world.nodes[1].write_lows();
     world.crash(1);
     assert_eq!(span(&mut world, 1), (8, 8, 0));
-    world.nodes[1].log.await_holders(false);
+    world.nodes[1].log.await_retention_holds(false);
     world.heal();
     world.check_equal();
     assert_eq!(span(&mut world, 1), (8, 11, 3));
@@ -1892,7 +1898,7 @@ fn put_config(world: &mut World, topic: usize, config: &Config) {
 fn clean(node: &mut Node) {
     for (_, batches, lifespans) in batches_on_disk(node) {
         for batch in &batches {
-            node.log.pass_over(batch, &lifespans);
+            node.log.skip_expired_batches(batch, &lifespans);
         }
     }
     node.write_lows();

@@ -12,11 +12,11 @@ use sprawl_core::delivery::ack_id::{AckId, AckKeys, ACK_ID_LEN};
 use sprawl_core::delivery::progress::{Policy, Progress};
 use sprawl_core::delivery::subscription::{AckAction, AckError, PullRequest, Subscription};
 use sprawl_core::edge::encode::Form;
-use sprawl_core::edge::encoded::Encoded;
+use sprawl_core::edge::encode_cache::EncodeCache;
 use sprawl_core::edge::page::{Page, Want};
 use sprawl_core::edge::reader::Filter;
 use sprawl_core::edge::time::Clock;
-use sprawl_core::limits::READ_LOOK_BYTES_MAX;
+use sprawl_core::limits::READ_SCAN_BYTES_MAX;
 use sprawl_core::log::topics::Config;
 use sprawl_core::log::{Log, NewRecord, Options, Setup};
 use sprawl_core::slots::SlotTable;
@@ -138,7 +138,7 @@ struct Token {
 struct Harness {
     log: Log,
     clock: Clock,
-    encoded: Encoded,
+    encoded: EncodeCache,
     keys: AckKeys,
     policy: Policy,
     subscription: Subscription,
@@ -187,7 +187,7 @@ impl Harness {
         Self {
             log,
             clock: Clock::default(),
-            encoded: Encoded::default(),
+            encoded: EncodeCache::default(),
             keys: AckKeys::new(&[(0, [7; 16])]),
             policy,
             subscription,
@@ -544,7 +544,7 @@ impl Harness {
     }
 
     fn adopt(&mut self) {
-        for topic in self.log.take_born() {
+        for topic in self.log.take_created_topics() {
             self.subscription.adopt(&mut self.log, topic);
         }
     }
@@ -651,7 +651,7 @@ fn expired_record_does_not_hide_a_later_one() {
 #[test]
 fn scan_budget_is_shared_by_all_partitions() {
     let mut harness = Harness::new(9, true, false);
-    let value = vec![7; READ_LOOK_BYTES_MAX / 8];
+    let value = vec![7; READ_SCAN_BYTES_MAX / 8];
     for number in 0..12 {
         let name = format!("jobs.{number}");
         harness.log.put_topic(name.as_bytes(), &Config::default(), harness.now_ns).unwrap();

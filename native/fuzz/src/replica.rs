@@ -37,10 +37,10 @@ pub fn run(data: &[u8]) {
         if act & RESEALED != 0 {
             reseal(&mut message);
         }
-        if let Ok(heard) = log.hear(peer, &message, NOW) {
+        if let Ok(heard) = log.handle_message(peer, &message, NOW) {
             assert!(heard.faults.len() <= message.len() / RUN_LEN);
         }
-        log.take_told();
+        log.take_subscription_records();
         if act & LOST != 0 {
             log.lose_peer(peer);
         }
@@ -51,13 +51,13 @@ pub fn run(data: &[u8]) {
             seal(&mut log);
         }
         for peer in [0, 2] {
-            let _ = log.have(peer);
-            log.took(peer);
+            let _ = log.build_position_report(peer);
+            log.build_ack(peer);
             log.feed(peer, 4_096);
             log.committed(peer);
             log.take_wants(peer);
         }
-        for stand in log.stands() {
+        for stand in log.positions() {
             assert!(stand.committed <= stand.end && stand.synced <= stand.end, "{stand:?}");
             let before = committed.insert(stand.slot, stand.committed).unwrap_or_default();
             assert!(before <= stand.committed, "{stand:?} after {before}");
@@ -70,7 +70,7 @@ pub fn run(data: &[u8]) {
         .expect("peers cannot block this publish");
     sync(&mut log, &mut disk);
     seal(&mut log);
-    start_again(&disk);
+    request_restart(&disk);
 }
 
 static SLOTS: LazyLock<Arc<SlotTable>> = LazyLock::new(|| {
@@ -130,7 +130,7 @@ fn seal(log: &mut Log) {
     }
 }
 
-fn start_again(disk: &[u8]) {
+fn request_restart(disk: &[u8]) {
     let mut log = empty();
     log.finish_restore(&[], &[]);
     let slots = [0, slot_of(b"one", 0), slot_of(b"two", 0)].map(|slot| (slot, 0));

@@ -12,15 +12,15 @@ from sprawl.cluster.balance.planning import Plan, Workload, excess, moves
 from sprawl.cluster.load import DELIVERY_WORK, work
 from sprawl.cluster.rates import Rates
 from sprawl.limits import (
-    BALANCE_ASKED_S,
+    BALANCE_COOLDOWN_S,
     BALANCE_EXCESS_BEGIN,
     BALANCE_EXCESS_END,
-    BALANCE_LASTS_S,
-    BALANCE_REST_S,
+    BALANCE_FORCED_S,
     BALANCE_STEP_S,
+    BALANCE_SUSTAINED_S,
     BALANCE_WORK_MIN,
 )
-from sprawl.model import HOME_SLOT
+from sprawl.model import COORDINATOR_SLOT
 
 if TYPE_CHECKING:
     from sprawl._native import SlotTable
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 # A step that moves less than this fraction of the mean load is not worth pausing publishes.
 _GAIN_MIN: Final = 0.02
 # Once started, rebalancing continues for this long even if the load falls below the minimum.
-_CONTINUE_NS: Final = int(BALANCE_ASKED_S * SECOND_NS)
+_CONTINUE_NS: Final = int(BALANCE_FORCED_S * SECOND_NS)
 
 
 class Balancer:
@@ -56,7 +56,7 @@ class Balancer:
             return plan
         if self._since_ns is None:
             self._since_ns = now_ns
-        pause_s, from_ns = BALANCE_LASTS_S, self._since_ns
+        pause_s, from_ns = BALANCE_SUSTAINED_S, self._since_ns
         if self._step_ns is not None:
             pause_s, from_ns = BALANCE_STEP_S, self._step_ns
         if now_ns - from_ns < pause_s * SECOND_NS:
@@ -82,7 +82,7 @@ class Balancer:
 
     def _record_step(self, plan: Plan, now_ns: int) -> None:
         self._step_ns = now_ns
-        until_ns = now_ns + int(BALANCE_REST_S * SECOND_NS)
+        until_ns = now_ns + int(BALANCE_COOLDOWN_S * SECOND_NS)
         self._cooldowns |= dict.fromkeys(
             (slot for move in plan.moves for slot in move.slots), until_ns
         )
@@ -112,7 +112,7 @@ def _workloads(
             if leader(reported.slot) != at:
                 # The slot was transferred after this report.
                 continue
-            if reported.slot == HOME_SLOT or reported.slot in cooldowns:
+            if reported.slot == COORDINATOR_SLOT or reported.slot in cooldowns:
                 fixed += expected
             else:
                 movable[reported.slot] = expected

@@ -9,7 +9,7 @@ from sprawl.clock import Clock
 from sprawl.cluster.balance.balancer import Balancer
 from sprawl.cluster.balance.planning import Plan
 from sprawl.cluster.rates import Rates
-from sprawl.limits import BALANCE_LOOK_S
+from sprawl.limits import BALANCE_CHECK_S
 
 if TYPE_CHECKING:
     from sprawl._native import SlotTable
@@ -48,7 +48,7 @@ class Balancing:
     async def run(self) -> None:
         """Check the balance every few seconds until cancelled."""
         while True:
-            await asyncio.sleep(BALANCE_LOOK_S)
+            await asyncio.sleep(BALANCE_CHECK_S)
             self.step()
 
     def step(self) -> None:

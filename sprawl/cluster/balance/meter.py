@@ -9,7 +9,7 @@ from typing import Final, Protocol
 from sprawl.clock import SECOND_NS, Clock
 from sprawl.cluster.load import DELIVERY_WORK, SlotLoad, work
 from sprawl.cluster.rates import Rates
-from sprawl.limits import BALANCE_LOOK_S, BALANCE_MESSAGE_BYTES, LOAD_SLOTS_MAX
+from sprawl.limits import BALANCE_CHECK_S, BALANCE_MESSAGE_BYTES, LOAD_SLOTS_MAX
 
 Slots = list[tuple[int, int, int]]
 """A list of (slot, messages, bytes)."""
@@ -62,7 +62,7 @@ class Meter:
     async def run(self, measured: Callable[[Rates], None]) -> None:
         """Sample periodically and pass each result to ``measured``, until cancelled."""
         while True:
-            await asyncio.sleep(BALANCE_LOOK_S)
+            await asyncio.sleep(BALANCE_CHECK_S)
             self.sample()
             measured(self.rates)
 

@@ -71,7 +71,7 @@ class SigningKey(Struct, frozen=True, array_like=True):
         return f"SigningKey(key_id={self.key_id})"
 
 
-class Found(Struct, frozen=True, array_like=True, tag=1):
+class CreateCluster(Struct, frozen=True, array_like=True, tag=1):
     """Bootstraps a cluster with one member, which leads every slot at ``epoch``."""
 
     cluster_id: Annotated[str, Meta(min_length=1, max_length=64)]
@@ -158,12 +158,12 @@ class Mark(Struct, frozen=True, array_like=True, tag=11):
     state: Literal["active", "draining"]
 
 
-class Look(Struct, frozen=True, array_like=True, tag=12):
+class Barrier(Struct, frozen=True, array_like=True, tag=12):
     """A no-op. Once it is applied, the local state includes every earlier committed command."""
 
 
 Command = (
-    Found
+    CreateCluster
     | Join
     | Boot
     | Leave
@@ -174,7 +174,7 @@ Command = (
     | PutKey
     | SetFeatureLevel
     | Mark
-    | Look
+    | Barrier
 )
 
 

@@ -148,14 +148,14 @@ class Consensus:
         proposal = self._pending.pop(key, None)
         return proposal is None or proposal.sent_term >= 0
 
-    def hand_over(self, node_id: str | None = None) -> None:
+    def request_transfer(self, node_id: str | None = None) -> None:
         """Ask ``node_id``, or any voter, to become Raft leader.
 
         No effect unless it is caught up.
         """
-        self._engine.hand_over(node_id)
+        self._engine.request_transfer(node_id)
 
-    def go_on_alone(self, gone: str) -> str:
+    def force_sole_voter(self, gone: str) -> str:
         """Force this node to be the only voter, after the other of two is permanently lost.
 
         Return an empty string on success, or else the reason for rejecting the request. The Raft
@@ -178,7 +178,7 @@ class Consensus:
             projected.apply(command)
         if reason := projected.removal_error(gone):
             return f"this node may be missing messages: {reason}"
-        engine.go_on_alone(gone)
+        engine.force_sole_voter(gone)
         return ""
 
     def tick(self, now_ns: int) -> None:

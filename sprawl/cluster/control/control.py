@@ -17,7 +17,7 @@ from random import Random
 from typing import Any, Final, TypeVar
 
 from sprawl.clock import Clock
-from sprawl.cluster.control.commands import KEY_BYTES, Command, Found, encode_request
+from sprawl.cluster.control.commands import KEY_BYTES, Command, CreateCluster, encode_request
 from sprawl.cluster.control.consensus import FOLDER_NAME, Consensus, Output
 from sprawl.cluster.control.engine import Timing
 from sprawl.cluster.control.state import ClusterState
@@ -63,7 +63,7 @@ class Control:
         send: Callable[[str, bytes], object],
         on_change: Callable[[ClusterState], None],
         on_failed: Callable[[SprawlError], None],
-        founding: Callable[[], Awaitable[Found]] | None = None,
+        founding: Callable[[], Awaitable[CreateCluster]] | None = None,
         voters: Sequence[str] = (),
         timing: Timing | None = None,
     ) -> None:
@@ -161,14 +161,16 @@ class Control:
         finally:
             del self._proposals[key]
 
-    async def go_on_alone(self, gone: str) -> str:
+    async def force_sole_voter(self, gone: str) -> str:
         """Force this node to be the only voter, after the other of two is permanently lost.
 
         Return an empty string once this node leads, or else the reason for rejecting the request.
         Raises Timeout and Closed.
         """
         result: asyncio.Future[str] = self._future()
-        self._inbox.put(lambda consensus: self._call(_resolve, result, consensus.go_on_alone(gone)))
+        self._inbox.put(
+            lambda consensus: self._call(_resolve, result, consensus.force_sole_voter(gone))
+        )
         try:
             async with asyncio.timeout(CONTROL_TIMEOUT_S):
                 reason = await result
@@ -200,9 +202,9 @@ class Control:
                     self._watchers.remove(watcher)
         return self.state
 
-    def hand_over(self, node_id: str | None = None) -> None:
+    def request_transfer(self, node_id: str | None = None) -> None:
         """Ask ``node_id``, or any voter, to become Raft leader, without waiting or retrying."""
-        self._inbox.put(lambda consensus: consensus.hand_over(node_id))
+        self._inbox.put(lambda consensus: consensus.request_transfer(node_id))
 
     async def transfer_leadership(
         self, node_id: str | None = None, timeout_s: float = CONTROL_TIMEOUT_S
@@ -211,7 +213,7 @@ class Control:
         loop = asyncio.get_running_loop()
         end_s = loop.time() + timeout_s
         while self.state.is_leader and len(self.state.voters) > 1 and loop.time() < end_s:
-            self.hand_over(node_id)
+            self.request_transfer(node_id)
             try:
                 await self.wait(lambda state: not state.is_leader, _TRANSFER_RETRY_S)
             except Timeout:

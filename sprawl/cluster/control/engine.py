@@ -23,12 +23,12 @@ from sprawl.cluster.control.wire import (
     REGULAR,
     Append,
     Appended,
-    Canvass,
     ChangeCodec,
     Frame,
     Install,
+    PreVoteRequest,
+    PreVoteResponse,
     Propose,
-    Support,
     Vote,
     VoteRequest,
     to_engine,
@@ -242,7 +242,7 @@ class Engine:
         """Shut down the library and close the journal."""
         self._raft.destroy()
 
-    def hand_over(self, node_id: str | None) -> None:
+    def request_transfer(self, node_id: str | None) -> None:
         """Ask ``node_id``, or any caught-up voter, to start an election immediately."""
         self._raft.transferLeadership(None if node_id is None else self._node(node_id))
 
@@ -268,7 +268,7 @@ class Engine:
         # because it could never be committed.
         for name in sorted(voters - wanted, key=lambda name: (name in responsive, name)):
             if name == self.node_id:
-                self.hand_over(None)
+                self.request_transfer(None)
                 return
             left = voters - {name}
             if 2 * len(left & responsive) > len(left):
@@ -289,7 +289,7 @@ class Engine:
         }
         return frozenset(others | {self.node_id})
 
-    def go_on_alone(self, gone: str) -> None:
+    def force_sole_voter(self, gone: str) -> None:
         """Remove the only other voter without a quorum, and become leader on the next tick.
 
         The change is written in a new term, in which no other log has entries. It takes effect once
@@ -333,10 +333,10 @@ class Engine:
                 if response is None:
                     return
                 frame = response
-            case Canvass():
+            case PreVoteRequest():
                 self._handle_pre_vote(node_id, frame)
                 return
-            case Support():
+            case PreVoteResponse():
                 self._count_pre_vote(node_id, frame)
                 return
             case VoteRequest():
@@ -382,7 +382,7 @@ class Engine:
             # Include learners, so that they notice when their leader has stepped down.
             learners = {str(node.id) for node in self._raft._SyncObj__readonlyNodes}  # noqa: SLF001
             for name in sorted(others | learners):
-                self.send(name, Canvass(self.term, last_index, last_term))
+                self.send(name, PreVoteRequest(self.term, last_index, last_term))
         return False
 
     def apply_entry(self, command: bytes) -> None:
@@ -449,7 +449,7 @@ class Engine:
         raft._SyncObj__setState(_FOLLOWER)  # noqa: SLF001
         raft._SyncObj__raftLeader = None  # noqa: SLF001
 
-    def _handle_pre_vote(self, node_id: str, frame: Canvass) -> None:
+    def _handle_pre_vote(self, node_id: str, frame: PreVoteRequest) -> None:
         if frame.term >= self.term and self._raft._SyncObj__raftLeader == self._node(node_id):  # noqa: SLF001
             # The leader has stepped down. Without this, a node in the same minority would accept
             # publishes for another election timeout.
@@ -457,9 +457,9 @@ class Engine:
         _, last_index, last_term = self._journal[-1]
         is_behind = (frame.last_term, frame.last_index) < (last_term, last_index)
         is_granted = not self._has_live_leader() and not is_behind and frame.term >= self.term
-        self.send(node_id, Support(frame.term, self.term, is_granted))
+        self.send(node_id, PreVoteResponse(frame.term, self.term, is_granted))
 
-    def _count_pre_vote(self, node_id: str, frame: Support) -> None:
+    def _count_pre_vote(self, node_id: str, frame: PreVoteResponse) -> None:
         if frame.term > self.term and not self._leads():
             self._adopt_term(frame.term)
         elif frame.is_granted and frame.asked_term == self.term:

@@ -50,7 +50,7 @@ class ClusterState:
         return frozenset(None if leader is None else names[leader] for leader in found)
 
     @property
-    def holders(self) -> frozenset[str]:
+    def storage_nodes(self) -> frozenset[str]:
         """The storage nodes, which are those that are a replica of at least one slot."""
         if self.table is None:
             return frozenset()

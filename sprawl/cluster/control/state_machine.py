@@ -16,14 +16,14 @@ from msgspec import Struct, structs
 
 from sprawl.cluster.control.commands import (
     FEATURE_HOLDERS,
+    Barrier,
     BeginFailover,
     Boot,
     ChangeSlots,
     Command,
-    Found,
+    CreateCluster,
     Join,
     Leave,
-    Look,
     Mark,
     Member,
     PutKey,
@@ -117,7 +117,7 @@ class Machine:
         if known is not None:
             return request.key, known
         outcome = self._change_or_undo(request.command)
-        if outcome.is_ok and not isinstance(request.command, Look):
+        if outcome.is_ok and not isinstance(request.command, Barrier):
             self.revision += 1
         self._outcomes[request.key] = outcome
         if len(self._outcomes) > CONTROL_OUTCOMES_MAX:
@@ -177,9 +177,9 @@ class Machine:
             return DEFECT
 
     def _change(self, command: Command) -> Outcome:
-        if isinstance(command, Look):
+        if isinstance(command, Barrier):
             return Outcome("ok")
-        if isinstance(command, Found):
+        if isinstance(command, CreateCluster):
             return self._bootstrap(command)
         if not self.state.cluster_id:
             return Outcome("not_founded", "this node has not joined a cluster yet")
@@ -203,7 +203,7 @@ class Machine:
             case Mark(node_id, state):
                 return self._mark(node_id, state)
 
-    def _bootstrap(self, command: Found) -> Outcome:
+    def _bootstrap(self, command: CreateCluster) -> Outcome:
         state = self.state
         if state.cluster_id:
             return Outcome("already_founded", f"this is cluster {state.cluster_id}")

@@ -76,7 +76,7 @@ class TakeOver(Struct, frozen=True, array_like=True, tag=7):
     term: _Number
 
 
-class Canvass(Struct, frozen=True, array_like=True, tag=8):
+class PreVoteRequest(Struct, frozen=True, array_like=True, tag=8):
     """Asks whether the receiver would vote for the sender in ``term`` + 1, without side effects."""
 
     term: _Number
@@ -84,7 +84,7 @@ class Canvass(Struct, frozen=True, array_like=True, tag=8):
     last_term: _Number
 
 
-class Support(Struct, frozen=True, array_like=True, tag=9):
+class PreVoteResponse(Struct, frozen=True, array_like=True, tag=9):
     """The response to a pre-vote request. ``term`` is the responder's current term."""
 
     asked_term: _Number
@@ -92,7 +92,17 @@ class Support(Struct, frozen=True, array_like=True, tag=9):
     is_granted: bool
 
 
-Frame = VoteRequest | Vote | Append | Install | Appended | Propose | TakeOver | Canvass | Support
+Frame = (
+    VoteRequest
+    | Vote
+    | Append
+    | Install
+    | Appended
+    | Propose
+    | TakeOver
+    | PreVoteRequest
+    | PreVoteResponse
+)
 
 _encoder: Final = msgspec.msgpack.Encoder()
 _decoder: Final = msgspec.msgpack.Decoder(Frame)

@@ -34,7 +34,7 @@ from sprawl.limits import (
     GOSSIP_DATAGRAM_BYTES_MAX,
     GOSSIP_META_BYTES_MAX,
     GOSSIP_READS_MAX,
-    GOSSIP_REFUSALS_PER_S_MAX,
+    GOSSIP_REJECTIONS_PER_S_MAX,
     GOSSIP_REPORT_BYTES_MAX,
     GOSSIP_SEEDS_MAX,
 )
@@ -283,7 +283,7 @@ class Gossip:
         if second != now_ns // SECOND_NS:
             second, count = now_ns // SECOND_NS, 0
         self._rejection_window = second, count + 1
-        if count < GOSSIP_REFUSALS_PER_S_MAX:
+        if count < GOSSIP_REJECTIONS_PER_S_MAX:
             self._write(encode_rejection(data, reason), source)
 
     # --- Sending ---

@@ -7,7 +7,7 @@ from sprawl.clock import SECOND_NS
 from sprawl.cluster.addresses import format_address
 from sprawl.cluster.gossip.member import Address
 from sprawl.cluster.gossip.seal import Reason
-from sprawl.limits import GOSSIP_COMPLAINTS_MAX
+from sprawl.limits import GOSSIP_LOGGED_REJECTIONS_MAX
 
 _log: Final = logging.getLogger("sprawl.cluster.gossip")
 _PAUSE_NS: Final = 60 * SECOND_NS
@@ -47,7 +47,7 @@ class RejectionLog:
         """Log ``line``, whose single ``%s`` is the address, unless it was logged recently."""
         text = address if isinstance(address, str) else format_address(*address)
         key = (line, text)
-        if key not in self._logged_ns and len(self._logged_ns) >= GOSSIP_COMPLAINTS_MAX:
+        if key not in self._logged_ns and len(self._logged_ns) >= GOSSIP_LOGGED_REJECTIONS_MAX:
             old = [k for k, logged_ns in self._logged_ns.items() if now_ns - logged_ns >= _PAUSE_NS]
             for gone in old:
                 del self._logged_ns[gone]

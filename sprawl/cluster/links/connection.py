@@ -96,7 +96,7 @@ class Owner(Protocol):
     def proved(self, connection: "Connection", peer: Hello) -> None:
         """Handle the successful authentication of an incoming connection."""
 
-    def came_up(self, connection: "Connection") -> None:
+    def on_authenticated(self, connection: "Connection") -> None:
         """Handle a connection that both sides have authenticated."""
 
     def message(self, connection: "Connection", channel: int, body: bytes) -> None:
@@ -368,7 +368,7 @@ class Connection(asyncio.Protocol):
             self.stage = Stage.UP
             if self._timer:
                 self._timer.cancel()
-            self._owner.came_up(self)
+            self._owner.on_authenticated(self)
             if not self.up.done():
                 self.up.set_result(None)
         calls, owner = self._calls, self._owner

@@ -14,10 +14,10 @@ from sprawl.cluster.links.seal import Opener, Sealer
 from sprawl.errors import LinkBroken, TooLarge
 from sprawl.limits import (
     LINK_BODY_BYTES_MAX,
-    LINK_DOUBTED_LOOKS_MAX,
     LINK_PART_BYTES,
     LINK_REQUESTS_MAX,
-    LINK_SILENT_LOOKS_MAX,
+    LINK_SILENT_HEARTBEATS_MAX,
+    LINK_SUSPECT_HEARTBEATS_MAX,
 )
 
 _CREDIT_RETURN_DIVISOR: Final = 4
@@ -155,7 +155,7 @@ class Link:
         self._silent_heartbeats += 1
         in_doubt |= self._is_suspected
         return self._silent_heartbeats < (
-            LINK_DOUBTED_LOOKS_MAX if in_doubt else LINK_SILENT_LOOKS_MAX
+            LINK_SUSPECT_HEARTBEATS_MAX if in_doubt else LINK_SILENT_HEARTBEATS_MAX
         )
 
     def suspect(self) -> None:

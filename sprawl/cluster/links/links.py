@@ -33,12 +33,12 @@ from sprawl.errors import (
 )
 from sprawl.limits import (
     LINK_HANDSHAKE_S,
-    LINK_LOOK_S,
+    LINK_HEARTBEAT_S,
     LINK_LOST_RETRY_S_MAX,
     LINK_RETRY_S_MAX,
     LINK_RETRY_S_MIN,
-    LINK_STRANGERS_MAX,
-    LINK_UNANSWERED_LOOKS_MAX,
+    LINK_UNACKED_HEARTBEATS_MAX,
+    LINK_UNAUTHENTICATED_MAX,
     LISTEN_BACKLOG_MAX,
     MEMBERS_COUNT_MAX,
 )
@@ -150,7 +150,7 @@ class Links:
         missed = {node_id: peer.missed_heartbeats for node_id, peer in self._peers.items()}
         missed |= {node_id: link.missed_heartbeats for node_id, link in self._links.items()}
         return frozenset(
-            name for name, count in missed.items() if count > LINK_UNANSWERED_LOOKS_MAX
+            name for name, count in missed.items() if count > LINK_UNACKED_HEARTBEATS_MAX
         )
 
     def on_message(self, channel: Channel, handler: MessageHandler) -> None:
@@ -313,7 +313,7 @@ class Links:
 
         Raises LinkRefused for a redundant dial, or for a remote host if there is no cluster secret.
         """
-        if len(self._pending) >= LINK_STRANGERS_MAX:
+        if len(self._pending) >= LINK_UNAUTHENTICATED_MAX:
             # Spare authenticated connections: they may be waiting for a join to complete.
             unknown = (one for one in self._pending if one.stage < Stage.AUTHENTICATED)
             oldest = next(unknown, None) or next(iter(self._pending))
@@ -384,7 +384,7 @@ class Links:
         if wanted and wanted.dial and not connection.is_one_shot and wanted.dial.stage < Stage.UP:
             wanted.dial.close(rejection_error(Rejection.DUPLICATE))
 
-    def came_up(self, connection: Connection) -> None:
+    def on_authenticated(self, connection: Connection) -> None:
         """Make the connection the link to its node, replacing any older one."""
         if connection.is_one_shot:
             return
@@ -535,7 +535,7 @@ class Links:
 
     async def _run_heartbeats(self) -> None:
         while True:
-            await asyncio.sleep(LINK_LOOK_S)
+            await asyncio.sleep(LINK_HEARTBEAT_S)
             self.heartbeat()
 
     def _log_failure(self, host: str, error: SprawlError) -> None:

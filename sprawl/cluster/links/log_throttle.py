@@ -3,7 +3,7 @@
 from collections import OrderedDict
 from typing import Final
 
-from sprawl.limits import LINK_TOLD_MAX, LINK_TOLD_S
+from sprawl.limits import LINK_LOG_THROTTLE_KEYS_MAX, LINK_LOG_THROTTLE_S
 
 
 class LogThrottle:
@@ -13,12 +13,12 @@ class LogThrottle:
         self._at_s: Final[OrderedDict[tuple[str, str], float]] = OrderedDict()
 
     def should_log(self, event: str, host: str, now_s: float) -> bool:
-        """Return True at most once per ``LINK_TOLD_S`` for each event and host."""
+        """Return True at most once per ``LINK_LOG_THROTTLE_S`` for each event and host."""
         key = event, host
-        if now_s - self._at_s.get(key, -LINK_TOLD_S) < LINK_TOLD_S:
+        if now_s - self._at_s.get(key, -LINK_LOG_THROTTLE_S) < LINK_LOG_THROTTLE_S:
             return False
         self._at_s[key] = now_s
         self._at_s.move_to_end(key)
-        if len(self._at_s) > LINK_TOLD_MAX:
+        if len(self._at_s) > LINK_LOG_THROTTLE_KEYS_MAX:
             self._at_s.popitem(last=False)
         return True

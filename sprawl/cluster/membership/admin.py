@@ -92,7 +92,7 @@ class Admin:
         """
         state = self._raft.state
         coordinator = state.table.leader_id(0) if state.table else None
-        is_storage_node = self._me.node_id in state.holders
+        is_storage_node = self._me.node_id in state.storage_nodes
         if coordinator == self._me.node_id:
             return self._list_topics()
         if coordinator not in self._links.node_ids and is_storage_node:
@@ -113,7 +113,7 @@ class Admin:
 
     async def evict_peers(self) -> None:
         """Empty the memory tier of every connected storage node. Raises Unavailable on failure."""
-        others = self._raft.state.holders.intersection(self._links.node_ids)
+        others = self._raft.state.storage_nodes.intersection(self._links.node_ids)
         results = await asyncio.gather(*map(self._evict_peer, others), return_exceptions=True)
         for error in filter(None, results):
             if not isinstance(error, SprawlError):
@@ -179,7 +179,7 @@ class Admin:
         Raises Conflict if a member's version does not support pruning.
         """
         state = self._raft.state
-        has_surplus = len(state.holders) > REPLICAS_WANTED_COUNT
+        has_surplus = len(state.storage_nodes) > REPLICAS_WANTED_COUNT
         has_disk = self._log is not None and not self._log.is_volatile
         if not (has_surplus and has_disk) or state.feature_level >= FEATURE_SHEDDING:
             return False
@@ -216,7 +216,7 @@ class Admin:
         elif self._log is not None and self._log.has_forgotten:
             reason = f"this node lost its memory, and only {lost_id} has all data: start that node"
         else:
-            reason = await control.go_on_alone(lost_id)
+            reason = await control.force_sole_voter(lost_id)
         if reason:
             raise Conflict(reason, code="cannot_force")
         _log.warning("Continuing without node %s after a forced removal", short_id(lost_id))
@@ -235,5 +235,5 @@ class Admin:
 
     async def _handle_evict(self) -> bytes:
         if self._log is not None:
-            await self._log.let_go()
+            await self._log.evict_memory()
         return b""

@@ -174,7 +174,7 @@ class Cluster:
             load=load,
             reports=lambda: peers.gossip.reports() if peers.gossip else {},
             is_log_stuck=lambda: self._replication is not None and self._replication.is_stuck,
-            lacks_store=lambda: log is not None and bool(log.relievers),
+            lacks_store=lambda: log is not None and bool(log.bucket_failover_nodes),
             now_ns=now_ns,
         )
         self._tiering: Final = TieringRpc(
@@ -202,8 +202,8 @@ class Cluster:
                 route=self._router.set_table,
                 agree=raft.propose,
                 spawn=spawn,
-                hand_over=self._transfer_raft_leadership,
-                tell_apart=self._router.set_partitioned,
+                transfer_raft_leadership=self._transfer_raft_leadership,
+                report_unreachable=self._router.set_partitioned,
                 sole_slots=partial(self._placement.count_sole_copies, node.node_id),
             )
             self._balancing = Balancing(
@@ -304,7 +304,7 @@ class Cluster:
     def report(self, rates: Rates) -> None:
         """Record this node's measured rates, and gossip them if it is a storage node."""
         self._monitor.own_rates = rates
-        if self._peers.gossip is not None and self._node.node_id in self._raft.state.holders:
+        if self._peers.gossip is not None and self._node.node_id in self._raft.state.storage_nodes:
             self._peers.gossip.report(encode_rates(rates))
 
     @property
@@ -470,7 +470,7 @@ class Cluster:
     def _transfer_raft_leadership(self, node_id: str) -> None:
         if self._raft.is_open:
             self._quorum.expect_transfer()
-            self._raft.control.hand_over(node_id)
+            self._raft.control.request_transfer(node_id)
 
     # --- Events ---
 

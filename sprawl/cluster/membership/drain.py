@@ -83,8 +83,8 @@ class Drainer:
         matches leaderless slots), and at least two other storage nodes are active and connected.
         """
         active = {name for name, member in state.members.items() if member.state == "active"}
-        candidates = state.holders & active & {*self._links.node_ids}
-        is_needed = self._node_id in state.holders and not leaders.isdisjoint(state.leaders)
+        candidates = state.storage_nodes & active & {*self._links.node_ids}
+        is_needed = self._node_id in state.storage_nodes and not leaders.isdisjoint(state.leaders)
         return is_needed and len(candidates) > 1
 
     async def _withdraw(self, control: Control, replication: Replication) -> None:
@@ -103,7 +103,8 @@ class Drainer:
         # Whichever node remains must lead every slot and be the only voter.
         await control.wait(
             lambda state: (
-                state.voters == state.holders and state.leaders <= state.holders - {self._node_id}
+                state.voters == state.storage_nodes
+                and state.leaders <= state.storage_nodes - {self._node_id}
             ),
             _WITHDRAW_TIMEOUT_S,
         )

@@ -23,7 +23,7 @@ class Routing(Protocol):
     def set_slots(self, table: SlotTable) -> None:
         """Route all later requests by ``table``."""
 
-    def expect_answers(self, nodes: Sequence[tuple[str, int]]) -> None:
+    def set_read_latencies(self, nodes: Sequence[tuple[str, int]]) -> None:
         """Set the nodes that may serve replica reads, each with its expected latency in ns."""
 
 

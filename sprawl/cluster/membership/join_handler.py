@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from sprawl.cluster.alone import clear_alone
-from sprawl.cluster.control.commands import Join, Leave, Look, Member
+from sprawl.cluster.control.commands import Barrier, Join, Leave, Member
 from sprawl.cluster.control.state_machine import lost_disk
 from sprawl.cluster.links import Links
 from sprawl.cluster.membership.discovery import Discovery
@@ -110,7 +110,7 @@ class JoinHandler:
         """
         if self._raft.state.leader_id is None:
             raise Unavailable("the cluster has no leader", code="no_leader", retry_after_s=1)
-        await self._raft.propose(Look())
+        await self._raft.propose(Barrier())
         return self._describe()
 
     async def _check_resync(self, request: JoinRequest) -> bytes:
@@ -133,7 +133,7 @@ class JoinHandler:
             missing = missing_voters(raft.state, (node_id, *self._links.node_ids))
             detail = "the cluster has no leader" + (missing and f"; missing: {missing}")
             raise Unavailable(detail, code="no_leader", retry_after_s=1)
-        await raft.propose(Look())
+        await raft.propose(Barrier())
         loads = await self._monitor.poll(self._links)
         if node_id in loads:
             # The sender has no link, so another process responded. A sender that kept waiting
@@ -160,13 +160,13 @@ class JoinHandler:
             if not outcome.is_ok:
                 raise Unavailable(outcome.detail, retry_after_s=1)
             _log.warning("Node %s had a stale disk and rejoins as a new member", short_id(node_id))
-        if node_id in raft.state.holders:
+        if node_id in raft.state.storage_nodes:
             raise StartError(lost_disk(node_id), code="cannot_join")
         # The sender's new journal has no record of earlier votes. ``voters`` reflects the last
         # entry even if it is uncommitted, so check again after a read barrier.
         while True:
             await raft.control.wait(lambda state: node_id not in state.voters)
-            await raft.propose(Look())
+            await raft.propose(Barrier())
             if node_id not in raft.state.voters:
                 return
 
@@ -180,8 +180,8 @@ class JoinHandler:
         if request.replaces:
             await self._remove_stale_member(request)
         # Read barrier: apply everything that was committed before the request.
-        await raft.propose(Look())
-        if member.node_id in raft.state.holders:
+        await raft.propose(Barrier())
+        if member.node_id in raft.state.storage_nodes:
             if not (request.is_volatile and self._log is not None and self._log.is_volatile):
                 raise StartError(lost_disk(member.node_id), code="cannot_join")
             # A memory-only node is expected to lose its data. It can rejoin once others have it.

@@ -18,7 +18,7 @@ def missing_quorum(state: ClusterState, linked: Collection[str]) -> str | None:
         return _missing_copy(state, linked)
     if state.voters <= {state.node_id} or state.node_id not in state.members:
         return None
-    is_storage_node = state.node_id in state.holders
+    is_storage_node = state.node_id in state.storage_nodes
     if len(state.voters) == 1:
         # The second of two nodes becomes a replica shortly before it becomes a voter.
         return (missing_majority(state, linked) or None) if is_storage_node else None
@@ -76,7 +76,7 @@ def _missing_copy(state: ClusterState, linked: Collection[str]) -> str | None:
     """Explain the outage of a sole voter whose second, not yet voting, storage node is down."""
     if state.voters != {state.node_id}:
         return None
-    holders = state.holders
+    holders = state.storage_nodes
     gone = holders - state.voters - {*linked}
     if len(holders) != 2 or not gone:
         return None

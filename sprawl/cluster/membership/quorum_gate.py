@@ -79,4 +79,4 @@ class QuorumGate:
         is_intact = self._log is not None and not self._log.is_lost
         is_survivor = len(state.voters) == 2 and missing_voters(state, linked) != ""
         may_read = self._is_registered() and is_intact and is_survivor
-        self._engine.shows_committed = may_read and state.node_id in state.holders
+        self._engine.shows_committed = may_read and state.node_id in state.storage_nodes

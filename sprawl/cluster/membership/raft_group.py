@@ -12,7 +12,7 @@ from sprawl import portable
 from sprawl.clock import Clock
 from sprawl.cluster.alone import JOIN_RESPONSE_NAME, is_alone
 from sprawl.cluster.control import ClusterState, Control, forget_cluster
-from sprawl.cluster.control.commands import SECRET_BYTES, Command, Found, SigningKey
+from sprawl.cluster.control.commands import SECRET_BYTES, Command, CreateCluster, SigningKey
 from sprawl.cluster.control.state_machine import Outcome
 from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.membership.interfaces import Log
@@ -143,14 +143,14 @@ class RaftGroup:
         except FileNotFoundError:
             return None
 
-    async def _bootstrap_command(self) -> Found:
+    async def _bootstrap_command(self) -> CreateCluster:
         """Build the Raft command that creates a cluster with this node as its only member."""
         self._is_bootstrapping = True
         key = SigningKey(1, os.urandom(SECRET_BYTES))
         # An earlier boot may have created the Raft directory and died before it bootstrapped.
         # Use that boot's counter; this boot then registers as its successor.
         member = structs.replace(self._node.member, boot_count=self._node.boots.last_announced_boot)
-        return Found(self._node.cluster_id, member, key, await self._adopt_log())
+        return CreateCluster(self._node.cluster_id, member, key, await self._adopt_log())
 
     async def _adopt_log(self) -> int:
         """Take sole ownership of a log left by another cluster; return the first unused epoch."""
@@ -159,4 +159,4 @@ class RaftGroup:
         replicas = self._log.replicas
         replicas.rest([(slot, 0) for slot in range(SLOTS_COUNT)], self._now_ns())
         await self._log.inherit()
-        return 1 + max(last_epoch for _, _, last_epoch, *_ in replicas.stands())
+        return 1 + max(last_epoch for _, _, last_epoch, *_ in replicas.positions())

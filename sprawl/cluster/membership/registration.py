@@ -11,7 +11,7 @@ from typing import Final
 
 from sprawl.cluster.addresses import format_address
 from sprawl.cluster.control import ClusterState
-from sprawl.cluster.control.commands import Boot, Look, Member
+from sprawl.cluster.control.commands import Barrier, Boot, Member
 from sprawl.cluster.links import Links
 from sprawl.cluster.links.log_throttle import LogThrottle
 from sprawl.cluster.membership.interfaces import Spawn
@@ -23,7 +23,7 @@ from sprawl.cluster.membership.quorum import missing_voters
 from sprawl.cluster.membership.raft_group import RaftGroup
 from sprawl.cluster.membership.resync import BootCheck
 from sprawl.errors import SprawlError, StartError, Timeout, Unavailable
-from sprawl.model import is_of_one_directory
+from sprawl.model import is_same_directory
 
 _log: Final = logging.getLogger("sprawl.cluster")
 
@@ -109,7 +109,7 @@ class Registration:
             # Directories created in the same millisecond have equal boot counters.
             is_same = (known.host, known.port) == (node.host, node.port)
         else:
-            is_same = is_of_one_directory(known.boot_count, node.boot_count)
+            is_same = is_same_directory(known.boot_count, node.boot_count)
         return None if is_same else _id_taken_error(known)
 
     async def wait_until_member(self) -> None:
@@ -151,7 +151,7 @@ class Registration:
         raft, boots = self._raft, self._node.boots
         try:
             if not self._is_directory_verified:
-                await raft.propose(Look())
+                await raft.propose(Barrier())
                 known = raft.state.members.get(self._node.node_id)
                 if known is not None:
                     if not boots.may_have_announced(known.boot_count):
@@ -165,7 +165,7 @@ class Registration:
             if outcome.is_ok:
                 # A journal persists its commit index with the next entry. One more entry makes a
                 # majority remember this boot after a crash.
-                await raft.propose(Look())
+                await raft.propose(Barrier())
         except (Unavailable, Timeout):
             return False
         if outcome.code == "unknown_member":
@@ -179,7 +179,7 @@ class Registration:
         """Return True if ``state`` lists this node, rather than an earlier one with its id."""
         known = state.members.get(self._node.node_id)
         return known is not None and (
-            not self._is_catching_up or is_of_one_directory(known.boot_count, self._node.boot_count)
+            not self._is_catching_up or is_same_directory(known.boot_count, self._node.boot_count)
         )
 
     async def _is_removed(self) -> bool:

@@ -75,14 +75,16 @@ class Router:
         self._partitioned = node_ids
         if (gossip := self._peers.gossip) is not None:
             state = self._raft.state
-            gossip.set_meta(encode_link_report(node_ids, state.voters, state.holders))
+            gossip.set_meta(encode_link_report(node_ids, state.voters, state.storage_nodes))
         self.update_relays()
 
     def update_relays(self) -> None:
         """Route requests for partitioned peers through storage nodes that can reach them."""
         state, before = self._raft.state, self._forwarding.relays
         # Proxy nodes know no topics, so they cannot relay.
-        candidates = state.holders.intersection(self._links.node_ids) if self._partitioned else ()
+        candidates = (
+            state.storage_nodes.intersection(self._links.node_ids) if self._partitioned else ()
+        )
         found: Mapping[str, str] = {}
         # Two nodes in a minority each assume that the other still reaches the rest, so relayed
         # requests would only wait there for a link.
@@ -107,7 +109,7 @@ class Router:
             for node_id, latency_ns in self._latencies.expected.items()
             if node_id in linked and node_id in members and members[node_id].state == "active"
         ]
-        self._engine.expect_answers(nodes)
+        self._engine.set_read_latencies(nodes)
 
     def _refresh_if_leader(self, node_id: str) -> None:
         table = self._table

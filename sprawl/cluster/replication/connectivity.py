@@ -84,12 +84,12 @@ class LinkMonitor:
     @property
     def unreachable(self) -> frozenset[str]:
         """Peers that have been disconnected for longer than a reconnect takes."""
-        return self._offline_for(limits.REPLICA_APART_TICKS)
+        return self._offline_for(limits.REPLICA_PARTITIONED_TICKS)
 
     @property
     def lost(self) -> frozenset[str]:
         """Peers that have been disconnected for long enough to fail over their slots."""
-        return self._offline_for(limits.REPLICA_LOST_TICKS)
+        return self._offline_for(limits.REPLICA_FAILOVER_TICKS)
 
     def better_connected(
         self,

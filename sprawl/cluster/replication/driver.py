@@ -44,11 +44,11 @@ from sprawl.errors import (
     Unavailable,
 )
 from sprawl.limits import (
-    COPY_ANSWER_S,
-    COPY_MEND_S,
-    REPLICA_RUNS_BYTES,
+    REPLICA_MESSAGE_BYTES,
     REPLICA_TICK_S,
     REPLICAS_WANTED_COUNT,
+    SNAPSHOT_REPAIR_S,
+    SNAPSHOT_TIMEOUT_S,
 )
 from sprawl.model import short_id, start_of
 
@@ -80,7 +80,7 @@ _PAUSE_S_MAX: Final = 0.01
 _RENEW_AGAIN_S: Final = 300.0
 
 
-class Succession(Protocol):
+class OwnershipManager(Protocol):
     """Moves the ownership of subscriptions along with slot leadership."""
 
     older: Callable[[], Sequence[str]]
@@ -92,7 +92,7 @@ class Succession(Protocol):
         """Set the RPC client for other slot leaders, and return the handler for their requests."""
 
     @property
-    def in_parts(self) -> bool:
+    def is_sharded(self) -> bool:
         """Whether subscription progress is sharded by partition."""
 
     @property
@@ -123,7 +123,7 @@ class HeldLog(Protocol):
     """The local storage, as replication uses it."""
 
     @property
-    def succession(self) -> Succession:
+    def ownership(self) -> OwnershipManager:
         """The owner of this node's subscriptions and consumer groups."""
 
     @property
@@ -157,7 +157,7 @@ class HeldLog(Protocol):
     def is_doubted(self) -> bool:
         """Whether acknowledged entries may be missing, after a crash or a lost volatile log."""
 
-    async def note_recalled(self) -> None:
+    async def record_refetched(self) -> None:
         """Record that any lost entries have been fetched again."""
 
     @property
@@ -165,7 +165,7 @@ class HeldLog(Protocol):
         """Whether corruption has been detected in the log."""
 
     @property
-    def lent(self) -> SnapshotSource:
+    def snapshot_source(self) -> SnapshotSource:
         """The interface that serves snapshots of this log."""
 
     @property
@@ -188,7 +188,7 @@ class HeldLog(Protocol):
         ``is_strict`` rejects a corrupt one.
         """
 
-    def start_again(self, why: str) -> None:
+    def request_restart(self, why: str) -> None:
         """Shut down this node cleanly and restart it."""
 
     async def refusal(self) -> str:
@@ -198,7 +198,7 @@ class HeldLog(Protocol):
     def claim(self) -> bytes:
         """The bucket binding that all replicas must share. Empty without a cloud tier."""
 
-    async def objection(self, claim: bytes) -> str:
+    async def binding_conflict(self, claim: bytes) -> str:
         """Return why this node cannot replicate a log with this bucket binding, or "" if it can."""
 
     async def become_replica(self, changed: Callable[[], None]) -> None:
@@ -209,7 +209,7 @@ class HeldLog(Protocol):
     ) -> tuple[bytes, int] | None:
         """Read a slot's entries and the next sequence from disk. Return None if they are gone."""
 
-    def heard(self, woken: list[int]) -> None:
+    def on_replicated(self, woken: list[int]) -> None:
         """Wake the readers of the given partitions, and check pending writes and acks."""
 
     @property
@@ -217,13 +217,13 @@ class HeldLog(Protocol):
         """Whether writes to the disk are stalled."""
 
     @property
-    def relievers(self) -> frozenset[str]:
+    def bucket_failover_nodes(self) -> frozenset[str]:
         """Nodes that should lead instead of this one, because only they can use the bucket."""
 
-    async def let_go(self) -> None:
+    async def evict_memory(self) -> None:
         """Evict everything that is currently in the memory tier."""
 
-    def turn_away(self) -> None:
+    def fail_pending_commits(self) -> None:
         """Fail all requests that wait for a commit, reporting their outcome as unknown."""
 
     def take_over(self) -> None:
@@ -246,8 +246,8 @@ class Replication:
         route: Callable[[SlotTable], None],
         agree: Callable[[Command], Coroutine[Any, Any, Outcome]],
         spawn: Callable[[str, Coroutine[Any, Any, None]], "asyncio.Task[None]"],
-        hand_over: Callable[[str], None],
-        tell_apart: Callable[[frozenset[str]], None],
+        transfer_raft_leadership: Callable[[str], None],
+        report_unreachable: Callable[[frozenset[str]], None],
         sole_slots: Callable[[], Awaitable[int]] | None = None,
     ) -> None:
         self._held: Final = log
@@ -257,8 +257,8 @@ class Replication:
         self._agree: Final = agree
         self._spawn: Final = spawn
         self.route: Final = route
-        self.transfer_raft_leadership: Final = hand_over
-        self.report_unreachable: Final = tell_apart
+        self.transfer_raft_leadership: Final = transfer_raft_leadership
+        self.report_unreachable: Final = report_unreachable
         self._replicator: Final = Replicator(
             node_id,
             log.replicas,
@@ -299,9 +299,9 @@ class Replication:
         self._renew_at_s = 0.0
         # The last reason logged for each subject.
         self._warned: dict[str, str] = {}
-        log.succession.older = partial(self._older, FEATURE_SUBSCRIPTIONS)
-        log.succession.older_than_parts = partial(self._older, FEATURE_PARTS)
-        self._leaders.serve(log.succession.connect(self._leaders))
+        log.ownership.older = partial(self._older, FEATURE_SUBSCRIPTIONS)
+        log.ownership.older_than_parts = partial(self._older, FEATURE_PARTS)
+        self._leaders.serve(log.ownership.connect(self._leaders))
         links.on_message(Channel.REPLICATION, self._receive)
         links.on_message(Channel.ACKS, self._receive)
         links.on_request(Channel.ACKS, self._handle_request)
@@ -317,10 +317,10 @@ class Replication:
                 before, self._head_lsn = self._head_lsn, self._held.head_lsn
                 self._grown_bytes = self._head_lsn - before
                 pauses, self._pause_counts = self._pause_counts, Counter()
-                self._replicator.prefer_leaders(self._held.relievers)
+                self._replicator.prefer_leaders(self._held.bucket_failover_nodes)
                 # Light traffic alone causes at most one pause per tick.
                 self._replicator.tick([name for name, count in pauses.items() if count > 1])
-                self._held.succession.tick()
+                self._held.ownership.tick()
                 self._changed()
             else:
                 self._replicator.leadership.check_connectivity()
@@ -335,7 +335,7 @@ class Replication:
         """Repair the local log if necessary, and recruit storage nodes."""
         if self._held.is_doubted and self._replicator.has_recovered:
             has_forgotten = self._held.has_forgotten
-            await self._held.note_recalled()
+            await self._held.record_refetched()
             if has_forgotten:
                 _log.info("Recovered the lost in-memory log, as far as other replicas had it")
         await self._repair()
@@ -352,7 +352,7 @@ class Replication:
         if self._held.is_replica or node_id in self.deferred_node_ids or table is None:
             return
         coordinator = table.leader_id(0)
-        if coordinator is None or coordinator == node_id or len(self._state.holders) > 1:
+        if coordinator is None or coordinator == node_id or len(self._state.storage_nodes) > 1:
             return
         try:
             await self._links.call(coordinator, Channel.ACKS, _CAN_REPLICATE, _REQUEST_TIMEOUT_S)
@@ -400,7 +400,7 @@ class Replication:
     def _suspend_retention(self) -> None:
         """Suspend retention, because this node may miss the holds of new subscriptions."""
         if self._ownership_task is not None:
-            self._held.succession.suspend_retention()
+            self._held.ownership.suspend_retention()
 
     def begin(self) -> None:
         """Start rejoining, now that all Raft commands from before this start have been applied."""
@@ -408,7 +408,7 @@ class Replication:
 
     def leave(self) -> bool:
         """Start giving up all slot leadership. Return False if no led slot has other replicas."""
-        self._held.succession.write_progress()
+        self._held.ownership.write_progress()
         has_replicas = self._replicator.leadership.step_down()
         self._changed()
         return has_replicas
@@ -470,7 +470,7 @@ class Replication:
 
     def send(self, node_id: str, channel: Channel, body: bytes) -> bool:
         """Send a message to a peer. Return False if it was dropped."""
-        if 2 * len(body) >= REPLICA_RUNS_BYTES and channel == Channel.REPLICATION:
+        if 2 * len(body) >= REPLICA_MESSAGE_BYTES and channel == Channel.REPLICATION:
             self._throttle(node_id)
         return self._links.send(node_id, channel, body)
 
@@ -490,11 +490,11 @@ class Replication:
 
     def notify_progress(self, woken: list[int]) -> None:
         """Wake the readers of the given partitions, and check pending writes and acks."""
-        self._held.heard(woken)
+        self._held.on_replicated(woken)
 
     def fail_pending(self) -> None:
         """Fail all requests that wait for a commit, reporting their outcome as unknown."""
-        self._held.turn_away()
+        self._held.fail_pending_commits()
 
     def become_coordinator(self) -> None:
         """Start the coordinator's cluster-wide tasks."""
@@ -506,10 +506,10 @@ class Replication:
 
     def serve_slots(self, slots: frozenset[int]) -> None:
         """Own the subscriptions of exactly these slots, loading them in the background."""
-        self._held.succession.lead(slots)
+        self._held.ownership.lead(slots)
         if self._ownership_task is None:
             self._ownership_task = self._spawn(
-                "replication.subscriptions", self._held.succession.run()
+                "replication.subscriptions", self._held.ownership.run()
             )
 
     # --- Background work ---
@@ -523,7 +523,7 @@ class Replication:
     def _flush(self) -> None:
         self._is_flushing = False
         # Replicas must learn of a retention hold before the messages that follow it.
-        if self._replicator.flush(send_commits=self._held.succession.holds_retention):
+        if self._replicator.flush(send_commits=self._held.ownership.holds_retention):
             self._changed()
 
     def _receive(self, node_id: str, body: bytes) -> None:
@@ -547,7 +547,7 @@ class Replication:
     async def _read(self, node_id: str, wanted: ReadRange) -> None:
         began_s = self._loop.time()
         try:
-            found = await self._held.read_stream(*wanted, REPLICA_RUNS_BYTES)
+            found = await self._held.read_stream(*wanted, REPLICA_MESSAGE_BYTES)
         except LogDamaged as error:
             _log.error(
                 "slot %d cannot be read for node %s: %s", wanted[0], short_id(node_id), error
@@ -571,7 +571,7 @@ class Replication:
 
         Under heavy traffic a throttled follower would never catch up.
         """
-        return 0 < self._grown_bytes < REPLICA_RUNS_BYTES
+        return 0 < self._grown_bytes < REPLICA_MESSAGE_BYTES
 
     def _throttle(self, node_id: str) -> None:
         """Pause a spare node after a large message, so that it does not get the backlog at once."""
@@ -738,7 +738,7 @@ class Replication:
         if request == _CONSOLIDATE:
             self._replicator.leadership.consolidate()
             return b""
-        why = await self._held.objection(claim)
+        why = await self._held.binding_conflict(claim)
         if not why and not self._held.is_replica and not self._held.is_empty:
             why = "its log contains data from before it joined"
         if why or request == _PREPARE:
@@ -829,7 +829,7 @@ class Replication:
         elif self._held.is_lost:
             self._begin_copy(coordinator)
         elif self._copying is None:
-            self._repair_at_s = self._loop.time() + COPY_MEND_S
+            self._repair_at_s = self._loop.time() + SNAPSHOT_REPAIR_S
             self._begin_copy(coordinator, is_strict=True)
 
     def _is_needed(self, coordinator: str) -> bool:
@@ -870,7 +870,10 @@ class Replication:
         if self._replicator.is_assigned(node_id):
             self._replicator.leadership.consolidate()
         return handle_request(
-            self._held.lent, node_id, body, partial(self._replicator.reappend_uncommitted, node_id)
+            self._held.snapshot_source,
+            node_id,
+            body,
+            partial(self._replicator.reappend_uncommitted, node_id),
         )
 
     async def _require_redundancy(self) -> None:
@@ -884,7 +887,7 @@ class Replication:
         """Download a snapshot and restart with it. On failure, resume and back off."""
 
         async def call(request: bytes) -> bytes:
-            return await self._links.call(node_id, Channel.REPLICATION, request, COPY_ANSWER_S)
+            return await self._links.call(node_id, Channel.REPLICATION, request, SNAPSHOT_TIMEOUT_S)
 
         def suspend() -> None:
             is_known = self._held.is_replica and not is_fenced
@@ -909,7 +912,7 @@ class Replication:
         except (SprawlError, OSError) as error:
             _log.warning("Failed to fetch a snapshot from node %s: %s", short_id(node_id), error)
             if isinstance(error, LogDamaged):
-                self._renew_at_s = self._loop.time() + COPY_MEND_S
+                self._renew_at_s = self._loop.time() + SNAPSHOT_REPAIR_S
                 if len(self._replicator.storage_nodes) == 2:
                     # Both logs are corrupt and each attempt blocks publishes, so stop until
                     # restart.
@@ -924,10 +927,10 @@ class Replication:
                 self._snapshot_status = _FAILED
                 # Do not back off with volatile logs, which are short and drop entries quickly.
                 pause_s = _COPY_AGAIN_S * (1 if self._held.is_volatile else 2**self._failed_count)
-                await asyncio.sleep(min(pause_s, COPY_MEND_S))
+                await asyncio.sleep(min(pause_s, SNAPSHOT_REPAIR_S))
                 self._failed_count += 1
             self._snapshot_status, self._copying = _IN_PROGRESS, None
         else:
-            self._held.start_again(
+            self._held.request_restart(
                 f"received a snapshot from node {short_id(node_id)}, {size} bytes"
             )

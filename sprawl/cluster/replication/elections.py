@@ -94,7 +94,7 @@ class Elections:
         incomplete = frozenset(self._log.doubtful())
         positions = [
             LogPosition(slot, epoch, last_epoch, end, slot in incomplete)
-            for slot, epoch, last_epoch, end, synced, _ in self._log.stands()
+            for slot, epoch, last_epoch, end, synced, _ in self._log.positions()
             if synced == end and epoch == epochs.get(slot)
         ]
         if context.raft_leader == context.me:
@@ -107,7 +107,10 @@ class Elections:
         context, health = self._context, self._health
         vacancies = context.assignments.vacancies
         # Ignore a stalled node only for a while: it is needed if another replica lost entries.
-        if node_id in context.stalled and context.table_age_ticks < limits.REPLICA_DOUBT_TICKS:
+        if (
+            node_id in context.stalled
+            and context.table_age_ticks < limits.REPLICA_ELECTION_WAIT_TICKS
+        ):
             positions = [
                 position
                 for position in positions
@@ -138,7 +141,7 @@ class Elections:
         context = self._context
         connected = {context.me, *context.connected}
         # Give the preferred replica a moment to report.
-        awaited = connected if context.table_age_ticks < limits.REPLICA_ASK_SOON_TICKS else ()
+        awaited = connected if context.table_age_ticks < limits.REPLICA_REPORT_SOON_TICKS else ()
         live = connected | (context.assignments.members - context.dead)
         commands = self._failover.elect(awaited, live, context.ticks, context.draining)
         if count := len(self._failover.unclean_slots):

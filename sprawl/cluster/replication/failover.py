@@ -120,5 +120,5 @@ class Failover:
         if self._is_volatile:
             # A rebooted volatile replica has lost its whole log, not only the tail.
             return bool(unreported)
-        is_recent = tick - self._since[slot] < limits.REPLICA_DOUBT_TICKS
+        is_recent = tick - self._since[slot] < limits.REPLICA_ELECTION_WAIT_TICKS
         return is_recent and not unreported.isdisjoint(live)

@@ -37,7 +37,7 @@ class FollowerLag:
         last_ticks = self._backoffs.pop(node_id, _Backoff()).length_ticks
         if not succeeded:
             ticks = max(limits.REPLICA_STEP_TICKS, 2 * last_ticks)
-            ticks = min(ticks, limits.REPLICA_REST_TICKS_MAX)
+            ticks = min(ticks, limits.REPLICA_BACKOFF_TICKS_MAX)
             self._backoffs[node_id] = _Backoff(self._context.ticks + ticks, ticks)
 
     def is_caught_up(self, node_id: str) -> bool:
@@ -51,7 +51,7 @@ class FollowerLag:
     def eligible_replicas(self) -> set[str]:
         """Return the followers that have kept up recently enough to be assigned slots."""
         lagging = self._lagging_ticks.items()
-        return {name for name, ticks in lagging if ticks < limits.REPLICA_GONE_TICKS}
+        return {name for name, ticks in lagging if ticks < limits.REPLICA_REPLACE_TICKS}
 
     def closest(self, node_ids: Collection[str]) -> str:
         """Return the node that is missing the fewest entries. All must be connected."""
@@ -61,7 +61,7 @@ class FollowerLag:
     def tick(self, fetchers: Collection[str]) -> None:
         """Update the counters. A new follower is ineligible until it has caught up once."""
         context, lagging_ticks = self._context, dict[str, int]()
-        storage_nodes, ticks_max = context.assignments.storage_nodes, limits.REPLICA_GONE_TICKS
+        storage_nodes, ticks_max = context.assignments.storage_nodes, limits.REPLICA_REPLACE_TICKS
         for name in storage_nodes.union(fetchers) & context.assignments.members - {context.me}:
             peer = context.connected.get(name)
             behind = REPLICA_BEHIND_MAX + 1 if peer is None else self._log.behind(peer)

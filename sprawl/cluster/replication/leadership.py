@@ -79,7 +79,7 @@ class Leadership:
 
     def consolidate(self) -> None:
         """Make the coordinator lead all slots for a while. Call again to extend that time."""
-        self._consolidation_ticks = limits.REPLICA_JOINT_TICKS
+        self._consolidation_ticks = limits.REPLICA_CONSOLIDATE_TICKS
 
     def replace_coordinator(self) -> None:
         """Depose a remote coordinator that needs a snapshot, unless it is the only replica."""
@@ -146,7 +146,7 @@ class Leadership:
         if unreachable != self._reported_unreachable:
             self._reported_unreachable = unreachable
             self._effects.report_unreachable(unreachable)
-        if not unreachable or context.ticks % limits.REPLICA_APART_TICKS:
+        if not unreachable or context.ticks % limits.REPLICA_PARTITIONED_TICKS:
             return
         if context.raft_leader == context.me:
             # A node that the Raft leader cannot reach gets no metadata updates.
@@ -170,7 +170,7 @@ class Leadership:
         health, assignments = self._health, self._context.assignments
         is_partitioned = health.is_storage_partitioned()
         self._partitioned_ticks = self._partitioned_ticks + 1 if is_partitioned else 0
-        if self._partitioned_ticks < limits.REPLICA_TORN_TICKS:
+        if self._partitioned_ticks < limits.REPLICA_DISCONNECTED_TICKS:
             return
         coordinator = assignments.coordinator
         if self._served.is_coordinator:

@@ -108,7 +108,7 @@ class Replicator:
         is_consolidating = assignments.is_undersized and not assignments.has_single_leader
         if assignments.coordinator != context.me or not is_ready or is_consolidating:
             return range(0)
-        return range(1, limits.HOLDERS_COUNT_MAX + 1 - len(self.storage_nodes))
+        return range(1, limits.STORAGE_NODES_MAX + 1 - len(self.storage_nodes))
 
     @property
     def has_recovered(self) -> bool:
@@ -274,7 +274,9 @@ class Replicator:
         elif body.startswith(ACK_HEADER):
             self._lag.record_ack(node_id)
         peer = context.peer_number(node_id)
-        woken, must_refetch, is_full, rejections = self._log.hear(peer, body, self._now_ns())
+        woken, must_refetch, is_full, rejections = self._log.handle_message(
+            peer, body, self._now_ns()
+        )
         if is_full:
             context.quiet_ticks = 0
         self._fail_abandoned_requests()
@@ -309,8 +311,8 @@ class Replicator:
         context.quiet_ticks += 1
         context.table_age_ticks += 1
         # Retry quickly after a change, because the peer may learn of it later than this node.
-        is_recent = context.quiet_ticks <= limits.REPLICA_ASK_SOON_TICKS
-        retry = is_recent or context.quiet_ticks % limits.REPLICA_ASK_TICKS == 0
+        is_recent = context.quiet_ticks <= limits.REPLICA_REPORT_SOON_TICKS
+        retry = is_recent or context.quiet_ticks % limits.REPLICA_REPORT_TICKS == 0
         self.streams.tick(retry=retry)
         self.leadership.check_connectivity()
         self.leadership.check_partition()
@@ -318,9 +320,9 @@ class Replicator:
         self._expire_candidates()
         self._lag.tick(self.roles.fetchers)
         vacancies = context.assignments.vacancies
-        if vacancies and context.table_age_ticks % limits.REPLICA_COME_TICKS == 0:
+        if vacancies and context.table_age_ticks % limits.REPLICA_CATCH_UP_TICKS == 0:
             # These slots may stay leaderless for long, and their acks block all later acks.
-            self._log.give_up_answers(list(vacancies))
+            self._log.abandon_responses(list(vacancies))
             self._fail_abandoned_requests()
         self._transfers.tick()
         if context.is_participating:
@@ -377,14 +379,14 @@ class Replicator:
         """Fail the pending requests if the log has truncated or abandoned any of their entries."""
         if self._log.void_mark() is not None:
             self._effects.fail_pending()
-            self._log.pass_void()
+            self._log.clear_void_mark()
 
     def _expire_candidates(self) -> None:
         """Drop candidates that have been disconnected for too long, so others can be invited."""
         offline = set(self.candidates) - self.context.connected.keys()
         ticks = {name: self._candidate_offline_ticks.get(name, 0) + 1 for name in offline}
         self._candidate_offline_ticks = ticks
-        expired = {name for name in offline if ticks[name] >= limits.REPLICA_AWAY_TICKS}
+        expired = {name for name in offline if ticks[name] >= limits.REPLICA_ABANDON_TICKS}
         if expired and self.context.table is not None:
             self.candidates = tuple(name for name in self.candidates if name not in expired)
             self._apply(self.context.table)

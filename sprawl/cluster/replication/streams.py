@@ -5,7 +5,7 @@ from sprawl._native import Replicas
 from sprawl.cluster.links import Channel
 from sprawl.cluster.replication.context import Context
 from sprawl.cluster.replication.effects import Effects, ReadRange
-from sprawl.limits import REPLICA_BEHIND_MAX, REPLICA_RUNS_BYTES, REPLICA_RUNS_COUNT
+from sprawl.limits import REPLICA_BEHIND_MAX, REPLICA_MESSAGE_BYTES, REPLICA_MESSAGES_COUNT
 
 
 class PeerStreams:
@@ -27,12 +27,16 @@ class PeerStreams:
         send_commits = send_commits or not assignments.has_single_leader or assignments.is_pair
         has_more = False
         for node_id, peer in self._context.connected.items():
-            if may_ack and effects.credit(node_id, Channel.ACKS) > 0 and (ack := log.took(peer)):
+            if (
+                may_ack
+                and effects.credit(node_id, Channel.ACKS) > 0
+                and (ack := log.build_ack(peer))
+            ):
                 effects.send(node_id, Channel.ACKS, ack)
-            for _ in range(REPLICA_RUNS_COUNT):
+            for _ in range(REPLICA_MESSAGES_COUNT):
                 if effects.credit(node_id, Channel.REPLICATION) <= 0:
                     break
-                entries = log.feed(peer, REPLICA_RUNS_BYTES)
+                entries = log.feed(peer, REPLICA_MESSAGE_BYTES)
                 if entries is None:
                     break
                 effects.send(node_id, Channel.REPLICATION, entries)
@@ -55,7 +59,7 @@ class PeerStreams:
         context = self._context
         peer = context.connected.get(node_id)
         if context.is_active and context.is_participating and peer is not None:
-            request = self._log.have(peer)
+            request = self._log.build_position_report(peer)
             if request is not None and self._effects.credit(node_id, Channel.ACKS) > 0:
                 self._effects.send(node_id, Channel.ACKS, request)
 
@@ -106,7 +110,7 @@ class PeerStreams:
             if wanted[0] not in active:
                 queued[wanted[0]] = wanted
         for slot in tuple(queued):
-            reserved_bytes = len(active) * REPLICA_RUNS_BYTES
+            reserved_bytes = len(active) * REPLICA_MESSAGE_BYTES
             if self._effects.credit(node_id, Channel.REPLICATION) <= reserved_bytes:
                 break
             active.add(slot)
@@ -122,7 +126,10 @@ class PeerStreams:
         if context.me in context.assignments.storage_nodes:
             return True
         # The lag of a leaderless slot is unknown, so wait a limited time for its election.
-        if context.assignments.vacancies and context.table_age_ticks < limits.REPLICA_COME_TICKS:
+        if (
+            context.assignments.vacancies
+            and context.table_age_ticks < limits.REPLICA_CATCH_UP_TICKS
+        ):
             return False
         lag = self._log.lacking()
         return lag is not None and lag <= REPLICA_BEHIND_MAX

@@ -90,7 +90,7 @@ class Transfers:
         self._set_current(transfer)
         self._roles.apply()
         transfer.initial_ends = {
-            slot: end for slot, _, _, end, *_ in self._log.stands() if slot in plans
+            slot: end for slot, _, _, end, *_ in self._log.positions() if slot in plans
         }
         if transfer.paused:
             self._served.publish_routes()
@@ -126,7 +126,9 @@ class Transfers:
             aborted = transfer.plans
         elif self._log.lacks(peer, list(transfer.plans)):
             # A leadership transfer blocks publishes, so it has the shorter timeout.
-            timeout = limits.REPLICA_GIVE_TICKS if transfer.paused else limits.REPLICA_COME_TICKS
+            timeout = (
+                limits.REPLICA_TRANSFER_TICKS if transfer.paused else limits.REPLICA_CATCH_UP_TICKS
+            )
             if transfer.age_ticks < timeout:
                 return
             aborted = self._incomplete_slots(transfer, peer)
@@ -157,7 +159,7 @@ class Transfers:
         The target always trails on a busy slot. That is harmless once a newer entry has been
         committed by the joint quorum, unless the target is to become the only replica.
         """
-        committed = {slot: committed for slot, *_, committed in self._log.stands()}
+        committed = {slot: committed for slot, *_, committed in self._log.positions()}
         return [
             slot
             for slot, plan in transfer.plans.items()

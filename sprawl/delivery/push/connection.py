@@ -13,7 +13,7 @@ import httptools
 
 from sprawl.delivery.push.target import Target
 from sprawl.errors import BadAnswer, ConnectionFailed
-from sprawl.limits import PUSH_ANSWER_BYTES_MAX
+from sprawl.limits import PUSH_RESPONSE_BYTES_MAX
 
 _READ_BYTES: Final = 16 * 1024
 
@@ -56,7 +56,7 @@ class Connection:
             except OSError as error:
                 chunk, head.fault = b"", f": {error}"
             received += len(chunk)
-            if not chunk or received > PUSH_ANSWER_BYTES_MAX:
+            if not chunk or received > PUSH_RESPONSE_BYTES_MAX:
                 self._is_kept = False
                 break
             head.feed(chunk)

@@ -76,7 +76,7 @@ class PushManager:
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
 
-    def standing(self, name: str) -> dict[str, object] | None:
+    def circuit_status(self, name: str) -> dict[str, object] | None:
         """Return a subscription's circuit breaker status, or None if it is not pushed."""
         endpoint = self._endpoints.get(name)
         if endpoint is None:

@@ -50,12 +50,12 @@ def ready(call: Call) -> Response:
     view = call.view
     if view.state != "ready":
         detail = f"node {view.node_id} is {view.state}"
-        if call.context.peers is not None and (obstacle := call.context.peers.obstacle):
+        if call.context.peers is not None and (obstacle := call.context.peers.join_error):
             detail += f" and has no cluster yet; {obstacle}"
         raise error_for(view.state, detail, retry_after_s=1)
     if view.cluster.leader_id is None:
         detail = f"node {view.node_id} has no known cluster leader"
-        if call.context.peers is not None and (obstacle := call.context.peers.obstacle):
+        if call.context.peers is not None and (obstacle := call.context.peers.join_error):
             detail += f"; {obstacle}"
         raise error_for("no_quorum", detail, retry_after_s=1)
     if call.context.peers is not None and (why := call.context.peers.missing_quorum):

@@ -25,7 +25,7 @@ def get(call: Call) -> Response:
     if report.cloud is None or call.context.cloud is None:
         cloud |= _off()
     else:
-        stats = call.context.cloud.figures()
+        stats = call.context.cloud.stats()
         cloud = {
             "enabled": True,
             "endpoint": stats.endpoint,
@@ -79,7 +79,7 @@ async def set_tier(call: Call) -> Response:
     try:
         await move_topic(call.engine, call.context.tier, call.context.cloud, topic, tier)
         if tier != "memory" and call.context.peers is not None:
-            await call.context.peers.let_go()
+            await call.context.peers.evict_memory()
     except (InvalidRequest, NotAvailable, Unavailable) as error:
         if error.code not in ("invalid_member", "not_available", "unavailable"):
             raise

@@ -11,12 +11,12 @@ from sprawl.broker.find_topic import find_topic, topics_page
 from sprawl.edge.call import Call
 from sprawl.edge.formats import json_response, rfc3339_or_none
 from sprawl.edge.query import integer
-from sprawl.limits import TOPICS_ORIGINAL_PAGE_MAX, TOPICS_PAGE_MAX
+from sprawl.limits import TOPICS_LEGACY_PAGE_MAX, TOPICS_PAGE_MAX
 
 
 def page(call: Call) -> Response:
     """List topics. Above the limit (10,000), the response includes ``next_page_token``."""
-    maximum = TOPICS_ORIGINAL_PAGE_MAX
+    maximum = TOPICS_LEGACY_PAGE_MAX
     limit = integer(call.query, "limit", maximum, 1, maximum)
     topics: list[TopicSummary] = []
     token: str | None = call.query.get("page_token", "")

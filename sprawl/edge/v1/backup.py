@@ -31,5 +31,5 @@ async def _result(call: Call, request: BackupRequest) -> object:
     if request.step == "read_object" and not object_name(request.key):
         raise InvalidRequest(f"{request.key!r} is not a segment object", code="invalid_member")
     if request.step in ("list_objects", "read_object"):
-        return await tier.backups.read_bucket(request, cloud.figures().prefix if cloud else "")
+        return await tier.backups.read_bucket(request, cloud.stats().prefix if cloud else "")
     return await tier.backups.advance(request)

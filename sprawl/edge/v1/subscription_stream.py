@@ -88,7 +88,7 @@ class _Outlet:
         # A stalled consumer is removed from `connections` before its stream ends.
         return self._body.is_open and self._ask.consumer in self._live.connections
 
-    def give(self, given: PulledBatch) -> None:
+    def deliver(self, given: PulledBatch) -> None:
         self._body.write(_encode(given, self._ask.form))
 
 
@@ -115,4 +115,4 @@ async def _chunks(call: Call, live: LiveSubscription, ask: PullOptions) -> Async
             # The generator resumes only after the connection has accepted the chunk.
             pulls.confirm_sent(live, ask)
     if call.response_body is not None:
-        call.response_body.break_off()
+        call.response_body.mark_interrupted()

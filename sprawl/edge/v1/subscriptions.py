@@ -221,7 +221,7 @@ async def _describe(call: Call, status: int = 200) -> Response:
     live = call.context.delivery.table.get(call.path["name"])
     standings = await call.context.delivery.stats(live)
     details = _details(live, standings, call.view.now_ns())
-    endpoint = call.context.pushing.standing(live.name)
+    endpoint = call.context.pushing.circuit_status(live.name)
     return json_response(details if endpoint is None else details | {"endpoint": endpoint}, status)
 
 

@@ -17,7 +17,7 @@ def get(call: Call) -> Response:
     report = store_report(call.engine, disk, cloud, disk_bytes_max=view.disk_bytes_max)
     tiers = [{"tier": "memory"} | _tier(report.memory) | {"age_s": view.memory_to_disk_age_s}]
     if disk is not None and report.disk is not None:
-        tier_stats, stats = disk.figures(), call.engine.stats()
+        tier_stats, stats = disk.stats(), call.engine.stats()
         tiers.append(
             {"tier": "disk"}
             | _tier(report.disk)
@@ -34,7 +34,7 @@ def get(call: Call) -> Response:
             | _corruption(tier_stats)
         )
     if cloud is not None and report.cloud is not None:
-        cloud_stats = cloud.figures()
+        cloud_stats = cloud.stats()
         tiers.append(
             {"tier": "cloud"}
             | _tier(report.cloud)
@@ -63,7 +63,7 @@ async def fork(call: Call) -> Response:
     if (cloud := call.context.cloud) is None:
         raise NotAvailable("the cloud tier is off")
     await cloud.fork()
-    return json_response({"state": cloud.figures().state})
+    return json_response({"state": cloud.stats().state})
 
 
 def _tier(tier: TierReport) -> dict[str, object]:

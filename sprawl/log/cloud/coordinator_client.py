@@ -72,7 +72,9 @@ class CoordinatorClient:
 
     async def request_permit(self, epochs: Epochs, lasts: Sequences) -> tuple[int, Sequences]:
         """Ask to upload slots up to ``lasts``. Return the permit number and upload watermarks."""
-        return await self._call(self._recorder.grant, lambda peers: peers.grant, epochs, lasts)
+        return await self._call(
+            self._recorder.grant_permit, lambda peers: peers.grant_permit, epochs, lasts
+        )
 
     async def announce(self, number: int, keys: Sequence[str]) -> bool:
         """Register object keys before uploading them. Return False if the permit was revoked."""

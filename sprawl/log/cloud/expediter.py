@@ -10,7 +10,7 @@ from typing import Final
 
 from sprawl.clock import SECOND_NS
 from sprawl.errors import Unavailable
-from sprawl.limits import CLOUD_HURRIED_WINDOWS_MAX, CLOUD_LEARN_S
+from sprawl.limits import CLOUD_EXPEDITED_WINDOWS_MAX, CLOUD_MANIFEST_APPLY_S
 from sprawl.log.cloud import mover as plan
 from sprawl.log.cloud.coordinator_client import CoordinatorClient
 from sprawl.log.cloud.health import Health
@@ -87,7 +87,7 @@ class Expediter:
         self._peer_request = ours
         end_lsn = await self._indexes.query(self._indexes.sealed_until, ours)
         if end_lsn is None or end_lsn > self._engine.tail_lsn():
-            await self._disk.let_go()
+            await self._disk.evict_memory()
             end_lsn = await self._indexes.query(self._indexes.sealed_until, ours)
         self._scheduler.notify(
             plan.Requested(self._engine.tail_lsn() if end_lsn is None else end_lsn)
@@ -101,7 +101,7 @@ class Expediter:
         more can then drop it, so this raises Unavailable if they may have the only intact copy.
         """
         assignment, now_ns = self._coordinator.assignment, self._now_ns()
-        is_due = now_ns - self._last_skip_ns >= CLOUD_LEARN_S * SECOND_NS
+        is_due = now_ns - self._last_skip_ns >= CLOUD_MANIFEST_APPLY_S * SECOND_NS
         is_uploading = self._scheduler.mover.is_uploading
         if assignment is None or not self._peer_request or not is_due or is_uploading:
             return
@@ -136,7 +136,7 @@ class Expediter:
         if not windows or self._coordinator.assignment is None or (peers := self._peers()) is None:
             return
         lasts: dict[int, int] = {}
-        for window in windows[:CLOUD_HURRIED_WINDOWS_MAX]:
+        for window in windows[:CLOUD_EXPEDITED_WINDOWS_MAX]:
             lasts |= await self._indexes.query(self._indexes.lasts, window)
         requests = (self._send_request(peers, node_id, lasts) for node_id in peers.uploaders())
         await asyncio.gather(*map(self._health.attempt, requests))

@@ -65,7 +65,7 @@ class Engine(Expiring, Protocol):
     def kept_until(self, since_ns: int, until_ns: int) -> int:
         """Return the earliest deletion time for data appended and expiring at the given times."""
 
-    def pass_over_cold(self, spans: Sequence[ColdSpan]) -> None:
+    def skip_cold_ranges(self, spans: Sequence[ColdSpan]) -> None:
         """Advance log start offsets past ranges that exist only in the bucket."""
 
 
@@ -97,13 +97,13 @@ class Disk(Protocol):
     async def save_start_offsets(self) -> None:
         """Persist the log start offsets."""
 
-    async def hand_over(self, window: Window, lost: Lost | None = None) -> None:
+    async def release_to_cloud(self, window: Window, lost: Lost | None = None) -> None:
         """Drop the oldest window after its upload, unless it is already gone.
 
         ``lost`` returns the offset ranges that no tier will have afterwards.
         """
 
-    async def let_go(self) -> None:
+    async def evict_memory(self) -> None:
         """Evict everything that is currently in the memory tier."""
 
     async def seal_until_now(self) -> int:
@@ -136,8 +136,8 @@ class Peers(Protocol):
     def uploaders(self) -> Sequence[str]:
         """Return the ids of the other nodes that upload slots."""
 
-    async def grant(self, epochs: Epochs, lasts: Sequences) -> tuple[int, Sequences]:
-        """Call ``Recorder.grant`` on the coordinator."""
+    async def grant_permit(self, epochs: Epochs, lasts: Sequences) -> tuple[int, Sequences]:
+        """Call ``Recorder.grant_permit`` on the coordinator."""
 
     async def announce(self, number: int, keys: Sequence[str]) -> bool:
         """Call ``Recorder.announce`` on the coordinator."""

@@ -20,11 +20,11 @@ from msgspec import Struct
 
 from sprawl.clock import SECOND_NS
 from sprawl.limits import (
-    CLOUD_DIFFERS_MAX,
-    CLOUD_PASSING_AGAIN_S,
-    CLOUD_PASSING_S,
+    CLOUD_MISMATCHES_MAX,
     CLOUD_RETRY_S_MAX,
     CLOUD_RETRY_S_MIN,
+    CLOUD_TRANSIENT_RETRY_S,
+    CLOUD_TRANSIENT_S,
     JANITOR_INTERVAL_S,
     JANITOR_LATE_S,
     JANITOR_OBJECT_AGE_S,
@@ -394,7 +394,7 @@ class Mover:
                 self._mismatches += 1
                 if not is_abandoned:
                     self._steps.insert(0, Put(effect.window, effect.built))
-                if self._mismatches >= CLOUD_DIFFERS_MAX:
+                if self._mismatches >= CLOUD_MISMATCHES_MAX:
                     self._mismatches = 0
                     self._back_off(f"{effect.built.key} differs from what was uploaded", now_ns)
                 return
@@ -433,9 +433,9 @@ class Mover:
             self._transient_since_ns = now_ns
         if (
             event.is_transient
-            and now_ns - (self._transient_since_ns or 0) < CLOUD_PASSING_S * SECOND_NS
+            and now_ns - (self._transient_since_ns or 0) < CLOUD_TRANSIENT_S * SECOND_NS
         ):
-            self._retry_ns = now_ns + round(CLOUD_PASSING_AGAIN_S * SECOND_NS)
+            self._retry_ns = now_ns + round(CLOUD_TRANSIENT_RETRY_S * SECOND_NS)
         elif self._leads or not is_abandoned:
             self._back_off(event.reason, now_ns)
         # Interrupt a failing upload for cleanup, as unfinished uploads may be using up the space.

@@ -10,7 +10,7 @@ from typing import Final
 
 from sprawl.clock import SECOND_NS
 from sprawl.errors import SprawlError
-from sprawl.limits import CLOUD_ALONE_ASK_S, CLOUD_ALONE_S
+from sprawl.limits import CLOUD_LOCAL_OUTAGE_S, CLOUD_OUTAGE_POLL_S
 from sprawl.log.cloud.binding_plan import BucketStatus
 from sprawl.log.cloud.health import Health
 from sprawl.log.cloud.interfaces import Disk, Peers
@@ -21,7 +21,7 @@ _log: Final = logging.getLogger("sprawl.log")
 
 
 class HealthyPeers:
-    """The peers that have reached the bucket for ``CLOUD_ALONE_S`` while this node could not."""
+    """The peers that have reached the bucket for ``CLOUD_LOCAL_OUTAGE_S`` while this node could not."""
 
     def __init__(self) -> None:
         self.nodes: frozenset[str] = frozenset()
@@ -30,7 +30,7 @@ class HealthyPeers:
     def update(self, healthy: Iterable[str], now_ns: int) -> None:
         """Apply the result of one poll. ``healthy`` is empty once this node has reconnected."""
         self._since_ns = {node_id: self._since_ns.get(node_id, now_ns) for node_id in healthy}
-        until_ns = now_ns - CLOUD_ALONE_S * SECOND_NS
+        until_ns = now_ns - CLOUD_LOCAL_OUTAGE_S * SECOND_NS
         self.nodes = frozenset(name for name, at_ns in self._since_ns.items() if at_ns <= until_ns)
 
 
@@ -63,9 +63,9 @@ class OutageMonitor:
         return frozenset() if self._session.is_connected else self._healthy.nodes
 
     async def run(self) -> None:
-        """Poll every ``CLOUD_ALONE_ASK_S`` until cancelled."""
+        """Poll every ``CLOUD_OUTAGE_POLL_S`` until cancelled."""
         while True:
-            await asyncio.sleep(CLOUD_ALONE_ASK_S)
+            await asyncio.sleep(CLOUD_OUTAGE_POLL_S)
             if self._disk.is_replica and (self._health.error or self._permits.is_busy):
                 # Some steps, and commits for other nodes, fail without checking the connection.
                 await self._session.check_writable()

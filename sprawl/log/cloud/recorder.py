@@ -21,7 +21,7 @@ from sprawl.errors import (
     Unavailable,
 )
 from sprawl.limits import (
-    CLOUD_ASK_TIMEOUT_S,
+    CLOUD_RPC_TIMEOUT_S,
     MANIFEST_BATCH_BYTES,
     STATES_PUT_MAX,
 )
@@ -385,7 +385,9 @@ class Recorder:
 
     # --- Upload permits ---
 
-    async def grant(self, node_id: str, epochs: Epochs, lasts: Sequences) -> tuple[int, Sequences]:
+    async def grant_permit(
+        self, node_id: str, epochs: Epochs, lasts: Sequences
+    ) -> tuple[int, Sequences]:
         """Permit a node to upload its slots up to ``lasts``, replacing its previous permit.
 
         Orphaned objects of revoked permits are removed first. Return the permit number, which goes
@@ -483,7 +485,7 @@ class Recorder:
         """Wait until local windows contain ``lasts``, because manifest state refers to a window."""
         if await self._indexes.query(self._indexes.sealed_until, lasts) is not None:
             return
-        until_s = asyncio.get_running_loop().time() + CLOUD_ASK_TIMEOUT_S
+        until_s = asyncio.get_running_loop().time() + CLOUD_RPC_TIMEOUT_S
         while any(committed <= lasts[slot] for slot, *_, committed in self._positions([*lasts])):
             self.require_leading(epoch)
             if asyncio.get_running_loop().time() >= until_s:
@@ -561,7 +563,7 @@ class Recorder:
         """Delete the segments that have had no readable record for the whole grace period."""
         found = await asyncio.to_thread(self._find_expired)
         for manifest, topic_id, partition in found.ranges:
-            self._engine.pass_over_cold(manifest.spans(topic_id, partition))
+            self._engine.skip_cold_ranges(manifest.spans(topic_id, partition))
             # Let publishes run between ranges.
             await asyncio.sleep(0)
         if found.segments:

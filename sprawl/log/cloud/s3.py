@@ -47,10 +47,10 @@ from sprawl.limits import (
     MIB,
     OBJECT_BYTES_MAX,
     OBJECTS_PAGE_MAX,
-    STORE_ANSWER_BYTES_MAX,
     STORE_CONNECTIONS_MAX,
     STORE_IDLE_TIMEOUT_S,
     STORE_PIECE_BYTES,
+    STORE_RESPONSE_BYTES_MAX,
     STORE_RETRY_S_MAX,
     STORE_RETRY_S_MIN,
 )
@@ -176,7 +176,7 @@ class _Pool(urllib3.PoolManager):
         if response.status in _SUCCESS and not preload_content:
             return response
         with _released(response):
-            data = b"" if method == "HEAD" else _read(response, deadline, STORE_ANSWER_BYTES_MAX)
+            data = b"" if method == "HEAD" else _read(response, deadline, STORE_RESPONSE_BYTES_MAX)
         return HTTPResponse(
             body=io.BytesIO(data),
             headers=response.headers,

@@ -257,7 +257,7 @@ class CloudTier:
         return await self.session.check_writable()
 
     async def fork(self) -> None:
-        """Start moving a fenced cluster to a new prefix; ``figures`` reports the progress."""
+        """Start moving a fenced cluster to a new prefix; ``stats`` reports the progress."""
         await self.fencing.start_fork()
 
     def ask(self) -> None:
@@ -283,7 +283,7 @@ class CloudTier:
         """Read the local log entry at an offset for a peer. Empty if it is deleted or corrupt."""
         return await self._disk.envelope(topic_id, partition, offset)
 
-    def figures(self) -> CloudStats:
+    def stats(self) -> CloudStats:
         """Return the status and statistics of the tier."""
         covered_lsn = self._mover.covered_lsn
         waiting = [w for w in self._windows.all if w.records and w.end_lsn > covered_lsn]
@@ -374,5 +374,5 @@ class CloudTier:
                 return False
             if found.last >= cold.found.last:
                 break
-        self._engine.pass_over_cold(manifest.spans(topic_id, partition))
+        self._engine.skip_cold_ranges(manifest.spans(topic_id, partition))
         return True

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Final
 
 from sprawl.clock import SECOND_NS
-from sprawl.limits import CLOUD_LEARN_S, COVERED_KEPT_S
+from sprawl.limits import CLOUD_MANIFEST_APPLY_S, COVERED_KEPT_S
 from sprawl.log.catalogue import Catalogue
 from sprawl.log.cloud import mover as plan
 from sprawl.log.cloud.covered import CoveredWindows
@@ -99,16 +99,16 @@ class WindowTracker:
         for oldest in self._windows.all[:1]:
             if oldest.first_lsn == window.first_lsn:
                 unreadable = self._covered.lost if self._disk.is_replica else None
-                await self._disk.hand_over(oldest, unreadable)
+                await self._disk.release_to_cloud(oldest, unreadable)
                 self.dropped_count += 1
 
     async def seal_under_pressure(self) -> None:
-        """Seal a window at most every ``CLOUD_LEARN_S`` while disk space depends on an upload.
+        """Seal a window at most every ``CLOUD_MANIFEST_APPLY_S`` while disk space depends on an upload.
 
         Nodes other than the coordinator apply manifest records only when they seal a window.
         """
         is_waiting = not self._is_coordinator() and self._pressure_lsn > self._mover.covered_lsn
-        is_due = self._now_ns() - self._last_seal_ns >= CLOUD_LEARN_S * SECOND_NS
+        is_due = self._now_ns() - self._last_seal_ns >= CLOUD_MANIFEST_APPLY_S * SECOND_NS
         is_local = any(oldest.end_lsn <= self._pressure_lsn for oldest in self._windows.all[:1])
         if is_waiting and is_due and is_local:
             self._last_seal_ns = self._now_ns()

@@ -16,7 +16,7 @@ from typing import Final, Protocol
 
 from sprawl.clock import SECOND_NS
 from sprawl.errors import LogDamaged, SprawlError, Unavailable
-from sprawl.limits import SHED_AGAIN_S, SHED_LOOK_S
+from sprawl.limits import PRUNE_CHECK_S, PRUNE_RETRY_S
 from sprawl.log.committer import Committer
 from sprawl.log.pruning.remote_fetch import RemoteFetcher, RunLookup
 from sprawl.log.pruning.state import (
@@ -43,7 +43,7 @@ class Placement(Protocol):
     def share(self) -> Share | None:
         """The slots that this node retains, or None if unknown or it is not a storage node."""
 
-    async def vouched(self, share: Share) -> Mapping[int, int]:
+    async def prunable_sequences(self, share: Share) -> Mapping[int, int]:
         """Return, per slot outside ``share``, the sequence below which three nodes have it all."""
 
 
@@ -113,7 +113,7 @@ class Pruner:
     async def run(self) -> None:
         """Prune and backfill periodically until cancelled."""
         while True:
-            await asyncio.sleep(SHED_LOOK_S)
+            await asyncio.sleep(PRUNE_CHECK_S)
             await self.round()
 
     async def round(self) -> None:
@@ -126,8 +126,8 @@ class Pruner:
         # One confirmation serves the whole round, because all its windows were sealed earlier.
         confirmations: list[Mapping[int, int]] = []
 
-        async def vouched() -> Mapping[int, int]:
-            confirmations[:] = confirmations or [await holders.vouched(share)]
+        async def get_confirmed() -> Mapping[int, int]:
+            confirmations[:] = confirmations or [await holders.prunable_sequences(share)]
             return confirmations[0]
 
         for window in self._windows.all:
@@ -136,9 +136,9 @@ class Pruner:
             if self._now_ns() < self._retry_at_ns.get(window.first_lsn, 0) or self._is_pinned():
                 continue
             try:
-                await self._prune_and_backfill(window, share, vouched)
+                await self._prune_and_backfill(window, share, get_confirmed)
             except SprawlError as error:
-                self._retry_at_ns[window.first_lsn] = self._now_ns() + SHED_AGAIN_S * SECOND_NS
+                self._retry_at_ns[window.first_lsn] = self._now_ns() + PRUNE_RETRY_S * SECOND_NS
                 self._log_failure(window, error)
 
     @asynccontextmanager
@@ -168,12 +168,15 @@ class Pruner:
             await self._maintenance.put_states({}, names)
 
     async def _prune_and_backfill(
-        self, window: Window, share: Share, vouched: Callable[[], Awaitable[Mapping[int, int]]]
+        self,
+        window: Window,
+        share: Share,
+        get_confirmed: Callable[[], Awaitable[Mapping[int, int]]],
     ) -> None:
         """Prune a window, which frees space, and then backfill it."""
         try:
             if share.may_shed and self._is_due(window, share):
-                await self._prune(window, share, vouched)
+                await self._prune(window, share, get_confirmed)
         except SprawlError:
             await self._backfill_retained(window, share)
             raise
@@ -196,13 +199,16 @@ class Pruner:
         return self._maintenance.state != "ok" or self._now_ns() - window.newest_ns >= self._age_ns
 
     async def _prune(
-        self, window: Window, share: Share, vouched: Callable[[], Awaitable[Mapping[int, int]]]
+        self,
+        window: Window,
+        share: Share,
+        get_confirmed: Callable[[], Awaitable[Mapping[int, int]]],
     ) -> None:
         """Prune the slots that three other nodes confirm. Raise Unavailable if some must wait."""
         newest = await self._lookup(partial(newest_sequences, self._store, window))
         record = self._pruned.of(window)
         surplus = slots_of(newest) & ~share.slots & ~(record.slots if record.is_settled else 0)
-        ends = await vouched() if surplus else {}
+        ends = await get_confirmed() if surplus else {}
         prunable = surplus & slots_of(slot for slot, at in newest.items() if at < ends.get(slot, 0))
         async with self._lock:
             if prunable:

@@ -16,7 +16,7 @@ from typing import Final, Protocol, TypeVar
 
 from sprawl._native import Lifespans, Page
 from sprawl.errors import InvalidRequest, LogDamaged, SprawlError, Unavailable
-from sprawl.limits import BORROW_AGAIN_S, BORROW_BYTES_MAX, RETIRE_BATCHES_MAX
+from sprawl.limits import REMOTE_FETCH_BYTES_MAX, REMOTE_FETCH_RETRY_S, RETIRE_BATCHES_MAX
 from sprawl.log.corruption import CorruptionRegistry
 from sprawl.log.pruning.state import Batch
 from sprawl.log.reads import ColdWant, FindCold, Parts, Want, page_of
@@ -43,7 +43,7 @@ Envelopes = tuple[bytes, int]
 class Peers(Protocol):
     """The RPC interface to the other members. A failed request raises SprawlError."""
 
-    def lenders(self) -> Mapping[str, Slots]:
+    def peer_slots(self) -> Mapping[str, Slots]:
         """Return each peer's retained slots. Raise Unavailable while membership is unknown."""
 
     async def batches(self, node_id: str, asked: Asked) -> Sequence[bytes | Absence]:
@@ -90,7 +90,7 @@ class FetchResult:
 
 
 class RemoteFetcher:
-    """Exchanges pruned batches with peers. The cluster sets ``lenders`` once it is connected.
+    """Exchanges pruned batches with peers. The cluster sets ``peer_slots`` once it is connected.
 
     ``seal`` seals everything appended so far. ``slot_of`` returns a partition's slot, or None if
     its topic is purged.
@@ -108,7 +108,7 @@ class RemoteFetcher:
         slot_of: Callable[[int, int], int | None],
         find_cold: FindCold | None,
     ) -> None:
-        self.lenders: Peers | None = None
+        self.peer_slots: Peers | None = None
         self.borrowed_bytes = 0
         self._store = store
         self._windows = windows
@@ -167,7 +167,7 @@ class RemoteFetcher:
         raise Unavailable(f"offset {batch.base} is stored on other nodes: {why}", retry_after_s=1)
 
     async def fetch(self, wanted: Sequence[Batch]) -> FetchResult:
-        """Fetch up to ``BORROW_BYTES_MAX`` of batches, first from peers that retain their slots.
+        """Fetch up to ``REMOTE_FETCH_BYTES_MAX`` of batches, first from peers that retain their slots.
 
         Raises Unavailable while membership is unknown.
         """
@@ -288,16 +288,16 @@ class RemoteFetcher:
             is_gone = is_gone or (found == Absence.GONE and bool(share >> slot & 1))
         if is_gone or not why:
             return None
-        await asyncio.sleep(BORROW_AGAIN_S)
+        await asyncio.sleep(REMOTE_FETCH_RETRY_S)
         raise Unavailable(f"sequence {first} is stored on other nodes: {why}", retry_after_s=1)
 
     def _rotated_peers(self) -> tuple[Peers, list[tuple[str, Slots]]]:
         """Return the peers and their retained slots, rotating the order on each call."""
-        if self.lenders is None:
+        if self.peer_slots is None:
             raise Unavailable("this node has not joined a cluster yet", retry_after_s=1)
-        shares = sorted(self.lenders.lenders().items())
+        shares = sorted(self.peer_slots.peer_slots().items())
         self._turn = (self._turn + 1) % max(1, len(shares))
-        return self.lenders, shares[self._turn :] + shares[: self._turn]
+        return self.peer_slots, shares[self._turn :] + shares[: self._turn]
 
     def _needs(self, batch: Batch) -> bool:
         return self._engine.is_needed(batch.topic_id, batch.partition, batch.base + batch.records)
@@ -308,10 +308,10 @@ class RemoteFetcher:
 
     # --- Serving ---
 
-    async def lend(self, asked: Asked) -> list[bytes | Absence]:
+    async def serve_batches(self, asked: Asked) -> list[bytes | Absence]:
         """Return each requested batch, or the reason for its absence.
 
-        Raise InvalidRequest if they exceed ``BORROW_BYTES_MAX``.
+        Raise InvalidRequest if they exceed ``REMOTE_FETCH_BYTES_MAX``.
         """
         found, may_be_unsealed = await self._lookup(partial(self._read, asked))
         if may_be_unsealed:
@@ -327,8 +327,8 @@ class RemoteFetcher:
             for base, batch in zip(bases, self._located(topic_id, partition, bases), strict=True)
         ]
         ranges = [(one.lsn, one.length) for *_, base, one in named if one and one.base == base]
-        if (size := sum(length for _, length in ranges)) > BORROW_BYTES_MAX:
-            raise InvalidRequest(f"{size} bytes exceed borrow_bytes_max {BORROW_BYTES_MAX}")
+        if (size := sum(length for _, length in ranges)) > REMOTE_FETCH_BYTES_MAX:
+            raise InvalidRequest(f"{size} bytes exceed borrow_bytes_max {REMOTE_FETCH_BYTES_MAX}")
         parts = iter(self._store.read_ranges(ranges))
         found: list[bytes | Absence] = []
         may_be_unsealed = False

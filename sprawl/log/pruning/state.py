@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 
 from sprawl._native import entries_of_slots, reshape_log
 from sprawl.errors import LogDamaged
-from sprawl.limits import SHED_STEP_BYTES, SLOTS_COUNT
+from sprawl.limits import PRUNE_STEP_BYTES, SLOTS_COUNT
 from sprawl.log.checkpoint import INTERNAL_ID_MAX
 from sprawl.log.store import LogStore, Pruned, Rewrite
 from sprawl.log.windows import Window
@@ -135,7 +135,7 @@ def steps_of(store: LogStore, window: Window) -> list[tuple[int, int]]:
     begins = [window.first_lsn]
     for piece in store.pieces(window.first_lsn, window.end_lsn):
         lsn = piece.first_lsn
-        if lsn is not None and begins[-1] + SHED_STEP_BYTES <= lsn < window.end_lsn:
+        if lsn is not None and begins[-1] + PRUNE_STEP_BYTES <= lsn < window.end_lsn:
             begins.append(lsn)
     return list(pairwise((*begins, window.end_lsn)))
 

@@ -14,7 +14,7 @@ from functools import partial
 
 from sprawl.clock import SECOND_NS, Clock
 from sprawl.errors import SprawlError, Unavailable
-from sprawl.limits import COPY_HOLD_S, COPY_PAGE_BYTES, COPY_REST_S
+from sprawl.limits import SNAPSHOT_FINAL_HOLD_S, SNAPSHOT_HOLD_S, SNAPSHOT_PAGE_BYTES
 from sprawl.log.catalogue import COVER_STATE
 from sprawl.log.checkpoint import TOPIC_STATE, is_subscription_state, subscriptions_end
 from sprawl.log.pool import Run
@@ -125,7 +125,7 @@ class SnapshotSender:
                 )
             else:
                 found = await self._run(
-                    partial(self._store.entries, database, after, COPY_PAGE_BYTES)
+                    partial(self._store.entries, database, after, SNAPSHOT_PAGE_BYTES)
                 )
             self._require_unchanged(transfer)
             if database == "state":
@@ -149,7 +149,7 @@ class SnapshotSender:
                 ):
                     raise _changed()
         self._transfers.pop(receiver, None)
-        self._extend_pin(COPY_REST_S)
+        self._extend_pin(SNAPSHOT_FINAL_HOLD_S)
         return self._time_state()
 
     async def _freeze_log_start(self, transfer: _Transfer) -> bool:
@@ -177,7 +177,7 @@ class SnapshotSender:
         """Return the raw state records whose keys start with ``prefix``."""
         states: dict[bytes, bytes] = {}
         after = prefix[:-1]
-        while found := self._store.entries("state", after, COPY_PAGE_BYTES):
+        while found := self._store.entries("state", after, SNAPSHOT_PAGE_BYTES):
             after = found[-1][0]
             states.update(entry for entry in found if entry[0].startswith(prefix))
             if after > prefix and not after.startswith(prefix):
@@ -192,7 +192,7 @@ class SnapshotSender:
         applied. The last pass omits subscription records, which may be newer than the copied
         windows.
         """
-        while found := self._store.entries("state", after, COPY_PAGE_BYTES):
+        while found := self._store.entries("state", after, SNAPSHOT_PAGE_BYTES):
             after = found[-1][0]
             kept = [
                 (key, fixed.get(key, value))
@@ -204,7 +204,7 @@ class SnapshotSender:
                 return kept
         return []
 
-    def _extend_pin(self, seconds: int = COPY_HOLD_S) -> None:
+    def _extend_pin(self, seconds: int = SNAPSHOT_HOLD_S) -> None:
         self._until_ns = self._clock.monotonic_ns() + seconds * SECOND_NS
 
     @contextmanager

@@ -12,7 +12,7 @@ from sprawl.cluster.control import ClusterState
 from sprawl.cluster.control.commands import FEATURE_HOLDERS
 from sprawl.cluster.history_placement import HistoryPlacement, is_history_request, shares_of
 from sprawl.errors import LinkBroken, Unavailable
-from sprawl.limits import BORROW_BATCHES_MAX, SLOTS_COUNT
+from sprawl.limits import REMOTE_FETCH_BATCHES_MAX, SLOTS_COUNT
 from sprawl.model import ALL_SLOTS, Slots
 from tests.unit.log.holders import NAMES, state_of
 
@@ -54,14 +54,14 @@ class Node:
             raise Unavailable(f"no link to node {node_id}")
         return other.says or await other.shares.handle(body)
 
-    async def vouched(self) -> Mapping[int, int]:
+    async def prunable_sequences(self) -> Mapping[int, int]:
         assert self.shares.share is not None
-        return await self.shares.vouched(self.shares.share)
+        return await self.shares.prunable_sequences(self.shares.share)
 
 
 @pytest.fixture
 def five(monkeypatch: pytest.MonkeyPatch) -> dict[str, Node]:
-    monkeypatch.setattr("sprawl.cluster.history_placement.BORROW_AGAIN_S", 0)
+    monkeypatch.setattr("sprawl.cluster.history_placement.REMOTE_FETCH_RETRY_S", 0)
     nodes: dict[str, Node] = {}
     nodes.update({name: Node(state_of(name, NAMES, 1), nodes) for name in NAMES})
     return nodes
@@ -88,17 +88,17 @@ def test_assignment_is_cached_per_table_and_absent_before_registration(
     a.has_booted = False
     assert a.shares.share is None
     with pytest.raises(Unavailable):
-        a.shares.lenders()
+        a.shares.peer_slots()
 
 
 async def test_confirmation_is_the_lowest_end_of_the_three_assigned_nodes(
     five: dict[str, Node],
 ) -> None:
     five["d"].ends, five["b"].ends = {SLOT: 4}, {SLOT: 2}
-    assert await five["a"].vouched() == {SLOT: 4}
-    assert await five["c"].vouched() == {}
+    assert await five["a"].prunable_sequences() == {SLOT: 4}
+    assert await five["c"].prunable_sequences() == {}
     five["d"].is_silent = True
-    assert await five["a"].vouched() == {}
+    assert await five["a"].prunable_sequences() == {}
 
 
 @pytest.mark.parametrize(
@@ -116,16 +116,16 @@ async def test_confirmation_is_the_lowest_end_of_the_three_assigned_nodes(
 async def test_two_confirmations_are_not_enough(
     five: dict[str, Node], change: dict[str, object]
 ) -> None:
-    assert await five["a"].vouched() == {SLOT: 9}
+    assert await five["a"].prunable_sequences() == {SLOT: 9}
     vars(five["d"]).update(change)
-    assert await five["a"].vouched() == {}
+    assert await five["a"].prunable_sequences() == {}
 
 
 async def test_outdated_assignment_gets_no_confirmations(five: dict[str, Node]) -> None:
     share = five["a"].shares.share
     assert share is not None
     five["a"].state = state_of("a", "abcd", 2)
-    assert await five["a"].shares.vouched(share) == {}
+    assert await five["a"].shares.prunable_sequences(share) == {}
 
 
 async def test_node_has_the_last_copy_if_the_other_two_are_unreachable(
@@ -179,7 +179,7 @@ async def test_briefly_lagging_node_counts_as_a_copy(
         [1, 1],
         [3, SLOTS_COUNT, 0, 1],
         [2, [[9, 0, [-1]]]],
-        [2, [[9, 0, [0] * BORROW_BATCHES_MAX], [9, 1, [0]]]],
+        [2, [[9, 0, [0] * REMOTE_FETCH_BATCHES_MAX], [9, 1, [0]]]],
     ],
     ids=lambda question: str(question)[:24],
 )

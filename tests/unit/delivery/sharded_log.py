@@ -33,7 +33,7 @@ class Host:
         self.letters: list[int] = []
         """Offsets of the stored dead letters."""
         node.all.edge = self
-        self.handle = node.succession.connect(self)
+        self.handle = node.ownership.connect(self)
 
     def led(self) -> Mapping[str | None, Slots]:
         return self._log.led
@@ -62,16 +62,16 @@ class Host:
         while engine.synced_mark < mark:
             await asyncio.sleep(0)
 
-    async def bury(self, live: LiveSubscription) -> None:
+    async def flush_dead_letters(self, live: LiveSubscription) -> None:
         for topic_id, partition, offset, *_ in live.native.dead(100):
             self.letters.append(offset)
             live.native.settle_dead(topic_id, partition, offset)
 
 
 class ShardedLog(SharedLog):
-    """Three nodes with shards. Without ``in_parts``, one member is too old to support them."""
+    """Three nodes with shards. Without ``is_sharded``, one member is too old to support them."""
 
-    def __init__(self, leads: Mapping[int, str], *, in_parts: bool = True) -> None:
+    def __init__(self, leads: Mapping[int, str], *, is_sharded: bool = True) -> None:
         self.led: dict[str | None, Slots] = {}
         self._unled: set[str] = set()
         super().__init__(leads, in_slots=False)
@@ -83,13 +83,13 @@ class ShardedLog(SharedLog):
         self.tasks: list[asyncio.Task[None]] = []
         self.handlers: list[asyncio.Task[bytes]] = []
         self.hosts = {name: Host(node, self) for name, node in self.nodes.items()}
-        self.nodes["a"].succession.older_than_parts = lambda: () if in_parts else ("c",)
+        self.nodes["a"].ownership.older_than_parts = lambda: () if is_sharded else ("c",)
 
     async def start(self) -> None:
         """Start all nodes and wait until they serve their slots."""
         for name, node in self.nodes.items():
-            self.hosts[name].spawn(node.succession.run())
-        assert await self.done(self.nodes["a"].succession.begin_if_unused())
+            self.hosts[name].spawn(node.ownership.run())
+        assert await self.done(self.nodes["a"].ownership.begin_if_unused())
         await self.settle()
 
     async def stop(self) -> None:
@@ -131,7 +131,7 @@ class ShardedLog(SharedLog):
     async def move(self, slot: int, to: str) -> None:
         """Transfer a slot gracefully, replicating the old leader's final writes."""
         old_leader = self.nodes[self.leads[slot]]
-        old_leader.succession.lead(old_leader.led - {slot})
+        old_leader.ownership.lead(old_leader.led - {slot})
         self.replicate(*self.partitioned)
         self.assign(self.leads | {slot: to})
         await self.settle()
@@ -145,7 +145,7 @@ class ShardedLog(SharedLog):
         for name, node in self.nodes.items():
             if name in self._unled and not node.replicas.unsettled():
                 self._unled.remove(name)
-                node.succession.lead(node.led)
+                node.ownership.lead(node.led)
             while node.all.tick():
                 pass
         for _ in range(_TURNS):

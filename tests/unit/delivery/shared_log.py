@@ -50,7 +50,7 @@ class Node:
         self.all = Subscriptions(self.engine, {}, records, now_ns=lambda: log.now_ns, slots=())
         self.all.table.attach(self)
         self.groups = Groups({}, records, self.engine, now_ns=lambda: log.now_ns)
-        self.succession = Ownership(
+        self.ownership = Ownership(
             self.engine,
             records,
             self.all,
@@ -59,7 +59,7 @@ class Node:
             note_slots=self._note_slots,
             changed=lambda _: None,
         )
-        self.succession.attach(self, lambda: None)
+        self.ownership.attach(self, lambda: None)
         self.led: frozenset[int] = frozenset()
         self.has_table = False
         self.is_noted = False
@@ -70,9 +70,9 @@ class Node:
         await asyncio.sleep(0)
         return {}
 
-    async def _note_slots(self, in_parts: bool) -> None:
+    async def _note_slots(self, is_sharded: bool) -> None:
         await asyncio.sleep(0)
-        self.is_noted, self.is_noted_in_parts = True, in_parts
+        self.is_noted, self.is_noted_in_parts = True, is_sharded
 
     @property
     def readers(self) -> set[object]:
@@ -112,7 +112,7 @@ class Node:
             _, parts, end_lsn, mark = taken
             self.disk += b"".join(map(bytes, parts))
             self._wake(self.engine.synced(end_lsn, mark))
-        self.succession.tick()
+        self.ownership.tick()
 
     def _wake(self, woken: list[int]) -> None:
         for reader, callback in tuple(self._watching.items()):
@@ -121,9 +121,9 @@ class Node:
 
     def receive(self, peer: int, message: bytes) -> None:
         """Apply a replication message from a peer."""
-        woken, _, _, faults = self.replicas.hear(peer, message, self._log.now_ns)
+        woken, _, _, faults = self.replicas.handle_message(peer, message, self._log.now_ns)
         assert not faults
-        self.succession.apply_commits()
+        self.ownership.apply_commits()
         self._wake(woken)
 
     # Client operations
@@ -170,13 +170,13 @@ class Node:
 
     def give_up(self) -> None:
         """Release all subscriptions."""
-        self.succession.lead(frozenset())
+        self.ownership.lead(frozenset())
 
     def load(self) -> None:
         """Load the subscriptions of the led slots."""
         assert not self.replicas.unsettled()
-        self.succession.lead(self.led)
-        _done(self.succession.load())
+        self.ownership.lead(self.led)
+        _done(self.ownership.load())
 
 
 class SharedLog:
@@ -194,7 +194,7 @@ class SharedLog:
         coordinator = self.nodes["a"]
         coordinator.load()
         if in_slots:
-            assert _done(coordinator.succession.begin_if_unused())
+            assert _done(coordinator.ownership.begin_if_unused())
             self.replicate()
             coordinator.load()
 
@@ -216,9 +216,9 @@ class SharedLog:
             node.has_table = True
             before = node.led
             node.led = frozenset(at for at, name in enumerate(leaders) if name == node.name)
-            node.succession.suspend_retention()
+            node.ownership.suspend_retention()
             if warns:
-                node.succession.lead(node.led & before)
+                node.ownership.lead(node.led & before)
             node.engine.set_slots(table)
             for peer, name in enumerate(NAMES):
                 slots = [
@@ -230,7 +230,7 @@ class SharedLog:
                     others = [(other, True) for other in range(len(NAMES)) if other != number]
                     node.replicas.lead(slots, others, self.now_ns)
             if is_new:
-                _done(node.succession.gather())
+                _done(node.ownership.gather())
 
     def replicate(self, *partitioned: str) -> None:
         """Replicate until idle, except between partitioned pairs such as "bc"."""
@@ -248,7 +248,12 @@ class SharedLog:
 
     def _send(self, number: int, peer: int) -> bool:
         log, other = list(self.nodes.values())[number].replicas, list(self.nodes.values())[peer]
-        messages = [log.have(peer), log.took(peer), log.feed(peer, 1 << 20), log.committed(peer)]
+        messages = [
+            log.build_position_report(peer),
+            log.build_ack(peer),
+            log.feed(peer, 1 << 20),
+            log.committed(peer),
+        ]
         for message in messages:
             if message is not None:
                 other.receive(number, message)

@@ -574,7 +574,7 @@ class _Outlet:
     def is_open(self) -> bool:
         return len(self.texts) < self._count
 
-    def give(self, delivered: PulledBatch) -> None:
+    def deliver(self, delivered: PulledBatch) -> None:
         self.texts += [message["payload"] for message in _messages(delivered)]
 
 

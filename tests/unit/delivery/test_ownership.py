@@ -91,7 +91,7 @@ def _given_by_b(*texts: str, **settings: object) -> tuple[SharedLog, list[dict[s
 def _hand_over(log: SharedLog, to: str) -> Node:
     """Transfer the subscription's slot gracefully and return the new owner."""
     (old_leader,) = (node for node in log.nodes.values() if WORK in node.led)
-    old_leader.succession.lead(old_leader.led - {WORK})
+    old_leader.ownership.lead(old_leader.led - {WORK})
     log.replicate()
     log.assign({WORK: to})
     load(log)
@@ -136,7 +136,7 @@ async def test_failed_last_attempt_is_dead_at_the_new_leader_without_a_pull() ->
 
 def test_stopping_leader_persists_its_leases() -> None:
     log, _ = _given_by_b("one")
-    log.nodes["b"].succession.write_progress()
+    log.nodes["b"].ownership.write_progress()
     log.replicate()
     log.assign({WORK: "c"})
     load(log)
@@ -291,8 +291,8 @@ async def test_slot_regained_during_loading_is_reloaded() -> None:
     log.replicate()
     log.assign({WORK: "c"})
     log.replicate()
-    successor.succession.lead(successor.led)
-    loading = successor.succession.load()
+    successor.ownership.lead(successor.led)
+    loading = successor.ownership.load()
     loading.send(None)
     log.assign({WORK: "b"})
     log.replicate()
@@ -301,7 +301,7 @@ async def test_slot_regained_during_loading_is_reloaded() -> None:
     log.replicate()
     log.assign({WORK: "c"})
     log.replicate()
-    successor.succession.lead(successor.led)
+    successor.ownership.lead(successor.led)
     with pytest.raises(StopIteration):
         loading.send(None)
     assert "work" not in successor.all
@@ -316,11 +316,11 @@ async def test_slots_are_loaded_as_they_arrive() -> None:
     log.replicate()
     successor = log.restart("c")
     shown = asyncio.Event()
-    successor.succession.attach(successor, shown.set)
-    running = asyncio.ensure_future(successor.succession.run())
+    successor.ownership.attach(successor, shown.set)
+    running = asyncio.ensure_future(successor.ownership.run())
     log.assign({WORK: "c"})
     log.replicate()
-    successor.succession.lead(successor.led)
+    successor.ownership.lead(successor.led)
     async with asyncio.timeout(60):
         while "work" not in successor.all:
             await shown.wait()
@@ -334,17 +334,17 @@ async def test_slot_gained_while_persisting_the_format_is_loaded(
     log = SharedLog({WORK: "b"})
     _, leader, successor = log.nodes.values()
     leader.load()
-    loading = asyncio.ensure_future(successor.succession.load())
+    loading = asyncio.ensure_future(successor.ownership.load())
     await asyncio.sleep(0)
     assert not successor.is_noted
     with monkeypatch.context() as patch:
         # A commit caused by a local fsync triggers no notification.
-        patch.setattr(successor.succession, "apply_commits", lambda: None)
+        patch.setattr(successor.ownership, "apply_commits", lambda: None)
         leader.subscribe("work", "jobs")
         log.replicate()
         log.assign({WORK: "c"})
         log.replicate()
-    successor.succession.lead(successor.led)
+    successor.ownership.lead(successor.led)
     await loading
     assert "work" in successor.all
 
@@ -388,7 +388,7 @@ def _kept(log: SharedLog) -> set[int]:
 async def test_legacy_layout_is_kept_until_the_upgrade_finishes() -> None:
     log = await _legacy_cluster({WORK: "b"})
     coordinator, leader, successor = log.nodes.values()
-    assert not await coordinator.succession.begin_if_unused()
+    assert not await coordinator.ownership.begin_if_unused()
     assert (listed(leader), leader.all.table.slots, _kept(log)) == (["work"], set(), {2})
     log.assign({WORK: "b"}, coordinator="c")
     load(log)
@@ -401,10 +401,10 @@ async def test_legacy_layout_is_kept_until_the_upgrade_finishes() -> None:
 
 async def test_old_member_blocks_the_new_layout() -> None:
     coordinator = SharedLog({}, in_slots=False).nodes["a"]
-    coordinator.succession.older = lambda: ["c"]
-    assert not await coordinator.succession.begin_if_unused()
+    coordinator.ownership.older = lambda: ["c"]
+    assert not await coordinator.ownership.begin_if_unused()
     with pytest.raises(Conflict, match="node c has an older version"):
-        await coordinator.succession.finish()
+        await coordinator.ownership.finish()
     assert not coordinator.is_noted
 
 
@@ -412,8 +412,8 @@ async def test_upgrade_migrates_subscriptions_without_dropping_holds() -> None:
     log = await _legacy_cluster({WORK: "b", READERS: "c"})
     coordinator, leader, other = log.nodes.values()
     with pytest.raises(Unavailable):
-        await leader.succession.finish()
-    assert await coordinator.succession.finish()
+        await leader.ownership.finish()
+    assert await coordinator.ownership.finish()
     assert not coordinator.all.table.slots
     assert _kept(log) == {2}
     load(log)
@@ -429,15 +429,15 @@ async def test_upgrade_migrates_subscriptions_without_dropping_holds() -> None:
     assert other.groups.committed(("readers", "jobs", 0)).offset == 2
     await leader.ack("work", *delivered)
     assert _kept(log) == {1}
-    assert not await coordinator.succession.finish()
+    assert not await coordinator.ownership.finish()
 
 
 async def test_truncated_upgrade_has_no_effect() -> None:
     log = await _legacy_cluster({WORK: "b"})
-    assert await log.nodes["a"].succession.finish()
+    assert await log.nodes["a"].ownership.finish()
     log.assign({WORK: "b"}, coordinator="c")
     load(log)
-    assert not any(node.succession.in_slots for node in log.nodes.values())
+    assert not any(node.ownership.in_slots for node in log.nodes.values())
     assert log.nodes["c"].texts("work") == ["2", "3"]
 
 
@@ -446,7 +446,7 @@ async def test_legacy_records_are_ignored_after_migration() -> None:
     coordinator, leader, successor = log.nodes.values()
     # One replica receives the last legacy record after the slot's own records.
     coordinator.all.pause("work", is_paused=True)
-    assert await coordinator.succession.finish()
+    assert await coordinator.ownership.finish()
     log.replicate("ac")
     leader.load()
     leader.all.delete("work")

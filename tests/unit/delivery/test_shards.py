@@ -25,9 +25,9 @@ from sprawl.delivery.records import (
 from sprawl.delivery.shard_rpc import Acknowledge, Address, NextChunk, Poll, Pull, Seek, encode
 from sprawl.delivery.subscriptions import Subscriptions
 from sprawl.errors import Conflict, LinkBroken, Timeout, Unavailable
-from sprawl.limits import EARLY_KEPT_S, LEADER_WORD_S, PART_WAIT_S
+from sprawl.limits import OFFSET_WAIT_S, SHARD_LEADER_WAIT_S, UNKNOWN_TOPIC_GRACE_S
 from sprawl.log.checkpoint import stale_progress
-from sprawl.model import IN_PARTS_KEY, slot_bits, slots_of
+from sprawl.model import SHARDED_MARKER_KEY, slot_bits, slots_of
 from tests.unit.delivery.sharded_log import ShardedLog, messages_of, texts
 from tests.unit.delivery.shared_log import NAMES, remote_slot
 
@@ -43,8 +43,8 @@ Start = Callable[..., Awaitable[ShardedLog]]
 async def start(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Start]:
     logs: list[ShardedLog] = []
 
-    async def started(*, in_parts: bool = True) -> ShardedLog:
-        log = ShardedLog({B: "b", C: "c"}, in_parts=in_parts)
+    async def started(*, is_sharded: bool = True) -> ShardedLog:
+        log = ShardedLog({B: "b", C: "c"}, is_sharded=is_sharded)
         logs.append(log)
         monkeypatch.setattr(asyncio.get_running_loop(), "time", log.time)
         await log.start()
@@ -303,7 +303,7 @@ async def test_orphaned_records_are_swept_after_a_minute(log: ShardedLog) -> Non
     log.owner.all.delete("work")
     await log.settle()
     await log.fail_over("b", "c")
-    await log.settle(EARLY_KEPT_S - 1)
+    await log.settle(UNKNOWN_TOPIC_GRACE_S - 1)
     assert revisions(log) == {B: [1]}
     await log.settle(1)
     assert not log.records()
@@ -315,7 +315,7 @@ async def test_sweep_keeps_records_of_existing_subscriptions(log: ShardedLog) ->
     await log.subscribe("jobs.c")
     await log.move(B, "c")
     before = log.records()
-    await log.settle(EARLY_KEPT_S)
+    await log.settle(UNKNOWN_TOPIC_GRACE_S)
     assert B in before
     assert log.records() == before
 
@@ -338,7 +338,7 @@ async def test_leases_expire_together_after_shards_move_to_the_owner(
     assert await log.pull()
     delivered: list[PulledBatch] = []
     live, ask = stream(log, 5)
-    outlet = SimpleNamespace(is_open=True, give=delivered.append)
+    outlet = SimpleNamespace(is_open=True, deliver=delivered.append)
     await log.move(B, "a")
     await log.move(C, "a")
     waiting = asyncio.ensure_future(live.pull(ask, 3_600, outlet))
@@ -364,21 +364,21 @@ async def test_ack_succeeds_when_its_partition_becomes_local_concurrently(
     began_s = log.time()
     await log.done(written)
     assert outcome == ["ok"]
-    assert log.time() - began_s < LEADER_WORD_S / 2
+    assert log.time() - began_s < OFFSET_WAIT_S / 2
 
 
 @pytest.mark.parametrize("old_leader", ["a", "b"])
 async def test_pull_does_not_wait_at_a_former_leader(log: ShardedLog, old_leader: str) -> None:
     await filled(log, f"{old_leader}1")
     slot = SLOTS[NAMES.index(old_leader)]
-    log.nodes[old_leader].succession.lead(log.nodes[old_leader].led - {slot})
+    log.nodes[old_leader].ownership.lead(log.nodes[old_leader].led - {slot})
     live, ask = stream(log, 5)
     pulling = asyncio.ensure_future(live.pull(ask, 0))
     await log.settle()
     began_s = log.time()
     await log.move(slot, "c")
     assert texts(messages_of(await log.done(pulling))) == [f"{old_leader}1"]
-    assert log.time() - began_s < LEADER_WORD_S / 2
+    assert log.time() - began_s < OFFSET_WAIT_S / 2
 
 
 # Streams and ack modes
@@ -541,7 +541,7 @@ async def test_seek_durably_moves_all_shards(log: ShardedLog, to: Any, wanted: l
 async def test_large_seek_is_split_into_requests(
     log: ShardedLog, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("sprawl.delivery.remote_shards.PART_POSITIONS_MAX", 1)
+    monkeypatch.setattr("sprawl.delivery.remote_shards.SHARD_POSITIONS_MAX", 1)
     await log.move(C, "b")
     await filled(log, "b1", "c1", start="latest")
     waiting = await log.waiting()
@@ -563,7 +563,7 @@ async def test_waiter_is_woken_by_a_cancelled_seek(log: ShardedLog) -> None:
 
 
 async def test_large_response_is_chunked(log: ShardedLog, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("sprawl.delivery.local_shards.PART_ANSWER_BYTES_MAX", 1_000)
+    monkeypatch.setattr("sprawl.delivery.local_shards.SHARD_RESPONSE_BYTES_MAX", 1_000)
     payloads = ["b1" * 700, "b2" * 700]
     await filled(log, *payloads)
     assert texts(await log.pull()) == payloads
@@ -612,7 +612,7 @@ async def test_empty_pull_fails_when_a_shard_is_unreachable(
     with pytest.raises(Unavailable) as refusal:
         await log.pull()
     assert refusal.value.code == "no_leader"
-    assert log.time() - began_s == pytest.approx(LEADER_WORD_S, abs=0.2)
+    assert log.time() - began_s == pytest.approx(OFFSET_WAIT_S, abs=0.2)
 
 
 async def test_waiter_gets_messages_from_a_recovered_shard(log: ShardedLog) -> None:
@@ -650,7 +650,7 @@ async def test_unreachable_shard_error_reports_the_outcome(
     with pytest.raises(error) as refusal:
         await (log.apply_ack("ack", *delivered) if what == "ack" else seek(log, "earliest"))
     assert refusal.value.code == code
-    assert log.time() - began_s == pytest.approx(PART_WAIT_S, abs=0.2)
+    assert log.time() - began_s == pytest.approx(SHARD_LEADER_WAIT_S, abs=0.2)
 
 
 async def test_ack_with_a_lost_response_is_not_retried(log: ShardedLog) -> None:
@@ -800,7 +800,7 @@ async def test_hold_uses_progress_that_preceded_its_configuration(
     await log.settle()
     # Node c replicates the partition's slot but not the owner's.
     log.partitioned.add("ac")
-    log.nodes["c"].succession.suspend_retention()
+    log.nodes["c"].ownership.suspend_retention()
     log.assign(log.leads)
     await log.subscribe("jobs.b", hold_retention=True)
     await publish(log, "b1", "b2", "b3", "b4")
@@ -827,26 +827,26 @@ async def test_hold_uses_progress_that_arrived_with_its_topic(log: ShardedLog) -
 
 
 async def test_old_member_prevents_sharding(start: Start) -> None:
-    log = await start(in_parts=False)
+    log = await start(is_sharded=False)
     await filled(log, "b1")
     await log.ack(*await log.pull())
     with pytest.raises(Conflict) as refusal:
-        await log.owner.succession.finish()
+        await log.owner.ownership.finish()
     await log.settle()
     assert refusal.value.code == "older_version"
     assert revisions(log) == {WORK: [0]}
-    assert IN_PARTS_KEY not in log.found()
+    assert SHARDED_MARKER_KEY not in log.found()
     assert not log.requests
     assert not any(node.is_noted_in_parts for node in log.nodes.values())
 
 
 async def finish(log: ShardedLog) -> None:
-    log.owner.succession.older_than_parts = tuple
-    assert await log.done(log.owner.succession.finish())
+    log.owner.ownership.older_than_parts = tuple
+    assert await log.done(log.owner.ownership.finish())
 
 
 async def test_sharding_keeps_leases_and_consumers(start: Start) -> None:
-    log = await start(in_parts=False)
+    log = await start(is_sharded=False)
     await filled(log, "a1", "a2", "a3", "b1", "b2", "b3")
     await log.ack(*(first := await log.pull())[::3])
     await publish(log, "b4")
@@ -866,13 +866,13 @@ async def test_sharding_keeps_leases_and_consumers(start: Start) -> None:
     assert texts(await log.pull()) == ["a3", "b3"]
     assert revisions(log) == {WORK: [0, 0], A: [1], B: [1]}
     assert all(node.is_noted_in_parts for node in log.nodes.values())
-    assert not await log.owner.succession.finish()
+    assert not await log.owner.ownership.finish()
 
 
 async def test_unshardable_subscription_does_not_block_others(
     start: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    log = await start(in_parts=False)
+    log = await start(is_sharded=False)
     await filled(log, "b1", dead_letter="long" * 20)
     log.owner.subscribe("mail", "jobs.*")
     size = max(len(value) for key, value in log.records()[WORK].items() if is_config(key))

@@ -17,7 +17,7 @@ from sprawl.clock import SECOND_NS
 from sprawl.delivery.groups import subscription_of
 from sprawl.delivery.records import progress_place, slot_of_subscription, split_key
 from sprawl.errors import InvalidRequest, NotFound, Unavailable
-from sprawl.limits import EARLY_KEPT_S
+from sprawl.limits import UNKNOWN_TOPIC_GRACE_S
 from tests.unit.delivery.shared_log import NAMES, Node, SharedLog, remote_slot
 
 WAIT_S = 60
@@ -179,7 +179,7 @@ async def test_progress_for_a_missing_topic_is_discarded() -> None:
     log.replicate()
     coordinator.give_up()
     coordinator.load()
-    for seconds, left in ((EARLY_KEPT_S - 1, value), (1, None)):
+    for seconds, left in ((UNKNOWN_TOPIC_GRACE_S - 1, value), (1, None)):
         log.now_ns += seconds * SECOND_NS
         coordinator.all.tick()
         log.replicate()
@@ -214,7 +214,7 @@ async def test_awaited_offset_is_reached_after_replication(
     await reaching
     assert coordinator.texts("work") == ["three"]
 
-    monkeypatch.setattr("sprawl.broker.await_offset.LEADER_WORD_S", 0)
+    monkeypatch.setattr("sprawl.broker.await_offset.OFFSET_WAIT_S", 0)
     for start in ("offset:4", [("jobs", 0, 4)]):
         with pytest.raises(InvalidRequest, match="above its end 3"):
             await await_offset(coordinator.engine, partial(coordinator.all.seek, "work", start))
@@ -228,7 +228,7 @@ async def test_awaited_offset_is_reached_after_replication(
 async def test_unknown_offset_is_retried_a_bounded_number_of_times(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("sprawl.broker.await_offset.LEADER_WORD_S", 0.3)
+    monkeypatch.setattr("sprawl.broker.await_offset.OFFSET_WAIT_S", 0.3)
     coordinator = SharedLog({JOBS: "b"}).nodes["a"]
     looks = 0
 
@@ -260,7 +260,7 @@ async def test_group_resumes_once_its_offset_is_replicated(
     coordinator.all.seek(name, clamp_offsets(coordinator.engine, [("jobs", 0, 2)]))
     assert coordinator.texts(name) == ["three"]
 
-    monkeypatch.setattr("sprawl.broker.await_offset.LEADER_WORD_S", 0)
+    monkeypatch.setattr("sprawl.broker.await_offset.OFFSET_WAIT_S", 0)
     await await_replicated(coordinator.engine, [("jobs", 0, 9)])
     coordinator.all.seek(name, clamp_offsets(coordinator.engine, [("jobs", 0, 9)]))
     leader.publish("jobs", "four")
@@ -276,7 +276,7 @@ def test_has_all_is_false_while_catching_up() -> None:
     log.replicate("ac", "bc")
     log.assign({JOBS: "b"})
     log.replicate("bc")
-    requests = behind.replicas.have(1)
+    requests = behind.replicas.build_position_report(1)
     assert requests is not None
     leader.receive(2, requests)
     run = leader.replicas.feed(2, 100)

@@ -66,7 +66,7 @@ class Port:
         for topic in topics:
             receipt, _ = self.engine.publish_json(topic, b'{"payload":"x"}', NOW_NS)
             assert b'"offset"' in receipt, receipt
-        self.listener.heard([])  # Schedules the end of the tick.
+        self.listener.on_replicated([])  # Schedules the end of the tick.
         self.loop.run_until_complete(asyncio.sleep(0))
         woken, self._woken[:] = set(self._woken), []
         return woken

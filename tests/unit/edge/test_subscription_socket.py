@@ -151,13 +151,13 @@ async def test_reading_pauses_while_the_command_queue_is_full(
     session.send(_ack(ids[0]))
     assert await session.syncs() == [1]
     session.send(_ack(ids[1]))
-    assert not session.connection.is_choked
+    assert not session.connection.is_backpressured
     session.send(*map(_ack, ids[2:]))
-    assert session.connection.is_choked
+    assert session.connection.is_backpressured
     session.disk.sync(1)
     assert await session.receive(1) == [{"results": ["ok"]}]
     assert await session.syncs() == [1]
-    assert not session.connection.is_choked
+    assert not session.connection.is_backpressured
     session.disk.sync(1)
     assert await session.receive(3) == [{"results": ["ok"]}] * 3
 

@@ -79,12 +79,12 @@ async def make_logs(folder: Path) -> None:
     for _ in range(_WINDOWS):
         for topic in TOPICS * (COUNT // _WINDOWS):
             leader.append(topic, 1)
-        await leader.tier.let_go()
+        await leader.tier.evict_memory()
     follower.now_ns = leader.now_ns
     Replicas(follower.engine).follow(_LED, 0, follower.now_ns)
     Replicas(leader.engine).lead(_LED, [(0, True)], leader.now_ns)
     await feed(leader, follower)
-    await follower.tier.let_go()
+    await follower.tier.evict_memory()
     for house in (leader, follower):
         assert await house.tier.stop()
 
@@ -111,11 +111,11 @@ class StorageNode(House):
     def kept_ends(self) -> dict[int, int]:
         return ReplicaStorage.kept_ends(cast(ReplicaStorage, self))
 
-    async def lend(self, asked: Asked) -> Sequence[bytes | Absence]:
-        return await self.tier.remote_fetcher.lend(asked)
+    async def serve_batches(self, asked: Asked) -> Sequence[bytes | Absence]:
+        return await self.tier.remote_fetcher.serve_batches(asked)
 
-    async def lend_stream(self, slot: int, first: int, end: int) -> Envelopes | Absence:
-        return await ReplicaStorage.lend_stream(cast(ReplicaStorage, self), slot, first, end)
+    async def serve_entries(self, slot: int, first: int, end: int) -> Envelopes | Absence:
+        return await ReplicaStorage.serve_entries(cast(ReplicaStorage, self), slot, first, end)
 
     async def round(self) -> None:
         """Advance time past any retry delay and run one pruning round."""
@@ -202,7 +202,7 @@ class StorageCluster:
         # Each node is the only replica of its own appends.
         holder.replicas.lead(_LED, [], holder.now_ns)
         holder.state = last.state if last else state_of(name, NAMES, self.epoch)
-        holder.shares = holder.tier.remote_fetcher.lenders = holder.tier.pruner.holders = (
+        holder.shares = holder.tier.remote_fetcher.peer_slots = holder.tier.pruner.holders = (
             HistoryPlacement(
                 name,
                 cast(Links, _Links(self, name)),
@@ -268,9 +268,9 @@ async def holders(
     logs: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> AsyncIterator[StorageCluster]:
     """A cluster in which a window takes several transactions and retries have no delay."""
-    monkeypatch.setattr("sprawl.log.pruning.state.SHED_STEP_BYTES", 30_000)
-    monkeypatch.setattr("sprawl.log.pruning.remote_fetch.BORROW_AGAIN_S", 0)
-    monkeypatch.setattr("sprawl.cluster.history_placement.BORROW_AGAIN_S", 0)
+    monkeypatch.setattr("sprawl.log.pruning.state.PRUNE_STEP_BYTES", 30_000)
+    monkeypatch.setattr("sprawl.log.pruning.remote_fetch.REMOTE_FETCH_RETRY_S", 0)
+    monkeypatch.setattr("sprawl.cluster.history_placement.REMOTE_FETCH_RETRY_S", 0)
     made = StorageCluster(logs, tmp_path)
     yield made
     await made.stop()

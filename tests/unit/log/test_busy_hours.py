@@ -39,7 +39,7 @@ class Line:
         (oldest, *_) = self._house.tier.windows.all
         is_evicted = oldest.end_lsn <= self._house.engine.tail_lsn()
         if self._is_asked and is_evicted and minute >= self._free_at:
-            await self._house.tier.maintenance.hand_over(oldest)
+            await self._house.tier.maintenance.release_to_cloud(oldest)
             self._free_at = minute + (oldest.end_lsn - oldest.first_lsn) / _LINE_BYTES
         self._is_asked = False
 

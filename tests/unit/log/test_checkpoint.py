@@ -108,7 +108,7 @@ async def _seal_clean_and_drop(house: House, told: Told) -> None:
         told.write(number, {_key(number): None, _key(number + 2): None})
         told.write(9, {_key(100): b"%d" % number})
         await house.publish("busy", 20)
-        await house.tier.let_go()
+        await house.tier.evict_memory()
     assert await house.tier.compact(60)
     assert house.tier.maintenance.cleaned_windows >= 3
     # Once the oldest window is obsolete, the following ones are deleted too.
@@ -127,7 +127,7 @@ async def test_offsets_of_cleaned_records_are_not_reused(directory: Path) -> Non
         for _ in range(100):
             house.engine.record_subscriptions(5, [(_key(1), bytes(100))], house.now_ns)
         await house.publish("quiet", 1)
-        await house.tier.let_go()
+        await house.tier.evict_memory()
     assert await house.tier.compact(60)
     assert house.tier.maintenance.cleaned_windows == 2
     assert await house.tier.stop()
@@ -135,7 +135,7 @@ async def test_offsets_of_cleaned_records_are_not_reused(directory: Path) -> Non
     again.open()
     again.engine.record_subscriptions(5, [(_key(1), b"")], house.now_ns)
     await again.publish("quiet", 1)
-    await again.tier.let_go()
+    await again.tier.evict_memory()
     (found,) = again.tier.windows.batches(3, 5, 0)
     assert found.base == 200
     assert await again.tier.stop()
@@ -153,7 +153,7 @@ async def test_rebuilt_windows_do_not_override_the_subscription_checkpoint(
         await house.publish(f"live-{number}", 1, 60_000 if number == 1 else 10)
         told.write(1, {_key(1): b"%d" % number, _key(2): None if number == 2 else b"there"})
         await house.publish("busy", 10)
-        await house.tier.let_go()
+        await house.tier.evict_memory()
     assert await house.tier.compact(60)
     # The newest window's records were cleaned, while the previous one still has stale records.
     assert [bool(window.cleaned_bytes) for window in house.tier.windows.all] == [True, False, True]
@@ -179,7 +179,7 @@ class Queue:
         records = Records(house.engine, has_disk=True, now_ns=lambda: house.now_ns)
         found = load_standalone(house.tier.subscriptions, records)
         if not records.in_slots:
-            records.write_in_slots()
+            records.write_slotted_marker()
             records.in_slots = True
         self.all = Subscriptions(house.engine, found, records, now_ns=lambda: house.now_ns)
         self.all.table.attach(self)
@@ -247,7 +247,7 @@ async def test_ack_records_are_reclaimed_after_sealing(directory: Path, tmp_path
         for part in _spread(await queue.pull(), 100):
             await queue.ack(part)
         written += house.engine.head_lsn() - begin_lsn
-        await house.tier.let_go()
+        await house.tier.evict_memory()
         assert await house.tier.compact(60)
         used.append(house.tier.store.used_bytes())
     assert house.tier.maintenance.dropped_windows == 0
@@ -350,17 +350,17 @@ async def test_window_with_only_subscription_records_is_obsolete(
     house.open()
     told = Told(house)
     await house.publish("quiet", 1)
-    await house.tier.let_go()
+    await house.tier.evict_memory()
     for number in range(500):
         told.write(1, {_key(number % 7): bytes(100)})
-    await house.tier.let_go()
+    await house.tier.evict_memory()
     oldest, full = house.tier.windows.all
     assert full.records == 500
     assert await house.tier.compact(60)
     if is_cloud:
         # Cleaning is off. The window is deleted without an upload once it is the oldest.
         assert house.tier.maintenance.cleaned_windows == 0
-        await house.tier.maintenance.hand_over(oldest)
+        await house.tier.maintenance.release_to_cloud(oldest)
         await house.tier.maintain()
         assert house.tier.windows.all == ()
     else:

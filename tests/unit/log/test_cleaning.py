@@ -102,7 +102,7 @@ class House:
             replay=replay,
         )
         # No subscription holds back retention.
-        Replicas(self.engine).know_holders()
+        Replicas(self.engine).mark_holds_loaded()
         self.tier.start(self)
 
     def synced(self, end_lsn: int, mark: int) -> None:
@@ -212,9 +212,9 @@ async def _populated(directory: Path) -> House:
         await house.publish(f"quiet-{number}", 2)
         await house.publish("busy", 200)
         await house.publish("even", 10)
-        await house.tier.let_go()
+        await house.tier.evict_memory()
     await house.publish("busy", 200)
-    await house.tier.let_go()
+    await house.tier.evict_memory()
     assert len(house.tier.windows.all) == 4
     return house
 
@@ -250,7 +250,7 @@ async def test_bit_flip_in_a_final_cleaned_marker_does_not_move_the_log_end(
     house = House(directory, 1)
     house.open()
     await house.publish("busy", 10)
-    await house.tier.let_go()
+    await house.tier.evict_memory()
     (window,) = house.tier.windows.all
     assert await house.tier.stop()
     with LogStore(directory, disk_bytes_max=0, is_new=False, clock=SystemClock()) as store:
@@ -293,7 +293,7 @@ async def test_a_crash_after_any_transaction_loses_nothing(
         await again.assert_intact()
         # Offsets are not reused.
         await again.publish("busy", 1)
-        await again.tier.let_go()
+        await again.tier.evict_memory()
         ((offset, _),) = (await again.messages("busy"))["busy"][-1:]
         assert offset >= held["busy"]["high_offset"]
         assert await again.tier.stop()
@@ -315,10 +315,10 @@ async def test_cleaning_resets_the_deletion_scan(
         await house.publish(topic, 50)
     for topic in quiet:
         await house.publish(topic, 1)
-    await house.tier.let_go()
+    await house.tier.evict_memory()
     for topic in busy:
         await house.publish(topic, 1)
-    await house.tier.let_go()
+    await house.tier.evict_memory()
     for topic in quiet:
         assert await house.tier.compact(60)
         found = await house.messages(*quiet)
@@ -326,7 +326,7 @@ async def test_cleaning_resets_the_deletion_scan(
         assert house.tier.maintenance.cleaned_windows > 0
         assert house.tier.maintenance.dropped_windows == 0
         await house.publish(topic, 1)
-        await house.tier.let_go()
+        await house.tier.evict_memory()
     assert await house.tier.compact(60)
     assert house.tier.maintenance.dropped_windows > 0
     assert await house.tier.stop()
@@ -359,7 +359,7 @@ async def test_cleaning_keeps_messages_that_expired_only_through_downtime(direct
     house.engine.topic_put("short", {"ttl_s": 3_600})
     await house.publish("quiet", 1)
     await house.publish("short", 50)
-    await house.tier.let_go()
+    await house.tier.evict_memory()
     jumped_ns = house.now_ns + 30 * 86_400 * SECOND
     await house.tier.add_lapse(house.now_ns, jumped_ns)
     house.now_ns = jumped_ns
@@ -381,7 +381,7 @@ async def test_purged_topic_stays_purged_after_a_crash(directory: Path, tmp_path
     await house.publish("gone", 50)
     assert house.engine.topic_delete("gone", house.now_ns)
     await house.publish("quiet", 1)
-    await house.tier.let_go()
+    await house.tier.evict_memory()
     # The grace period ends without any append recording that time in the log.
     house.now_ns += 86_401 * SECOND
     house.engine.sweep(house.now_ns)
@@ -403,7 +403,7 @@ async def test_window_deletion_waits_for_an_index_rebuild(
     house.open()
     for _ in range(2):
         await house.publish("t", 10)
-        await house.tier.let_go()
+        await house.tier.evict_memory()
     window, left = house.tier.windows.all
     store, scrubber = house.tier.store, house.tier.scrubber
     is_building, is_dropped = asyncio.Event(), threading.Event()
@@ -419,7 +419,7 @@ async def test_window_deletion_waits_for_an_index_rebuild(
     monkeypatch.setattr(scrubber, "_has_bad_index", lambda found: found.first_lsn == 0)
     scrubbing = asyncio.create_task(scrubber.round(1e12))
     await is_building.wait()
-    await house.tier.maintenance.hand_over(window)
+    await house.tier.maintenance.release_to_cloud(window)
     is_dropped.set()
     await scrubbing
     assert scrubber.rebuilt_count == 1
@@ -436,14 +436,14 @@ async def test_uploaded_window_is_deleted_after_an_index_rebuild(
     house.open()
     for _ in range(2):
         await house.publish("t", 10)
-        await house.tier.let_go()
+        await house.tier.evict_memory()
     window, left = house.tier.windows.all
     # A rebuilt index lists fewer batches if some are corrupt.
     house.tier.windows.replace(window, replace(window, batches=9, records=9))
-    await house.tier.maintenance.hand_over(window)
+    await house.tier.maintenance.release_to_cloud(window)
     assert house.tier.windows.all == (left,)
     # Repeating the call must not delete the next window.
-    await house.tier.maintenance.hand_over(window)
+    await house.tier.maintenance.release_to_cloud(window)
     assert house.tier.windows.all == (left,)
     assert await house.tier.stop()
 
@@ -483,11 +483,11 @@ async def test_cleaning_runs_before_dropping_or_rejecting_messages(
     house.engine.topic_put("live", {"discard": discard})
     house.engine.topic_put("busy", {"discard": discard, "retention": {"count": 1}})
     await house.publish("live", 2)
-    await house.tier.let_go()
+    await house.tier.evict_memory()
     for _ in range(100):
         # Publish three times the size limit in total.
         await house.publish("busy", 30)
-        await house.tier.let_go()
+        await house.tier.evict_memory()
         await house.tier.maintain()
     assert house.held("live")["records"] == 2
     assert house.tier.maintenance.state in ("ok", "warning")

@@ -47,7 +47,7 @@ async def lived(directory: Path, rng: Random) -> House:
                 "busy", b'{"payload":"a","idempotency_key":"%s"}' % key.encode(), house.now_ns
             )
             await house.publish("busy", 80)
-            await house.tier.let_go()
+            await house.tier.evict_memory()
             await house.tier.compact(60)
         await house.tier.committer.stop()
         house.tier.store.close()
@@ -69,7 +69,7 @@ def ends(house: House) -> dict[str, int]:
 
 def known(house: House) -> dict[str, object]:
     """Return a log's topic, slot and deduplication state."""
-    stands = {slot: end for slot, _, _, end, _, _ in Replicas(house.engine).stands()}
+    stands = {slot: end for slot, _, _, end, _, _ in Replicas(house.engine).positions()}
     infos = {topic: house.engine.topic_get(topic) for topic in TOPICS}
     topics = {
         topic: info
@@ -113,7 +113,7 @@ def test_copy_matches_the_source_and_continues_replicating(
 ) -> None:
     """With ``is_full``, the oldest windows are deleted throughout the transfer."""
     rng = Random(seed)
-    monkeypatch.setattr(send_module, "COPY_PAGE_BYTES", rng.choice((1, 3_000, 100_000)))
+    monkeypatch.setattr(send_module, "SNAPSHOT_PAGE_BYTES", rng.choice((1, 3_000, 100_000)))
     first, second = tmp_path / "first", tmp_path / "second"
     first.mkdir()
     second.mkdir()
@@ -133,7 +133,7 @@ def test_copy_matches_the_source_and_continues_replicating(
             if asked % 50 == 3:
                 # Publishes, retention and cleaning continue during the transfer.
                 await house.publish(rng.choice(TOPICS), 3)
-                await house.tier.let_go()
+                await house.tier.evict_memory()
                 await house.tier.compact(60)
 
         assert not await house.tier.is_replayable()
@@ -155,7 +155,7 @@ def test_copy_matches_the_source_and_continues_replicating(
         assert ends(twin) == ends(house)
         for one in (house, twin):
             # Each node applies retention independently.
-            await one.tier.let_go()
+            await one.tier.evict_memory()
             await one.tier.compact(60)
         assert known(twin) == known(house)
         topics = [topic for topic in TOPICS if house.engine.topic_get(topic)]
@@ -172,19 +172,19 @@ def test_copy_matches_the_source_and_continues_replicating(
 async def feed(house: House, twin: House) -> None:
     """Replicate all missing entries to ``twin`` through the replication protocol."""
     leader, follower = Replicas(house.engine), Replicas(twin.engine)
-    while (have := follower.have(0)) is not None:
-        leader.hear(0, have, house.now_ns)
+    while (have := follower.build_position_report(0)) is not None:
+        leader.handle_message(0, have, house.now_ns)
         while bodies := [body async for body in said(house)]:
             for body in bodies:
-                _, _, _, faults = follower.hear(0, body, twin.now_ns)
+                _, _, _, faults = follower.handle_message(0, body, twin.now_ns)
                 assert faults == []
     twin.engine.end_tick(twin.now_ns)
     twin.tier.committer.wake()
     await twin.tier.synced.wait(twin.engine.head_lsn())
-    if (took := follower.took(0)) is not None:
-        leader.hear(0, took, house.now_ns)
+    if (took := follower.build_ack(0)) is not None:
+        leader.handle_message(0, took, house.now_ns)
     if (committed := leader.committed(0)) is not None:
-        follower.hear(0, committed, twin.now_ns)
+        follower.handle_message(0, committed, twin.now_ns)
 
 
 async def said(house: House) -> AsyncIterator[bytes]:
@@ -209,7 +209,7 @@ async def with_windows(directory: Path, count: int) -> House:
     house.open()
     for _ in range(count):
         await house.publish("t", 50)
-        await house.tier.let_go()
+        await house.tier.evict_memory()
     return house
 
 
@@ -233,9 +233,9 @@ def test_transfer_fails_if_copied_data_changes(tmp_path: Path) -> None:
                 await house.tier.compact(60)
 
         await house.publish("t", 50)
-        await house.tier.let_go()
+        await house.tier.evict_memory()
         await house.publish("t", 50)
-        await house.tier.let_go()
+        await house.tier.evict_memory()
         with pytest.raises(Unavailable, match="cleaned or truncated"):
             await copied(house, second, between)
         install_copy(second)
@@ -277,7 +277,7 @@ def test_copy_start_is_frozen_at_the_final_state_pass(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise the copy could miss cloud manifests stored under keys that were already passed."""
-    monkeypatch.setattr(send_module, "COPY_PAGE_BYTES", 1)
+    monkeypatch.setattr(send_module, "SNAPSHOT_PAGE_BYTES", 1)
 
     async def live() -> None:
         house = await with_windows(tmp_path, 4)
@@ -438,7 +438,7 @@ def test_strict_copy_rejects_a_corrupt_source(tmp_path: Path) -> None:
         house = House(first, 1)
         house.open()
         await house.publish("t", 3)
-        await house.tier.let_go()
+        await house.tier.evict_memory()
         await house.tier.stop()
         data = (first / "log/data.mdb").read_bytes()
         (first / "log/data.mdb").write_bytes(data.replace(b"2....", b"3...."))

@@ -68,12 +68,12 @@ async def in_the_tail(_: House) -> None:
 
 
 async def in_a_window(house: House) -> None:
-    await house.tier.let_go()
+    await house.tier.evict_memory()
 
 
 async def in_a_window_that_is_gone(house: House) -> None:
     """Let retention delete the window well before the deduplication period ends."""
-    await house.tier.let_go()
+    await house.tier.evict_memory()
     house.now_ns += QUIET
     house.engine.sweep(house.now_ns)
     await house.tier.maintain()
@@ -83,7 +83,7 @@ async def in_a_window_that_is_gone(house: House) -> None:
 async def in_a_window_that_was_cleaned(house: House) -> None:
     await house.publish("short", 200)
     await house.publish("kept", 1)
-    await house.tier.let_go()
+    await house.tier.evict_memory()
     house.now_ns += QUIET
     house.engine.sweep(house.now_ns)
     await house.tier.maintain()
@@ -147,7 +147,7 @@ async def test_dedup_works_when_both_checkpoint_and_window_exist(
 ) -> None:
     house = opened(directory, 1)
     first = await put(house, "a", "k")
-    await house.tier.let_go()
+    await house.tier.evict_memory()
     (window,) = house.tier.windows.all
     for states in dedup_states(house.tier.store, window):
         await house.tier.maintenance.put_states(states)
@@ -171,7 +171,7 @@ async def test_crash_while_deleting_a_cleaned_window_keeps_dedup_state(
     first = await put(house, "short", "k")
     await house.publish("short", 200)
     await put(house, "kept", "own")
-    await house.tier.let_go()
+    await house.tier.evict_memory()
     house.now_ns += QUIET
     house.engine.sweep(house.now_ns)
     await house.tier.maintain()
@@ -209,7 +209,7 @@ async def test_full_disk_during_a_dedup_checkpoint_aborts_cleaning_without_block
     await put(house, "short", "k")
     await house.publish("short", 200)
     await house.publish("kept", 1)
-    await house.tier.let_go()
+    await house.tier.evict_memory()
     house.now_ns += QUIET
     house.engine.sweep(house.now_ns)
     with monkeypatch.context() as patched:
@@ -230,7 +230,7 @@ async def test_full_key_table_survives_a_restart_and_rejects_new_keys(
     for number in range(KEYS_MAX):
         assert (await put(house, "a", f"{number}"))["offset"] == number
     assert (await put(house, "a", "one more"))["code"] == "too_many_requests"
-    await house.tier.let_go()
+    await house.tier.evict_memory()
     house = await crashed(house)
     assert (await put(house, "a", "one more"))["code"] == "too_many_requests"
     for number in range(KEYS_MAX):
@@ -243,7 +243,7 @@ async def test_full_key_table_survives_a_restart_and_rejects_new_keys(
 async def test_corrupt_key_index_is_rebuilt_for_dedup(directory: Path) -> None:
     house = opened(directory, 1)
     first = await put(house, "a", "k")
-    await house.tier.let_go()
+    await house.tier.evict_memory()
     section = house.tier.windows.all[0].first_lsn.to_bytes(8, "big") + b"\6"
     ((key, value),) = house.tier.store.index_iter(section)
     assert await house.tier.stop()
@@ -281,7 +281,7 @@ async def test_message_is_found_by_publisher_id_in_memory_and_on_disk(
         for name in (f"k{number}", f"l{number}"):
             offsets[name] = (await put(house, "a", name))["offset"]
         if number < 3:
-            await house.tier.let_go()
+            await house.tier.evict_memory()
     # If an id is reused after the deduplication period, the newest message is found.
     house.now_ns += 2 * WINDOW
     offsets["k1"] = (await put(house, "a", "k1"))["offset"]
@@ -308,7 +308,7 @@ async def test_message_is_found_by_publisher_id_in_the_cloud(
     for number in range(3):
         await put(house, "a", f"k{number}")
         await put(house, "a", "k")
-        await house.tier.let_go()
+        await house.tier.evict_memory()
         newest_ns.append(house.now_ns)
         house.now_ns += 2 * WINDOW
 
@@ -320,7 +320,7 @@ async def test_message_is_found_by_publisher_id_in_the_cloud(
         return places
 
     for _ in range(2):
-        await house.tier.maintenance.hand_over(house.tier.windows.all[0])
+        await house.tier.maintenance.release_to_cloud(house.tier.windows.all[0])
         assert [await offsets(key) for key in ("k0", "k1", "k2", "k", "l")] == [
             [0],
             [2],
@@ -342,13 +342,13 @@ async def test_publisher_ids_of_cloud_messages_stay_within_their_disk_budget(
     directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     bound = 2 << 20
-    monkeypatch.setattr(maintenance_module, "SENT_SHARE", bound // 400)
+    monkeypatch.setattr(maintenance_module, "PUBLISHER_IDS_SHARE", bound // 400)
     house = House(directory, 1, disk_bytes_max=bound)
     house.open()
     for number in range(6):
         await put(house, "a", f"k{number}")
-        await house.tier.let_go()
-        await house.tier.maintenance.hand_over(house.tier.windows.all[0])
+        await house.tier.evict_memory()
+        await house.tier.maintenance.release_to_cloud(house.tier.windows.all[0])
         house.now_ns += 2 * WINDOW
     sizes = house.tier.store.state_sizes(b"sent:")
     assert 0 < sum(len(name) + size for name, size in sizes) <= 400

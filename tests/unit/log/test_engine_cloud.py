@@ -193,7 +193,7 @@ class World:
         ids = [topic_id_parse(t["topic_id"]) for t in old.topics_page("", None, 100)[0]]
         for key, state in old.topic_states([topic_id for topic_id in ids if topic_id is not None]):
             self.engine.restore_topic(key, state)
-        for topic_id, partition, low in old.take_lows(100):
+        for topic_id, partition, low in old.take_start_offsets(100):
             self.engine.restore_low(topic_id, partition, low)
         for end_lsn, piece in self.pieces:
             self.engine.restore_cold(piece, end_lsn)
@@ -434,7 +434,7 @@ def test_expired_window_is_kept_while_older_messages_are_in_the_cloud() -> None:
     assert cleaner.can_drop() is None
     assert cleaner_of(world).can_drop() is None
     # Once the older data is gone, the log start offset can pass the window.
-    world.engine.pass_over_cold(world.spans((topic_id, 0)))
+    world.engine.skip_cold_ranges(world.spans((topic_id, 0)))
     for looked in (cleaner, cleaner_of(world)):
         found = looked.can_drop()
         assert found is not None
@@ -550,9 +550,9 @@ def test_skipping_expired_batches_is_incremental() -> None:
     start: int | None = 0
     for low in STEPS:
         assert start is not None
-        start = world.engine.pass_over(value, window.lifespans, start)
+        start = world.engine.skip_expired_batches(value, window.lifespans, start)
         world.publish("t", 1)
-        assert [found[2] for found in world.engine.take_lows(10)] == [low]
+        assert [found[2] for found in world.engine.take_start_offsets(10)] == [low]
         assert world.held("t")["memory"][0] == STEPS.index(low) + 1
     assert start is None
 

@@ -36,7 +36,7 @@ def directory(tmp_path: Path) -> Path:
 @pytest.fixture(autouse=True)
 def patient(monkeypatch: pytest.MonkeyPatch) -> None:
     """Keep index rebuilds from timing out on a busy machine."""
-    monkeypatch.setattr(index_repair, "MEND_TIMEOUT_S", 3_600)
+    monkeypatch.setattr(index_repair, "REPAIR_TIMEOUT_S", 3_600)
 
 
 def first_value(house: House, section: int) -> tuple[bytes, bytes]:
@@ -66,7 +66,7 @@ async def test_obsolete_window_is_deleted_after_its_index_is_rebuilt(
     house.engine.topic_put("short", {"ttl_s": 86_400, "retention": {"age_s": 60}})
     for _ in range(2):
         await house.publish("short", 20)
-        await house.tier.let_go()
+        await house.tier.evict_memory()
     oldest = house.tier.windows.all[0]
     await corrupt_running(house, section, corrupt)
     house.now_ns += HOUR
@@ -89,7 +89,7 @@ async def test_batches_hidden_by_a_corrupt_index_are_not_removed(
     house.engine.topic_put("short", {"ttl_s": 86_400, "retention": {"age_s": 60}})
     await house.publish("kept", 2)
     await house.publish("short", 200)
-    await house.tier.let_go()
+    await house.tier.evict_memory()
     before = await house.messages("kept")
     await corrupt_running(house, section, corrupt)
     house.now_ns += HOUR
@@ -106,7 +106,7 @@ async def test_replication_read_rebuilds_a_corrupt_index(directory: Path, corrup
     house = House(directory, 1)
     house.open()
     await house.publish("t", 5)
-    await house.tier.let_go()
+    await house.tier.evict_memory()
     # The topic's config record and five messages.
     want = (slot_of("t", 0), 0, 6, 1 << 20)
     before = await house.tier.lookups.read_stream(*want)
@@ -124,7 +124,7 @@ async def test_manifests_are_applied_after_an_older_index_is_rebuilt(
     house.open()
     await house.tier.replica.become_replica()
     await house.publish("t", 5)
-    await house.tier.let_go()
+    await house.tier.evict_memory()
     await corrupt_running(house, 2, CORRUPTORS["flipped"])
     slot = slot_of("t", 0)
     # The leader reports that the config record and four messages are uploaded.
@@ -132,7 +132,7 @@ async def test_manifests_are_applied_after_an_older_index_is_rebuilt(
     house.engine.record_manifests(slot, cover, house.now_ns)
     await house.publish("t", 1)
     async with asyncio.timeout(60):
-        await house.tier.let_go()
+        await house.tier.evict_memory()
     assert house.tier.scrubber.rebuilt_count == 1
     assert house.tier.catalogue is not None
     assert house.tier.catalogue.cover(slot) == 4

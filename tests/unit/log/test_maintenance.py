@@ -20,9 +20,9 @@ async def test_window_moves_to_the_cloud_incrementally(tmp_path: Path) -> None:
             house.engine.publish_json("t", b'{"payload":"m","ttl_s":%d}' % ttl_s, house.now_ns)
         house.engine.end_tick(house.now_ns)
     await house.publish("t", 1)
-    await house.tier.let_go()
+    await house.tier.evict_memory()
     (window,) = house.tier.windows.all
-    moving = asyncio.create_task(house.tier.maintenance.hand_over(window))
+    moving = asyncio.create_task(house.tier.maintenance.release_to_cloud(window))
     steps = [0]
     while not moving.done():
         await asyncio.sleep(0)
@@ -65,7 +65,7 @@ async def test_eviction_is_incremental(tmp_path: Path) -> None:
             house.engine.publish_json("t", b'{"payload":"m","ttl_s":%d}' % ttl_s, house.now_ns)
         house.engine.end_tick(house.now_ns)
     await house.publish("t", 1)
-    evicting = asyncio.create_task(house.tier.let_go())
+    evicting = asyncio.create_task(house.tier.evict_memory())
     left = [6_001]
     while not evicting.done():
         await asyncio.sleep(0)
@@ -96,7 +96,7 @@ async def test_retention_runs_despite_an_expiry_backlog(
             house.engine.publish_json(topic, line, house.now_ns)
     house.engine.end_tick(house.now_ns)
     await house.publish("kept", 1)
-    await house.tier.let_go()
+    await house.tier.evict_memory()
     house.engine.topic_put("kept", {"retention": {"count": 3}})
     house.now_ns += 61 * SECOND
     await house.publish("new", 1)

@@ -97,12 +97,12 @@ async def test_pruning_leaves_three_copies_and_backfill_restores_the_same_bytes(
         await holders[name].assert_intact()
 
     holders.agree("abc")
-    assert holders["a"].tier.figures().lacking_slots == len(PRUNED)
+    assert holders["a"].tier.stats().lacking_slots == len(PRUNED)
     await holders.settle()
     for name in "abc":
         assert holders[name].log() == before[name]
         assert list(holders[name].tier.store.state_iter(b"shed:")) == []
-        assert holders[name].tier.figures().lacking_slots == 0
+        assert holders[name].tier.stats().lacking_slots == 0
         await holders[name].assert_intact()
 
 
@@ -117,7 +117,7 @@ async def test_pruning_survives_a_restart(holders: StorageCluster) -> None:
     assert a.stored() == stored
     require_counted(a)
     await a.publish(PRUNED[0], 1)
-    await a.tier.let_go()
+    await a.tier.evict_memory()
     assert await a.read(PRUNED[0]) == ([*range(COUNT + 1)], [])
     await a.assert_intact()
 
@@ -244,7 +244,7 @@ async def test_nearly_full_disk_is_not_backfilled(
     holders.agree("abc")
     monkeypatch.setattr(LogMaintenance, "state", "refusing")
     await a.round()
-    assert (a.tier.figures().lacking_slots, len(a.stored())) == (len(PRUNED), COUNT * len(KEPT))
+    assert (a.tier.stats().lacking_slots, len(a.stored())) == (len(PRUNED), COUNT * len(KEPT))
 
 
 async def test_cancelled_round_stops_even_if_a_backfill_is_due(
@@ -489,7 +489,7 @@ async def test_indexed_expiry_matches_entry_expiry(holders: StorageCluster) -> N
                 assert b'"offset"' in a.engine.publish_json("short", line, a.now_ns)[0]
             a.engine.end_tick(a.now_ns)
     a.tier.committer.wake()
-    await a.tier.let_go()
+    await a.tier.evict_memory()
     named = a.batches(slots_of([slot_of("short", 0)]))
     place = named[0].topic_id, 0
     batches = list(a.tier.windows.batches(*place, 0))
@@ -508,7 +508,7 @@ async def test_pruned_window_is_deleted_when_its_last_message_expires(
         a.engine.publish_json(PRUNED[0], b'{"payload":"x","ttl_s":%d}' % ttl_s, a.now_ns)
         a.engine.end_tick(a.now_ns)
     a.tier.committer.wake()
-    await a.tier.let_go()
+    await a.tier.evict_memory()
     dropped = []
     for _ in range(3):
         a.now_ns += 4_000 * SECOND
@@ -525,7 +525,7 @@ async def test_pruning_and_cleaning_combine_across_crashes(
     a, quiet = holders["a"], (PRUNED[0], KEPT[0])
     await a.round()
     keep_newest(a, but=quiet)
-    await a.tier.let_go()
+    await a.tier.evict_memory()
     crashes = crashes_of(a, monkeypatch)
     assert await a.tier.compact(60)
     assert a.tier.maintenance.cleaned_windows == 2

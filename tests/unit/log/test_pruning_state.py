@@ -59,7 +59,7 @@ def test_unpruned_entries_keep_their_bytes_and_positions(
         _store(Path(folder)) as store,
         pytest.MonkeyPatch.context() as patch,
     ):
-        patch.setattr("sprawl.log.pruning.state.SHED_STEP_BYTES", step_bytes)
+        patch.setattr("sprawl.log.pruning.state.PRUNE_STEP_BYTES", step_bytes)
         for at in range(0, len(parts), per_commit):
             store.put_commit(cut_log(lsns[at], parts[at : at + per_commit]))
         for _ in range(4):

@@ -56,7 +56,7 @@ async def populated(directory: Path) -> House:
         house.engine.topic_put(f"new-{number}", {"ttl_s": 86_400})
         await house.publish(f"new-{number}", 5)
         await house.publish("all", 20)
-        await house.tier.let_go()
+        await house.tier.evict_memory()
     assert len(house.tier.windows.all) == 3
     return house
 

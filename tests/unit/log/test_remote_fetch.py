@@ -62,7 +62,7 @@ async def test_page_needs_one_request_and_no_local_write(
     assert holders.asked_count == asked_count
     assert await a.reads_all([TOPIC])
     assert (holders.asked_count, a.stored()) == (asked_count + 1, stored)
-    assert a.tier.figures().borrowed_bytes == sum(one.length for one in a.batches(1 << SLOT))
+    assert a.tier.stats().borrowed_bytes == sum(one.length for one in a.batches(1 << SLOT))
 
 
 @pytest.mark.parametrize("last", THREE)
@@ -96,7 +96,7 @@ async def test_unreachable_peer_causes_an_error_not_a_gap(
 
 
 async def test_unknown_membership_causes_an_error_not_a_gap(a: StorageNode) -> None:
-    a.tier.remote_fetcher.lenders = None
+    a.tier.remote_fetcher.peer_slots = None
     with pytest.raises(Unavailable):
         await a.read(TOPIC)
     assert await a.reads_all(KEPT)
@@ -127,7 +127,7 @@ async def test_invalid_batch_is_fetched_from_another_peer(
     holders: StorageCluster, a: StorageNode, monkeypatch: pytest.MonkeyPatch, fault: str
 ) -> None:
     def muddle(name: str) -> None:
-        lend = holders[name].tier.remote_fetcher.lend
+        lend = holders[name].tier.remote_fetcher.serve_batches
 
         async def muddled(asked: Any) -> Sequence[bytes]:
             found: Any = await lend(asked)
@@ -135,7 +135,7 @@ async def test_invalid_batch_is_fetched_from_another_peer(
                 return [*found[1:], found[0]]
             return [one[:-1] + (b"!" if fault == "flipped" else b"") for one in found]
 
-        monkeypatch.setattr(holders[name].tier.remote_fetcher, "lend", muddled)
+        monkeypatch.setattr(holders[name].tier.remote_fetcher, "serve_batches", muddled)
 
     for name in THREE[:2]:
         muddle(name)
@@ -150,7 +150,9 @@ async def test_peer_serves_unsealed_batches(holders: StorageCluster) -> None:
     c = holders["c"]
     await c.publish(TOPIC, 2)
     topic_id = c.batches(1 << SLOT)[0].topic_id
-    found = await c.tier.remote_fetcher.lend([(topic_id, 0, [COUNT, COUNT + 2]), (9, 0, [0])])
+    found = await c.tier.remote_fetcher.serve_batches(
+        [(topic_id, 0, [COUNT, COUNT + 2]), (9, 0, [0])]
+    )
     assert [one if isinstance(one, Absence) else None for one in found] == [
         None,
         Absence.LACKING,
@@ -163,10 +165,12 @@ async def test_oversized_request_is_rejected(
 ) -> None:
     c = holders["c"]
     first, *_ = c.batches(1 << SLOT)
-    monkeypatch.setattr("sprawl.log.pruning.remote_fetch.BORROW_BYTES_MAX", first.length)
-    assert isinstance((await c.tier.remote_fetcher.lend([(first.topic_id, 0, [0])]))[0], bytes)
+    monkeypatch.setattr("sprawl.log.pruning.remote_fetch.REMOTE_FETCH_BYTES_MAX", first.length)
+    assert isinstance(
+        (await c.tier.remote_fetcher.serve_batches([(first.topic_id, 0, [0])]))[0], bytes
+    )
     with pytest.raises(InvalidRequest, match="borrow_bytes_max"):
-        await c.tier.remote_fetcher.lend([(first.topic_id, 0, [0, 0])])
+        await c.tier.remote_fetcher.serve_batches([(first.topic_id, 0, [0, 0])])
 
 
 # --- Log start offsets ---
@@ -270,7 +274,7 @@ async def test_follower_catches_up_from_a_pruned_leader(
     a.replicas.lead(slots, [(0, True)], a.now_ns)
     follower.now_ns = a.now_ns
     await feed(a, follower)
-    await follower.tier.let_go()
+    await follower.tier.evict_memory()
     assert follower.stored() == before
 
 
@@ -292,14 +296,14 @@ async def test_peer_distinguishes_deleted_unreceived_and_unsealed_entries(
     """Otherwise a lagging follower that retains the slot would be sent a needless snapshot."""
     c = holders["c"]
     await c.publish(KEPT[0], 1)
-    assert await c.lend_stream(SLOT, END, END + 1) is Absence.LACKING
+    assert await c.serve_entries(SLOT, END, END + 1) is Absence.LACKING
     assert len(c.tier.windows.all) == 1, "it seals nothing for what it has not"
     await c.publish(TOPIC, 1)
-    found = await c.lend_stream(SLOT, END, END + 1)
+    found = await c.serve_entries(SLOT, END, END + 1)
     assert not isinstance(found, Absence)
     assert found[1] == END + 1
     await c.tier.maintenance._drop(c.tier.windows.all[0], c.engine.discard_value)
-    assert await c.lend_stream(SLOT, END - 1, END + 1) is Absence.GONE
+    assert await c.serve_entries(SLOT, END - 1, END + 1) is Absence.GONE
 
 
 async def test_entry_pruned_during_a_replication_read_is_still_returned(

@@ -25,9 +25,9 @@ def test_entries_are_returned_in_sequence_order(tmp_path: Path, bytes_max: int) 
         slot = slot_of("t", 0)
         try:
             await house.publish("t", 5)
-            await house.tier.let_go()
+            await house.tier.evict_memory()
             await house.publish("t", 5)
-            await house.tier.let_go()
+            await house.tier.evict_memory()
             # The topic's config record and ten messages.
             end, parts, sequence = 11, b"", 0
             whole, _ = _pieces(await house.tier.lookups.read_stream(slot, 0, end, 1 << 20))
@@ -71,7 +71,7 @@ def test_unsealed_replica_tail_is_uncommitted_after_a_restart(tmp_path: Path) ->
         assert tier.windows.all == ()
         # The config record and three messages are present, but invisible until a quorum confirms
         # them.
-        assert max(end for _, _, _, end, _, _ in Replicas(engine).stands()) == 4
+        assert max(end for _, _, _, end, _, _ in Replicas(engine).positions()) == 4
         info = engine.topic_get("t")
         assert info is not None
         assert [part["high_offset"] for part in info["partitions"]] == [0]

@@ -65,7 +65,7 @@ async def test_sealing_leaves_no_reference_cycle(
     try:
         before = builds()
         await house.publish("a", 1)
-        evicting = asyncio.create_task(house.tier.let_go())
+        evicting = asyncio.create_task(house.tier.evict_memory())
         while not begun.is_set():
             await asyncio.sleep(0)
         goes_on.set()
@@ -78,13 +78,13 @@ async def test_sealing_leaves_no_reference_cycle(
 
 async def test_no_early_seal_while_a_window_awaits_upload(house: House) -> None:
     await house.publish("a", 1)
-    await house.tier.let_go()
+    await house.tier.evict_memory()
     assert len(house.tier.windows.all) == 1
     for _ in range(3):
         await house.publish("a", 1)
         await house.tier.maintain()
     # All later messages end up in one window.
-    await house.tier.let_go()
+    await house.tier.evict_memory()
     assert len(house.tier.windows.all) == 2
     await house.tier.stop()
 
@@ -94,7 +94,7 @@ async def test_sealing_persists_downtime_intervals(house: House) -> None:
     lapse = (NOW, NOW + SECOND)
     house.engine.add_lapse(*lapse)
     await house.publish("a", 1)
-    await house.tier.let_go()
+    await house.tier.evict_memory()
     assert lapse in load_time(house.tier.store, house.tier.windows.all)[1]
     await house.tier.stop()
 
@@ -157,7 +157,7 @@ async def test_data_in_both_tiers_is_read_from_disk(
     house: House, offset: int, since_ns: int
 ) -> None:
     await house.publish("a", 8)
-    await house.tier.let_go()
+    await house.tier.evict_memory()
     topic_id = topic_id_parse(house.held("a")["id"])
     assert topic_id is not None
     # The manifest is committed, but the window is not deleted yet.

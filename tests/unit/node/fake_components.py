@@ -113,7 +113,7 @@ class FakeCluster:
         return None
 
     @property
-    def obstacle(self) -> str:
+    def join_error(self) -> str:
         return ""
 
     async def topics(self) -> tuple[int, Sequence[str]]:
@@ -122,7 +122,7 @@ class FakeCluster:
     async def loads(self) -> Mapping[str, Load]:
         return {}
 
-    async def let_go(self) -> None:
+    async def evict_memory(self) -> None:
         raise NotImplementedError
 
     async def remove(self, node_id: str) -> None:

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from sprawl.limits import HEAP_CALM_COUNT, HEAP_LOAD_BYTES
+from sprawl.limits import HEAP_IDLE_COUNT, HEAP_LOAD_BYTES
 from sprawl.node.heap import HeapTrimmer
 
 
@@ -23,12 +23,12 @@ async def _trims(*held: int) -> list[int]:
 
 
 async def test_heap_is_trimmed_once_after_the_load_ends() -> None:
-    calm = [0] * HEAP_CALM_COUNT
-    assert await _trims(*calm, HEAP_LOAD_BYTES, *calm, *calm) == [2 * HEAP_CALM_COUNT]
+    calm = [0] * HEAP_IDLE_COUNT
+    assert await _trims(*calm, HEAP_LOAD_BYTES, *calm, *calm) == [2 * HEAP_IDLE_COUNT]
 
 
 async def test_short_pause_does_not_trim() -> None:
-    pause = [HEAP_LOAD_BYTES, *[0] * (HEAP_CALM_COUNT - 1)]
+    pause = [HEAP_LOAD_BYTES, *[0] * (HEAP_IDLE_COUNT - 1)]
     assert await _trims(*pause * 5) == []
 
 

@@ -31,7 +31,7 @@ async def test_replica_with_little_memory_accepts_large_messages(tmp_path: Path,
     )
     first, second = Replicas(leader), Replicas(house.engine)
     unused = Mock()
-    storage = ReplicaStorage(house.engine, house.tier, unused, cloud=None, start_again=unused)
+    storage = ReplicaStorage(house.engine, house.tier, unused, cloud=None, request_restart=unused)
     storage.use(Mock())
     table = SlotTable(["n"], [(0, 1, [0], 1)] * SLOTS_COUNT, 1)
     for engine in (leader, house.engine):
@@ -43,14 +43,14 @@ async def test_replica_with_little_memory_accepts_large_messages(tmp_path: Path,
         """Exchange one round of replication messages."""
         house.engine.end_tick(house.now_ns)
         house.tier.committer.wake()
-        if have := second.have(0):
-            first.hear(0, have, house.now_ns)
+        if have := second.build_position_report(0):
+            first.handle_message(0, have, house.now_ns)
         for message in (first.feed(0, 1 << 20), first.committed(0)):
             if message:
-                second.hear(0, message, house.now_ns)
-                storage.heard([])
-        if took := second.took(0):
-            first.hear(0, took, house.now_ns)
+                second.handle_message(0, message, house.now_ns)
+                storage.on_replicated([])
+        if took := second.build_ack(0):
+            first.handle_message(0, took, house.now_ns)
 
     async with asyncio.timeout(30):
         for _ in range(4):

@@ -52,7 +52,7 @@ def new_worker(*modules: str, share: CpuShare = SOME) -> Worker:
 async def test_spare_worker_runs_at_idle_priority(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(host, "WORKER_PATIENCE_S", T)
+    monkeypatch.setattr(host, "WORKER_STARVED_S", T)
     worker = new_worker(share=SPARE)
     # On a busy machine, an idle-priority worker may never get to respond.
     asked = asyncio.create_task(worker.call("echo", {}, timeout_s=T))
@@ -83,7 +83,7 @@ async def test_starved_worker_restarts_at_a_higher_priority(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     worker = new_worker(share=SPARE)
-    monkeypatch.setattr(host, "WORKER_PATIENCE_S", 0.1)
+    monkeypatch.setattr(host, "WORKER_STARVED_S", 0.1)
     with pytest.raises(errors.WorkerLost):
         await worker.call("hang", {}, timeout_s=T)
     monkeypatch.undo()
@@ -95,8 +95,8 @@ async def test_starved_worker_restarts_at_a_higher_priority(
 
 async def test_boosted_worker_returns_to_idle_priority(monkeypatch: pytest.MonkeyPatch) -> None:
     worker = new_worker(share=SPARE)
-    monkeypatch.setattr(host, "WORKER_PATIENCE_S", 0.1)
-    monkeypatch.setattr(host, "WORKER_HURRY_S", 0)
+    monkeypatch.setattr(host, "WORKER_STARVED_S", 0.1)
+    monkeypatch.setattr(host, "WORKER_BOOST_S", 0)
     with pytest.raises(errors.WorkerLost):
         await worker.call("hang", {}, timeout_s=T)
     async with asyncio.timeout(T):

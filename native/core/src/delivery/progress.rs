@@ -1086,11 +1086,11 @@ impl Progress {
             count += 1;
         }
         self.rescan_from = self.rescan_from.map(|rescan_from| rescan_from.max(low));
-        count + self.pass_lost(low)
+        count + self.skip_lost(low)
     }
 
     /// Skips unreadable offsets up to `to` and returns how many were unsettled.
-    pub fn pass_lost(&mut self, to: u64) -> u64 {
+    pub fn skip_lost(&mut self, to: u64) -> u64 {
         let left = self.left_count(to);
         self.pass(to);
         // Until a seek by time is resolved, it is unknown whether these records were wanted.

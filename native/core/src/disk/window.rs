@@ -13,7 +13,7 @@ use super::{bloom, pairs, truncations, Damage, Pair};
 use crate::arena::Tail;
 use crate::batch::{self, HEADER_LEN};
 use crate::envelope::{
-    Envelope, ENVELOPE_LEN, HOME_SLOT, KIND_BATCH, KIND_MANIFEST, KIND_SUBSCRIPTIONS, KIND_TOPICS,
+    Envelope, COORDINATOR_SLOT, ENVELOPE_LEN, KIND_BATCH, KIND_MANIFEST, KIND_SUBSCRIPTIONS, KIND_TOPICS,
     KIND_TRUNCATION,
 };
 use crate::limits::WINDOW_BYTES_MAX;
@@ -179,7 +179,7 @@ impl Builder {
                 }
                 self.producers.extend(ProducerEntry::of(envelope, lsn_rel, &bytes[ENVELOPE_LEN..]));
             }
-            KIND_SUBSCRIPTIONS if envelope.slot != HOME_SLOT => {
+            KIND_SUBSCRIPTIONS if envelope.slot != COORDINATOR_SLOT => {
                 self.other_slot_states.take(&bytes[ENVELOPE_LEN..])?;
             }
             KIND_TOPICS | KIND_MANIFEST | KIND_SUBSCRIPTIONS => self.states.take(&bytes[ENVELOPE_LEN..])?,

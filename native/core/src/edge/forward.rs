@@ -15,7 +15,7 @@ use super::publish_routing::slot_of_name;
 use super::route::{route, FastRoute, NDJSON};
 use super::routing::{is_follower_read, Destination};
 use super::state::Edge;
-use crate::envelope::HOME_SLOT;
+use crate::envelope::COORDINATOR_SLOT;
 use crate::http::chunked::Decoder;
 use crate::http::head;
 use crate::http::response;
@@ -71,11 +71,12 @@ impl Edge {
         body: &[u8],
         now_ns: i64,
     ) -> bool {
-        let may_come = connection.hops > 0 || self.log.makes_topics();
+        let may_come = connection.hops > 0 || self.log.creates_topics();
         let is_topic_pending = match fast_route {
             Some(FastRoute::Fetch(topic)) => {
                 let (slot, known) = (slot_of_name(topic), self.log.topic(topic.as_bytes()));
-                matches!(self.log.place(slot.unwrap_or(HOME_SLOT)), Place::Here) && self.is_ahead(head, known)
+                matches!(self.log.place(slot.unwrap_or(COORDINATOR_SLOT)), Place::Here)
+                    && self.is_ahead(head, known)
             }
             Some(FastRoute::Publish(topic)) => may_come && self.is_topic_pending(connection, topic),
             Some(FastRoute::LegacyPublish) => {
@@ -95,7 +96,7 @@ impl Edge {
 
     fn is_topic_pending(&mut self, connection: &Connection, topic: &str) -> bool {
         if let Some(topic) = self.log.topic(topic.as_bytes()) {
-            return self.log.is_being_made(topic);
+            return self.log.is_being_created(topic);
         }
         let place = slot_of_name(topic).map(|slot| self.log.place(slot));
         connection.hops > 0 && matches!(place, Some(Place::Member(_)))

@@ -21,7 +21,7 @@ mod connection;
 mod dispatch;
 pub mod divergence;
 pub mod encode;
-pub mod encoded;
+pub mod encode_cache;
 mod exchange;
 pub mod fetch;
 mod forward;

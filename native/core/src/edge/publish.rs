@@ -92,7 +92,7 @@ impl Edge {
     /// Applies the held-response budget and the rate limits before a publish is parsed.
     fn admit(&mut self, from: Option<Address>, topic: &str, now_ns: i64) -> Result<(), Problem> {
         let admitted = if self.held_responses.is_used_up() {
-            let (held, held_max) = (self.held_responses.used(), limits::HELD_ANSWERS_BYTES_MAX);
+            let (held, held_max) = (self.held_responses.used(), limits::HELD_RESPONSES_BYTES_MAX);
             let detail = format!(
                 "{held} bytes of responses are waiting for a commit, held_answers_bytes_max is {held_max}"
             );

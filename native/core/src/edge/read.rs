@@ -10,11 +10,11 @@ use super::route::{wanted_form, BATCH, NDJSON};
 use super::state::Edge;
 use crate::http::response::{self, ErrorContext};
 use crate::http::Known;
-use crate::limits::{READ_LOOK_S_MAX, UNSENT_BYTES_MAX};
+use crate::limits::{READ_SCAN_S_MAX, UNSENT_BYTES_MAX};
 use crate::problem::{Code, Problem};
 
 /// How long a page read may scan for its first match when the client did not request a wait.
-const SCAN_NS: i64 = READ_LOOK_S_MAX as i64 * 1_000_000_000;
+const SCAN_NS: i64 = READ_SCAN_S_MAX as i64 * 1_000_000_000;
 /// A larger scratch buffer is freed after use, so that one large response does not pin memory.
 const SCRATCH_BYTES_KEPT: usize = 1024 * 1024;
 

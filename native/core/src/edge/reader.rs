@@ -14,7 +14,7 @@ use crate::batch::{self, BatchError, Builder, Record, RecordRef};
 use crate::cursor;
 use crate::envelope::ENVELOPE_LEN;
 use crate::http::response::write_number;
-use crate::limits::{READ_GAPS_MAX, READ_LOOK_BYTES_MAX};
+use crate::limits::{READ_GAPS_MAX, READ_SCAN_BYTES_MAX};
 use crate::log::lifetimes::{expiry_ns, given_ttl_s};
 use crate::log::{Batch, Log};
 use crate::trie::pattern_matches;
@@ -414,7 +414,7 @@ impl Reader {
     /// Appends messages to `out` and advances the cursor.
     ///
     /// Stops at `messages_max`, at `bytes_max` (exceeded by at most one message), or after skipping
-    /// `READ_LOOK_BYTES_MAX` bytes. It then sets `more`, even if nothing was written.
+    /// `READ_SCAN_BYTES_MAX` bytes. It then sets `more`, even if nothing was written.
     pub fn pull(
         &mut self,
         log: &mut Log,
@@ -645,7 +645,7 @@ impl Pull<'_, '_> {
         out: &mut Vec<u8>,
         pulled: &mut Pulled,
     ) -> bool {
-        let is_scan_limit = self.scanned >= READ_LOOK_BYTES_MAX + (out.len() - self.start);
+        let is_scan_limit = self.scanned >= READ_SCAN_BYTES_MAX + (out.len() - self.start);
         let is_gap_limit = self.reader.gaps.len() >= READ_GAPS_MAX;
         let is_full = out.len() >= self.bytes_end || pulled.messages >= self.messages_max || is_gap_limit;
         if is_full || is_scan_limit {

@@ -9,7 +9,7 @@ use super::reader::is_pattern;
 use super::route::FastRoute;
 use super::state::Edge;
 use super::subscription_routing::slot_of_delivery;
-use crate::envelope::HOME_SLOT;
+use crate::envelope::COORDINATOR_SLOT;
 use crate::http::{Head, Known, Method};
 use crate::ids;
 use crate::json::publish::parse_legacy;
@@ -51,7 +51,7 @@ impl Edge {
             "store" if rest.starts_with("tiers") && head.method == Method::Post => None,
             _ => return None,
         };
-        slot.or(Some(HOME_SLOT))
+        slot.or(Some(COORDINATOR_SLOT))
     }
 
     /// Routes the legacy `GET /topics/{topic}`. It reports subscribers, which the coordinator
@@ -64,12 +64,12 @@ impl Edge {
         let topic = crate::http::query::percent_decode_path(path.split('/').next()?).ok()?;
         let slot = slot_of_name(&topic)?;
         let is_unknown = self.log.topic(topic.as_bytes()).is_none();
-        let is_new = match self.log.place(HOME_SLOT) {
+        let is_new = match self.log.place(COORDINATOR_SLOT) {
             Place::Here => is_unknown,
             // A relay has one hop left, so it assumes that the coordinator knows the same topics.
             _ => connection.hops > 0 && (is_unknown || matches!(self.log.place(slot), Place::Here)),
         };
-        Some(if is_new { slot } else { HOME_SLOT })
+        Some(if is_new { slot } else { COORDINATOR_SLOT })
     }
 
     /// Returns true if a slow-path request writes replicated state. A pull counts only if it has
@@ -90,7 +90,7 @@ impl Edge {
         body: &'a [u8],
     ) -> Result<Destination<'a>, Problem> {
         let delivery = if fast_route.is_none() { slot_of_delivery(head, body) } else { None };
-        let delivery = delivery.map(|slot| if self.log.delivers_by_name { slot } else { HOME_SLOT });
+        let delivery = delivery.map(|slot| if self.log.delivers_by_name { slot } else { COORDINATOR_SLOT });
         let slot = match fast_route {
             Some(FastRoute::Publish(topic)) => match self.publish_target(connection.id, head, topic, body) {
                 PublishTarget::Invalid => None,
@@ -111,7 +111,7 @@ impl Edge {
                     Some(member) if member == self.log.here() => None,
                     Some(member) => return Ok(Destination::Member(member)),
                     // Pattern reads go to the coordinator.
-                    None => slot_of_name(topic).or(Some(HOME_SLOT)),
+                    None => slot_of_name(topic).or(Some(COORDINATOR_SLOT)),
                 }
             }
             None => delivery
@@ -120,7 +120,7 @@ impl Edge {
         };
         let Some(slot) = slot else { return Ok(Destination::Here) };
         let counts_subscribers =
-            || slot == HOME_SLOT && fast_route.is_none() && head.path.starts_with("/topics");
+            || slot == COORDINATOR_SLOT && fast_route.is_none() && head.path.starts_with("/topics");
         let place = self.log.place(slot);
         if let Some(problem) = self.fence(head, fast_route).filter(|_| matches!(place, Place::Here)) {
             return Err(problem);

@@ -2,14 +2,14 @@
 
 use super::admission::Admission;
 use super::connection::{Connection, State};
-use super::encoded::Encoded;
+use super::encode_cache::EncodeCache;
 use super::exchange::Exchange;
 use super::proxy::replica_selection::ReplicaSelector;
 use super::stats::Stats;
 use super::time::Clock;
 use crate::credit::Credit;
 use crate::http::response::{self, ErrorContext};
-use crate::limits::{BUFFERED_BYTES_MAX, FORWARDED_BYTES_MAX, HELD_ANSWERS_BYTES_MAX, UNSENT_BYTES_MAX};
+use crate::limits::{BUFFERED_BYTES_MAX, FORWARDED_BYTES_MAX, HELD_RESPONSES_BYTES_MAX, UNSENT_BYTES_MAX};
 use crate::log::durable::both;
 use crate::log::Log;
 use crate::problem::{Outcome, Problem};
@@ -36,7 +36,7 @@ pub struct Edge {
     /// Publish rate limits.
     pub admission: Admission,
     /// Encodings of the messages that subscriptions delivered most recently.
-    pub encoded: Encoded,
+    pub encoded: EncodeCache,
     pub(super) replica_selector: ReplicaSelector,
     pub(super) scratch: Vec<u8>,
     pub(super) inflated: Vec<u8>,
@@ -66,14 +66,14 @@ impl Edge {
             is_replaceable: false,
             unsent: Credit::of(UNSENT_BYTES_MAX as u64),
             admission: Admission::default(),
-            encoded: Encoded::default(),
+            encoded: EncodeCache::default(),
             replica_selector: ReplicaSelector::default(),
             scratch: Vec::new(),
             inflated: Vec::new(),
             bodies: Credit::of(BUFFERED_BYTES_MAX as u64),
             forwarded: Credit::of(FORWARDED_BYTES_MAX as u64),
             scanned: 0,
-            held_responses: Credit::of(HELD_ANSWERS_BYTES_MAX as u64),
+            held_responses: Credit::of(HELD_RESPONSES_BYTES_MAX as u64),
             hold: 0,
         }
     }

@@ -3,7 +3,7 @@
 //! The name comes from the path or, on legacy routes, the body. Requests without a name go to the
 //! coordinator, which serves lists and rejects invalid requests.
 
-use crate::envelope::HOME_SLOT;
+use crate::envelope::COORDINATOR_SLOT;
 use crate::http::query::percent_decode_path;
 use crate::http::Head;
 use crate::ids;
@@ -34,7 +34,7 @@ pub(super) fn slot_of_delivery(head: &Head<'_>, body: &[u8]) -> Option<u16> {
         }
         _ => return None,
     };
-    slot.or(Some(HOME_SLOT))
+    slot.or(Some(COORDINATOR_SLOT))
 }
 
 fn of_subscription(name: &str) -> u16 {

@@ -196,7 +196,7 @@ impl Log {
     }
 
     /// Advances the log start offset past unreadable cloud ranges.
-    pub fn pass_over_cold(&mut self, ranges: &[ColdRange]) {
+    pub fn skip_cold_ranges(&mut self, ranges: &[ColdRange]) {
         self.expire(self.last_ns);
         for range in ranges {
             if let Some((handle, _)) = self.reaches_cold(range) {

@@ -378,7 +378,7 @@ impl Log {
             (Level::Memory, _) => 0,
             (Level::Quorum, Some(replicas)) => {
                 let tick = self.disk.as_ref().map_or(0, Disk::tick);
-                replicas.await_spread(tick);
+                replicas.await_replication(tick);
                 self.mark() | QUORUM_FLAG
             }
             _ => self.mark(),
@@ -395,15 +395,15 @@ impl Log {
     /// Returns the latest `quorum` mark that a majority has in memory. It advances only while such
     /// responses are waiting.
     #[must_use]
-    pub fn spread_mark(&self) -> u64 {
+    pub fn replicated_mark(&self) -> u64 {
         let ended = self.disk.as_ref().map_or(0, |disk| disk.tick - 1);
-        QUORUM_FLAG | self.replicas.as_ref().map_or(0, |replicas| ended.min(replicas.spread_tick()))
+        QUORUM_FLAG | self.replicas.as_ref().map_or(0, |replicas| ended.min(replicas.replicated_tick()))
     }
 
     /// Returns whether a response waiting on `mark` can be sent.
     #[must_use]
     pub fn has_reached(&self, mark: u64) -> bool {
-        mark <= if mark & QUORUM_FLAG == 0 { self.synced_mark() } else { self.spread_mark() }
+        mark <= if mark & QUORUM_FLAG == 0 { self.synced_mark() } else { self.replicated_mark() }
     }
 
     /// Returns whether the log below `end_lsn` is fsynced. Always true without a disk tier.

@@ -35,7 +35,7 @@ impl Holds {
 
 impl Log {
     /// Suspends (`true`) retention until the holds are loaded, or resumes it (`false`).
-    pub fn await_holders(&mut self, awaits: bool) {
+    pub fn await_retention_holds(&mut self, awaits: bool) {
         self.holds.is_unknown = awaits;
     }
 
@@ -45,7 +45,7 @@ impl Log {
     }
 
     /// Registers (`true`) or unregisters (`false`) a subscription that holds retention.
-    pub fn count_holder(&mut self, is_new: bool) {
+    pub fn count_retention_hold(&mut self, is_new: bool) {
         let holders = &mut self.holds.holders;
         *holders = if is_new { *holders + 1 } else { *holders - 1 };
     }

@@ -728,7 +728,7 @@ impl Log {
 
     /// Returns the topics created, grown or undeleted since the last call, so that readers can pick
     /// them up.
-    pub fn take_born(&mut self) -> Vec<u32> {
+    pub fn take_created_topics(&mut self) -> Vec<u32> {
         std::mem::take(&mut self.new_topics)
     }
 

@@ -71,7 +71,7 @@ impl Log {
     }
 
     /// Requeues a partition whose oldest-record lookup did not finish.
-    pub fn doubt_again(&mut self, topic_id: u64, partition: u16, tier: Tier) {
+    pub fn requeue_oldest_lookup(&mut self, topic_id: u64, partition: u16, tier: Tier) {
         if let Some(handle) = self.known_part(topic_id, partition) {
             self.mark_oldest_stale(handle, tier);
         }
@@ -79,7 +79,7 @@ impl Log {
 
     /// Dequeues up to `count_max` partitions with a stale oldest-record time, oldest first. The
     /// caller must look up each one.
-    pub fn take_doubts(&mut self, tier: Tier, count_max: usize) -> Vec<OldestLookup> {
+    pub fn take_oldest_lookups(&mut self, tier: Tier, count_max: usize) -> Vec<OldestLookup> {
         let mut found = Vec::new();
         for _ in 0..count_max {
             let Some((_, handle)) = self.oldest.of(tier).by_time.pop_first() else { break };

@@ -190,7 +190,7 @@ impl Log {
     }
 
     /// Takes up to `count_max` changed start offsets to persist, as (topic id, partition, offset).
-    pub fn take_lows(&mut self, count_max: usize) -> Vec<(u64, u16, u64)> {
+    pub fn take_start_offsets(&mut self, count_max: usize) -> Vec<(u64, u16, u64)> {
         let Some(disk) = &mut self.disk else { return Vec::new() };
         let taken: Vec<u32> = disk.lows.iter().copied().take(count_max).collect();
         for handle in &taken {

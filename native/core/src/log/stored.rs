@@ -393,7 +393,7 @@ impl Log {
     }
 
     /// Advances the start offset past a fully expired batch if it is the partition's oldest.
-    pub fn pass_over(&mut self, batch: &StoredBatch, lifespans: &Lifespans) {
+    pub fn skip_expired_batches(&mut self, batch: &StoredBatch, lifespans: &Lifespans) {
         let Some(handle) = self.known_part(batch.topic_id, batch.partition) else { return };
         let low = self.part(handle).low;
         if batch.base > low || batch.end() <= low {

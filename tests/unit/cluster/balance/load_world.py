@@ -8,7 +8,7 @@ from sprawl.clock import SECOND_NS
 from sprawl.cluster.balance import Balancer, Plan
 from sprawl.cluster.load import SlotLoad
 from sprawl.cluster.rates import Rates, decode_rates, encode_rates
-from sprawl.limits import BALANCE_LOOK_S, LOAD_SLOTS_MAX, SLOTS_COUNT
+from sprawl.limits import BALANCE_CHECK_S, LOAD_SLOTS_MAX, SLOTS_COUNT
 
 NODES = ("a", "b", "c")
 
@@ -56,7 +56,7 @@ class World:
         """Run the balancer once, apply its plan and advance time."""
         plan = self.balancer.next_step(self.loads(), self.table, int(self.time_s * SECOND_NS))
         self.apply(plan)
-        self.time_s += BALANCE_LOOK_S
+        self.time_s += BALANCE_CHECK_S
         return plan
 
     def plan_manual(self) -> Plan:
@@ -72,7 +72,7 @@ class World:
     def live(self, seconds: float) -> list[float]:
         """Run for ``seconds``, and return the busiest node's excess over the mean at each step."""
         excesses = []
-        for _ in range(int(seconds / BALANCE_LOOK_S)):
+        for _ in range(int(seconds / BALANCE_CHECK_S)):
             totals = self.totals().values()
             excesses.append(max(totals) * len(self.nodes) / max(sum(totals), 1e-9) - 1)
             self.step()

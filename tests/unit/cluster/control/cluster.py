@@ -11,7 +11,14 @@ from random import Random
 
 from sprawl.clock import SECOND_NS
 from sprawl.cluster.control import SlotPlan, change_slots
-from sprawl.cluster.control.commands import Command, Found, Join, Member, SigningKey, encode_request
+from sprawl.cluster.control.commands import (
+    Command,
+    CreateCluster,
+    Join,
+    Member,
+    SigningKey,
+    encode_request,
+)
 from sprawl.cluster.control.consensus import Consensus
 from sprawl.cluster.control.state import ClusterState
 from sprawl.cluster.control.state_machine import Outcome
@@ -25,8 +32,8 @@ def member(node_id: str, boot_count: int = 1) -> Member:
     return Member(node_id, "127.0.0.1", 7000 + ord(node_id[-1]), 8000, boot_count)
 
 
-def found(node_id: str) -> Found:
-    return Found("c" * 32, member(node_id), SigningKey(1, bytes(32)))
+def found(node_id: str) -> CreateCluster:
+    return CreateCluster("c" * 32, member(node_id), SigningKey(1, bytes(32)))
 
 
 def vote(*names: str, epoch: int = 1) -> Command:

@@ -11,7 +11,7 @@ from random import Random
 import pytest
 
 from sprawl.cluster.control import consensus
-from sprawl.cluster.control.commands import Join, Leave, Look, SlotPlan, change_slots
+from sprawl.cluster.control.commands import Barrier, Join, Leave, SlotPlan, change_slots
 from sprawl.cluster.control.engine import Engine
 from sprawl.cluster.control.state_machine import Outcome
 from tests.unit.cluster.control.cluster import Cluster, Killed, member
@@ -146,7 +146,7 @@ def _run(folder: Path, seed: int, disk: Disk | None = None) -> str:
         # A storage node is already a member, so its Join may be rejected.
         assert cluster.outcomes[key].code in {"ok", "stale_boot"}
     leader = cluster.leader()
-    assert cluster.do(leader, Look()) == Outcome("ok")
+    assert cluster.do(leader, Barrier()) == Outcome("ok")
     cluster.run(0.5)
     tables = [cluster.states[name].table for name in names]
     for slot, epoch in epochs.items():

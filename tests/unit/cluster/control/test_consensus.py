@@ -1,6 +1,6 @@
 """Basic Raft behaviour: elections, proposals from any node, and restarts."""
 
-from sprawl.cluster.control.commands import Look, SlotPlan, change_slots
+from sprawl.cluster.control.commands import Barrier, SlotPlan, change_slots
 from tests.unit.cluster.control.cluster import Cluster, found
 
 
@@ -34,7 +34,7 @@ def test_committed_commands_survive_a_full_restart(cluster: Cluster) -> None:
     for name in "abc":
         cluster.start(name)
     leader = cluster.leader()
-    assert cluster.do(leader, Look()).is_ok
+    assert cluster.do(leader, Barrier()).is_ok
     table = cluster.states[leader].table
     assert table is not None
     assert [table.leader_id(slot) for slot in range(20)] == [*"abc" * 6, "a", "b"]

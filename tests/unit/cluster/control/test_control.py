@@ -10,7 +10,7 @@ import pytest
 
 from sprawl.clock import SystemClock
 from sprawl.cluster.control import ClusterState, Control, SlotPlan, change_slots, forget_cluster
-from sprawl.cluster.control.commands import Found, Join, Look, Mark, SetFeatureLevel
+from sprawl.cluster.control.commands import Barrier, CreateCluster, Join, Mark, SetFeatureLevel
 from sprawl.cluster.control.engine import Timing
 from sprawl.cluster.control.state_machine import DEFECT, Machine, Outcome
 from sprawl.errors import Closed, DiskFailed, SprawlError, StartError, Timeout, Unavailable
@@ -36,7 +36,7 @@ class Hosts:
             if to in self.nodes and not {name, to} & self.cut:
                 self.nodes[to].receive(name, body)
 
-        async def founding() -> Found:
+        async def founding() -> CreateCluster:
             return found(name)
 
         folder = self.folder / name
@@ -116,10 +116,10 @@ async def test_proposal_times_out_without_a_quorum(hosts: Hosts) -> None:
     leader = next(node for node in hosts.nodes.values() if node.is_leader)
     hosts.cut = {"a", "b"}
     with pytest.raises(Timeout):
-        await leader.propose(Look(), 0.2)
+        await leader.propose(Barrier(), 0.2)
     await leader.wait(lambda state: not state.is_leader, 30)
     with pytest.raises(Unavailable, match=r"majority of its 2 voters .* NODE_ID --force"):
-        await leader.propose(Look(), 0.2)
+        await leader.propose(Barrier(), 0.2)
 
 
 async def test_listener_exception_does_not_reapply_commands(
@@ -134,7 +134,7 @@ async def test_listener_exception_does_not_reapply_commands(
     node = hosts.make("a", on_change=listen)
     await node.start()
     assert (await node.propose(change_slots([SlotPlan(3, 1, "a", ("a",))]))).is_ok
-    assert (await node.propose(Look())).is_ok
+    assert (await node.propose(Barrier())).is_ok
     assert node.state.table is not None
     assert node.state.table.epoch(3) == 2
     assert epochs == sorted(epochs)
@@ -181,10 +181,10 @@ async def test_fsync_failure_stops_the_node(hosts: Hosts, monkeypatch: pytest.Mo
 
     monkeypatch.setattr(os, "fdatasync", fail)
     with pytest.raises(DiskFailed):
-        await node.propose(Look())
+        await node.propose(Barrier())
     assert [type(failure) for failure in hosts.failures] == [DiskFailed]
     with pytest.raises(DiskFailed):
-        await node.propose(Look())
+        await node.propose(Barrier())
 
 
 async def test_node_joins_another_cluster_after_deleting_its_raft_state(hosts: Hosts) -> None:
@@ -206,7 +206,7 @@ async def test_node_joins_another_cluster_after_deleting_its_raft_state(hosts: H
 async def test_stop_fails_pending_proposals(hosts: Hosts) -> None:
     await hosts.form("a", "b")
     hosts.cut = {"a", "b"}
-    waiting = asyncio.ensure_future(hosts.nodes["a"].propose(Look(), 60))
+    waiting = asyncio.ensure_future(hosts.nodes["a"].propose(Barrier(), 60))
     await asyncio.sleep(0)
     await hosts.nodes["a"].stop()
     with pytest.raises(Closed):

@@ -2,7 +2,7 @@
 
 import pytest
 
-from sprawl.cluster.control.commands import Leave, Look, SlotPlan, change_slots
+from sprawl.cluster.control.commands import Barrier, Leave, SlotPlan, change_slots
 from sprawl.limits import SLOTS_COUNT
 from tests.unit.cluster.control.cluster import VOTERS_SLOT, Cluster
 
@@ -34,19 +34,19 @@ def test_survivor_commits_alone_after_forced_removal(pair: Cluster) -> None:
     _lose(pair, "a", "b")
     pair.run(3)
     assert pair.leaders() == []
-    assert pair.nodes["b"].go_on_alone("a") == ""
+    assert pair.nodes["b"].force_sole_voter("a") == ""
     pair.until(lambda: pair.states["b"].is_leader, 1)
     assert pair.do("b", Leave("a")).is_ok
     pair.kill("b")
     pair.start("b")
-    assert pair.do("b", Look()).is_ok
+    assert pair.do("b", Barrier()).is_ok
     assert pair.states["b"].voters == {"b"}
-    assert pair.states["b"].holders == {"b"}
+    assert pair.states["b"].storage_nodes == {"b"}
 
 
 def test_forcibly_removed_node_is_never_elected_again(pair: Cluster) -> None:
     _lose(pair, "a", "b")
-    assert pair.nodes["b"].go_on_alone("a") == ""
+    assert pair.nodes["b"].force_sole_voter("a") == ""
     assert pair.do("b", Leave("a")).is_ok
     term = pair.states["b"].term
     pair.start("a")
@@ -60,7 +60,7 @@ def test_forcibly_removed_node_is_never_elected_again(pair: Cluster) -> None:
 
 def test_unsynced_forced_removal_is_lost_on_restart(pair: Cluster) -> None:
     _lose(pair, "a", "b")
-    assert pair.nodes["b"].go_on_alone("a") == ""
+    assert pair.nodes["b"].force_sole_voter("a") == ""
     pair.kill("b")
     pair.start("b")
     pair.run(3)
@@ -69,14 +69,14 @@ def test_unsynced_forced_removal_is_lost_on_restart(pair: Cluster) -> None:
 
 
 def test_forced_removal_is_rejected_while_there_is_a_quorum(pair: Cluster) -> None:
-    assert "remove it without force" in pair.nodes["b"].go_on_alone("a")
+    assert "remove it without force" in pair.nodes["b"].force_sole_voter("a")
 
 
 def test_forced_removal_is_rejected_with_three_voters(cluster: Cluster) -> None:
     cluster.form("a", "b", "c")
     cluster.kill("a")
     _lose(cluster, "b", "c")
-    assert "the voters are a, b, c: restart" in cluster.nodes["c"].go_on_alone("a")
+    assert "the voters are a, b, c: restart" in cluster.nodes["c"].force_sole_voter("a")
 
 
 @pytest.mark.parametrize("is_known", [True, False])
@@ -93,7 +93,7 @@ def test_withdrawn_node_cannot_force_removal_of_the_other(pair: Cluster, *, is_k
     pair.kill("a")
     pair.run(3)
     assert pair.leaders() == []
-    reason = pair.nodes["b"].go_on_alone("a")
+    reason = pair.nodes["b"].force_sole_voter("a")
     assert (
         "a continued without this node" if is_known else "a holds the only replica of slot 0"
     ) in reason

@@ -5,13 +5,13 @@ from pathlib import Path
 
 from sprawl.cluster.control import SlotPlan, change_slots
 from sprawl.cluster.control.commands import (
+    Barrier,
     BeginFailover,
     Boot,
     Command,
-    Found,
+    CreateCluster,
     Join,
     Leave,
-    Look,
     Mark,
     Member,
     PutKey,
@@ -27,11 +27,11 @@ from sprawl.cluster.control.snapshot import Snapshot, decode_snapshot, encode_sn
 from sprawl.cluster.control.wire import (
     Append,
     Appended,
-    Canvass,
     Frame,
     Install,
+    PreVoteRequest,
+    PreVoteResponse,
     Propose,
-    Support,
     TakeOver,
     Vote,
     VoteRequest,
@@ -45,7 +45,7 @@ KEY = bytes(range(16))
 MEMBER = Member("node-a", "10.0.0.1", 7946, 8080, 3, 1)
 SIGNING_KEY = SigningKey(1, bytes(range(32)))
 COMMANDS: tuple[Command, ...] = (
-    Found("c0ffee", MEMBER, SIGNING_KEY, 1),
+    CreateCluster("c0ffee", MEMBER, SIGNING_KEY, 1),
     Join(MEMBER),
     Boot(MEMBER),
     Leave("node-a"),
@@ -56,7 +56,7 @@ COMMANDS: tuple[Command, ...] = (
     PutKey(SIGNING_KEY),
     SetFeatureLevel(2),
     Mark("node-a", "draining"),
-    Look(),
+    Barrier(),
 )
 FRAMES: tuple[Frame, ...] = (
     VoteRequest(5, 6, 4),
@@ -66,8 +66,8 @@ FRAMES: tuple[Frame, ...] = (
     Appended(5, 9, is_reset=False, is_success=True),
     Propose(b"command"),
     TakeOver(5),
-    Canvass(5, 6, 4),
-    Support(5, 5, is_granted=True),
+    PreVoteRequest(5, 6, 4),
+    PreVoteResponse(5, 5, is_granted=True),
 )
 SNAPSHOT = Snapshot(9, 5, b"\x01", 4, ("node-a", "node-b"), b"state")
 

@@ -17,12 +17,12 @@ from msgspec import structs
 
 from sprawl.clock import SECOND_NS
 from sprawl.cluster.control import SlotPlan, change_slots, consensus, engine
-from sprawl.cluster.control.commands import Boot, Join, Leave, Look, Mark, encode_request
+from sprawl.cluster.control.commands import Barrier, Boot, Join, Leave, Mark, encode_request
 from sprawl.cluster.control.wire import (
     MEMBERSHIP,
     Append,
     Appended,
-    Canvass,
+    PreVoteRequest,
     Propose,
     TakeOver,
     Vote,
@@ -53,7 +53,7 @@ def test_a_pickled_payload_is_not_evaluated(cluster: Cluster) -> None:
     for data in (pickle.dumps(Bomb()), b"\x01" + pickle.dumps(Bomb())):
         cluster.nodes["a"].receive("b", data, cluster.now_ns)
     cluster.nodes["a"].receive("b", encode_frame(Propose(pickle.dumps(Bomb()))), cluster.now_ns)
-    assert cluster.do("a", Look()).is_ok
+    assert cluster.do("a", Barrier()).is_ok
     assert not Path("/tmp/sprawl-was-evaluated").exists()
 
 
@@ -82,7 +82,7 @@ def test_library_never_pickles_forks_or_opens_a_socket(
     cluster.form("a", "b", "c")
     cluster.kill("c")
     cluster.start("c")
-    assert cluster.do("c", Look()).is_ok
+    assert cluster.do("c", Barrier()).is_ok
 
 
 @pytest.mark.parametrize(
@@ -117,7 +117,7 @@ def test_frames_from_a_non_member_are_ignored(cluster: Cluster) -> None:
         Vote(term),
         Appended(term, index + 1, is_reset=True, is_success=True),
         TakeOver(term),
-        Canvass(term + 5, index + 100, term + 5),
+        PreVoteRequest(term + 5, index + 100, term + 5),
         VoteRequest(term + 5, index + 100, term + 5),
     ):
         for node in cluster.nodes.values():
@@ -186,7 +186,7 @@ def test_isolated_leader_steps_down_within_two_seconds(cluster: Cluster) -> None
     cluster.is_cut = lambda sender, receiver: old in (sender, receiver)
     assert cluster.until(lambda: not cluster.states[old].is_leader) <= 2
     assert cluster.until(lambda: bool(cluster.leaders())) <= 3
-    key = cluster.propose(old, Look())
+    key = cluster.propose(old, Barrier())
     cluster.run(3)
     assert key not in cluster.outcomes
 
@@ -260,7 +260,7 @@ def test_dead_voters_are_removed_first(cluster: Cluster) -> None:
 def test_new_leader_detects_dead_voters_before_removing_one(cluster: Cluster) -> None:
     cluster.form("a", "b", "c", "d", "e")
     while cluster.leader() != "e":
-        cluster.nodes[cluster.leader()].hand_over("e")
+        cluster.nodes[cluster.leader()].request_transfer("e")
         cluster.run(0.3)
     cluster.kill("c")
     cluster.run(3)
@@ -301,7 +301,7 @@ def test_heartbeat_does_not_commit_divergent_entries(cluster: Cluster) -> None:
     cluster.run(0.5)
     cluster.is_cut = lambda sender, receiver: old in (sender, receiver)
     for _ in range(3):
-        cluster.propose(old, Look())
+        cluster.propose(old, Barrier())
     cluster.until(lambda: not cluster.states[old].is_leader)
     node, state = cluster.nodes[old], cluster.states[old]
     committed = state.applied_index
@@ -334,7 +334,7 @@ def test_response_from_an_earlier_term_does_not_commit(cluster: Cluster) -> None
     cluster.form("a", "b", "c")
     leader = cluster.leader()
     cluster.is_cut = lambda sender, _: sender != leader
-    key = cluster.propose(leader, Look())
+    key = cluster.propose(leader, Barrier())
     cluster.run(0.3)
     state, node = cluster.states[leader], cluster.nodes[leader]
     end = node._journal[-1][1] + 1
@@ -357,7 +357,7 @@ def test_invalid_command_does_not_block_the_log(cluster: Cluster) -> None:
     for command in (b"\xc1", b"\x93\x01\xc4\x10" + bytes(16) + b"\x91\x63", b"\x00" * 200_000):
         cluster.nodes[leader].receive("b", encode_frame(Propose(command)), cluster.now_ns)
         cluster.nodes[leader]._engine.propose(command)
-    assert cluster.do("b", Look()).is_ok
+    assert cluster.do("b", Barrier()).is_ok
 
 
 def test_a_removed_node_does_not_disturb_the_term(cluster: Cluster) -> None:
@@ -459,7 +459,7 @@ def test_proposals_wait_while_the_journal_is_full(
     leader = cluster.leader()
     with monkeypatch.context() as patch:
         patch.setattr(consensus, "CONTROL_JOURNAL_BYTES_MAX", 1)
-        keys = [cluster.propose(name, Look()) for name in "ab"]
+        keys = [cluster.propose(name, Barrier()) for name in "ab"]
         cluster.run(2)
         assert not cluster.outcomes.keys() & set(keys)
         assert cluster.leader() == leader
@@ -505,7 +505,7 @@ def test_node_is_a_voter_only_while_it_is_a_slot_replica(cluster: Cluster) -> No
     assert cluster.do(leader, change_slots(plans)).is_ok
     cluster.until(lambda: cluster.states[stays].voters == {stays})
     cluster.kill(leader)
-    assert cluster.do(stays, Look()).is_ok
+    assert cluster.do(stays, Barrier()).is_ok
     cluster.start(leader)
     assert cluster.do(leader, Boot(member(leader, 2))).is_ok
     assert cluster.states[stays].voters == {stays}
@@ -535,12 +535,12 @@ def test_leader_with_a_full_disk_steps_down_and_recovers(
             raise OSError(errno.ENOSPC, "No space left on device")
         return pwrite(file, data, position)
 
-    key = cluster.propose(full, Look())
+    key = cluster.propose(full, Barrier())
     with monkeypatch.context() as patch:
         patch.setattr(os, "pwrite", write)
         cluster.until(lambda: bool(cluster.leaders()) and cluster.leaders() != [full])
         assert not cluster.states[full].is_writable
-        assert cluster.do(cluster.leaders()[0], Look()).is_ok
+        assert cluster.do(cluster.leaders()[0], Barrier()).is_ok
         assert key not in cluster.outcomes
     cluster.until(lambda: key in cluster.outcomes)
     assert cluster.states[full].is_writable
@@ -548,7 +548,7 @@ def test_leader_with_a_full_disk_steps_down_and_recovers(
 
 
 def test_largest_append_fits_in_a_frame() -> None:
-    small = b"\x00" + encode_request(bytes(16), Look())
+    small = b"\x00" + encode_request(bytes(16), Barrier())
     entries = [(small, 0, 2**40)] * (CONTROL_BATCH_BYTES_MAX // len(small))
     entries.append((bytes(CONTROL_COMMAND_BYTES_MAX + 1), 0, 2**40))
     row = tuple((command, 2**40 + at, term) for at, (command, _, term) in enumerate(entries))

@@ -8,13 +8,13 @@ from hypothesis import strategies as st
 
 from sprawl.cluster.control import SlotPlan, change_slots
 from sprawl.cluster.control.commands import (
+    Barrier,
     BeginFailover,
     Boot,
     Command,
-    Found,
+    CreateCluster,
     Join,
     Leave,
-    Look,
     Mark,
     PutKey,
     SetFeatureLevel,
@@ -64,7 +64,7 @@ COMMANDS = st.one_of(
     st.builds(PutKey, st.builds(SigningKey, st.integers(0, 9), st.just(bytes(32)))),
     st.builds(SetFeatureLevel, st.integers(0, 3)),
     st.builds(Mark, NAMES, st.sampled_from(["active", "draining"])),
-    st.just(Look()),
+    st.just(Barrier()),
 )
 
 
@@ -258,5 +258,5 @@ def test_the_last_replica_does_not_leave() -> None:
 def test_repr_omits_secrets() -> None:
     secret = bytes(range(32))
     key = SigningKey(3, secret)
-    for value in (key, PutKey(key), Found("c", member("a"), key)):
+    for value in (key, PutKey(key), CreateCluster("c", member("a"), key)):
         assert repr(secret) not in repr(value)

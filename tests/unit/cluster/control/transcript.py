@@ -7,7 +7,7 @@ from sprawl.cluster.control.commands import (
     BeginFailover,
     Boot,
     Command,
-    Found,
+    CreateCluster,
     Join,
     Leave,
     Mark,
@@ -24,14 +24,17 @@ def transcript(seed: int, count: int) -> list[str]:
     """Apply ``count`` mostly valid commands, and return a line with each outcome and state."""
     rng, machine, lines = Random(seed), Machine(), list[str]()
     first = Member("a", "h", 1, 1, 1)
-    command: Command = Found("c", first, SigningKey(1, bytes(32)))
+    command: Command = CreateCluster("c", first, SigningKey(1, bytes(32)))
     for number in range(count):
         _, outcome = machine.apply(encode_request(number.to_bytes(16), command))
         state = machine.state
         members = sorted((m.node_id, m.boot_count, m.state) for m in state.members.values())
         # The fifth slot represents all slots that no command names.
         now = state.nodes, state.slots[:5], state.table_epoch, members
-        lines.append(f"{type(command).__name__} {outcome.code} {outcome.count} {now}")
+        name = type(command).__name__
+        # The pinned digest was recorded with the former names of these two commands.
+        name = {"CreateCluster": "Found", "Barrier": "Look"}.get(name, name)
+        lines.append(f"{name} {outcome.code} {outcome.count} {now}")
         command = _random_command(rng, state)
     return lines
 

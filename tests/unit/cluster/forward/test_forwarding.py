@@ -93,7 +93,7 @@ async def test_pipelined_publishes_do_not_wait_for_each_other(pair: Pair) -> Non
     await until(lambda: pair.a.sent)
     assert len(pair.a.sent) == 1
     assert pair.a.sent[0].count(b"POST ") == 10
-    pair.link.let_go()
+    pair.link.release()
     for offset in range(10):
         head = await reader.readuntil(b"\r\n\r\n")
         length = int(head.partition(b"Content-Length: ")[2].partition(b"\r\n")[0])

@@ -60,11 +60,11 @@ def _replicate(*nodes: Node) -> None:
     """Deliver all pending replication messages between two nodes."""
     for _ in range(6):
         for one, other in (nodes, nodes[::-1]):
-            told = one.log.have(other.here), one.log.took(other.here)
+            told = one.log.build_position_report(other.here), one.log.build_ack(other.here)
             sent = one.log.feed(other.here, 1 << 20), one.log.committed(other.here)
             for message in (*told, *sent):
                 if message is not None:
-                    other.log.hear(one.here, message, NOW)
+                    other.log.handle_message(one.here, message, NOW)
             other.sync()
 
 
@@ -101,7 +101,7 @@ def pair() -> tuple[Node, Node]:
 def test_proxy_forwards_to_an_available_replica() -> None:
     proxy = Node("c", {})
     assert _goes_to(proxy, "read=follower") == "a"
-    proxy.engine.expect_answers([("b", 1)])
+    proxy.engine.set_read_latencies([("b", 1)])
     assert _goes_to(proxy, "read=follower") == "b"
     assert _goes_to(proxy, "") == "a"
     assert _goes_to(proxy, "read=follower", topic="t.*") == "a"
@@ -111,7 +111,7 @@ def test_proxy_forwards_to_an_available_replica() -> None:
 
 def test_read_that_a_replica_did_not_accept_goes_to_the_leader() -> None:
     proxy = Node("c", {})
-    proxy.engine.expect_answers([("b", 1)])
+    proxy.engine.set_read_latencies([("b", 1)])
     connection, request = proxy.connect(), _read("read=follower")
     for name, step in (
         ("b", connection.receive(request, NOW)),
@@ -123,7 +123,7 @@ def test_read_that_a_replica_did_not_accept_goes_to_the_leader() -> None:
 
 def test_slow_replica_is_used_only_when_the_other_has_many_pending_reads() -> None:
     proxy = Node("c", {})
-    proxy.engine.expect_answers([("a", 1_000), ("b", 10_000)])
+    proxy.engine.set_read_latencies([("a", 1_000), ("b", 10_000)])
     waiting = [proxy.connect() for _ in range(12)]
     asked = [
         step[2][0]
@@ -137,7 +137,7 @@ def test_slow_replica_is_used_only_when_the_other_has_many_pending_reads() -> No
 
 def test_long_polls_do_not_count_as_load() -> None:
     proxy = Node("c", {})
-    proxy.engine.expect_answers([("a", 1_000), ("b", 10_000)])
+    proxy.engine.set_read_latencies([("a", 1_000), ("b", 10_000)])
     waiting = [proxy.connect() for _ in range(30)]
     for connection in waiting:
         step = connection.receive(_read("read=follower&from=latest&wait=30"), NOW)
@@ -147,7 +147,7 @@ def test_long_polls_do_not_count_as_load() -> None:
 
 def test_equally_fast_replicas_share_pending_reads() -> None:
     proxy = Node("c", {})
-    proxy.engine.expect_answers([("a", 1_000), ("b", 1_900)])
+    proxy.engine.set_read_latencies([("a", 1_000), ("b", 1_900)])
     waiting = [proxy.connect() for _ in range(20)]
     asked = [
         step[2][0]
@@ -159,7 +159,7 @@ def test_equally_fast_replicas_share_pending_reads() -> None:
 
 def test_pipelined_reads_go_to_one_node() -> None:
     proxy = Node("c", {})
-    proxy.engine.expect_answers([("a", 1), ("b", 1)])
+    proxy.engine.set_read_latencies([("a", 1), ("b", 1)])
     for _ in range(10):
         connection = proxy.connect()
         step = connection.receive(_read("read=follower") * 5, NOW)
@@ -229,8 +229,8 @@ def test_replica_forwards_reads_it_cannot_serve_to_the_leader() -> None:
     leader, follower = Node("a", {slot_of(TOPIC, 1): 1}), Node("b", {})
     entries = [(0, 1, [0, 1, 2], 7)] * SLOTS_COUNT
     follower.engine.set_slots(SlotTable(NAMES, entries, 3))
-    leader.engine.expect_answers([("b", 1)])
-    follower.engine.expect_answers([("c", 1)])
+    leader.engine.set_read_latencies([("b", 1)])
+    follower.engine.set_read_latencies([("c", 1)])
     answer = leader.connect().receive(_read("read=follower"), NOW)
     assert isinstance(answer, bytes)
     assert b"topic_not_found" in answer

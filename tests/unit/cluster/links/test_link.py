@@ -15,11 +15,11 @@ from sprawl.cluster.links.seal import LENGTH_BYTES, Opener, Sealer
 from sprawl.errors import LinkBroken, TooLarge
 from sprawl.limits import (
     LINK_BODY_BYTES_MAX,
-    LINK_DOUBTED_LOOKS_MAX,
     LINK_PART_BYTES,
     LINK_RECORD_BYTES_MAX,
     LINK_REQUESTS_MAX,
-    LINK_SILENT_LOOKS_MAX,
+    LINK_SILENT_HEARTBEATS_MAX,
+    LINK_SUSPECT_HEARTBEATS_MAX,
 )
 from tests.unit.cluster.links.in_memory import carry, links, written
 
@@ -240,7 +240,7 @@ def test_keys_rotate_at_the_record_limit() -> None:
 
 def test_idle_peer_responds_to_heartbeats() -> None:
     one, two = links()
-    for _ in range(5 * LINK_SILENT_LOOKS_MAX):
+    for _ in range(5 * LINK_SILENT_HEARTBEATS_MAX):
         assert one.heartbeat(in_doubt=False)
         carry(one, two)
         carry(two, one)
@@ -261,14 +261,14 @@ def test_peer_that_sends_but_cannot_receive_misses_heartbeats() -> None:
 
 def test_silent_peer_times_out() -> None:
     one, _ = links()
-    results = [one.heartbeat(in_doubt=False) for _ in range(LINK_SILENT_LOOKS_MAX + 1)]
-    assert results == [True] * LINK_SILENT_LOOKS_MAX + [False]
+    results = [one.heartbeat(in_doubt=False) for _ in range(LINK_SILENT_HEARTBEATS_MAX + 1)]
+    assert results == [True] * LINK_SILENT_HEARTBEATS_MAX + [False]
 
 
 def test_silent_peer_times_out_sooner_during_a_suspected_partition() -> None:
     one, _ = links()
-    results = [one.heartbeat(in_doubt=True) for _ in range(LINK_DOUBTED_LOOKS_MAX + 1)]
-    assert results == [True] * LINK_DOUBTED_LOOKS_MAX + [False]
+    results = [one.heartbeat(in_doubt=True) for _ in range(LINK_SUSPECT_HEARTBEATS_MAX + 1)]
+    assert results == [True] * LINK_SUSPECT_HEARTBEATS_MAX + [False]
 
 
 def test_suspected_peer_times_out_after_two_heartbeats() -> None:
@@ -278,12 +278,12 @@ def test_suspected_peer_times_out_after_two_heartbeats() -> None:
     one.suspect()
     carry(one, two)
     carry(two, one)
-    assert all(one.heartbeat(in_doubt=False) for _ in range(LINK_SILENT_LOOKS_MAX))
+    assert all(one.heartbeat(in_doubt=False) for _ in range(LINK_SILENT_HEARTBEATS_MAX))
 
 
 def test_one_response_clears_repeated_suspicion() -> None:
     one, two = links()
-    for _ in range(LINK_SILENT_LOOKS_MAX):
+    for _ in range(LINK_SILENT_HEARTBEATS_MAX):
         one.suspect()
         assert one.heartbeat(in_doubt=False)
         carry(one, two)

@@ -33,11 +33,11 @@ from sprawl.errors import (
 )
 from sprawl.limits import (
     LINK_BODY_BYTES_MAX,
-    LINK_LOOK_S,
+    LINK_HEARTBEAT_S,
     LINK_REQUESTS_MAX,
     LINK_RETRY_S_MIN,
-    LINK_STRANGERS_MAX,
-    LINK_UNANSWERED_LOOKS_MAX,
+    LINK_UNACKED_HEARTBEATS_MAX,
+    LINK_UNAUTHENTICATED_MAX,
 )
 from sprawl.security import KeyRing, LocalAddresses
 from tests.unit.cluster.links.in_memory import KEYS, ONE, key_material
@@ -359,7 +359,7 @@ async def test_missed_heartbeats_keep_counting_after_the_link_closes(
     make: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # The test triggers heartbeats itself.
-    monkeypatch.setattr("sprawl.cluster.links.links.LINK_LOOK_S", 3_600)
+    monkeypatch.setattr("sprawl.cluster.links.links.LINK_HEARTBEAT_S", 3_600)
     reported: list[frozenset[str]] = []
     one: Node = await make("one", on_unresponsive=lambda: reported.append(one.links.unresponsive))
     two = await make("two")
@@ -368,7 +368,7 @@ async def test_missed_heartbeats_keep_counting_after_the_link_closes(
         await until(lambda: one.links.node_ids and two.links.node_ids)
         relay.clear()
         one.links.in_doubt = True
-        for _ in range(LINK_UNANSWERED_LOOKS_MAX):
+        for _ in range(LINK_UNACKED_HEARTBEATS_MAX):
             one.links.heartbeat()
         assert ("down", "two") in one.events, "in doubt a link ends before its peer is unresponsive"
         assert not reported
@@ -613,11 +613,11 @@ async def test_garbage_on_the_port_does_not_affect_links(
 
 async def test_idle_unauthenticated_connections_do_not_block_peers(pair: tuple[Node, Node]) -> None:
     one, two = pair
-    silent = [socket.create_connection(one.address) for _ in range(LINK_STRANGERS_MAX + 20)]
+    silent = [socket.create_connection(one.address) for _ in range(LINK_UNAUTHENTICATED_MAX + 20)]
     try:
-        await until(lambda: len(one.links._pending) == LINK_STRANGERS_MAX)
+        await until(lambda: len(one.links._pending) == LINK_UNAUTHENTICATED_MAX)
         assert await two.call_address(one) == b"two:hello"
-        assert len(one.links._pending) <= LINK_STRANGERS_MAX
+        assert len(one.links._pending) <= LINK_UNAUTHENTICATED_MAX
     finally:
         for held in silent:
             held.close()
@@ -676,7 +676,7 @@ async def test_request_that_times_out_while_connecting_leaks_nothing(
     with pytest.raises(Timeout):
         await one.links.call_address(address.get(), b"hello", 0.3)
     (heartbeats,) = (task for task in asyncio.all_tasks() if task.get_name() == "links.heartbeat")
-    done, _ = await asyncio.wait([heartbeats], timeout=5 * LINK_LOOK_S)
+    done, _ = await asyncio.wait([heartbeats], timeout=5 * LINK_HEARTBEAT_S)
     ends.set()
     thread.join()
     assert not done

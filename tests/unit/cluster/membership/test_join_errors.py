@@ -3,7 +3,7 @@
 import pytest
 
 from sprawl.cluster.membership.join_errors import GRACE_S, JoinErrors
-from sprawl.limits import LINK_TOLD_S
+from sprawl.limits import LINK_LOG_THROTTLE_S
 
 
 def test_seed_that_starts_slightly_late_is_not_logged(
@@ -20,10 +20,10 @@ def test_seed_that_starts_slightly_late_is_not_logged(
 
 def test_failing_seed_is_logged_once_a_minute(caplog: pytest.LogCaptureFixture) -> None:
     errors = JoinErrors()
-    for second in range(int(LINK_TOLD_S + GRACE_S)):
+    for second in range(int(LINK_LOG_THROTTLE_S + GRACE_S)):
         for seed in ("a:1", "b:1"):
             errors.record(seed, "refused", float(second))
     line = "has no cluster for this node yet: refused; retrying"
     assert caplog.messages == [f"Seed a:1 {line}", f"Seed b:1 {line}"]
-    errors.record("a:1", "refused", LINK_TOLD_S + GRACE_S)
+    errors.record("a:1", "refused", LINK_LOG_THROTTLE_S + GRACE_S)
     assert len(caplog.messages) == 3

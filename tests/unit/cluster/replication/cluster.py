@@ -9,7 +9,7 @@ from random import Random
 from sprawl.cluster.control.commands import (
     BeginFailover,
     Command,
-    Found,
+    CreateCluster,
     Join,
     Leave,
     Member,
@@ -70,7 +70,7 @@ class Cluster:
         self.nodes = {name: Node(name) for name in NAMES}
         self.acked: set[tuple[int, int]] = set()
         members = [Member(name, "h", 1, 1, 1) for name in NAMES]
-        self._commit(Found("c", members[0], SigningKey(1, bytes(32))))
+        self._commit(CreateCluster("c", members[0], SigningKey(1, bytes(32))))
         for member in members[1:]:
             self._commit(Join(member))
         if seed % 2:

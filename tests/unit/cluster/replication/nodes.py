@@ -15,7 +15,7 @@ import orjson
 from sprawl._native import Engine, Replicas, SlotTable, slot_of
 from sprawl.cluster.control.commands import (
     Command,
-    Found,
+    CreateCluster,
     Join,
     Member,
     SigningKey,
@@ -234,7 +234,7 @@ class World:
         self._count = itertools.count(1)
         self.nodes = {name: Node(name, self) for name in NAMES}
         members = [Member(name, "h", at, 1, 1) for at, name in enumerate(NAMES)]
-        self.agree(Found("c", members[0], SigningKey(1, bytes(32))))
+        self.agree(CreateCluster("c", members[0], SigningKey(1, bytes(32))))
         for member in members[1:]:
             self.agree(Join(member))
         self.raft_leader = "a"

@@ -6,17 +6,17 @@ from sprawl.cluster.replication.connectivity import (
     encode_link_report,
     relays,
 )
-from sprawl.limits import GOSSIP_META_BYTES_MAX, REPLICA_APART_TICKS, REPLICA_LOST_TICKS
+from sprawl.limits import GOSSIP_META_BYTES_MAX, REPLICA_FAILOVER_TICKS, REPLICA_PARTITIONED_TICKS
 
 ALL = frozenset("abcd")
 
 
 def test_disconnected_peer_becomes_unreachable_and_later_lost() -> None:
     links = LinkMonitor()
-    for tick in range(1, REPLICA_LOST_TICKS + 1):
+    for tick in range(1, REPLICA_FAILOVER_TICKS + 1):
         links.tick({"a", "b"}, {"a"}, ALL)
-        assert links.unreachable == ({"b"} if tick >= REPLICA_APART_TICKS else set())
-        assert links.lost == ({"b"} if tick >= REPLICA_LOST_TICKS else set())
+        assert links.unreachable == ({"b"} if tick >= REPLICA_PARTITIONED_TICKS else set())
+        assert links.lost == ({"b"} if tick >= REPLICA_FAILOVER_TICKS else set())
     links.tick({"a"}, {"a"}, ALL)
     assert links.lost == {"b"}, "a suspected peer may be alive"
     links.tick({"a"}, {"a"}, {"a"})
@@ -27,7 +27,7 @@ def test_disconnected_peer_becomes_unreachable_and_later_lost() -> None:
 
 def test_candidate_that_reaches_more_needed_nodes_is_preferred() -> None:
     links = LinkMonitor()
-    for _ in range(REPLICA_APART_TICKS):
+    for _ in range(REPLICA_PARTITIONED_TICKS):
         links.tick(ALL, {"a", "b"}, ALL)
     reports = {"a": frozenset("c"), "b": frozenset("cd"), "c": None}
     assert links.better_connected(reports, {"b"}, ALL) is None, "b is no better connected"
@@ -42,7 +42,7 @@ def test_fully_connected_candidate_is_chosen_once_a_live_peer_is_lost() -> None:
         LinkMonitor(),
         {"a": frozenset[str](), "b": frozenset("d"), "c": None, "d": None},
     )
-    for _ in range(REPLICA_LOST_TICKS):
+    for _ in range(REPLICA_FAILOVER_TICKS):
         assert links.fully_connected(reports, "abc") is None, "the report may be stale"
         links.tick(ALL, {"a", "b", "c"}, ALL)
     assert links.fully_connected(reports, "abc") == "a"
@@ -88,7 +88,7 @@ def test_peer_suspected_before_disconnecting_becomes_unreachable() -> None:
     links = LinkMonitor()
     links.tick(alive="ab", connected="ab", not_dead="abc")
     links.tick(alive="a", connected="ab", not_dead="abc")
-    for _ in range(REPLICA_APART_TICKS):
+    for _ in range(REPLICA_PARTITIONED_TICKS):
         links.tick(alive="a", connected="a", not_dead="abc")
     assert links.unreachable == {"b"}
     links.tick(alive="a", connected="a", not_dead="ac")

@@ -22,7 +22,7 @@ from sprawl.cluster.control.state_machine import Outcome
 from sprawl.cluster.links import Channel
 from sprawl.cluster.replication import Replication, driver
 from sprawl.errors import LogDamaged, Unavailable
-from sprawl.limits import HOLDERS_COUNT_MAX, REPLICA_RUNS_BYTES, SLOTS_COUNT
+from sprawl.limits import REPLICA_MESSAGE_BYTES, SLOTS_COUNT, STORAGE_NODES_MAX
 from tests.unit.cluster.links.nodes import Node, spawn, until
 
 
@@ -43,14 +43,14 @@ def replication_of(node: Node, **members: object) -> Replication:
         is_lost=False,
         has_forgotten=False,
         is_doubted=False,
-        relievers=frozenset(),
+        bucket_failover_nodes=frozenset(),
         is_volatile=False,
-        lent=None,
+        snapshot_source=None,
         head_lsn=0,
         claim=b"",
         refusal=AsyncMock(return_value=""),
-        objection=AsyncMock(return_value=""),
-        **{"succession": Mock(holds_retention=False, in_slots=False, run=AsyncMock())} | members,
+        binding_conflict=AsyncMock(return_value=""),
+        **{"ownership": Mock(holds_retention=False, in_slots=False, run=AsyncMock())} | members,
     )
     return Replication(
         node.node_id,
@@ -60,8 +60,8 @@ def replication_of(node: Node, **members: object) -> Replication:
         route=engine.set_slots,
         agree=AsyncMock(),
         spawn=spawn,
-        hand_over=Mock(),
-        tell_apart=Mock(),
+        transfer_raft_leadership=Mock(),
+        report_unreachable=Mock(),
     )
 
 
@@ -118,7 +118,7 @@ async def test_unassigned_node_is_invited_to_replace_a_removed_replica(
         become_replica=AsyncMock(),
         take_over=Mock(),
         is_whole=AsyncMock(return_value=True),
-        heard=Mock(),
+        on_replicated=Mock(),
     )
     # The third replica was removed, and another node has joined.
     table = SlotTable(["a", "b", "d"], [(0, 1, [0, 1], 0b11)] * SLOTS_COUNT, 1)
@@ -137,11 +137,11 @@ async def test_unassigned_node_is_invited_to_replace_a_removed_replica(
 @pytest.mark.parametrize(
     ("peer", "grown_bytes", "sent_bytes", "is_paused"),
     [
-        ("d", 1_000, REPLICA_RUNS_BYTES, True),
-        pytest.param("b", 1_000, REPLICA_RUNS_BYTES, False, id="a replica"),
+        ("d", 1_000, REPLICA_MESSAGE_BYTES, True),
+        pytest.param("b", 1_000, REPLICA_MESSAGE_BYTES, False, id="a replica"),
         pytest.param("d", 1_000, 1_000, False, id="it has caught up"),
-        pytest.param("d", 0, REPLICA_RUNS_BYTES, False, id="no traffic"),
-        pytest.param("d", REPLICA_RUNS_BYTES, REPLICA_RUNS_BYTES, False, id="heavy traffic"),
+        pytest.param("d", 0, REPLICA_MESSAGE_BYTES, False, id="no traffic"),
+        pytest.param("d", REPLICA_MESSAGE_BYTES, REPLICA_MESSAGE_BYTES, False, id="heavy traffic"),
     ],
 )
 async def test_spare_node_is_throttled_only_under_light_traffic(
@@ -152,7 +152,7 @@ async def test_spare_node_is_throttled_only_under_light_traffic(
         other.links.on_message(Channel.REPLICATION, Mock())
         coordinator.connect(other)
         await until(lambda: peer in coordinator.links.node_ids)
-        replication = replication_of(coordinator, is_replica=True, heard=Mock())
+        replication = replication_of(coordinator, is_replica=True, on_replicated=Mock())
         table = SlotTable(list("abcd"), [(0, 1, [0, 1, 2], 0b111)] * SLOTS_COUNT, 1)
         replication.learn(ClusterState("a", "c1", table=table, leader_id="a"), ())
         replication._grown_bytes = grown_bytes
@@ -189,7 +189,7 @@ async def test_failed_snapshot_does_not_block_other_candidates(
         is_replica=False,
         become_replica=AsyncMock(),
         is_whole=AsyncMock(return_value=False),
-        heard=Mock(),
+        on_replicated=Mock(),
     )
     table = SlotTable(["a", "b", "c", "d"], [(0, 1, [0], 1)] * SLOTS_COUNT, 1)
     replication.learn(ClusterState("a", "c1", table=table, leader_id="a"), ())
@@ -220,7 +220,7 @@ async def test_feature_level_rises_for_a_fourth_storage_node_if_all_support_it()
         is_shared=True,
         is_whole=AsyncMock(return_value=True),
         take_over=Mock(),
-        heard=Mock(),
+        on_replicated=Mock(),
     )
     agree = replication._agree
     assert isinstance(agree, AsyncMock)
@@ -250,7 +250,7 @@ async def test_feature_level_rises_for_a_fourth_storage_node_if_all_support_it()
         agree.assert_called_once_with(SetFeatureLevel(FEATURE_HOLDERS))
         assert asked == [driver._CAN_REPLICATE] * 3
         learn(FEATURE_HOLDERS, FEATURE_HOLDERS)
-        assert replication._admissible_counts() == range(1, HOLDERS_COUNT_MAX - 2)
+        assert replication._admissible_counts() == range(1, STORAGE_NODES_MAX - 2)
     finally:
         for node in nodes:
             await node.links.stop()
@@ -259,7 +259,7 @@ async def test_feature_level_rises_for_a_fourth_storage_node_if_all_support_it()
 async def test_quorum_level_is_enabled_on_first_use_if_all_support_it() -> None:
     node = await Node("a").start()
     replication = replication_of(
-        node, is_replica=False, is_shared=True, take_over=Mock(), heard=Mock()
+        node, is_replica=False, is_shared=True, take_over=Mock(), on_replicated=Mock()
     )
     agree, engine = replication._agree, replication._held.engine  # type: ignore[attr-defined]
     assert isinstance(agree, AsyncMock)
@@ -299,7 +299,12 @@ async def replica_and_coordinator(new_copy: Mock) -> list[Node]:
     nodes = [await Node(name).start() for name in "ab"]
     replica, coordinator = nodes
     replication = replication_of(
-        replica, is_replica=True, is_shared=True, is_empty=False, new_copy=new_copy, heard=Mock()
+        replica,
+        is_replica=True,
+        is_shared=True,
+        is_empty=False,
+        new_copy=new_copy,
+        on_replicated=Mock(),
     )
     table = SlotTable(["a", "b", "c"], [(1, 1, [0, 1, 2], 0b111)] * SLOTS_COUNT, 1)
     replication.learn(ClusterState("a", "c1", table=table, leader_id="b"), ())
@@ -374,7 +379,12 @@ async def test_unassigned_node_fetches_a_snapshot_without_consolidation() -> Non
     replications = []
     for node in (leader, late):
         replication = replication_of(
-            node, is_replica=True, is_shared=True, is_empty=False, new_copy=Mock(), heard=Mock()
+            node,
+            is_replica=True,
+            is_shared=True,
+            is_empty=False,
+            new_copy=Mock(),
+            on_replicated=Mock(),
         )
         name = node.node_id
         state = ClusterState(
@@ -428,7 +438,7 @@ async def test_two_replicas_fetch_snapshots_one_at_a_time() -> None:
 async def test_leader_changes_update_served_slots_and_suspend_retention() -> None:
     node = await Node("a").start()
     calls: list[int | str] = []
-    succession = Mock(
+    ownership = Mock(
         holds_retention=False,
         in_slots=False,
         run=AsyncMock(),
@@ -439,10 +449,10 @@ async def test_leader_changes_update_served_slots_and_suspend_retention() -> Non
         node,
         is_replica=True,
         is_shared=True,
-        succession=succession,
+        ownership=ownership,
         take_over=lambda: calls.append("become coordinator"),
         give_up=lambda: calls.append("resign"),
-        heard=Mock(),
+        on_replicated=Mock(),
     )
 
     def agree(led: range, epoch: int, replicas: Sequence[int] = (0, 1, 2)) -> list[int | str]:
@@ -466,6 +476,6 @@ async def test_leader_changes_update_served_slots_and_suspend_retention() -> Non
             assert calls == expected, "only leaders send subscription records"
         # Without assignments, the node no longer receives subscription records.
         assert agree(range(0), 6, (1, 2, 3)) == ["suspend retention"]
-        await until(lambda: succession.run.await_count == 1)
+        await until(lambda: ownership.run.await_count == 1)
     finally:
         await node.links.stop()

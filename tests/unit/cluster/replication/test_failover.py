@@ -6,7 +6,7 @@ import pytest
 
 from sprawl.cluster.control.commands import TakeLeadership
 from sprawl.cluster.replication import Failover, LogPosition, Vacancy
-from sprawl.limits import REPLICA_DOUBT_TICKS
+from sprawl.limits import REPLICA_ELECTION_WAIT_TICKS
 from tests.unit.cluster.replication.cluster import Cluster
 
 
@@ -119,8 +119,10 @@ def test_unclean_election_timeout_starts_with_the_vacancy() -> None:
         failover.record(name, [LogPosition(0, 7, 6, 9, may_have_lost=name == "a")])
     # Another slot has changed.
     failover.set_vacancies({0: vacancy, 1: vacancy}, 40)
-    assert failover.elect((), "abc", 9 + REPLICA_DOUBT_TICKS) == []
-    assert failover.elect((), "abc", 10 + REPLICA_DOUBT_TICKS) == [TakeLeadership("a", ((0, 7),))]
+    assert failover.elect((), "abc", 9 + REPLICA_ELECTION_WAIT_TICKS) == []
+    assert failover.elect((), "abc", 10 + REPLICA_ELECTION_WAIT_TICKS) == [
+        TakeLeadership("a", ((0, 7),))
+    ]
     assert failover.unclean_slots == (0,)
 
 
@@ -130,7 +132,7 @@ def test_unclean_election_with_volatile_logs_waits_for_all_replicas() -> None:
     # The third replica is down, but may have all acknowledged entries.
     failover.record("a", [LogPosition(0, 7, 0, 0, may_have_lost=True)])
     failover.record("b", [LogPosition(0, 7, 6, 9)])
-    assert failover.elect((), "ab", 100 * REPLICA_DOUBT_TICKS) == []
+    assert failover.elect((), "ab", 100 * REPLICA_ELECTION_WAIT_TICKS) == []
     failover.record("c", [LogPosition(0, 7, 6, 10)])
     assert failover.elect((), "abc") == [TakeLeadership("c", ((0, 7),))]
     # All replicas have lost their logs.

@@ -164,7 +164,7 @@ def test_coordinator_without_other_replicas_is_not_replaced(new_world: Changing)
 def test_lost_candidate_is_replaced_by_another_node(
     new_world: Changing, monkeypatch: pytest.MonkeyPatch, *, is_removed: bool
 ) -> None:
-    monkeypatch.setattr(limits, "REPLICA_AWAY_TICKS", 10)
+    monkeypatch.setattr(limits, "REPLICA_ABANDON_TICKS", 10)
     world, coordinator = new_world, new_world.nodes["a"].replicator
     world.end("c")
     if is_removed:
@@ -194,7 +194,7 @@ def grow(world: Changing) -> None:
 def test_fourth_node_gains_replicas_and_a_dead_node_loses_them(
     new_world: Changing, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(limits, "REPLICA_GONE_TICKS", 10)
+    monkeypatch.setattr(limits, "REPLICA_REPLACE_TICKS", 10)
     world = new_world
     grow(world)
     copies = world.copies()
@@ -217,7 +217,7 @@ def test_fourth_node_gains_replicas_and_a_dead_node_loses_them(
 def test_throttled_node_is_assigned_slots_only_to_repair_them(
     new_world: Changing, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(limits, "REPLICA_GONE_TICKS", 10)
+    monkeypatch.setattr(limits, "REPLICA_REPLACE_TICKS", 10)
     world, leader = new_world, new_world.nodes["a"].replicator
     assert not leader.is_spare("d"), "too few hold the slots"
     monkeypatch.setattr(leader, "tick", partial(leader.tick, ["d"]))
@@ -312,7 +312,7 @@ def test_a_slot_never_has_more_than_three_replicas(new_world: Changing) -> None:
 def test_connected_replica_that_sends_no_acks_is_replaced(
     new_world: Changing, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(limits, "REPLICA_GONE_TICKS", 10)
+    monkeypatch.setattr(limits, "REPLICA_REPLACE_TICKS", 10)
     world = new_world
     grow(world)
     world.nodes["a"].publish("one", "X")
@@ -363,7 +363,7 @@ def test_failed_reassignments_back_off(
     unlucky.lacks = lambda peer, slots: slot in slots or log.lacks(peer, slots)
     monkeypatch.setattr(coordinator._transfers, "_log", unlucky)
     monkeypatch.setattr(limits, "REPLICA_STEP_TICKS", 5)
-    monkeypatch.setattr(limits, "REPLICA_COME_TICKS", 5)
+    monkeypatch.setattr(limits, "REPLICA_CATCH_UP_TICKS", 5)
     world.end("c")
     assert world.remove("c") == "ok"
     coordinator.add_candidates(["d"])
@@ -465,7 +465,7 @@ def test_leader_with_a_stalled_disk_is_deposed(world: Changing) -> None:
 def test_leaderless_slot_does_not_block_acks_in_other_slots(
     wide_world: Changing, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(limits, "REPLICA_COME_TICKS", 10)
+    monkeypatch.setattr(limits, "REPLICA_CATCH_UP_TICKS", 10)
     world, old = wide_world, wide_world.nodes["a"]
     topics = list(map(str, range(SLOTS_COUNT)))
     hit = next(topic for topic in topics if world.replicas_of(topic) == set("abc"))
@@ -522,7 +522,7 @@ def test_new_coordinator_replaces_replicas_to_commit_inherited_entries(
 def test_node_is_added_while_some_slots_have_no_quorum(
     wide_world: Changing, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(limits, "REPLICA_COME_TICKS", 10)
+    monkeypatch.setattr(limits, "REPLICA_CATCH_UP_TICKS", 10)
     world = wide_world
     world.nodes["a"].replicator.leadership.move(range(1_000, 2_000), "b")
     world.pump("abcde", 6)

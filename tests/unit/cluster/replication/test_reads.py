@@ -6,12 +6,12 @@ import pytest
 
 from sprawl.cluster.links import Channel
 from sprawl.cluster.replication.effects import ReadRange
-from sprawl.limits import REPLICA_ASK_TICKS, REPLICA_RUNS_BYTES
+from sprawl.limits import REPLICA_MESSAGE_BYTES, REPLICA_REPORT_TICKS
 from tests.models import envelope
 from tests.unit.cluster.replication.nodes import CREDIT, Node, World
 
 TOPICS_COUNT = 12
-CONCURRENT_READS = CREDIT // REPLICA_RUNS_BYTES
+CONCURRENT_READS = CREDIT // REPLICA_MESSAGE_BYTES
 
 
 class Reading(World):
@@ -70,11 +70,11 @@ def test_disk_reads_are_deduplicated_and_limited_by_credit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     world = Reading(monkeypatch)
-    for _ in range(4 * REPLICA_ASK_TICKS):
+    for _ in range(4 * REPLICA_REPORT_TICKS):
         world.turn()
     assert len(world.reads) == len({wanted[0] for _, wanted in world.reads}) == CONCURRENT_READS
     fetch_type = 2
-    assert world.sent[fetch_type] < REPLICA_ASK_TICKS
+    assert world.sent[fetch_type] < REPLICA_REPORT_TICKS
     read: Counter[int] = Counter()
     while world.reads:
         read.update(wanted[0] for _, wanted in world.reads)

@@ -78,12 +78,12 @@ class PushHarness(DeliveryHarness):
     @property
     def failures_count(self) -> int:
         """The endpoint's consecutive failures."""
-        failures = self.standing("failures")
+        failures = self.circuit_status("failures")
         assert isinstance(failures, int)
         return failures
 
-    def standing(self, member: str) -> object:
-        standing = self.pushing.standing("work")
+    def circuit_status(self, member: str) -> object:
+        standing = self.pushing.circuit_status("work")
         assert standing is not None
         return standing[member]
 
@@ -157,7 +157,7 @@ async def test_message_is_dead_after_max_attempts(reply: bytes) -> None:
             await harness.until(lambda: harness.dead)
             assert receiver.texts == ["1", "1"]
             (reason,) = harness.all.table.get("work").reasons.values()
-            assert reason and reason == harness.standing("cause")
+            assert reason and reason == harness.circuit_status("cause")
 
 
 async def test_response_timeout_is_a_failure() -> None:
@@ -166,7 +166,7 @@ async def test_response_timeout_is_a_failure() -> None:
             await harness.push(receiver.url(), max_attempts=1, lease_s=0.2)
             harness.publish("jobs", {"payload": "1"})
             await harness.until(lambda: harness.dead)
-            assert harness.standing("cause") == "no response within 0.2 s"
+            assert harness.circuit_status("cause") == "no response within 0.2 s"
 
 
 async def test_status_counts_despite_a_truncated_or_endless_body() -> None:
@@ -197,7 +197,7 @@ async def test_unreachable_endpoint_costs_no_attempts() -> None:
             with Receiver(lambda _: OK) as receiver:
                 await harness.push(receiver.url(), replaces=True)
                 await harness.until(lambda: not harness.backlog)
-                assert receiver.texts == ["1"] and harness.standing("circuit") == "closed"
+                assert receiver.texts == ["1"] and harness.circuit_status("circuit") == "closed"
 
 
 async def test_failing_endpoint_gets_one_probe_at_a_time() -> None:
@@ -219,8 +219,8 @@ async def test_retry_after_is_honoured() -> None:
         async with _harness() as harness:
             await harness.push(receiver.url(), order="none")
             harness.publish("jobs", {"payload": "1"})
-            await harness.until(lambda: harness.standing("circuit") == "open")
-            wait_s = harness.standing("next_try_s")
+            await harness.until(lambda: harness.circuit_status("circuit") == "open")
+            wait_s = harness.circuit_status("next_try_s")
             assert isinstance(wait_s, float) and 3_000 < wait_s <= 3_600
             # Reconfiguring the subscription retries immediately.
             receiver.respond = lambda _: OK
@@ -241,7 +241,7 @@ async def test_retry_after_applies_to_the_whole_origin() -> None:
             # This subscription is idle when the circuit opens.
             await harness.push(f"{receiver.url()}&y=2", name="other", topics=("more",))
             harness.publish("jobs", {"payload": "1"})
-            await harness.until(lambda: harness.standing("circuit") == "open")
+            await harness.until(lambda: harness.circuit_status("circuit") == "open")
             harness.publish("more", {"payload": "2"})
             await harness.until(lambda: len(came_ns) == 3)
             assert min(came_ns[1:]) - came_ns[0] >= SECOND_NS
@@ -294,8 +294,8 @@ async def test_dns_rebinding_is_rejected(
             await harness.push(f"https://example.com:{receiver.port}/", max_attempts=1)
             addresses[0] = "127.0.0.1"
             harness.publish("jobs", {"payload": "1"})
-            await harness.until(lambda: harness.standing("circuit") != "closed")
-            assert "loopback" in str(harness.standing("cause"))
+            await harness.until(lambda: harness.circuit_status("circuit") != "closed")
+            assert "loopback" in str(harness.circuit_status("cause"))
             assert not receiver.connections and not harness.dead
 
 
@@ -335,8 +335,8 @@ async def test_certificate_for_another_host_is_rejected(
         async with _harness("127.0.0.1", resolve=here) as harness:
             await harness.push(receiver.url("hook.test"), max_attempts=1)
             harness.publish("jobs", {"payload": "1"})
-            await harness.until(lambda: harness.standing("circuit") != "closed")
-            assert "certificate" in str(harness.standing("cause")).lower()
+            await harness.until(lambda: harness.circuit_status("circuit") != "closed")
+            assert "certificate" in str(harness.circuit_status("cause")).lower()
             assert not receiver.requests and not harness.dead
 
 
@@ -376,7 +376,7 @@ async def test_push_can_be_removed_and_restored() -> None:
             # Without push, the subscription can be pulled.
             harness.put("work", replaces=True)
             harness.pushing.follow("work")
-            await harness.until(lambda: harness.pushing.standing("work") is None)
+            await harness.until(lambda: harness.pushing.circuit_status("work") is None)
             harness.publish("jobs", {"payload": "2"})
             assert await harness.texts("work") == ["2"]
             assert receiver.texts == ["1"]

@@ -95,7 +95,7 @@ async def test_binding_survives_a_restart_and_stays_inactive(replica: Replica) -
     assert await replica.cloud.admission.prepare_source()
     replica.members.other = BucketStatus(found=CLAIM, bound=CLAIM)
     await replica.cloud.session.wait_for_binding()
-    assert replica.cloud.figures().prefix == cluster_prefix(CLUSTER)
+    assert replica.cloud.stats().prefix == cluster_prefix(CLUSTER)
     assert replica.cloud.catalogue.cluster_id() + replica.cloud.catalogue.history() == CLAIM
 
 
@@ -154,10 +154,12 @@ async def test_unbound_node_gives_up_its_history_id_on_rebootstrap(
 
 async def test_waiting_replica_binds_to_a_claim_that_matches_its_bucket(replica: Replica) -> None:
     held = _held(replica.house, replica.cloud)
-    assert await held.objection(b"") == ""
-    assert "is not the cluster's bucket" in await held.objection((CLUSTER + "e" * 32).encode())
+    assert await held.binding_conflict(b"") == ""
+    assert "is not the cluster's bucket" in await held.binding_conflict(
+        (CLUSTER + "e" * 32).encode()
+    )
     assert held.claim == b""
-    assert await held.objection(CLAIM.encode()) == ""
+    assert await held.binding_conflict(CLAIM.encode()) == ""
     assert held.claim == CLAIM.encode()
 
 
@@ -177,7 +179,7 @@ async def test_cleaned_sequences_count_as_deleted_only_without_remaining_message
     Replicas(house.engine).lead([(n, 1) for n in range(SLOTS_COUNT)], [], house.now_ns)
     for _ in range(3):
         await house.publish("t", 2)
-        await house.tier.let_go()
+        await house.tier.evict_memory()
     first, second, third = house.tier.windows.all
     lasts = [newest_sequences(house.tier.store, one)[slot] for one in (first, second, third)]
     assert indexes.fully_deleted({slot: lasts[0]}) == ({}, 0)

@@ -61,7 +61,7 @@ def segments(place: StorePlace) -> list[Path]:
 
 
 async def upload_until(house: House, cloud: CloudTier, is_reached: Callable[[], bool]) -> None:
-    await house.tier.let_go()
+    await house.tier.evict_memory()
     cloud.ask()
     await until(is_reached)
 
@@ -83,7 +83,7 @@ async def drop_covered(house: House) -> None:
     end_lsn = covered.end(house.engine.tail_lsn())
     for window in house.tier.windows.all:
         if window.end_lsn <= end_lsn:
-            await house.tier.maintenance.hand_over(window, covered.lost)
+            await house.tier.maintenance.release_to_cloud(window, covered.lost)
 
 
 @pytest.fixture
@@ -106,12 +106,12 @@ async def test_snapshot_includes_manifests_committed_during_the_transfer(
     house.open()
     # When the transfer reaches this slot's manifests, it has passed all other slots.
     *others, last = sorted(TOPICS, key=lambda topic: slot_of(topic, 0))
-    monkeypatch.setattr(lending_module, "COPY_PAGE_BYTES", 1)
+    monkeypatch.setattr(lending_module, "SNAPSHOT_PAGE_BYTES", 1)
     entries = SnapshotSender.entries
     async with running(house, worker, place) as cloud:
         assert await cloud.admission.prepare_source() == ""
         await house.publish(last, EACH)
-        await upload_until(house, cloud, lambda: cloud.figures().moved_windows > 0)
+        await upload_until(house, cloud, lambda: cloud.stats().moved_windows > 0)
         for topic in others:
             await house.publish(topic, EACH)
 
@@ -162,12 +162,12 @@ async def test_dropping_expired_data_keeps_older_live_data_in_the_bucket(
         # Keep the window on disk, as if a replica still needed it.
         house.tier.maintenance._is_pinned = lambda: True
         await upload_until(house, cloud, lambda: is_uploaded(house, "a"))
-        await until(lambda: cloud.figures().waiting_windows == 0)
+        await until(lambda: cloud.stats().waiting_windows == 0)
         assert len(house.tier.windows.all) == 1
     house.tier.maintenance._is_pinned = lambda: False
     house.engine.topic_put("a", {"ttl_s": 60})
     await house.publish("a", 3)
-    await house.tier.let_go()
+    await house.tier.evict_memory()
     house.now_ns += 3_600 * SECOND
     house.engine.sweep(house.now_ns)
     await drop_covered(house)
@@ -185,9 +185,9 @@ async def test_expired_window_is_dropped_when_older_uploads_have_expired_too(
     async with running(house, worker, place) as cloud:
         await house.publish("a", EACH)
         await house.publish("b", EACH)
-        await upload_until(house, cloud, lambda: cloud.figures().moved_windows > 0)
+        await upload_until(house, cloud, lambda: cloud.stats().moved_windows > 0)
     await house.publish("a", 3)
-    await house.tier.let_go()
+    await house.tier.evict_memory()
     house.now_ns += 3_600 * SECOND
     house.engine.sweep(house.now_ns)
     await drop_covered(house)
@@ -204,7 +204,7 @@ async def test_retention_skips_data_deleted_from_the_bucket_before_the_disk(
     house.engine.topic_put("a", {"retention": {"age_s": 600}})
     async with running(house, worker, place) as cloud:
         await house.publish("a", 2)
-        await upload_until(house, cloud, lambda: cloud.figures().moved_windows > 0)
+        await upload_until(house, cloud, lambda: cloud.stats().moved_windows > 0)
         older = dict(cloud.catalogue.pieces())
         house.tier.maintenance._is_pinned = lambda: True
         await house.publish("a", EACH - 2)
@@ -254,7 +254,7 @@ async def test_log_start_offset_does_not_skip_corrupt_records(
 ) -> None:
     house.open()
     await house.publish("a", EACH)
-    await house.tier.let_go()
+    await house.tier.evict_memory()
     await damage(house, b"1....")
     house.tier.maintenance._is_pinned = lambda: True
     async with running(house, worker, place) as cloud:
@@ -273,9 +273,9 @@ async def test_restart_skips_no_offsets_for_corruption_before_the_oldest_window(
     house.open()
     async with running(house, worker, place) as cloud:
         await house.publish("a", EACH)
-        await upload_until(house, cloud, lambda: cloud.figures().moved_windows > 0)
+        await upload_until(house, cloud, lambda: cloud.stats().moved_windows > 0)
     await house.publish("b", 1)
-    await house.tier.let_go()
+    await house.tier.evict_memory()
     # Simulate the leader uploading both at once: the manifest ends at the remaining window.
     (window,) = house.tier.windows.all
     pieces = {
@@ -299,7 +299,7 @@ async def test_partition_keeps_its_end_offset_after_all_data_is_deleted(
     house.open()
     house.engine.topic_put("a", {"ttl_s": 60})
     await house.publish("a", 3)
-    await house.tier.let_go()
+    await house.tier.evict_memory()
     house.now_ns += 3_600 * SECOND
     house.engine.sweep(house.now_ns)
     if is_covered:
@@ -328,7 +328,7 @@ async def test_live_data_is_found_without_reading_all_expired_batches(
     house.engine.topic_put(busy, {"ttl_s": 60})
     await house.publish(busy, 100)
     await house.publish(quiet, 1)
-    await house.tier.let_go()
+    await house.tier.evict_memory()
     house.now_ns += 3_600 * SECOND
     house.engine.sweep(house.now_ns)
     reads = watched_reads(house, monkeypatch, 100 * SECOND)
@@ -346,7 +346,7 @@ async def test_expired_batches_spanning_index_values_are_read_once(
     house.engine.topic_put("a", {"ttl_s": 60})
     count = 4_000
     await house.publish("a", count, 1)
-    await house.tier.let_go()
+    await house.tier.evict_memory()
     windows = house.tier.windows.all
     assert sum(len(house.tier.maintenance._cleaner.values(window)) for window in windows) > 2
     house.now_ns += 3_600 * SECOND
@@ -383,14 +383,14 @@ async def test_replication_waits_for_an_interrupted_commit(
     writing = asyncio.ensure_future(write(house))
     for topic in TOPICS:
         await house.publish(topic, EACH)
-    await house.tier.let_go()
+    await house.tier.evict_memory()
     (window,) = house.tier.windows.all
     built = await cloud._builder.build(local_window(window))
     some = built.records[:2]
     await cloud.recorder.commit_records(some, {slot: window.end_lsn for slot, _ in some}, 0)
     assert await cloud.admission.prepare_source() == "a cloud upload has not finished"
     moving = asyncio.ensure_future(cloud.run())
-    await until(lambda: cloud.figures().moved_windows > 0)
+    await until(lambda: cloud.stats().moved_windows > 0)
     assert await cloud.admission.prepare_source() == ""
     assert all(is_uploaded(house, topic) for topic in TOPICS)
     assert set(in_bucket(place).values()) == {1}
@@ -437,7 +437,7 @@ async def test_missing_segment_is_corruption_only_if_it_has_not_expired(
     house.engine.topic_put("a", {"ttl_s": 60})
     async with running(house, worker, place) as cloud:
         await house.publish("a", EACH)
-        await upload_until(house, cloud, lambda: cloud.figures().moved_windows > 0)
+        await upload_until(house, cloud, lambda: cloud.stats().moved_windows > 0)
         house.now_ns += 3_600 * SECOND if is_expired else 0
         house.engine.sweep(house.now_ns)
         for path in segments(place):

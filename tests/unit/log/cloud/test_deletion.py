@@ -32,13 +32,13 @@ async def cloud(house, worker, place):
     async with running(house, worker, place) as cloud:
         house.engine.topic_put("a", {"ttl_s": 60})
         await house.publish("a", 3)
-        await upload_until(house, cloud, lambda: cloud.figures().moved_windows > 0)
+        await upload_until(house, cloud, lambda: cloud.stats().moved_windows > 0)
         yield cloud
 
 
 @pytest.fixture
 def top(cloud, place):
-    return Path(place.folder, place.bucket, cloud.figures().prefix)
+    return Path(place.folder, place.bucket, cloud.stats().prefix)
 
 
 def verified(place):
@@ -96,4 +96,4 @@ async def test_corrupt_generation_does_not_fence_its_writer(house, cloud, top):
     max(top.glob("_sprawl/owner/0*")).write_bytes(b"corrupt")
     await house.publish("a", 1)
     await upload_until(house, cloud, lambda: cloud.catalogue.segments_count == 2)
-    assert cloud.figures().state == "ok"
+    assert cloud.stats().state == "ok"

@@ -9,7 +9,7 @@ from random import Random
 import pytest
 
 from sprawl.clock import SECOND_NS as SECOND
-from sprawl.limits import CLOUD_PASSING_S, JANITOR_LATE_S, UPLOADS_INTERVAL_S
+from sprawl.limits import CLOUD_TRANSIENT_S, JANITOR_LATE_S, UPLOADS_INTERVAL_S
 from sprawl.log.cloud.mover import (
     Assigned,
     Build,
@@ -300,7 +300,7 @@ def test_transient_failure_becomes_an_error_only_if_it_persists() -> None:
         mover.receive(Failed("no coordinator", is_transient=True), now_ns)
         last_ns, now_ns = now_ns, mover.wakes_ns(now_ns)
         mover.receive(Tick(), now_ns)
-    assert last_ns - START == CLOUD_PASSING_S * SECOND
+    assert last_ns - START == CLOUD_TRANSIENT_S * SECOND
 
 
 def test_coordinator_lists_again_for_late_uploads() -> None:

@@ -9,7 +9,7 @@ import pytest
 
 from sprawl.clock import SECOND_NS as SECOND
 from sprawl.limits import (
-    CLOUD_DIFFERS_MAX,
+    CLOUD_MISMATCHES_MAX,
     CLOUD_RETRY_S_MAX,
     CLOUD_RETRY_S_MIN,
     JANITOR_INTERVAL_S,
@@ -288,7 +288,7 @@ def test_mismatched_object_is_uploaded_again_and_then_reported() -> None:
     upload = BuiltObject("data/x", 1, b"")
     assert mover.take() == Build(window(0))
     mover.receive(Built((upload,)), now_ns)
-    for times in range(CLOUD_DIFFERS_MAX):
+    for times in range(CLOUD_MISMATCHES_MAX):
         assert mover.error is None, times
         assert mover.take() == Put(window(0), upload)
         mover.receive(Done(), now_ns)

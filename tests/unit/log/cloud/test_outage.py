@@ -1,10 +1,10 @@
 """Which peers a node prefers as leaders while it cannot reach the bucket."""
 
 from sprawl.clock import SECOND_NS
-from sprawl.limits import CLOUD_ALONE_S
+from sprawl.limits import CLOUD_LOCAL_OUTAGE_S
 from sprawl.log.cloud.outage import HealthyPeers
 
-LONG_NS = CLOUD_ALONE_S * SECOND_NS
+LONG_NS = CLOUD_LOCAL_OUTAGE_S * SECOND_NS
 
 
 def test_peer_qualifies_after_staying_healthy_long_enough() -> None:

@@ -141,7 +141,7 @@ def is_equal(one: Side, other: Side) -> bool:
     """Return whether both replicas have the same entries, all committed."""
     ends = [
         {slot: (end, committed) for slot, _, _, end, _, committed in stands}
-        for stands in (Replicas(side.house.engine).stands() for side in (one, other))
+        for stands in (Replicas(side.house.engine).positions() for side in (one, other))
     ]
     return ends[0] == ends[1] and all(end == committed for end, committed in ends[0].values())
 
@@ -170,14 +170,14 @@ async def test_coordinator_uploads_for_leaders_of_older_versions(
         async with replicating(one, other):
             await publish_all(one, other)
             await until(lambda: is_equal(one, other))
-            await one.house.tier.let_go()
+            await one.house.tier.evict_memory()
             one.cloud.lead(1)
             one.cloud.ask()
             moving = asyncio.ensure_future(one.cloud.run())
             await until(lambda: all(is_uploaded(one.house, topic) for topic in TOPICS))
             await until(lambda: is_equal(one, other))
             # Records appended through another leader reach both logs.
-            await other.house.tier.let_go()
+            await other.house.tier.evict_memory()
             await until(lambda: all(is_uploaded(other.house, topic) for topic in TOPICS))
             await cancel_tasks(moving)
         found = in_bucket(place)
@@ -222,7 +222,7 @@ async def test_new_coordinator_catches_up_before_cleanup(
         async with replicating(one, other):
             await one.house.publish(TOPICS[-1], EACH)
             await until(lambda: is_equal(one, other))
-            await one.house.tier.let_go()
+            await one.house.tier.evict_memory()
         # Simulate an earlier coordinator's commit that reached the first node and a third replica.
         one.cloud.lead(1)
         built = await one.cloud._builder.build(local_window(one.house.tier.windows.all[-1]))
@@ -247,7 +247,7 @@ async def test_build_fetches_corrupt_batches_from_peers(
     async with two(worker, place, tmp_path) as (one, other), replicating(one, other):
         await one.house.publish(topic, 3)
         await until(lambda: is_equal(one, other))
-        await one.house.tier.let_go()
+        await one.house.tier.evict_memory()
         one.cloud.lead(1)
         window = next(w for w in one.house.tier.windows.all if w.records >= 3)
         await damage(one.house, b"2....")

@@ -49,14 +49,14 @@ async def replicate(leader: House, follower: House) -> None:
         for house in (leader, follower):
             house.engine.end_tick(house.now_ns)
             house.tier.committer.wake()
-        if (have := second.have(0)) is not None:
-            first.hear(0, have, leader.now_ns)
+        if (have := second.build_position_report(0)) is not None:
+            first.handle_message(0, have, leader.now_ns)
         async for body in said(leader):
-            second.hear(0, body, follower.now_ns)
-        if (took := second.took(0)) is not None:
-            first.hear(0, took, leader.now_ns)
+            second.handle_message(0, body, follower.now_ns)
+        if (took := second.build_ack(0)) is not None:
+            first.handle_message(0, took, leader.now_ns)
         if (committed := first.committed(0)) is not None:
-            second.hear(0, committed, follower.now_ns)
+            second.handle_message(0, committed, follower.now_ns)
         await asyncio.sleep(0.005)
 
 
@@ -139,20 +139,25 @@ async def test_node_with_a_different_bucket_cannot_become_a_replica(
         assert "is not the cluster's bucket" in await cloud.admission.check_claim(claim)
     held = [_held(house, one) for one in (cloud, None)]
     assert [one.claim for one in held] == [cloud.admission.claim.encode(), b""]
-    assert [await one.objection(one.claim) for one in held] == ["", ""]
-    assert await held[0].objection(b"") == "its cloud tier is on, and that of the cluster is off"
-    assert await held[1].objection(held[0].claim) == (
+    assert [await one.binding_conflict(one.claim) for one in held] == ["", ""]
+    assert (
+        await held[0].binding_conflict(b"")
+        == "its cloud tier is on, and that of the cluster is off"
+    )
+    assert await held[1].binding_conflict(held[0].claim) == (
         "its cloud tier is off, and that of the cluster is on"
     )
     with pytest.raises(InvalidRequest):
-        await held[0].objection(b"what")
+        await held[0].binding_conflict(b"what")
     await cloud.stop()
     await house.tier.stop()
 
 
 def _held(house: House, cloud: CloudTier | None) -> ReplicaStorage:
     unused = Mock()
-    return ReplicaStorage(house.engine, house.tier, unused, cloud=cloud, start_again=lambda _: None)
+    return ReplicaStorage(
+        house.engine, house.tier, unused, cloud=cloud, request_restart=lambda _: None
+    )
 
 
 @pytest.mark.parametrize("state", [{}, {BINDING_STATE: bytes(32)}, {CLUSTER_STATE: bytes(16)}])
@@ -196,7 +201,7 @@ async def test_deleted_corrupt_batch_is_remembered_after_a_restart(tmp_path: Pat
     line = b'{"payload": "the only one"}'
     house.engine.publish_json("t", line, house.now_ns)
     writing = asyncio.ensure_future(write(house))
-    await house.tier.let_go()
+    await house.tier.evict_memory()
     await cancel_tasks(writing)
     await damage(house, b"the only one")
     assert not await house.tiering.has_corruption()
@@ -212,10 +217,10 @@ def acknowledge(house: House, *late: int) -> None:
     """Deliver a follower's acknowledgement for all slots except ``late``."""
     said = b"".join(
         struct.pack("<HHIQQ", slot, 0, epoch, end, end)
-        for slot, epoch, _, end, *_ in Replicas(house.engine).stands()
+        for slot, epoch, _, end, *_ in Replicas(house.engine).positions()
         if slot not in late
     )
-    Replicas(house.engine).hear(0, bytes([1, 3, 0, 0]) + said, house.now_ns)
+    Replicas(house.engine).handle_message(0, bytes([1, 3, 0, 0]) + said, house.now_ns)
 
 
 @pytest.mark.parametrize("kind", ["folder"])
@@ -259,7 +264,7 @@ async def test_log_becomes_replicated_only_after_a_standalone_commit_ends(
     await cloud.open()
     for topic in TOPICS:
         await house.publish(topic, EACH)
-    await house.tier.let_go()
+    await house.tier.evict_memory()
     is_halfway, resume = asyncio.Event(), asyncio.Event()
     record = Recorder.commit_records
 
@@ -325,14 +330,14 @@ async def test_next_leader_finishes_an_interrupted_upload(
         await first.publish(topic, EACH)
     await until(lambda: Replicas(first.engine).awaited_bytes == 0)
     first.tier.maintenance._is_pinned = lambda: False
-    await first.tier.let_go()
+    await first.tier.evict_memory()
     is_dead = asyncio.Event()
     name = "commit_records" if dies == "half" else dies
     owner = Uploader if dies == "_drop" else Recorder
     act = getattr(owner, name)
 
     async def die(self: object, first: Any, *rest: Any) -> None:
-        if not cloud.figures().uploaded_bytes:
+        if not cloud.stats().uploaded_bytes:
             # This window has only internal records.
             await act(self, first, *rest)
             return
@@ -358,7 +363,7 @@ async def test_next_leader_finishes_an_interrupted_upload(
     other.lead(2 * SLOTS_COUNT)
     moving = asyncio.ensure_future(other.run())
     await until(lambda: other._mover._has_cleaned_up)
-    await second.tier.let_go()
+    await second.tier.evict_memory()
     other.ask()
     await until(lambda: all(is_uploaded(second, topic) for topic in TOPICS))
     await cancel_tasks(moving, writing)

@@ -43,7 +43,7 @@ def _cloud_tier(
         now_ns=lambda: house.now_ns,
         run=tier.pool.run,
         locate=tier.reader.read_unverified,
-        positions=Replicas(house.engine).stands,
+        positions=Replicas(house.engine).positions,
         peers=peers,
     )
 
@@ -81,7 +81,7 @@ async def test_index_verified_at_startup_is_rechecked_only_for_the_build(
     await cloud.open()
     cloud.ask()
     moving = asyncio.ensure_future(cloud.run())
-    await _until(house, lambda: cloud.figures().moved_windows > 0)
+    await _until(house, lambda: cloud.stats().moved_windows > 0)
     assert looked_at == [window]
     moving.cancel()
     await asyncio.wait({moving})
@@ -90,7 +90,7 @@ async def test_index_verified_at_startup_is_rechecked_only_for_the_build(
 
 
 class RecordingEngine:
-    """An engine wrapper that records the event loop turn of each ``pass_over_cold`` call."""
+    """An engine wrapper that records the event loop turn of each ``skip_cold_ranges`` call."""
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
@@ -100,10 +100,10 @@ class RecordingEngine:
     def __getattr__(self, name: str) -> Any:
         return getattr(self._engine, name)
 
-    def pass_over_cold(self, spans: Sequence[ColdSpan]) -> None:
+    def skip_cold_ranges(self, spans: Sequence[ColdSpan]) -> None:
         self.turns.append(self._turn)
         asyncio.get_running_loop().call_soon(self._end_turn)
-        self._engine.pass_over_cold(spans)
+        self._engine.skip_cold_ranges(spans)
 
     def _end_turn(self) -> None:
         self._turn += 1
@@ -121,13 +121,13 @@ async def test_expiry_yields_to_the_event_loop_between_ranges(
     for topic in topics:
         house.engine.topic_put(topic, {"ttl_s": 60})
         await house.publish(topic, 10)
-    await house.tier.let_go()
+    await house.tier.evict_memory()
     engine = RecordingEngine(house.engine)
     cloud = _cloud_tier(house, worker, place, engine)
     await cloud.open()
     cloud.ask()
     moving = asyncio.ensure_future(cloud.run())
-    await _until(house, lambda: cloud.figures().moved_windows > 0)
+    await _until(house, lambda: cloud.stats().moved_windows > 0)
     assert cloud.catalogue.segments_count == 1
     # Cleanup runs once an hour.
     house.now_ns += 7_200 * SECOND
@@ -155,13 +155,13 @@ async def test_window_of_internal_records_is_dropped_without_new_records(
     house.engine.record_subscriptions(1, [(b"g" + bytes(8), b"{}")], house.now_ns)
     house.engine.end_tick(house.now_ns)
     house.tier.committer.wake()
-    await house.tier.let_go()
+    await house.tier.evict_memory()
     end_lsn = house.engine.head_lsn()
     cloud = _cloud_tier(house, worker, place)
     await cloud.open()
     cloud.ask()
     moving = asyncio.ensure_future(cloud.run())
-    await _until(house, lambda: cloud.figures().moved_windows > 0)
+    await _until(house, lambda: cloud.stats().moved_windows > 0)
     assert house.engine.head_lsn() == end_lsn
     moving.cancel()
     await asyncio.wait({moving})
@@ -179,14 +179,14 @@ async def test_ahead_bytes_uploads_as_many_windows_as_needed(
     house.open()
     for _ in range(3):
         await house.publish("a", 10)
-        await house.tier.let_go()
+        await house.tier.evict_memory()
     first, _, *rest = house.tier.windows.all
     cloud = _cloud_tier(house, worker, place)
     await cloud.open()
     # A single request for one byte more than the first window must upload two.
     cloud.make_room(ahead_bytes=first.end_lsn - first.first_lsn + 1)
     moving = asyncio.ensure_future(cloud.run())
-    await _until(house, lambda: cloud.figures().moved_windows == 2)
+    await _until(house, lambda: cloud.stats().moved_windows == 2)
     assert [*house.tier.windows.all[: len(rest)]] == rest
     moving.cancel()
     await asyncio.wait({moving})
@@ -203,12 +203,12 @@ async def test_failures_during_shutdown_are_not_logged(
     house = House(directory, 1, cloud_age_s=3_600)
     house.open()
     await house.publish("a", 10)
-    await house.tier.let_go()
+    await house.tier.evict_memory()
     cloud = _cloud_tier(house, worker, place)
     await cloud.open()
     cloud.ask()
     moving = asyncio.ensure_future(cloud.run())
-    await _until(house, lambda: cloud.figures().moved_windows > 0)
+    await _until(house, lambda: cloud.stats().moved_windows > 0)
     found = house.engine.topic_get("a")
     assert found is not None
     topic_id = topic_id_parse(found["topic_id"])

@@ -60,7 +60,7 @@ async def pair(worker: Worker, place: StorePlace, tmp_path: Path) -> AsyncIterat
         other.cloud._builder._remote = RemoteStore(own, place, timeout_s=30)
         await publish_all(one, other)
         await until(lambda: is_equal(one, other))
-        await one.house.tier.let_go()
+        await one.house.tier.evict_memory()
         one.cloud.lead(1)
         moving = [asyncio.ensure_future(side.cloud.run()) for side in sides]
         clock = asyncio.ensure_future(_keep_time(sides))
@@ -119,15 +119,15 @@ async def test_request_on_one_node_makes_every_leader_upload(pair: Pair, place: 
         for key in {piece.key for piece in pieces}
     }
     assert slots == {frozenset(slot_of(topic, 0) for topic in some) for some in (OURS, THEIRS)}
-    assert one.cloud.figures().uploaded_bytes > 0 and other.cloud.figures().uploaded_bytes > 0
+    assert one.cloud.stats().uploaded_bytes > 0 and other.cloud.stats().uploaded_bytes > 0
     assert objects(place, SUBSCRIPTIONS_KEY)
-    await until(lambda: one.cloud.figures().waiting_windows == 0)
-    assert not one.cloud.figures().is_degraded and not other.cloud.figures().is_degraded
+    await until(lambda: one.cloud.stats().waiting_windows == 0)
+    assert not one.cloud.stats().is_degraded and not other.cloud.stats().is_degraded
 
 
 async def test_non_coordinator_frees_disk_space(pair: Pair) -> None:
     _, other = pair
-    await other.house.tier.let_go()
+    await other.house.tier.evict_memory()
     end_lsn = other.house.tier.windows.all[-1].end_lsn
 
     def has_room() -> bool:
@@ -219,7 +219,7 @@ async def test_warning_names_the_leader_that_cannot_upload(
     warning = "because node two cannot upload the slots it leads: uploading: connection refused"
     await until(lambda: warning in caplog.text)
     await until(has_uploaded(one, OURS))
-    assert one.cloud.figures().waiting_windows > 0
+    assert one.cloud.stats().waiting_windows > 0
     del other.cloud._uploader._put
     await until(has_uploaded(one))
     assert is_there_once(place)
@@ -240,7 +240,7 @@ async def test_only_a_disconnected_node_prefers_connected_peers(
     (history,) = objects(place, "history")
     history.unlink()
     # The peer has not noticed the missing marker yet.
-    assert not one.cloud.figures().is_degraded
+    assert not one.cloud.stats().is_degraded
     assert await other.cloud.outage._poll_peers() == []
 
 
@@ -272,8 +272,8 @@ async def test_failed_commit_for_a_peer_reveals_the_coordinators_outage(
     monkeypatch.setattr(
         one.cloud.session._remote, "get", AsyncMock(side_effect=StoreUnreachable("away"))
     )
-    monkeypatch.setattr("sprawl.log.cloud.outage.CLOUD_ALONE_ASK_S", 0.05)
-    monkeypatch.setattr("sprawl.log.cloud.outage.CLOUD_ALONE_S", 0)
+    monkeypatch.setattr("sprawl.log.cloud.outage.CLOUD_OUTAGE_POLL_S", 0.05)
+    monkeypatch.setattr("sprawl.log.cloud.outage.CLOUD_LOCAL_OUTAGE_S", 0)
     seeking = asyncio.ensure_future(one.cloud.outage.run())
     resume.set()
     await until(lambda: one.cloud.outage.preferred_leaders == {TWO})

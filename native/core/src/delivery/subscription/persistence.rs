@@ -6,7 +6,7 @@ use super::types::{tombstones, RecordKind, Unsaved};
 use super::Subscription;
 use crate::delivery::progress::Progress;
 use crate::delivery::scope::Place;
-use crate::envelope::HOME_SLOT;
+use crate::envelope::COORDINATOR_SLOT;
 use crate::log::Log;
 
 impl Subscription {
@@ -45,8 +45,9 @@ impl Subscription {
         let pending_progress = std::mem::take(&mut self.pending_progress);
         // For a shard, only the caller knows which slots store these records.
         if self.scope.is_none() {
-            self.forgotten
-                .extend(pending_progress.into_keys().flat_map(tombstones).map(|state| (HOME_SLOT, state)));
+            self.forgotten.extend(
+                pending_progress.into_keys().flat_map(tombstones).map(|state| (COORDINATOR_SLOT, state)),
+            );
         }
     }
 
@@ -144,7 +145,7 @@ impl Subscription {
             for source in &self.sources {
                 log.hold(source.topic_id, source.number, Some(source.held), None);
             }
-            log.count_holder(false);
+            log.count_retention_hold(false);
         }
     }
 

@@ -6,7 +6,7 @@ use super::types::{PullRequest, Pulled};
 use super::{has_pattern, Subscription};
 use crate::delivery::ack_id::AckKeys;
 use crate::delivery::progress::Totals;
-use crate::edge::encoded::Encoded;
+use crate::edge::encode_cache::EncodeCache;
 use crate::edge::page::{Page, Want};
 use crate::edge::time::Clock;
 use crate::limits::PULL_PARTITIONS_MAX;
@@ -25,7 +25,7 @@ impl Subscription {
         &mut self,
         log: &mut Log,
         clock: &mut Clock,
-        encoded: &mut Encoded,
+        encoded: &mut EncodeCache,
         keys: &AckKeys,
         request: &PullRequest,
         now_ns: i64,

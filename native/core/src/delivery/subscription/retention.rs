@@ -22,7 +22,7 @@ pub(super) struct RetentionHold {
 impl RetentionHold {
     /// Holds every source from offset 0.
     pub fn acquire(log: &mut Log, sources: &mut [Source]) -> Self {
-        log.count_holder(true);
+        log.count_retention_hold(true);
         let mut holding = Self::default();
         for source in sources {
             source.held = 0;

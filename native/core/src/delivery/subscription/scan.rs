@@ -6,12 +6,12 @@ use crate::batch::{self, RecordRef};
 use crate::delivery::ack_id::{AckId, AckKeys};
 use crate::delivery::progress::{Offer, Policy};
 use crate::edge::encode::{self, Form, Origin};
-use crate::edge::encoded::Encoded;
+use crate::edge::encode_cache::EncodeCache;
 use crate::edge::page::{Page, Want};
 use crate::edge::reader::Filter;
 use crate::edge::time::Clock;
 use crate::envelope::ENVELOPE_LEN;
-use crate::limits::READ_LOOK_BYTES_MAX;
+use crate::limits::READ_SCAN_BYTES_MAX;
 use crate::log::lifetimes::{expiry_ns, given_ttl_s};
 use crate::log::{Batch, Log, LOST_TAIL_OFFSETS};
 use std::collections::BTreeMap;
@@ -57,7 +57,7 @@ pub(super) struct Scan<'a> {
     pub source: &'a mut Source,
     pub log: &'a Log,
     pub clock: &'a mut Clock,
-    pub encoded: &'a mut Encoded,
+    pub encoded: &'a mut EncodeCache,
     pub keys: &'a AckKeys,
     pub request: &'a PullRequest,
     pub now_ns: i64,
@@ -123,7 +123,7 @@ impl Scan<'_> {
         }
         let hole = if is_damaged { Some((to, "damaged")) } else { self.log.hole(self.source.part, next, to) };
         if let Some((end, why)) = hole {
-            let lost = self.source.progress.pass_lost(end);
+            let lost = self.source.progress.skip_lost(end);
             if lost > 0 {
                 // After a crash or a restore, offsets jump ahead. The width of that gap says nothing about the
                 // number of records lost. The subscription may already be some way into it.
@@ -141,7 +141,7 @@ impl Scan<'_> {
     }
 
     fn is_over_budget(&self) -> bool {
-        self.scanned_bytes >= READ_LOOK_BYTES_MAX + (self.out.len() - self.start)
+        self.scanned_bytes >= READ_SCAN_BYTES_MAX + (self.out.len() - self.start)
     }
 
     /// Locates the record at `offset`. Sets `want` if it must first be read from disk.
@@ -219,7 +219,7 @@ impl Scan<'_> {
     fn rescan_batches<'b>(&mut self, batches: impl Iterator<Item = Batch<'b>>, end: u64) -> bool {
         for batch in batches.take_while(|batch| batch.base < end) {
             let Some(from) = self.source.progress.rescan_from() else { break };
-            if self.scanned_bytes >= READ_LOOK_BYTES_MAX / 2 {
+            if self.scanned_bytes >= READ_SCAN_BYTES_MAX / 2 {
                 return false;
             }
             self.scanned_bytes += ENVELOPE_LEN + batch.bytes.len();

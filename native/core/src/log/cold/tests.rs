@@ -181,7 +181,7 @@ fn start_offset_inside_a_sparse_range_prorates_its_counts() {
     log.put_topic(b"t", &Config { retention_count: 1, ..Config::default() }, 99 * SECOND).unwrap();
     assert!(!log.retire_cold(&[cold]));
     assert_eq!(totals(&log), (91, 1, (1, 1), (0, 0), 1));
-    log.pass_over_cold(&[cold]);
+    log.skip_cold_ranges(&[cold]);
     assert_eq!(totals(&log), (100, 0, (0, 0), (0, 0), 0));
 }
 
@@ -236,7 +236,7 @@ fn records_that_retention_took_do_not_expire_again() {
     let stored = batch(10, 20);
     log.restore_batch(&stored, &living(&stored, 0));
     log.finish_restore(&[], &[]);
-    log.pass_over_cold(&[cold]);
+    log.skip_cold_ranges(&[cold]);
     assert_eq!(totals(&log), (10, 10, (0, 0), (10, 100), 100));
     log.expire(109 * SECOND);
     assert_eq!(totals(&log).1, 10, "this expiry belonged to removed records");
@@ -332,11 +332,11 @@ fn retention_takes_from_the_cloud_then_from_the_disk() {
     assert!(log.overdue(10, 30 * SECOND).is_empty());
     // A range reports the append time of its first record.
     assert_eq!(log.time_range(handle(&log)).unwrap().0, 5 * SECOND);
-    assert_eq!(log.take_lows(10), [(ID, 0, 8)]);
+    assert_eq!(log.take_start_offsets(10), [(ID, 0, 8)]);
     // Stop at the end of the cloud-only data: a manifest may list data that is still on disk.
-    log.pass_over_cold(&[range(5, 10), range(10, 15)]);
+    log.skip_cold_ranges(&[range(5, 10), range(10, 15)]);
     assert_eq!(totals(&log), (10, 10, (0, 0), (10, 100), 100));
-    log.pass_over_cold(&[range(10, 15)]);
+    log.skip_cold_ranges(&[range(10, 15)]);
     assert_eq!(totals(&log).0, 10, "the cloud tier is empty");
     log.put_topic(b"t", &Config { retention_count: 5, ..Config::default() }, 30 * SECOND).unwrap();
     assert!(!log.retire_stored(&[batch(10, 15), batch(15, 20)], &forever()));
@@ -432,7 +432,7 @@ fn a_deleted_topic_is_in_no_tier_until_it_is_back() {
     assert!(log.delete_topic(b"t", 30 * SECOND));
     assert_eq!((log.records_held(), log.cold_records(), log.moved_records()), (0, 0, 0));
     log.move_to_cloud(&[batch(10, 15)], &forever(), 15 * SECOND).unwrap();
-    log.pass_over_cold(&[range(0, 5)]);
+    log.skip_cold_ranges(&[range(0, 5)]);
     assert!(log.undelete_topic(b"t"));
     assert_eq!(totals(&log), (5, 15, (10, 100), (5, 50), 150));
     assert!(log.delete_topic(b"t", 31 * SECOND));
@@ -790,7 +790,7 @@ impl World {
     fn pass_cold(&mut self, share: u8) {
         let mut ranges = self.ranges();
         ranges.truncate(usize::from(share) * ranges.len() / 255);
-        self.log.pass_over_cold(&ranges);
+        self.log.skip_cold_ranges(&ranges);
     }
 
     /// Applies a retention count of `count` for one pass.
@@ -1021,7 +1021,7 @@ proptest! {
                 Op::PassOver => {
                     let lifespans = world.lifespans();
                     for one in world.stored[world.cold..world.moved].iter().take(3) {
-                        world.log.pass_over(&one.as_indexed(), &lifespans);
+                        world.log.skip_expired_batches(&one.as_indexed(), &lifespans);
                     }
                 }
                 Op::Restart => world.restart(),

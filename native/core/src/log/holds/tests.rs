@@ -41,7 +41,7 @@ proptest! {
         let free = retire(&mut two_tiers(&config));
         let mut log = two_tiers(&config);
         for &floor in &floors {
-            log.count_holder(true);
+            log.count_retention_hold(true);
             log.hold(ID, 0, None, Some(floor));
         }
         let mut held = floors;
@@ -51,7 +51,7 @@ proptest! {
             let is_quiet = log.overdue(10, NOW_NS).is_empty();
             prop_assert!(is_quiet || free < lowest, "held data must not stay overdue");
             log.hold(ID, 0, Some(lowest), None);
-            log.count_holder(false);
+            log.count_retention_hold(false);
             held.remove(0);
         }
         prop_assert_eq!(retire(&mut log), free);
@@ -72,13 +72,13 @@ fn new_topic_is_held_until_it_is_announced() {
     let one = Config { retention_count: 1, ..Config::default() };
     for (has_holder, low) in [(true, 0), (false, 2)] {
         let mut log = empty();
-        log.count_holder(true);
+        log.count_retention_hold(true);
         if !has_holder {
-            log.count_holder(false);
+            log.count_retention_hold(false);
         }
         log.put_topic(b"t", &one, NOW_NS).unwrap();
         publish(&mut log);
-        let topic = log.take_born()[0];
+        let topic = log.take_created_topics()[0];
         let part = log.topics().get(topic).parts.as_slice()[0];
         assert_eq!(log.part(part).low, low);
         log.sweep(NOW_NS);
@@ -91,7 +91,7 @@ fn ttl_overrides_retention_holds() {
     let mut log = empty();
     topic(&mut log, &Config { ttl_s: 5, ..Config::default() });
     log.finish_restore(&[], &[]);
-    log.count_holder(true);
+    log.count_retention_hold(true);
     log.hold(ID, 0, None, Some(0));
     publish(&mut log);
     assert_eq!(log.readable(handle(&log)), 3);
@@ -102,7 +102,7 @@ fn ttl_overrides_retention_holds() {
 #[test]
 fn purging_a_topic_removes_its_holds() {
     let mut log = two_tiers(&Config::default());
-    log.count_holder(true);
+    log.count_retention_hold(true);
     log.hold(ID, 0, None, Some(3));
     assert!(log.delete_topic(b"t", NOW_NS));
     assert!(!log.holds.floors.is_empty(), "it may be brought back");

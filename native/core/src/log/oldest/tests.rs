@@ -11,7 +11,7 @@ fn oldest_s(log: &Log) -> i64 {
 }
 
 fn doubts(log: &mut Log, tier: Tier) -> Vec<(u64, u64)> {
-    log.take_doubts(tier, 10).iter().map(|found| (found.from, found.end)).collect()
+    log.take_oldest_lookups(tier, 10).iter().map(|found| (found.from, found.end)).collect()
 }
 
 #[test]
@@ -40,7 +40,7 @@ fn disk_lookup_skips_expired_batches() {
     assert!(log.find_on_disk(&batches[1..], &lifespans));
     assert_eq!(oldest_s(&log), 10);
     // The next lookup skips the offsets already scanned.
-    log.doubt_again(ID, 0, Tier::Disk);
+    log.requeue_oldest_lookup(ID, 0, Tier::Disk);
     assert_eq!(doubts(&mut log, Tier::Disk), [(10, 20)]);
     // The rest is in memory, so the search ends.
     assert!(log.find_on_disk(&[stored(20, 25)], &forever()));
@@ -148,7 +148,7 @@ fn cloud_lookup_skips_expired_records_page_by_page() {
     log.expire(20 * SECOND);
     assert_eq!(doubts(&mut log, Tier::Cloud), [(0, 20)]);
     assert!(!find(&mut log, &read_back(0, 6, Some(10)), 6));
-    log.doubt_again(ID, 0, Tier::Cloud);
+    log.requeue_oldest_lookup(ID, 0, Tier::Cloud);
     assert_eq!(doubts(&mut log, Tier::Cloud), [(6, 20)]);
     let rest: Vec<_> = read_back(6, 10, Some(10)).into_iter().chain(read_back(10, 20, None)).collect();
     assert!(find(&mut log, &rest, 20));
@@ -163,9 +163,9 @@ fn lookups_run_oldest_first_and_skip_purged_topics() {
     log.restore_batch(&StoredBatch { topic_id: id, ..stored(3, 5) }, &forever());
     log.mark_oldest_stale(handle(&log), Tier::Disk);
     log.mark_oldest_stale(at, Tier::Disk);
-    let first = log.take_doubts(Tier::Disk, 1);
+    let first = log.take_oldest_lookups(Tier::Disk, 1);
     assert_eq!((first.len(), first[0].topic_id), (1, id));
     assert!(log.delete_topic(b"t", 30 * SECOND));
     log.sweep(60 * SECOND);
-    assert_eq!(log.take_doubts(Tier::Disk, 10), []);
+    assert_eq!(log.take_oldest_lookups(Tier::Disk, 10), []);
 }

@@ -46,7 +46,7 @@ impl Log {
     /// # Errors
     /// `log_damaged` for corrupt bytes, `topic_not_found` for a batch of an unknown topic.
     pub fn replay(&mut self, bytes: &[u8], was_clean: bool) -> Result<(), Problem> {
-        self.await_holders(true);
+        self.await_retention_holds(true);
         let streams = self.replicas.as_deref_mut().map(|replicas| &mut replicas.streams);
         for stream in streams.into_iter().flatten().flatten() {
             stream.may_have_lost_acked = !was_clean;

@@ -19,9 +19,9 @@ const NUMBER_MAX: u64 = 1 << 62;
 pub struct MessageOutcome {
     /// Watched partitions with newly visible records.
     pub woken: Vec<u32>,
-    /// Send [`Log::have`] to the leader now.
+    /// Send [`Log::build_position_report`] to the leader now.
     pub asks: bool,
-    /// Memory was full. Send [`Log::have`] to the leader when there is space.
+    /// Memory was full. Send [`Log::build_position_report`] to the leader when there is space.
     pub is_full: bool,
     /// Errors by slot. The rejected envelopes will be requested again.
     pub faults: Vec<(u16, Problem)>,
@@ -35,7 +35,7 @@ impl Log {
     /// Builds a message with this node's log end for each slot that `peer` leads but is not yet
     /// streaming. Returns `None` if there are none.
     #[must_use]
-    pub fn have(&self, peer: u16) -> Option<Vec<u8>> {
+    pub fn build_position_report(&self, peer: u16) -> Option<Vec<u8>> {
         let replicas = self.replicas.as_deref()?;
         let mut out = wire::begin(Kind::Positions);
         for (slot, stream) in (0_u16..).zip(&replicas.streams) {
@@ -56,7 +56,7 @@ impl Log {
 
     /// Builds an ack for `peer` with the received and synced positions that changed since the last
     /// call, if any.
-    pub fn took(&mut self, peer: u16) -> Option<Vec<u8>> {
+    pub fn build_ack(&mut self, peer: u16) -> Option<Vec<u8>> {
         let replicas = self.replicas.as_deref_mut()?;
         let changed = std::mem::take(&mut replicas.peers.get_mut(&peer)?.ack_queue);
         let mut out = wire::begin(Kind::Acks);
@@ -78,7 +78,12 @@ impl Log {
     ///
     /// # Errors
     /// `invalid_batch` if the message is malformed.
-    pub fn hear(&mut self, peer: u16, message: &[u8], now_ns: i64) -> Result<MessageOutcome, Problem> {
+    pub fn handle_message(
+        &mut self,
+        peer: u16,
+        message: &[u8],
+        now_ns: i64,
+    ) -> Result<MessageOutcome, Problem> {
         let (kind, rest) = wire::open(message)?;
         let (mut heard, mut shown) = (MessageOutcome::default(), Vec::new());
         match kind {

@@ -247,7 +247,7 @@ pub(super) struct Replicas {
     pending_creations: Vec<u64>,
     /// Committed internal-topic envelopes not yet scanned for subscription records.
     unread: Vec<Location>,
-    /// Committed subscription records waiting for [`Log::take_told`].
+    /// Committed subscription records waiting for [`Log::take_subscription_records`].
     subscription_records: Vec<State>,
     /// Slots for which a subscription shard record has been reported.
     reported_shard_slots: std::collections::BTreeSet<u16>,
@@ -286,7 +286,7 @@ impl Replicas {
     }
 
     /// Returns the newest tick that a majority has in memory, capped at the newest `quorum` tick.
-    pub fn spread_tick(&self) -> u64 {
+    pub fn replicated_tick(&self) -> u64 {
         let cut = self.aborted_ticks.iter().map(|(tick, _)| tick - 1).min().unwrap_or(u64::MAX);
         self.awaiting_majority.done().min(self.quorum_tick).min(cut)
     }
@@ -297,7 +297,7 @@ impl Replicas {
     }
 
     /// Records that a `quorum` response waits for `tick`.
-    pub fn await_spread(&mut self, tick: u64) {
+    pub fn await_replication(&mut self, tick: u64) {
         self.quorum_tick = tick;
     }
 
@@ -522,14 +522,14 @@ impl Log {
 
     /// Returns whether any partition creation is uncommitted.
     #[must_use]
-    pub fn makes_topics(&self) -> bool {
+    pub fn creates_topics(&self) -> bool {
         self.replicas.as_deref().is_some_and(|replicas| !replicas.pending_creations.is_empty())
     }
 
     /// Returns whether a multi-partition topic's creation or growth is uncommitted. Until it
     /// commits, only the slot of partition 0 accepts writes.
     #[must_use]
-    pub fn is_being_made(&self, topic: u32) -> bool {
+    pub fn is_being_created(&self, topic: u32) -> bool {
         let topic = self.topics.get(topic);
         topic.parts.as_slice().len() > 1
             && self.replicas.as_deref().is_some_and(|replicas| replicas.pending_creations.contains(&topic.id))
@@ -665,13 +665,13 @@ impl Log {
 
     /// Returns this node's log position in each replicated slot, in slot order.
     #[must_use]
-    pub fn stands(&self) -> Vec<ReplicaPosition> {
-        (0_u16..).take(SLOTS_COUNT).filter_map(|slot| self.stand(slot)).collect()
+    pub fn positions(&self) -> Vec<ReplicaPosition> {
+        (0_u16..).take(SLOTS_COUNT).filter_map(|slot| self.position(slot)).collect()
     }
 
     /// Returns this node's log position in a slot, or `None` if the slot is not replicated here.
     #[must_use]
-    pub fn stand(&self, slot: u16) -> Option<ReplicaPosition> {
+    pub fn position(&self, slot: u16) -> Option<ReplicaPosition> {
         let stream = self.replicas.as_deref()?.streams.get(usize::from(slot))?.as_deref()?;
         Some(ReplicaPosition {
             slot,
@@ -812,7 +812,7 @@ impl Log {
     /// Returns the oldest tick with a truncated or abandoned envelope.
     ///
     /// Responses from that tick onward are blocked, since they may depend on it. The caller must
-    /// fail them and then call [`Log::pass_void`].
+    /// fail them and then call [`Log::clear_void_mark`].
     #[must_use]
     pub fn void_mark(&self) -> Option<u64> {
         self.replicas.as_ref()?.aborted_ticks.iter().map(|(tick, _)| *tick).min()
@@ -820,7 +820,7 @@ impl Log {
 
     /// Abandons the responses waiting on slots that this node no longer leads, so that they do not
     /// block later responses. Their outcome is unknown. See [`Log::void_mark`].
-    pub fn give_up_answers(&mut self, slots: &[u16]) {
+    pub fn abandon_responses(&mut self, slots: &[u16]) {
         let Some(replicas) = self.replicas.as_deref_mut() else { return };
         for slot in slots {
             let Some(stream) = replicas.streams[usize::from(*slot)].as_deref_mut() else { continue };
@@ -834,7 +834,7 @@ impl Log {
     }
 
     /// Unblocks later responses once the caller has failed those from [`Log::void_mark`] onward.
-    pub fn pass_void(&mut self) {
+    pub fn clear_void_mark(&mut self) {
         let Some(replicas) = &mut self.replicas else { return };
         for (tick, was_spread) in std::mem::take(&mut replicas.aborted_ticks) {
             replicas.settle(tick, was_spread);

@@ -8,7 +8,7 @@ use super::super::parse::parsed;
 use super::super::Log;
 use super::{Location, Role, Stream};
 use crate::batch;
-use crate::envelope::{ENVELOPE_LEN, HOME_SLOT, KIND_SUBSCRIPTIONS};
+use crate::envelope::{COORDINATOR_SLOT, ENVELOPE_LEN, KIND_SUBSCRIPTIONS};
 use std::collections::BTreeMap;
 
 /// A record's key and value. `None` is a tombstone.
@@ -75,7 +75,7 @@ impl Log {
     ///
     /// Progress records are included only if there may be retention holds, plus the first shard
     /// record of each slot. Lease records are never included.
-    pub fn take_told(&mut self) -> Vec<State> {
+    pub fn take_subscription_records(&mut self) -> Vec<State> {
         self.read_committed();
         self.replicas
             .as_mut()
@@ -83,7 +83,7 @@ impl Log {
             .unwrap_or_default()
     }
 
-    /// Decodes newly committed subscription records into the queue for [`Log::take_told`].
+    /// Decodes newly committed subscription records into the queue for [`Log::take_subscription_records`].
     pub(in crate::log) fn read_committed(&mut self) {
         let Some(replicas) = self.replicas.as_mut().filter(|replicas| !replicas.unread.is_empty()) else {
             return;
@@ -150,7 +150,7 @@ impl Log {
                         Some(stream.held[at]).filter(|held| held.sequence < stream.committed)
                     });
                     let states =
-                        if envelope.slot == HOME_SLOT { &mut in_slot_0 } else { &mut in_other_slots };
+                        if envelope.slot == COORDINATOR_SLOT { &mut in_slot_0 } else { &mut in_other_slots };
                     if let Some(held) = held {
                         self.read_states(held, |key, value| {
                             if kind_of(key).is_some() {

@@ -13,7 +13,7 @@ pub type Key = (u64, u16, bool);
 
 /// Encodings of recently delivered records.
 #[derive(Default)]
-pub struct Encoded {
+pub struct EncodeCache {
     cached: [CachedPartition; PARTITIONS_COUNT],
 }
 
@@ -27,7 +27,7 @@ struct CachedPartition {
     texts: Vec<u8>,
 }
 
-impl Encoded {
+impl EncodeCache {
     /// Appends a record's cached encoding to `out`, or calls `write` on a cache miss.
     pub fn write(&mut self, key: Key, offset: u64, out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
         let cached = &mut self.cached[(key.0 as usize).wrapping_add(usize::from(key.1)) % PARTITIONS_COUNT];
@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     /// Returns the output for these offsets and the number of cache misses.
-    fn deliver(encoded: &mut Encoded, key: Key, offsets: std::ops::Range<u64>) -> (String, usize) {
+    fn deliver(encoded: &mut EncodeCache, key: Key, offsets: std::ops::Range<u64>) -> (String, usize) {
         let (mut out, mut count) = (Vec::new(), 0);
         for offset in offsets {
             encoded.write(key, offset, &mut out, |out| {
@@ -89,9 +89,9 @@ mod tests {
 
     #[test]
     fn a_record_is_cached_on_its_second_delivery() {
-        let (mut encoded, key) = (Encoded::default(), (7, 0, false));
+        let (mut encoded, key) = (EncodeCache::default(), (7, 0, false));
         for (offsets, counts) in [(0..3, [3, 3, 0, 0]), (2..5, [2, 2, 0, 0])] {
-            let alone = deliver(&mut Encoded::default(), key, offsets.clone()).0;
+            let alone = deliver(&mut EncodeCache::default(), key, offsets.clone()).0;
             for count in counts {
                 assert_eq!(deliver(&mut encoded, key, offsets.clone()), (alone.clone(), count));
             }
@@ -100,7 +100,7 @@ mod tests {
 
     #[test]
     fn colliding_topics_do_not_share_encodings() {
-        let mut encoded = Encoded::default();
+        let mut encoded = EncodeCache::default();
         for id in [1, 1, 1, 1 + PARTITIONS_COUNT as u64, 1] {
             assert_eq!(deliver(&mut encoded, (id, 0, false), 0..2).0, format!("{id}-0 {id}-1 "));
         }
@@ -108,7 +108,7 @@ mod tests {
 
     #[test]
     fn the_cache_size_is_bounded() {
-        let (mut encoded, text) = (Encoded::default(), vec![b'm'; CACHED_BYTES / 4 + 1]);
+        let (mut encoded, text) = (EncodeCache::default(), vec![b'm'; CACHED_BYTES / 4 + 1]);
         for offset in (0..9).chain(0..9).chain(9..99).chain(90..99) {
             encoded.write((1, 0, false), offset, &mut vec![], |out| out.extend_from_slice(&text));
             let cached: usize = encoded.cached.iter().map(|cached| cached.texts.len()).sum();
