@@ -22,7 +22,10 @@ _KEY: Final = struct.Struct(f"<B{_KEY_BYTES}s")
 
 
 class AckKeys(NamedTuple):
-    """Up to three keys: the previous, the current (signing since ``since_ns``) and the next."""
+    """The keys that sign ack ids: up to three, the previous, the current and the next.
+
+    The current key has been signing since ``since_ns``.
+    """
 
     since_ns: int
     keys: tuple[AckKey, ...]
@@ -34,7 +37,7 @@ class AckKeys(NamedTuple):
 
     @classmethod
     def decode(cls, value: bytes) -> Self:
-        """Parse a stored key set. A bare legacy key is treated as due for rotation."""
+        """Parse a stored key set. A single key from an older version is due for rotation."""
         if len(value) == _KEY_BYTES:
             return cls(0, ((0, value),))
         _, since_ns = _HEAD.unpack_from(value)

@@ -24,7 +24,7 @@ _REASONS_MAX: Final = 10_000
 
 
 class AckHandler:
-    """Applies ack actions locally and forwards those for remote partitions to their shards."""
+    """Applies acks and nacks locally, and forwards the rest to their partitions' leaders."""
 
     def __init__(
         self,
@@ -46,10 +46,11 @@ class AckHandler:
         seconds: float | None = None,
         reason: str = "",
     ) -> list[str]:
-        """Apply an ack action and return ``ok`` or a rejection reason for each id.
+        """Ack, nack, defer, extend or terminate leased messages of the subscription ``name``.
 
-        The last ``reason`` is recorded in a message's dead letter. On return the change is in the
-        log; the caller must still wait for it to become durable.
+        ``seconds`` is the redelivery delay or the new lease duration. The last ``reason`` is
+        recorded in a message's dead letter. Returns ``ok`` or a rejection reason for each id. The
+        change is then in the log; the caller must still wait for it to become durable.
         """
         outcome, written = self.apply_nowait(name, verb, ack_ids, seconds, reason)
         if written is not None:
@@ -64,7 +65,7 @@ class AckHandler:
         seconds: float | None = None,
         reason: str = "",
     ) -> "tuple[list[str], asyncio.Future[None] | None]":
-        """Apply an ack action without waiting. Returns the results and the pending write, if any.
+        """Like ``apply``, but return at once with the results and the pending write, if any.
 
         The future is shared, so await it through ``asyncio.shield``. Results for remote partitions
         are filled in when it completes, and it may raise Unavailable or Timeout.
@@ -85,7 +86,10 @@ class AckHandler:
         seconds: float | None,
         reason: str,
     ) -> "tuple[list[str], asyncio.Future[None] | None]":
-        """Apply an ack action to local partitions. Other ids get the result ``elsewhere``."""
+        """Like ``apply_nowait``, but only for the partitions that this node serves.
+
+        Returns a result per id, ``elsewhere`` for other partitions, and any pending progress write.
+        """
         live.touched_ns = self._now_ns()
         live.mark_busy()
         ns = None if seconds is None else int(seconds * SECOND_NS)

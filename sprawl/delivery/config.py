@@ -107,10 +107,11 @@ def check_name(name: str) -> None:
 
 
 def read_config(name: str, members: Mapping[str, object]) -> SubscriptionConfig:
-    """Build a configuration from JSON fields whose types and ranges are already validated.
+    """Build a subscription's configuration from the JSON fields in ``members``.
 
-    The dead-letter topic defaults to ``{name}.dead``. Raises InvalidRequest for missing topics, an
-    invalid pattern, or settings that are incompatible with push.
+    Their types and ranges must already be validated. The dead-letter topic defaults to
+    ``{name}.dead``. Raises InvalidRequest for missing topics, an invalid pattern, or settings that
+    are incompatible with push.
     """
     given = dict(members)
     topics = tuple(dict.fromkeys(cast("list[str]", given.pop("topics", []))))

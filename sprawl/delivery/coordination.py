@@ -23,12 +23,16 @@ _NOTHING_TO_DO: Final = Directive(allows_suspects=False)
 
 
 def follow_directive(native: Subscription, directive: Directive) -> None:
-    """Apply the owner's directive to the partitions that this node leads."""
+    """Apply the subscription owner's cross-partition delivery constraints to local partitions."""
     native.coordinate(directive.allows_suspects, directive.reports)
 
 
 def report_withheld(native: Subscription, wanted_topics: list[int], now_ns: int) -> Withheld | None:
-    """Build a partition leader's response; None if it has nothing to report."""
+    """Report what this partition leader withholds to the subscription's owner, or return None.
+
+    The report includes the unacknowledged keys of ``wanted_topics``, which other leaders need to
+    preserve key order.
+    """
     if not (wanted_topics or native.has_suspects or native.fenced_topics):
         return None
     reports = native.key_reports(wanted_topics, _REPORTED_KEYS_MAX, now_ns)
@@ -36,7 +40,11 @@ def report_withheld(native: Subscription, wanted_topics: list[int], now_ns: int)
 
 
 class Coordination:
-    """The owner's view of what the partition leaders of one subscription are withholding."""
+    """Enforces, on a subscription's owner, the delivery rules that span partition leaders.
+
+    Leaders withhold messages to preserve key order after a topic gains partitions, and so that
+    suspects (messages that may crash their consumer) are delivered one at a time.
+    """
 
     def __init__(self, native: Subscription, node_id: str, now_ns: Callable[[], int]) -> None:
         self._native: Final = native
@@ -57,7 +65,7 @@ class Coordination:
         )
 
     def update_local(self) -> None:
-        """Apply the directive for this node's own partitions."""
+        """Apply the cross-partition delivery constraints to this node's own partitions."""
         if self._native.has_remote:
             follow_directive(self._native, self.directive(self._node_id))
         else:
@@ -65,7 +73,7 @@ class Coordination:
             self._native.coordinate(True, ())
 
     def directive(self, node_id: str | None) -> Directive:
-        """Build the directive for the next pull from a node."""
+        """Build the cross-partition delivery constraints for the next pull from a node."""
         if not self.is_active:
             return _NOTHING_TO_DO
         local = Withheld(self._native.has_suspects, self._native.fenced_topics)
@@ -88,7 +96,11 @@ class Coordination:
         return reports
 
     def observe(self, node_id: str | None, withheld: Withheld | None, generation: int) -> None:
-        """Store a node's response to a directive that was built in ``generation``."""
+        """Store what a partition leader reported as withheld in its pull response.
+
+        ``generation`` is the value of that attribute when the pull was sent. If it has changed
+        since, the reported keys are discarded.
+        """
         if withheld is None or node_id == self._node_id:
             self._remote.pop(node_id, None)
         elif generation == self.generation:
@@ -102,13 +114,13 @@ class Coordination:
             del self._remote[node_id]
 
     def invalidate(self) -> None:
-        """Discard all key reports, because settled messages may have become unsettled again."""
+        """Discard the leaders' reports of unacked keys: a seek or failover may have undone acks."""
         self.generation += 1
         self._remote = {node: replace(one, reports=[]) for node, one in self._remote.items()}
 
     @contextmanager
     def seeking(self) -> Iterator[None]:
-        """Suppress key reports while a seek has reached only some of the leaders."""
+        """Stop relaying unacked keys between leaders while a seek has reached only some."""
         self._seeks_count += 1
         try:
             yield

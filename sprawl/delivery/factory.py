@@ -35,7 +35,10 @@ class SubscriptionFactory:
     def create(
         self, number: int, name: str, config: SubscriptionConfig, revision: int = 0
     ) -> LiveSubscription:
-        """Create a subscription with no progress. It is neither registered nor persisted."""
+        """Create a subscription with no progress. It is neither registered nor persisted.
+
+        ``number`` is its id. ``revision`` is its configuration version if it is sharded, else 0.
+        """
         slot = slot_of_subscription(name) if self._records.in_slots else None
         native = self.create_native(number, slot, config, revision)
         return self.wrap(number, name, config, native, revision)
@@ -43,7 +46,11 @@ class SubscriptionFactory:
     def create_native(
         self, number: int, slot: int | None, config: SubscriptionConfig, revision: int
     ) -> Subscription:
-        """Create a native subscription that stores its records in ``slot``."""
+        """Create the Rust state machine for the subscription with id ``number``.
+
+        It stores its records in ``slot``, or unprefixed in slot 0 if None. ``revision`` is its
+        configuration version if it is sharded, else 0.
+        """
         return new_native(self._engine, self._seal, number, slot, config, revision)
 
     def wrap(
@@ -54,7 +61,7 @@ class SubscriptionFactory:
         native: Subscription,
         revision: int,
     ) -> LiveSubscription:
-        """Wrap an existing native subscription with an empty set of consumers."""
+        """Wrap the existing Rust state machine of subscription ``number``, with no consumers."""
         return LiveSubscription(
             number, name, config, native, self._busy, self._counters, self._now_ns, revision
         )

@@ -239,7 +239,7 @@ class Groups:
         del self._offsets[place]
 
     def committed(self, place: Place) -> Committed:
-        """Return a group's committed offset in a partition. Raises NotFound."""
+        """Return the committed offset of a (group, topic, partition). Raises NotFound if none."""
         found = self._find(place)
         if found is None:
             name, topic, partition = place
@@ -280,7 +280,10 @@ class Groups:
                 self._offsets[place] = self._offsets.pop(place)
 
     def reset(self, place: Place, offset: int) -> Committed:
-        """Set a group's offset unconditionally. Raises RateLimited if too many offsets exist."""
+        """Set the offset of a (group, topic, partition), even backwards, in any generation.
+
+        Raises RateLimited if too many offsets exist.
+        """
         if place not in self._offsets:
             if self._topics.has_all:
                 self._tidy()
@@ -297,7 +300,7 @@ class Groups:
         return committed
 
     def commit(self, place: Place, offset: int, generation: int, end: int) -> Committed:
-        """Advance a group's offset. A commit below the current offset has no effect.
+        """Advance the offset of a (group, topic, partition). A lower offset has no effect.
 
         Raises Conflict for a wrong generation, NotFound for an unknown group, and InvalidRequest if
         ``offset`` is past ``end``, the partition's readable end.

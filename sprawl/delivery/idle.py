@@ -16,7 +16,11 @@ from sprawl.delivery.live import LiveSubscription
 
 @dataclass(slots=True)
 class _LeaseCheck:
-    """The leases that were found after the consumer request at ``touched_ns``."""
+    """Until when a subscription is known to be in use (``until_ns``), or 0 if it has no lease.
+
+    Valid while its last consumer request is the one at ``touched_ns``. ``is_pending`` means that
+    other partition leaders have yet to respond.
+    """
 
     touched_ns: int
     until_ns: int

@@ -14,7 +14,10 @@ Rank = tuple[int, bool]
 
 
 class SavedProgress(NamedTuple):
-    """One subscription's progress and leases in one partition, as stored in ``slot``."""
+    """One subscription's progress and leases in one partition, as stored in ``slot``.
+
+    ``number`` is the subscription's id, and ``revision`` the configuration version that wrote it.
+    """
 
     number: int
     slot: int
@@ -24,12 +27,16 @@ class SavedProgress(NamedTuple):
     leases: bytes = b""
 
     def rank(self, name_slot: int) -> Rank:
-        """Return the record's precedence, given the owner's slot. The higher rank wins."""
+        """Return the record's precedence among those of its partition. The higher rank wins.
+
+        ``name_slot`` is the slot that the subscription's name hashes to. It stores start positions,
+        which lose against progress of the same revision in another slot.
+        """
         return self.revision, self.slot != name_slot
 
 
 def progress_in_slot(slot: int, records: Mapping[bytes, bytes]) -> Iterator[SavedProgress]:
-    """Yield the progress entries among a slot's records."""
+    """Yield the per-partition progress among a slot's ``$sys.subscriptions`` records."""
     for key, value in records.items():
         if (found := progress_of(key, value)) is not None:
             number, partition, revision, progress = found
@@ -38,13 +45,17 @@ def progress_in_slot(slot: int, records: Mapping[bytes, bytes]) -> Iterator[Save
 
 
 def effective_progress(found: Iterable[SavedProgress], name_slot: int) -> list[SavedProgress]:
-    """Return the highest-ranked record of each partition. On a tie, the later one wins."""
+    """Choose the record that each partition of a subscription resumes from.
+
+    The highest ``SavedProgress.rank`` wins, then the later record. ``name_slot`` is the slot that
+    the subscription's name hashes to.
+    """
     ranked = sorted(found, key=lambda saved: saved.rank(name_slot))
     return list({saved.partition: saved for saved in ranked}.values())
 
 
 class InactiveShards:
-    """Saved shard progress, by subscription id."""
+    """Per-partition progress of subscriptions that this node is not running now, by id."""
 
     def __init__(self) -> None:
         self._kept: Final[dict[int, dict[tuple[int, Partition], SavedProgress]]] = {}
@@ -56,20 +67,20 @@ class InactiveShards:
         return iter(tuple(self._kept))
 
     def put(self, found: Iterable[SavedProgress]) -> None:
-        """Store records, unless one with a higher revision exists for the slot and partition."""
+        """Store progress, unless the slot and partition have some from a newer configuration."""
         for saved in found:
             of, place = self._kept.setdefault(saved.number, {}), (saved.slot, saved.partition)
             if place not in of or of[place].revision <= saved.revision:
                 of[place] = saved
 
     def of(self, number: int) -> Iterable[SavedProgress]:
-        """Return a subscription's records."""
+        """Return the saved progress of the subscription with id ``number``."""
         return self._kept.get(number, {}).values()
 
     def take(
         self, number: int, is_meant: Callable[[SavedProgress], bool] = lambda _: True
     ) -> list[SavedProgress]:
-        """Remove and return a subscription's records that match the predicate."""
+        """Remove and return the progress of subscription ``number`` that ``is_meant`` accepts."""
         of = self._kept.get(number, {})
         taken = [of.pop(place) for place, saved in tuple(of.items()) if is_meant(saved)]
         if not of:

@@ -12,7 +12,10 @@ from sprawl.model import COORDINATOR_SLOT
 
 
 class Keyring:
-    """Keeps the native signer in step with the log. ``slots`` is the live set of served slots."""
+    """Keeps the keys that sign ack ids in step with the log.
+
+    ``stored`` is the key record found at startup. ``slots`` is the live set of served slots.
+    """
 
     def __init__(
         self,
@@ -32,7 +35,7 @@ class Keyring:
         self._use(keys or self._keys.unwritten())
 
     def renew_keys(self) -> None:
-        """Rotate and persist the keys if their term is over and this node is the coordinator."""
+        """On the coordinator, rotate and persist the ack signing keys if rotation is due."""
         now_ns = self._now_ns()
         if COORDINATOR_SLOT in self._slots and self._keys.is_due(now_ns):
             keys = self._keys.renewed(now_ns)

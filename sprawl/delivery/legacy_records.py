@@ -33,7 +33,10 @@ LEGACY_PREFIXES: Final = (b"s", b"p", b"g", b"c", b"o", b"i")
 
 
 def legacy_by_slot(legacy: Mapping[bytes, bytes]) -> dict[int, SlotRecords]:
-    """Group legacy records by owner slot, dropping orphaned progress. Raises LogDamaged."""
+    """Group records of the old layout (all in slot 0) by the slot that should store them.
+
+    Progress without a subscription is dropped. Raises LogDamaged for an unsupported version.
+    """
     slots = group_slots(legacy)
     for key, value in legacy.items():
         if is_config(key):
@@ -48,7 +51,11 @@ def legacy_by_slot(legacy: Mapping[bytes, bytes]) -> dict[int, SlotRecords]:
 
 
 def migrate_slot(slot: int, own: SlotRecords, legacy: SlotRecords, records: Records) -> SlotRecords:
-    """Return a led slot's effective records, first copying in its legacy records if needed."""
+    """Return the subscription and group records of a slot that this node leads.
+
+    ``own`` are stored in the slot. ``legacy`` belong to it but are in the old layout, all in slot
+    0. Unless that was done before, they are copied into the slot and returned instead.
+    """
     if not legacy or MARK_KEY in own:
         return own
     # Configurations go first: replicas ignore progress of unknown subscriptions.
@@ -58,7 +65,7 @@ def migrate_slot(slot: int, own: SlotRecords, legacy: SlotRecords, records: Reco
 
 
 def load_standalone(found: Mapping[bytes, bytes], records: Records) -> SlotRecords:
-    """Return the effective records and ack keys at the startup of an unreplicated node.
+    """Return an unreplicated node's subscription, group and ack key records at startup.
 
     Also sets the layout flags of ``records`` and completes pending migrations.
     """
@@ -77,7 +84,11 @@ def load_standalone(found: Mapping[bytes, bytes], records: Records) -> SlotRecor
 
 
 def _unshard(own: dict[int, SlotRecords], records: Records) -> None:
-    """Unshard subscriptions in the log and in ``own``, after a restore from a cluster's log."""
+    """Move subscription progress from the partitions' slots to each subscription's own slot.
+
+    Needed after a standalone node is restored from a cluster's log. Updates both the log and
+    ``own``, the records by slot.
+    """
     configs = [(slot, key) for slot, of_slot in own.items() for key in of_slot if is_config(key)]
     shards = {slot: keys for slot, of in own.items() if (keys := [k for k in of if k[:1] == b"q"])}
     saved: dict[int, list[SavedProgress]] = {}

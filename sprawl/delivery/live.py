@@ -64,7 +64,7 @@ class PullOptions:
 
 
 class PulledBatch(NamedTuple):
-    """Encoded messages, their count, and any gaps that preceded them."""
+    """Encoded messages, their count, and any unreadable offset ranges skipped before them."""
 
     data: bytes
     messages: int
@@ -105,11 +105,14 @@ class Waiter(Protocol):
 
 
 class ShardClient(Protocol):
-    """The interface of ``remote_shards.RemoteShards`` that a loaded subscription uses."""
+    """A subscription's access to its shards: its state on the other partition leaders.
+
+    Implemented by ``remote_shards.RemoteShards``.
+    """
 
     @property
     def may_have(self) -> bool:
-        """Whether a remote shard may have deliverable messages."""
+        """Whether another partition leader may have deliverable messages."""
 
     @property
     def due_ns(self) -> int:
@@ -119,19 +122,22 @@ class ShardClient(Protocol):
         """Handle remote leases and retry delays that have ended by ``now_ns``."""
 
     def invalidate(self, slots: Slots) -> None:
-        """Discard cached shard state for slots whose leader has changed."""
+        """Discard cached delivery state for slots whose leader has changed."""
 
     def check_leases(self, done: Callable[[int], None]) -> None:
         """Pass the end of the last lease at the other leaders to ``done``, once they respond."""
 
     def coordinate(self) -> None:
-        """Update the local partitions with the state of the other leaders, before a pull."""
+        """Apply cross-partition constraints, such as key order, locally before a pull."""
 
     def in_flight(self, consumer: int) -> tuple[int, int]:
-        """Return the messages and bytes that a consumer has in flight on remote shards."""
+        """Return a consumer's unacked messages and bytes at the other partition leaders."""
 
     async def take(self, options: PullOptions, *, poll_all: bool) -> PulledBatch | None:
-        """Pull the messages that are available now from the local and remote shards."""
+        """Lease available messages from local and remote partitions, or return None.
+
+        ``poll_all`` also queries the leaders that are not known to have messages.
+        """
 
 
 class _WaitingTask(asyncio.Future[bool]):
@@ -151,10 +157,11 @@ def new_native(
     config: SubscriptionConfig,
     revision: int = 0,
 ) -> Subscription:
-    """Create a native subscription with no progress.
+    """Create the Rust state machine for the subscription with id ``number``, with no progress.
 
-    A ``slot`` of None selects the legacy record layout. A nonzero ``revision`` creates a shard that
-    serves no partitions yet.
+    It stores its records in ``slot``, or unprefixed in slot 0 if None. ``ack_seal`` signs its ack
+    ids. A nonzero configuration ``revision`` creates one partition leader's part of the
+    subscription (a shard), which serves no partitions yet.
     """
     return Subscription(
         engine,
@@ -175,7 +182,11 @@ def new_native(
 
 
 class LiveSubscription:
-    """A subscription or shard that is loaded on this node. ``number`` is its id."""
+    """A subscription that is loaded on this node. ``number`` is its id.
+
+    On the subscription's owner it serves consumers. On any other node it is a shard, which tracks
+    only the partitions that the node leads.
+    """
 
     def __init__(
         self,
@@ -188,9 +199,10 @@ class LiveSubscription:
         now_ns: Callable[[], int],
         revision: int = 0,
     ) -> None:
-        """Wrap ``native``.
+        """Wrap ``native``, the subscription's Rust state machine.
 
-        It adds itself to ``busy`` when used and updates the node's ``counters``.
+        The subscription adds itself to the scheduler's ``busy`` set when used, and updates the
+        node's metric ``counters``. ``revision`` is its configuration version if sharded, else 0.
         """
         self.number: Final = number
         self.name: Final = name
@@ -261,7 +273,10 @@ class LiveSubscription:
         return due_ns if self.shards is None else min(due_ns, self.shards.due_ns)
 
     def config_record(self, revision: int = 0) -> tuple[bytes, bytes]:
-        """Encode the configuration record, optionally with a different ``revision``."""
+        """Return the key and value of the subscription's configuration record.
+
+        A nonzero ``revision`` overrides the current configuration version.
+        """
         return config_record(
             self.number,
             self.name,
@@ -275,7 +290,7 @@ class LiveSubscription:
         self._busy.add(self)
 
     def use(self, native: Subscription, revision: int) -> None:
-        """Swap in another native subscription, keeping consumers connected."""
+        """Switch to the Rust state machine of a new ``revision``, keeping consumers connected."""
         assert self._watcher is not None, "attach() must be called first"
         self._watcher.unwatch(self.native)
         self.native, self.revision, self.scope = native, revision, 0
@@ -395,7 +410,10 @@ class LiveSubscription:
     def _shards_to_poll(
         self, options: PullOptions, *, poll_all: bool = False
     ) -> ShardClient | None:
-        """Return the remote shards if this pull should query them, otherwise None."""
+        """Return the client for the other partition leaders if this pull should query them.
+
+        With ``poll_all``, it should even if none is known to have messages.
+        """
         shards = self.shards
         if shards is None or not self.native.has_remote or not (poll_all or shards.may_have):
             return None
@@ -464,7 +482,11 @@ class LiveSubscription:
             self._watcher.unpark(self.native)
 
     def _serve(self, waiter: Waiter, outlet: Outlet, *, is_first: bool) -> bool:
-        """Deliver to the outlet synchronously. Returns False if the consumer must call ``pull``."""
+        """Write available messages to a consumer's connection, and queue it for more.
+
+        Returns False, without queueing, if the consumer must call ``pull``. ``is_first`` keeps it
+        at the front of the queue if it received nothing.
+        """
         if self.shards is not None and self._shards_to_poll(waiter.ask) is not None:
             return False
         batch = self.take(waiter.ask)
@@ -513,7 +535,7 @@ class LiveSubscription:
             self._counters["subscription_disconnects"] += 1
 
     def settled(self, *, has_freed: bool = True) -> None:
-        """Wake consumers that regained credit because leases ended.
+        """Wake consumers that are below their in-flight limit again because leases ended.
 
         Pass ``has_freed=False`` if no other message can have become deliverable.
         """
@@ -577,7 +599,11 @@ class LiveSubscription:
             waiter.set_result(True)
 
     async def _wait(self, until: float, waiter: _WaitingTask, *, for_credit: bool = False) -> bool:
-        """Queue and wait to be woken. Returns False on timeout or when draining."""
+        """Queue a consumer until it is woken. Returns False on timeout or when draining.
+
+        ``until`` is in event loop time. With ``for_credit``, it waits to fall below its in-flight
+        limit instead of waiting for messages.
+        """
         if self._is_drained:
             return False
         if for_credit:

@@ -23,7 +23,7 @@ from sprawl.model import Slots, slot_bits, slots_of
 
 
 class SubscriptionLoader:
-    """Moves subscription state between log records, inactive shards and the table."""
+    """Loads and unloads subscriptions as this node gains and loses slots."""
 
     def __init__(
         self,
@@ -46,7 +46,7 @@ class SubscriptionLoader:
 
     @property
     def can_shard(self) -> bool:
-        """Whether subscriptions should be sharded."""
+        """Whether subscription progress should be tracked by each partition's leader."""
         return (
             self._table.new_shard_client is not None
             and self._records.in_slots
@@ -125,7 +125,10 @@ class SubscriptionLoader:
         return [live.name for live in owned]
 
     def _disown(self, live: LiveSubscription) -> None:
-        """Disconnect a subscription's consumers, but keep a shard for its local partitions."""
+        """Give up ownership of a subscription, but keep tracking its local partitions.
+
+        Its waiting consumers are told to retry.
+        """
         self._table.remove(live)
         live.move()
         if live.native.partitions_count and live.scope:
@@ -137,7 +140,10 @@ class SubscriptionLoader:
             self._table.add(shard)
 
     def create_shard(self, number: int, listed: SubscriptionInfo) -> LiveSubscription:
-        """Create an empty shard of a subscription that another node owns."""
+        """Load subscription ``number``, owned by another node, to track its local partitions.
+
+        ``listed`` is its committed configuration. It has no partitions until ``serve`` is called.
+        """
         live = self._factory.create(number, listed.name, listed.config, listed.revision)
         self._table.add(live)
         return live
@@ -149,9 +155,10 @@ class SubscriptionLoader:
         scope: SlotSet,
         states: Sequence[tuple[Partition, bytes, bytes | None]],
     ) -> None:
-        """Set the slots that a shard serves. Newly served partitions resume from ``states``.
+        """Set the slots whose partitions a subscription delivers from on this node.
 
-        ``slots`` and ``scope`` are the same set in Python and native form.
+        ``slots`` and ``scope`` are the same set in Python and native form. Newly served partitions
+        resume from the (partition, progress, leases) entries in ``states``.
         """
         count = live.native.partitions_count
         live.native.serve(scope, states)
@@ -163,13 +170,13 @@ class SubscriptionLoader:
             live.settled()
 
     def stop_shard(self, live: LiveSubscription) -> None:
-        """Stop a shard, keeping its progress for the next revision or until it is deleted."""
+        """Unload this node's part of a subscription, saving its progress so that it can resume."""
         self.save_shard(live)
         self._table.remove(live)
         live.move()
 
     def save_shard(self, live: LiveSubscription) -> None:
-        """Persist a shard's progress and keep a copy for its next revision."""
+        """Persist a subscription's local progress, and keep a copy in ``inactive`` to resume."""
         self._writer.write_all([live])
         self.inactive.put(
             SavedProgress(live.number, slot, partition, live.revision, progress, leases)
@@ -177,7 +184,7 @@ class SubscriptionLoader:
         )
 
     def shard(self, live: LiveSubscription) -> None:
-        """Convert a subscription to sharded form. Its shards start once that is committed.
+        """Move a subscription's progress tracking to its partitions' leaders, once committed.
 
         Raises SprawlError if the log rejects the records.
         """

@@ -69,16 +69,20 @@ class Leaders(Protocol):
         """Return each leader's slots from the latest slot table. None holds leaderless slots."""
 
     def call(self, node_id: str, body: bytes, timeout_s: float) -> Awaitable[bytes]:
-        """Send an encoded shard request to a node and return its response. Raises SprawlError."""
+        """Send an encoded subscription RPC to a node and return its response.
+
+        Raises SprawlError if the request fails or times out.
+        """
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
         """Run a coroutine as a background task."""
 
 
 class LocalShards:
-    """Loads this node's shards, executes requests on them, and routes requests to other nodes.
+    """Runs this node's shards: each subscription's state for the partitions that it leads.
 
-    ``apply_commits`` applies newly committed records. ``load_soon`` schedules a call to ``load``.
+    Also routes requests to other nodes' shards. ``read`` reads committed progress, ``learn``
+    applies newly committed records, and ``load_soon`` schedules a call to ``load``.
     """
 
     def __init__(
@@ -113,7 +117,7 @@ class LocalShards:
         self._led: Mapping[str | None, Slots] = {}
 
     def new_shard_client(self, live: LiveSubscription) -> RemoteShards:
-        """Create the shard client for a subscription that this node owns."""
+        """Create the client through which an owned subscription reaches other partition leaders."""
         return RemoteShards(live, self, self._now_ns)
 
     # Loading and unloading shards
@@ -121,7 +125,11 @@ class LocalShards:
     def config_changed(
         self, number: int, before: SubscriptionInfo | None, listed: SubscriptionInfo | None
     ) -> None:
-        """React to a committed configuration change. ``listed`` is None after a deletion."""
+        """Stop or reload this node's part of subscription ``number`` after a committed change.
+
+        ``before`` is the old configuration, or None if there was none. ``listed`` is the new one,
+        or None after a deletion.
+        """
         delivery = self._delivery
         live = delivery.table.find(number)
         is_old = live is not None and (listed is None or listed.revision != live.revision)
@@ -134,7 +142,7 @@ class LocalShards:
             self._want(number)
 
     def slots_added(self) -> None:
-        """Queue all shards for reloading after this node gained slots."""
+        """Queue all sharded subscriptions for reloading after this node gained slots."""
         self.slots_removed()
         self._due.update(
             dict.fromkeys(live.number for live in self._delivery.table.loaded if live.revision)
@@ -152,7 +160,10 @@ class LocalShards:
         self._load_soon()
 
     async def load(self) -> None:
-        """Load the queued shards and clean up deleted subscriptions. Raises LogDamaged."""
+        """Load local progress for the queued subscriptions, and clean up deleted ones.
+
+        Raises LogDamaged if their records are unreadable.
+        """
         while self._due:
             numbers = list(islice(self._due, _AT_ONCE))
             for number in numbers:
@@ -188,7 +199,7 @@ class LocalShards:
             self._serve(number, now, own, served, scope)
 
     def _to_serve(self, number: int) -> SubscriptionInfo | None:
-        """Return the committed configuration to run a shard with, or None if none should run."""
+        """Return the committed configuration of subscription ``number`` if it should run here."""
         delivery = self._delivery
         listed, live = delivery.registry.get(number), delivery.table.find(number)
         if (
@@ -228,14 +239,20 @@ class LocalShards:
         inactive.take(number, lambda saved: live.native.serves(saved.partition))
 
     async def _forget(self, number: int, name_slot: int) -> None:
-        """Write tombstones for a deleted subscription's progress in this node's slots."""
+        """Write tombstones for a deleted subscription's progress in this node's slots.
+
+        ``number`` is its id, and ``name_slot`` the slot that its name hashes to.
+        """
         found = self._delivery.loader.inactive.take(number)
         if name_slot in self._delivery.table.slots:
             found += await self._read([name_slot], progress_prefixes(number))
         self._write_tombstones(found)
 
     def sweep(self, is_known: Callable[[int], bool]) -> None:
-        """Delete progress of unknown subscriptions and topics. The node must be fully caught up."""
+        """Delete progress of unknown subscriptions and topics. The node must be fully caught up.
+
+        ``is_known`` returns whether a topic id exists or was deleted only recently.
+        """
         delivery = self._delivery
         for number in delivery.loader.inactive:
             is_gone = delivery.registry.get(number) is None and delivery.table.find(number) is None
@@ -279,9 +296,10 @@ class LocalShards:
         return self._delivery.new_consumer()
 
     async def request(self, node_id: str | None, address: Address, request: Request) -> Response:
-        """Send a request to a shard.
+        """Execute a subscription request on a partition leader, which may be this node.
 
-        Raises SprawlError; outcome ``none`` means it had no effect.
+        Raises SprawlError, whose outcome ``none`` means that it had no effect. A ``node_id`` of
+        None stands for leaderless slots and always fails.
         """
         if node_id is None:
             raise not_leader_error()
@@ -297,7 +315,7 @@ class LocalShards:
     # Shard side
 
     async def handle(self, body: bytes) -> bytes:
-        """Execute an owner's encoded request and encode the response.
+        """Execute an encoded request from a subscription's owner, and encode the response.
 
         Raises LinkBroken if it is malformed.
         """
@@ -400,7 +418,10 @@ class LocalShards:
         live.stalled.clear()
 
     async def _await_shard(self, address: Address) -> LiveSubscription:
-        """Wait briefly for the addressed shard to serve its slots. Raises Unavailable otherwise."""
+        """Return the addressed subscription once it serves the requested revision and slots.
+
+        Raises Unavailable after a short wait, or at once if this node does not lead those slots.
+        """
         slots = int.from_bytes(address.slots, "little")
         deadline_s = asyncio.get_running_loop().time() + OFFSET_WAIT_S
         while True:

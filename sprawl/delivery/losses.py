@@ -80,7 +80,10 @@ class LossMonitor:
         return {name: max(loss.at_ns - now_ns, 0) / SECOND_NS for name, loss in nearest}
 
     def look(self, subscriptions: Iterable[LiveSubscription]) -> None:
-        """Run one step of the current round. A new round starts at most once per second."""
+        """Update the message loss predictions for a bounded number of partitions.
+
+        Each call continues a pass over all subscriptions. A pass starts at most once per second.
+        """
         for _ in self._round:
             return
         now_ns = self._now_ns()
@@ -136,7 +139,11 @@ class LossMonitor:
         before: Mapping[tuple[int, int], RateEstimator],
         memory: _Memory | None,
     ) -> Iterator[Loss | None]:
-        """Yield a prediction for each limit that threatens a lagging partition's oldest message."""
+        """Yield a prediction for each limit that threatens a lagging partition's oldest message.
+
+        ``before`` has the publish rates from the previous pass, by (topic id, partition).
+        ``memory`` is None on a node with a disk tier.
+        """
         now_ns, since_ns = self._now_ns(), one.oldest_ns
         if since_ns is None or now_ns - since_ns < LOSS_LAG_S * SECOND_NS:
             return

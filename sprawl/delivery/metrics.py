@@ -44,7 +44,7 @@ class DeliveryMetrics:
         self._delivered: Counter[int] = Counter()
 
     def collect(self, live: LiveSubscription) -> None:
-        """Add a subscription's activity since the last call to the node's totals."""
+        """Add a subscription's activity since the last call to the node-wide metrics."""
         in_flight = live.native.in_flight_count
         self.in_flight += in_flight - live.in_flight_count
         live.in_flight_count = in_flight

@@ -123,17 +123,17 @@ class Ownership:
 
     @property
     def in_slots(self) -> bool:
-        """Whether subscriptions are owned by their own slots instead of by the coordinator."""
+        """Whether each subscription runs on its own slot's leader, not on the coordinator."""
         return self._records.in_slots
 
     @property
     def is_sharded(self) -> bool:
-        """Whether subscriptions are sharded across partition leaders."""
+        """Whether subscriptions are sharded: each partition's leader tracks its progress."""
         return self._records.is_sharded
 
     @property
     def holds_retention(self) -> bool:
-        """Whether any subscription on this node holds retention."""
+        """Whether any subscription on this node keeps unacked messages past topic retention."""
         return self._delivery.table.holding_count > 0
 
     def attach(self, watcher: Watcher, wake: Callable[[], None]) -> None:
@@ -142,7 +142,7 @@ class Ownership:
         self._wake = wake
 
     def connect(self, leaders: Leaders) -> Callable[[bytes], Awaitable[bytes]]:
-        """Connect to the other slot leaders, and return the handler for their shard requests."""
+        """Connect to the other slot leaders, and return the handler for their subscription RPCs."""
         self._shards = LocalShards(
             self._delivery,
             self._records,
@@ -167,8 +167,9 @@ class Ownership:
         self._delivery.writer.write_all(self._delivery.table.loaded)
 
     async def begin_if_unused(self) -> bool:
-        """On the coordinator, switch to the per-slot layout if no subscription or group exists.
+        """On the coordinator, upgrade the record layout if no subscription or group exists.
 
+        Each subscription then belongs to the slot that its name hashes to, instead of to slot 0.
         Returns True if the layout has just changed, so a request may belong to another node.
         """
         if not self._is_unused():
@@ -180,10 +181,10 @@ class Ownership:
         return self._led is not None
 
     async def finish(self) -> bool:
-        """Upgrade existing subscriptions to the sharded layout. Returns False if already done.
+        """Upgrade existing subscriptions so that partition leaders track their progress.
 
-        Raises Conflict if the cluster cannot upgrade yet, and Unavailable unless this node is the
-        coordinator.
+        Returns False if that is already the case. Raises Conflict if the cluster cannot upgrade
+        yet, and Unavailable unless this node is the coordinator.
         """
         if self.is_sharded:
             return False
@@ -216,7 +217,11 @@ class Ownership:
             raise not_leader_error()
 
     async def _note_alone(self, *, is_sharded: bool) -> None:
-        """Persist the format on an unreplicated node. Replicas wait for the marker to commit."""
+        """Persist the upgraded log format if the log is unreplicated.
+
+        Replicas wait for the upgrade marker to commit. ``is_sharded`` selects the format in which
+        partition leaders track subscription progress.
+        """
         if self._led is None:
             await self._note(is_sharded=is_sharded)
 
@@ -230,7 +235,11 @@ class Ownership:
         self._records.is_sharded = self._records.is_sharded or self._led is None
 
     def _close(self, *, is_sharded: bool) -> None:
-        """Write the per-slot marker. On a replicated log, serving stops until it is committed."""
+        """Write the marker that moves subscriptions from the coordinator to their own slots.
+
+        On a replicated log, serving stops until it is committed. ``is_sharded`` also moves progress
+        tracking to the partition leaders.
+        """
         self._delivery.keyring.renew_keys()
         self._is_closed = self._led is not None
         if self._is_closed:
@@ -262,12 +271,15 @@ class Ownership:
         self._is_due.set()
 
     def suspend_retention(self) -> None:
-        """Suspend retention until this node has caught up, in case it has missed a new hold."""
+        """Suspend retention until this node has caught up.
+
+        It may have missed a new subscription with ``hold_retention``.
+        """
         self._is_retention_suspended = True
         self._replicas.await_retention_holds()
 
     def apply_commits(self) -> None:
-        """Apply the records committed since the last call."""
+        """Apply the subscription and group records committed since the last call."""
         if not (committed := self._replicas.take_subscription_records()):
             return
         if self._newest is None:
@@ -299,7 +311,10 @@ class Ownership:
             self._shards.sweep(self._engine.is_known)
 
     async def run(self) -> None:
-        """Scan all records, then load slots as they arrive until cancelled. Raises LogDamaged."""
+        """Scan all subscription records, then load newly led slots until cancelled.
+
+        Raises LogDamaged if a record is unreadable.
+        """
         await self.gather()
         if self._shards is not None:
             self._delivery.table.new_shard_client = self._shards.new_shard_client
@@ -309,7 +324,7 @@ class Ownership:
             await self.load()
 
     async def gather(self) -> None:
-        """Apply every committed record once, before incremental updates begin."""
+        """Apply every committed subscription record once, before incremental updates begin."""
         self.suspend_retention()
         while (found := self._replicas.unsealed_subscriptions()) is None:  # noqa: ASYNC110
             await asyncio.sleep(_POLL_S)
@@ -335,7 +350,7 @@ class Ownership:
             await self._read_hold_progress()
 
     async def _shard_all(self) -> None:
-        """Convert this node's unsharded subscriptions if sharding is enabled."""
+        """Move owned subscriptions' progress tracking to the partition leaders, if enabled."""
         delivery = self._delivery
         while (
             delivery.loader.can_shard
@@ -397,7 +412,7 @@ class Ownership:
             self._sweep_ns = self._delivery.now_ns() + UNKNOWN_TOPIC_GRACE_S * SECOND_NS
 
     async def _read_legacy(self) -> dict[int, SlotRecords]:
-        """Read the unprefixed legacy records, grouped by owner slot."""
+        """Read the records of the old layout (all in slot 0), grouped by their proper slot."""
         if self._legacy is not None or not self._has_legacy:
             return self._legacy or {}
         is_final, unsealed = self.in_slots, self._unsealed()
@@ -408,7 +423,10 @@ class Ownership:
         return found
 
     async def _take_over(self, slots: Sequence[int], legacy: dict[int, SlotRecords]) -> None:
-        """Load slots one at a time, yielding to the event loop between them."""
+        """Load the subscriptions and groups of ``slots``, yielding to the event loop regularly.
+
+        ``legacy`` has each slot's records from the old layout, which stored them all in slot 0.
+        """
         unsealed: dict[int | None, dict[bytes, bytes | None]] = {}
         for key, value in self._unsealed().items():
             unsealed.setdefault(split_key(key)[0], {})[key] = value
@@ -433,7 +451,10 @@ class Ownership:
             self._changed(name)
 
     def _unsealed(self) -> dict[bytes, bytes | None]:
-        """Return the committed, unsealed records. Call this before reading sealed windows."""
+        """Return the committed subscription records that are not in a sealed log window yet.
+
+        Call this before reading sealed windows, so that a concurrent seal hides nothing.
+        """
         found = self._replicas.unsealed_subscriptions()
         assert found is not None, "available since the initial scan"
         return dict(found)
@@ -467,7 +488,10 @@ class Ownership:
             self._register(key, value, slot)
 
     def _register(self, key: bytes, value: bytes | None, slot: int | None = None) -> None:
-        """Apply a record to the registry and the holds. A ``slot`` of None means the owner's."""
+        """Apply a committed record to the subscription registry and the retention holds.
+
+        ``slot`` is where it is stored; None means the subscription's own slot.
+        """
         registry = self._delivery.registry
         if value is not None and (found := progress_of(key, value)) is not None:
             if (of := registry.get(found[0])) is not None:
@@ -512,7 +536,7 @@ class Ownership:
             self._apply_legacy(key, value)
 
     def _apply_legacy(self, key: bytes, value: bytes | None) -> None:
-        """Apply a legacy record, unless its slot's own records have already superseded it."""
+        """Apply a record of the old all-in-slot-0 layout, unless its slot has been migrated."""
         if (place := progress_place(key)) is not None:
             if config_key(place[0]) in self._legacy_slots:
                 self._register(key, value)

@@ -40,7 +40,7 @@ class ProgressWriter:
         return self._writing
 
     async def written(self, live: LiveSubscription) -> None:
-        """Wait until a subscription's settled progress is appended, though not yet durable."""
+        """Wait until a subscription's acks so far are appended to the log, but not yet durable."""
         await asyncio.shield(self.write_soon(live))
 
     def flush(self) -> None:

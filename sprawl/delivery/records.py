@@ -86,11 +86,17 @@ class Records:
             self._append(COORDINATOR_SLOT, records)
 
     def write_slotted_marker(self) -> None:
-        """Append the marker that enables ``in_slots`` once committed. Coordinator only."""
+        """Append the marker that moves subscriptions from slot 0 to their own slots.
+
+        Only the coordinator may call this. It takes effect once committed.
+        """
         self._append(COORDINATOR_SLOT, [(SLOTTED_MARKER_KEY, b"\1")])
 
     def write_sharded_marker(self) -> None:
-        """Append the marker that enables ``is_sharded`` once committed. Coordinator only."""
+        """Append the marker that moves subscription progress to the partitions' leaders.
+
+        Only the coordinator may call this. It takes effect once committed.
+        """
         self._append(COORDINATOR_SLOT, [(SHARDED_MARKER_KEY, b"\1")])
 
     def write_keys(self, keys: AckKeys) -> None:
@@ -104,8 +110,9 @@ class Records:
 
 @dataclass(slots=True)
 class Stored:
-    """A subscription decoded from the log. A nonzero ``revision`` means that it is sharded.
+    """A subscription decoded from the log.
 
+    ``revision`` is its configuration version if partition leaders track its progress, else 0.
     ``progress`` and ``leases`` are keyed by topic id and partition.
     """
 
@@ -135,7 +142,10 @@ def split_key(key: bytes) -> tuple[int | None, bytes]:
 
 
 def by_slot(found: Mapping[bytes, bytes | None]) -> tuple[dict[int, SlotRecords], SlotRecords]:
-    """Return the records grouped by slot, and the unprefixed records. Tombstones are dropped."""
+    """Split subscription records into those with a slot prefix, by slot, and those without.
+
+    Prefixes are stripped and tombstones are dropped.
+    """
     own: dict[int, SlotRecords] = {}
     unslotted: SlotRecords = {}
     for whole_key, value in found.items():
@@ -153,7 +163,10 @@ def config_record(
     is_paused: bool,
     revision: int = 0,
 ) -> tuple[bytes, bytes]:
-    """Encode a subscription's configuration record. Raises InvalidRequest if it is too large."""
+    """Encode a subscription's configuration record. Raises InvalidRequest if it is too large.
+
+    Returns its key and value. ``revision`` is the configuration version if sharded, else 0.
+    """
     members = {
         "version": _VERSION,
         "name": name,

@@ -46,7 +46,7 @@ class Registry:
         return self._by_number.get(number)
 
     def put(self, number: int, listed: SubscriptionInfo | None) -> None:
-        """Add or replace a subscription, or remove it if ``listed`` is None.
+        """Store the subscription with id ``number``, or remove it if ``listed`` is None.
 
         Two ids may briefly share a name, because old records are replayed after a crash during a
         window seal.

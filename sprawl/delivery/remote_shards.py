@@ -71,9 +71,10 @@ class ShardRouter(Protocol):
     def request(
         self, node_id: str | None, address: Address, request: Request
     ) -> Awaitable[Response]:
-        """Send a request to a shard.
+        """Execute a subscription request on a partition leader, which may be this node.
 
-        Raises SprawlError; outcome ``none`` means it had no effect.
+        Raises SprawlError, whose outcome ``none`` means that it had no effect. A ``node_id`` of
+        None stands for leaderless slots and always fails.
         """
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
@@ -84,7 +85,10 @@ class ShardRouter(Protocol):
 
 
 class RemoteShards:
-    """Fans pulls, acks and seeks out to the shards of one subscription that this node owns."""
+    """Fans an owned subscription's pulls, acks and seeks out to its partitions' leaders.
+
+    Each leader runs a shard, which tracks the subscription's progress in its own partitions.
+    """
 
     def __init__(
         self, live: LiveSubscription, router: ShardRouter, now_ns: Callable[[], int]
@@ -106,7 +110,7 @@ class RemoteShards:
 
     @property
     def may_have(self) -> bool:
-        """Whether a remote shard may have deliverable messages."""
+        """Whether another partition leader may have deliverable messages."""
         if news := self._live.native.take_remote_updates():
             self._marked |= int.from_bytes(news, "little")
         return bool(self._marked and self._marked & self._remote_slots)
@@ -121,18 +125,21 @@ class RemoteShards:
         return int.from_bytes(self._live.native.remote_slots, "little")
 
     def coordinate(self) -> None:
-        """Update the local partitions with the state of the other leaders, before a pull."""
+        """Apply cross-partition constraints, such as key order, locally before a pull."""
         self._coordination.update_local()
 
     def in_flight(self, consumer: int) -> tuple[int, int]:
-        """Return the messages and bytes that a consumer has in flight on remote shards."""
+        """Return a consumer's unacked messages and bytes at the other partition leaders."""
         if not self._in_flight:
             return 0, 0
         found = [shares[consumer] for shares in self._in_flight.values() if consumer in shares]
         return sum(messages for messages, _ in found), sum(size for _, size in found)
 
     def expire(self, now_ns: int) -> None:
-        """Mark shards whose deadline has passed, and refresh their consumer state."""
+        """Include leaders whose lease or retry deadline has passed in the next pull.
+
+        Also refreshes their in-flight counts in the background.
+        """
         live = self._live
         due = [node_id for node_id, (at_ns, _) in self._due.items() if at_ns <= now_ns]
         for node_id in due:
@@ -159,7 +166,10 @@ class RemoteShards:
             self._live.wake()
 
     async def _mark_without_stalled(self, node_id: str | None, slots: Slots) -> None:
-        """Disconnect stalled consumers before marking, so they cannot waste another attempt."""
+        """Disconnect the consumers stalled at a leader, then include ``slots`` in the next pull.
+
+        This order keeps a stalled consumer from wasting another delivery attempt.
+        """
         await self._notify(node_id, Poll())
         self._marked |= slots
         self._live.wake()
@@ -167,10 +177,10 @@ class RemoteShards:
     # Pulls
 
     async def take(self, options: PullOptions, *, poll_all: bool) -> PulledBatch | None:
-        """Pull from local partitions and marked shards, or all shards if ``poll_all``.
+        """Lease messages locally and from the leaders that may have some, or return None.
 
-        Waits for disk reads. If there are no messages, raises Unavailable when a read failed, or
-        when ``poll_all`` is set and a shard is unreachable.
+        ``poll_all`` queries every leader. Waits for disk reads. If there are no messages, raises
+        Unavailable when a read failed, or when ``poll_all`` is set and a leader is unreachable.
         """
         loop = asyncio.get_running_loop()
         began_s = loop.time()
@@ -198,9 +208,9 @@ class RemoteShards:
     async def _round(
         self, options: PullOptions
     ) -> tuple[PulledBatch | None, bool, SprawlError | None]:
-        """Pull from each marked shard once, rotating which one goes first.
+        """Pull once from each leader that may have messages, rotating which one goes first.
 
-        Returns the messages, whether a shard is still reading, and the last failure.
+        Returns the messages, whether a leader is still reading, and the last failure.
         """
         live = self._live
         marked = self._marked if self.may_have else 0
@@ -264,7 +274,7 @@ class RemoteShards:
         return response
 
     def sent(self, consumer: int) -> None:
-        """Tell shards to auto-ack a consumer's sent messages.
+        """Tell the other partition leaders to auto-ack the messages sent to a consumer.
 
         If that fails, they are redelivered.
         """
@@ -278,10 +288,11 @@ class RemoteShards:
     def forward_acks(
         self, action: Acknowledge, outcome: list[str], written: "asyncio.Future[None] | None"
     ) -> "asyncio.Future[None]":
-        """Forward the ack ids whose ``outcome`` is ``elsewhere``, and update it in place.
+        """Forward the acks of remote partitions to their leaders.
 
-        The returned future completes once the shards have committed and ``written`` is done. It
-        fails with Unavailable if nothing took effect, and otherwise with Timeout.
+        ``outcome`` has one result per ack id; its ``elsewhere`` entries are replaced in place. The
+        returned future completes once the leaders have committed and the local write ``written`` is
+        done. It fails with Unavailable if nothing took effect, and otherwise with Timeout.
         """
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         # Resolve slots now: some may become local before the task starts.
@@ -343,7 +354,10 @@ class RemoteShards:
         return dict(zip(places, found, strict=True))
 
     async def flush_dead_letters(self) -> None:
-        """Make all remote shards store their dead letters. Raises Unavailable or Timeout."""
+        """Make the other partition leaders publish their pending dead letters.
+
+        Raises Unavailable if one is unreachable, and Timeout if the outcome is unknown.
+        """
         await self._at_all_leaders(
             self._remote_slots,
             lambda node_id, led: self._request(node_id, led, FlushDeadLetters()),
@@ -351,7 +365,7 @@ class RemoteShards:
         )
 
     async def seek(self, sought: Sequence[tuple[int, Position]]) -> None:
-        """Apply (slot, position) pairs on their shards and wait for the commit.
+        """Seek to each (slot, position) on that slot's leader, and wait for the commit.
 
         Raises Unavailable if nothing took effect, and Timeout if the result is partial or unknown.
         """
@@ -377,7 +391,7 @@ class RemoteShards:
             raise
 
     async def stats(self) -> SubscriptionStats:
-        """Sum the stats of all shards that respond in time."""
+        """Sum the subscription's statistics over the partition leaders that respond in time."""
         found = SubscriptionStats(partitions_count=0)
         # A response covers all of a node's slots, so a retry must replace the earlier one.
         by_node: dict[str | None, SubscriptionStats] = {}
@@ -461,7 +475,10 @@ class RemoteShards:
     async def _request(
         self, node_id: str | None, slots: Slots, request: Request, *, wants_in_flight: bool = False
     ) -> Response:
-        """Send a request to a shard and record the status in its response."""
+        """Send a request to the leader of ``slots``, and cache the status in its response.
+
+        ``wants_in_flight`` also requests each consumer's unacked message and byte counts.
+        """
         coordination = self._coordination
         directive = coordination.directive(node_id) if isinstance(request, Pull) else None
         generation = coordination.generation
@@ -516,14 +533,14 @@ class RemoteShards:
 
 
 def remote_shards_of(live: LiveSubscription) -> RemoteShards | None:
-    """Return a subscription's shard client, or None if all of its partitions are local."""
+    """Return a subscription's client for other partition leaders, or None if all are local."""
     return cast("RemoteShards | None", live.shards if live.native.has_remote else None)
 
 
 def _remaining(
     options: PullOptions, credit: tuple[int, int], taken: Sequence[PulledBatch]
 ) -> PullOptions:
-    """Return a pull request for the credit that remains after ``taken``."""
+    """Return pull options limited to ``credit`` (messages, bytes) minus the batches ``taken``."""
     return replace(
         options,
         messages_max=credit[0] - sum(batch.messages for batch in taken),

@@ -19,7 +19,7 @@ _Ahead = dict[tuple[int, Partition], tuple[Subscription, bytes]]
 
 
 class _Held(NamedTuple):
-    """One hold, with the rank of the record last applied to each partition."""
+    """A subscription's retention hold, with the precedence of each partition's last record."""
 
     listed: SubscriptionInfo
     native: Subscription
@@ -27,7 +27,10 @@ class _Held(NamedTuple):
 
 
 class RetentionHolds:
-    """The retention holds on this replica. Call ``attach`` before use."""
+    """Keeps this replica from deleting messages that ``hold_retention`` subscriptions need.
+
+    Call ``attach`` before use.
+    """
 
     def __init__(self, engine: Engine) -> None:
         self._engine: Final = engine
@@ -45,9 +48,10 @@ class RetentionHolds:
         self._watcher = watcher
 
     def follow(self, saved: SavedProgress, *, is_late: bool = False) -> None:
-        """Move a subscription's hold, if it has one, unless a higher-ranked record was applied.
+        """Move a subscription's retention hold, if it has one, to its committed progress.
 
-        ``is_late`` marks a record from a background read, which loses ties against newer ones.
+        Ignored if a record with a higher ``SavedProgress.rank`` was applied. ``is_late`` marks a
+        record from a background read, which also loses ties.
         """
         if (held := self._by_number.get(saved.number)) is None:
             return
@@ -58,7 +62,7 @@ class RetentionHolds:
                 held.ranks[saved.partition] = rank
 
     def tick(self) -> None:
-        """Reapply progress that arrived together with its topic. Call ten times a second."""
+        """Retry progress for topics that a hold had not picked up yet. Call ten times a second."""
         due, self._ahead_before, self._ahead = self._ahead_before, self._ahead, {}
         for (number, partition), (native, progress) in due.items():
             # A replacement hold reads its own records.
@@ -79,10 +83,11 @@ class RetentionHolds:
         return () if held is None else (held.listed.slot, *held.native.slots)
 
     def replace(self, number: int, listed: SubscriptionInfo | None) -> bool:
-        """Update a subscription's hold after a configuration change, or remove it if None.
+        """Update the retention hold of subscription ``number`` to the configuration ``listed``.
 
-        Returns True if the caller must read its progress and pass it to ``follow``. Sharded
-        progress is in other slots and may have arrived before the configuration.
+        None removes the hold. Returns True if the caller must read its progress and pass it to
+        ``follow``. Sharded progress is in other slots and may have arrived before the
+        configuration.
         """
         assert self._watcher is not None, "attach() must be called first"
         known = self._by_number.get(number)

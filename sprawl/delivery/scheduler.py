@@ -121,7 +121,7 @@ class Scheduler:
         return visited
 
     def _maintain(self, live: LiveSubscription, now_ns: int) -> None:
-        """Collect metrics, release a stale page, and deactivate the subscription if unused."""
+        """Collect a subscription's metrics. If unused, free its read buffer and deactivate it."""
         self._metrics.collect(live)
         self._advance_hold(live)
         native, unused_ns = live.native, now_ns - live.touched_ns

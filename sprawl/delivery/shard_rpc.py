@@ -38,7 +38,11 @@ KeyReport = tuple[_U64, list[Annotated[int, Meta(ge=0, lt=2**16)]], _I63, list[t
 
 
 class Directive(Struct, frozen=True, array_like=True):
-    """What a partition leader needs to know about the other leaders; see ``coordination.py``."""
+    """Cross-partition delivery constraints that a subscription's owner sends with a pull.
+
+    ``allows_suspects`` lets this leader deliver messages that may crash their consumer.
+    ``wanted_topics`` requests its unacked keys, and ``reports`` has those of the other leaders.
+    """
 
     allows_suspects: bool = True
     wanted_topics: list[_U64] = []
@@ -46,7 +50,11 @@ class Directive(Struct, frozen=True, array_like=True):
 
 
 class Withheld(Struct, frozen=True, array_like=True):
-    """What a partition leader is withholding, and the key reports that it was asked for."""
+    """A partition leader's report on messages that it cannot deliver without coordination.
+
+    ``has_suspects`` means that some may crash their consumer. ``fenced_topics`` have messages that
+    wait for their key in other partitions. ``reports`` has the requested unacked keys.
+    """
 
     has_suspects: bool = False
     fenced_topics: list[_U64] = []
@@ -54,7 +62,7 @@ class Withheld(Struct, frozen=True, array_like=True):
 
 
 class Address(Struct, frozen=True, array_like=True):
-    """Identifies a shard by subscription id, revision and slot bitset.
+    """The target of a request: a subscription id, its configuration revision and a slot bitset.
 
     ``wants_in_flight`` requests per-consumer in-flight counts in the response.
     """
@@ -101,15 +109,15 @@ class Sent(_Request, tag=3):
 
 
 class Poll(_Request, tag=4):
-    """Expire overdue leases and return only the shard's status."""
+    """Expire overdue leases at a partition leader, and return only its delivery status."""
 
 
 class GetStats(_Request, tag=5):
-    """Return the shard's backlog statistics."""
+    """Return the subscription's backlog statistics for the receiver's partitions."""
 
 
 class FlushDeadLetters(_Request, tag=6):
-    """Store all of the shard's pending dead letters."""
+    """Publish the pending dead letters of the receiver's partitions."""
 
 
 class Seek(_Request, tag=7):
@@ -128,7 +136,7 @@ Request = Pull | Acknowledge | Sent | Poll | GetStats | FlushDeadLetters | Seek 
 
 
 class Response(Struct, array_like=True):
-    """A shard's status, followed by the result of the request.
+    """A partition leader's delivery status, followed by the result of the request.
 
     - ``due_in_ns``: time until the next lease or retry deadline; None if there is none.
     - ``shares``: (consumer, messages, bytes) in flight.

@@ -54,10 +54,11 @@ _SUMS: Final = (
 
 @dataclass(slots=True, kw_only=True)
 class SubscriptionStats:
-    """Totals over all partitions. Times are in Unix nanoseconds, or None if not applicable.
+    """A subscription's backlog and delivery counts, summed over its partitions.
 
-    ``partitions`` lists all partitions or, if there are too many, some that have a backlog.
-    ``is_whole`` is False if a partition leader did not respond.
+    Times are in Unix nanoseconds, or None if not applicable. ``partitions`` lists all partitions
+    or, if there are too many, some that have a backlog. ``is_whole`` is False if a partition leader
+    did not respond.
     """
 
     partitions_count: int
@@ -90,7 +91,7 @@ class SubscriptionStats:
         return [*known, "backlog_bytes", *([] if self.is_dated else times)]
 
     def add(self, one: PartitionStats) -> None:
-        """Add one partition to the totals."""
+        """Add one partition's backlog and in-flight counts."""
         self.backlog += one.backlog
         self.backlog_bytes += one.bytes
         self.in_flight += one.in_flight
@@ -103,7 +104,7 @@ class SubscriptionStats:
             self.partitions.append(PartitionSummary(*_shown(one)))
 
     def join(self, other: "SubscriptionStats") -> None:
-        """Merge in the statistics of another shard."""
+        """Merge in the same subscription's statistics from another partition leader."""
         for name in _SUMS:
             setattr(self, name, getattr(self, name) + getattr(other, name))
         self._take_times(other)

@@ -58,7 +58,7 @@ Offsets = Sequence[tuple[str, int, int]]
 
 
 class Edge(Protocol):
-    """The server operations that shards depend on."""
+    """The server operations needed to handle subscription requests from other nodes."""
 
     async def settled(self) -> None:
         """Wait until all changes so far are committed. Raises Timeout."""
@@ -114,12 +114,15 @@ class Subscriptions:
         return iter(self.table.by_name.values())
 
     async def stats(self, live: LiveSubscription) -> SubscriptionStats:
-        """Collect a subscription's statistics from all of its shards."""
+        """Collect a subscription's statistics from the leaders of all of its partitions."""
         shards = remote_shards_of(live)
         return await (collect_stats(live) if shards is None else shards.stats())
 
     async def flush_remote_dead_letters(self, live: LiveSubscription) -> None:
-        """Make remote shards store their dead letters. Raises Unavailable or Timeout."""
+        """Make the other partition leaders publish a subscription's pending dead letters.
+
+        Raises Unavailable if one is unreachable, and Timeout if the outcome is unknown.
+        """
         if (shards := remote_shards_of(live)) is not None:
             await shards.flush_dead_letters()
 
@@ -313,7 +316,11 @@ class Subscriptions:
     def _write_unsharded(
         self, live: LiveSubscription, known: LiveSubscription | None, *, has_new: bool
     ) -> None:
-        """Persist an unsharded subscription, carrying over the progress of ``known``."""
+        """Persist a subscription whose owner tracks the progress of all partitions.
+
+        ``known`` is the instance that it replaces, if any, whose progress carries over. ``has_new``
+        means that topics are added.
+        """
         if known is not None:
             # Include topics created in this tick, which ``known`` has not adopted yet.
             heard_of = self._fresh(known).states() if has_new else ()
@@ -335,7 +342,11 @@ class Subscriptions:
     def _write_sharded(
         self, starts: LiveSubscription, known: LiveSubscription | None, *, has_new: bool
     ) -> LiveSubscription:
-        """Append start positions for new partitions, then the next revision, and return it."""
+        """Persist and return the next revision of a subscription tracked by partition leaders.
+
+        ``starts`` has the new configuration and its start positions, which are written first if
+        topics are added (``has_new``). ``known`` is the instance being replaced, if any.
+        """
         revision = 1 if known is None else known.revision + 1
         live = self.factory.create(starts.number, starts.name, starts.config, revision)
         live.is_paused = starts.is_paused

@@ -54,7 +54,7 @@ class SubscriptionTable:
 
     @property
     def loaded(self) -> Collection[LiveSubscription]:
-        """All loaded subscriptions, including shards of those that other nodes own."""
+        """All loaded subscriptions, including the local parts of those that other nodes own."""
         return self._by_number.values()
 
     def add_slots(self, slots: Iterable[int]) -> None:
@@ -79,7 +79,7 @@ class SubscriptionTable:
         return live
 
     def find(self, number: int) -> LiveSubscription | None:
-        """Return the loaded subscription or shard with this id, or None."""
+        """Return the loaded subscription with this id, whichever node owns it, or None."""
         return self._by_number.get(number)
 
     def is_owner(self, live: LiveSubscription) -> bool:
@@ -87,7 +87,7 @@ class SubscriptionTable:
         return self.by_name.get(live.name) is live
 
     def add(self, live: LiveSubscription) -> None:
-        """Add a subscription or shard and start maintaining it."""
+        """Index a subscription by id and start maintaining it. ``own`` also indexes its name."""
         self._by_number[live.number] = live
         if live.config.hold_retention:
             self.holding_count += 1
@@ -108,7 +108,7 @@ class SubscriptionTable:
         self.connect_shards(live)
 
     def connect_shards(self, live: LiveSubscription) -> None:
-        """Give an owned subscription its shard client, or list it as unsharded."""
+        """Connect an owned subscription to its partitions' leaders, or list it as unsharded."""
         if live.revision:
             assert self.new_shard_client is not None, "sharding requires cluster links"
             live.shards = self.new_shard_client(live)
@@ -117,7 +117,7 @@ class SubscriptionTable:
             self.unsharded[live] = None
 
     def remove(self, live: LiveSubscription) -> None:
-        """Unload a subscription or shard and release its retention hold."""
+        """Unload a subscription, whichever node owns it, and release its retention hold."""
         self.holding_count -= live.config.hold_retention
         live.native.release_hold()
         del self._by_number[live.number]

@@ -15,7 +15,7 @@ State = Literal["closed", "open", "half-open"]
 
 
 class Circuit:
-    """The circuit breaker of one origin. It starts closed."""
+    """The circuit breaker of one webhook origin (scheme, host and port). It starts closed."""
 
     def __init__(self, rng: Random) -> None:
         self._rng = rng

@@ -47,10 +47,11 @@ class Endpoint:
         now_ns: Callable[[], int],
         rng: Random,
     ) -> None:
-        """Set up delivery.
+        """Prepare to push the messages of ``live``; ``run`` starts sending.
 
-        ``spare`` is the node-wide set of extra workers, and ``count`` is called with each ack
-        action.
+        ``origin`` has the circuit breaker shared by webhooks on the same server. ``spare`` is the
+        node-wide set of extra workers. ``count`` is called with ``ack``, ``nack`` or ``defer`` for
+        each attempt.
         """
         assert live.config.push is not None, "not a push subscription"
         self.live: Final = live
@@ -112,7 +113,10 @@ class Endpoint:
             line.close()
 
     async def _may_try(self, *, is_first: bool) -> bool:
-        """Wait until the circuit allows a request. Returns False if the worker should exit."""
+        """Wait until the circuit allows a request. Returns False if the worker should exit.
+
+        Only the endpoint's first worker waits. The others exit unless the circuit is closed.
+        """
         if not is_first:
             return self.origin.circuit.is_closed and not self._is_over
         try:

@@ -58,7 +58,11 @@ class PushManager:
             await asyncio.wait(self._tasks)
 
     async def check(self, name: str, push: PushConfig) -> None:
-        """Validate a push configuration. Raises InvalidRequest, or RateLimited at the limit."""
+        """Validate the webhook of the subscription ``name``.
+
+        Raises InvalidRequest if it is unusable, and RateLimited if the node already has
+        ``PUSH_SUBSCRIPTIONS_MAX`` other push subscriptions.
+        """
         if name not in self._endpoints and len(self._endpoints) >= PUSH_SUBSCRIPTIONS_MAX:
             raise RateLimited(
                 f"{PUSH_SUBSCRIPTIONS_MAX} subscriptions are pushed; delete one first"

@@ -18,7 +18,10 @@ _log: Final = logging.getLogger("sprawl.delivery")
 
 
 class Origin:
-    """A circuit breaker and its wait queue. The creator maintains ``users_count``."""
+    """The circuit breaker and probe queue of all webhooks with one scheme, host and port.
+
+    The creator maintains the reference count ``users_count``.
+    """
 
     def __init__(self, name: str, *, now_ns: Callable[[], int], rng: Random) -> None:
         self.name: Final = name
@@ -29,7 +32,11 @@ class Origin:
         self._is_tried = False
 
     def wait_s(self, turn: asyncio.Event) -> float | None:
-        """Queue ``turn`` if needed and return its delay, or None to wait until the event is set."""
+        """Return the seconds until the caller may send a request; 0 if the circuit is closed.
+
+        Otherwise the caller's event ``turn`` joins the probe queue. None means that another sender
+        is ahead: wait for the event, then call again.
+        """
         if self.circuit.is_closed:
             return 0
         self._waiters.setdefault(turn)

@@ -52,10 +52,10 @@ class ReplicaAdmission:
         return self._session.cluster_id + self._session.history
 
     async def prepare_source(self) -> str:
-        """Store the cluster id in the log before peers copy it. Return why they must wait, or "".
+        """Store the cluster id in the log before a snapshot transfer to a new replica.
 
-        Once the id is stored, this sends no request to the store, so an outage cannot delay
-        replication.
+        Return why the transfer must wait, or "" if it may start. Once the id is stored, this sends
+        no request to the store, so an outage cannot delay replication.
         """
         if self._binding.is_waiting:
             # Peers may activate the binding at any moment, unaware of a node that joins now.
@@ -75,9 +75,10 @@ class ReplicaAdmission:
         return ""
 
     async def check_claim(self, claim: str) -> str:
-        """Return why this node's bucket does not match a peer's claim, or "" if it does.
+        """Return why this node's bucket is not the one that a peer uses, or "" if it is.
 
-        On a match, a replica that is still waiting for a bucket binds to the claim.
+        ``claim`` is the peer's bucket identity: its cluster id followed by its history id, in hex.
+        On a match, a replica that has not committed to a bucket yet commits to this one.
         """
         cluster_id, history = split_claim(claim)
         try:

@@ -64,9 +64,10 @@ class BucketBinding:
         """Whether the log is replicated and has not started to use a bucket."""
 
     async def require_agreement(self) -> None:
-        """Run one round of the protocol. On return, this node is bound and may activate.
+        """Run one round of the protocol by which all replicas agree on one bucket.
 
-        Raises Unavailable with the reason to wait. Store errors propagate.
+        On return, this node has committed to that bucket and may call ``activate``. Raises
+        Unavailable with the reason to wait. Store errors propagate.
         """
         step = await self._next_step()
         if isinstance(step, WriteMarker):
@@ -83,14 +84,17 @@ class BucketBinding:
         await self.bind(step.claim)
 
     async def bind(self, claim: str) -> None:
-        """Durably bind a waiting log to a claim found in its bucket, unless it is already bound."""
+        """Durably commit this replica to a bucket, unless it already has one.
+
+        ``claim`` is the identity found in that bucket: cluster id followed by history id, in hex.
+        """
         async with self._lock:
             if self.is_waiting and not self.claim:
                 await self._disk.put_states({BINDING_STATE: bytes.fromhex(claim)})
                 self.claim = claim
 
     async def activate(self) -> None:
-        """Store the bound cluster id and history id as the log's own, and stop waiting."""
+        """Start using the agreed bucket: store its cluster id and history id as the log's own."""
         cluster_id, history = map(bytes.fromhex, split_claim(self.claim))
         states = {CLUSTER_STATE: cluster_id, HISTORY_STATE: history}
         # A restored log that first started without a cloud tier has no takeover to complete.
@@ -98,7 +102,11 @@ class BucketBinding:
         self.is_waiting = False
 
     async def status(self, cluster_id: str, claim: str = "") -> BucketStatus:
-        """Return this node's bucket status, first binding to ``claim`` if the bucket matches it."""
+        """Report which identity this node finds in its bucket, and which it has committed to.
+
+        A node without a commitment looks under the prefix of ``cluster_id``, and commits to the
+        bucket if it finds the identity ``claim`` there. Store errors are returned in ``reason``.
+        """
         try:
             bound, is_active = await asyncio.to_thread(self._bound_claim)
             cluster_id = split_claim(bound)[0] or cluster_id
@@ -118,7 +126,10 @@ class BucketBinding:
         return BucketStatus("", self._place, found, bound, is_active)
 
     def _bound_claim(self) -> tuple[str, bool]:
-        """Return a replica's bound claim and whether the binding is active. Blocks."""
+        """Return the replica's committed bucket identity (or "") and whether it is in use.
+
+        Blocks on disk reads.
+        """
         if not self._disk.is_replica:
             return "", False
         if cluster_id := self._catalogue.cluster_id():
@@ -126,7 +137,10 @@ class BucketBinding:
         return self.claim, False
 
     async def _next_step(self, claim: str = "") -> Step:
-        """Poll all members and choose the next step. Members that find ``claim`` bind to it."""
+        """Poll all members' bucket status and choose the next step towards agreement.
+
+        Members that find the identity ``claim`` in their bucket commit to it first.
+        """
         peers = self._members()
         own, responses = await asyncio.gather(
             self.status(peers.cluster_id, claim), peers.bucket_statuses(claim)
@@ -141,7 +155,10 @@ class BucketBinding:
         return peers
 
     async def _read_claim(self, cluster_id: str) -> str:
-        """Return the claim under a cluster's prefix, or "". Raises Unavailable if malformed."""
+        """Read the bucket identity (cluster id + history id) under a cluster's prefix.
+
+        Return "" if there is no history marker. Raises Unavailable if it is malformed.
+        """
         prefix = cluster_prefix(cluster_id)
         try:
             history = await read_history(self._remote, prefix)
@@ -153,7 +170,7 @@ class BucketBinding:
         return cluster_id + history
 
     async def _write_marker(self) -> None:
-        """Store a new history id in the log and then in the bucket.
+        """Tie the bucket to this log by storing a new random history id in both, log first.
 
         Raises Unavailable if the prefix is not empty, to protect its objects from cleanup.
         """
@@ -171,7 +188,10 @@ class BucketBinding:
         await put_history(self._remote, cluster_id, history.hex())
 
     async def _require_own_marker(self, claim: str) -> None:
-        """Raise Unavailable unless this log wrote the claim's marker. Cluster ids can collide."""
+        """Raise Unavailable unless this node wrote the bucket identity ``claim``.
+
+        Only the history id proves that, because unrelated clusters can have the same cluster id.
+        """
         cluster_id, history = split_claim(claim)
         if history != await asyncio.to_thread(self._catalogue.history):
             raise Unavailable(

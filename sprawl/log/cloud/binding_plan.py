@@ -26,7 +26,7 @@ class BucketStatus(NamedTuple):
     is_active: bool = False
 
     def uses(self, claim: str) -> bool:
-        """Return whether the node has activated ``claim`` and finds it in its bucket."""
+        """Return whether the node uses the bucket with identity ``claim`` and can read it."""
         return self.is_active and self.found == self.bound == claim
 
 
@@ -37,18 +37,21 @@ class Wait(Struct, frozen=True):
 
 
 class WriteMarker(Struct, frozen=True):
-    """Write a new history marker to the bucket, unless one exists."""
+    """Write the object that ties the bucket to this log (history marker), unless it exists."""
 
 
 class Bind(Struct, frozen=True):
-    """Ask all members to bind to ``claim``. ``is_first`` means that none is bound yet."""
+    """Ask all members to commit durably to the bucket whose identity is ``claim``.
+
+    ``is_first`` means that no member has committed yet.
+    """
 
     claim: str
     is_first: bool
 
 
 class Activate(Struct, frozen=True):
-    """Start using the bucket under ``claim``."""
+    """Start using the agreed bucket. ``claim`` is its cluster id followed by its history id."""
 
     claim: str
 
@@ -59,7 +62,7 @@ Step = Wait | WriteMarker | Bind | Activate
 def next_step(
     own: BucketStatus, peers: Mapping[str, BucketStatus], *, is_coordinator: bool
 ) -> Step:
-    """Choose this node's next step from its own status and those of all peers, by node id."""
+    """Choose this node's next step towards agreeing on one bucket. ``peers`` is by node id."""
     if reason := own.reason or _binding_error(own):
         return Wait(reason)
     if own.found and any(one.is_active and one.bound == own.found for one in peers.values()):
@@ -89,7 +92,7 @@ def _peer_error(own: BucketStatus, other: BucketStatus) -> str:
 
 
 def _binding_error(status: BucketStatus) -> str:
-    """Return an error if a node's bucket lacks its bound claim, otherwise "".
+    """Return an error if a node's bucket lacks the identity marker it committed to, else "".
 
     The marker is never rewritten, because it could then exist in two buckets.
     """

@@ -43,7 +43,11 @@ def clusters(store: ObjectStore, clock: Clock) -> Iterator[str]:
 
 
 def choose_cluster(store: ObjectStore, clock: Clock, requested: str, shown: str) -> str:
-    """Return the requested cluster id, or the only one in the bucket. Raises StoreRefused."""
+    """Return the ``requested`` cluster id or, if that is empty, the only one in the bucket.
+
+    Raises StoreRefused if there is no such cluster, or several to choose from. ``shown`` names the
+    bucket in that error.
+    """
     found = list(clusters(store, clock))
     if requested in found:
         return requested
@@ -109,7 +113,10 @@ class Bucket:
                 return
 
     def history(self) -> History:
-        """Read and validate the history marker. Raises ObjectNotFound or ObjectDamaged."""
+        """Read the marker object that identifies the log owning this prefix.
+
+        Raises ObjectNotFound if it is missing, and ObjectDamaged if it is invalid.
+        """
         try:
             found = msgspec.json.decode(self.read(HISTORY_KEY), type=History)
         except msgspec.MsgspecError as error:
@@ -124,7 +131,10 @@ class Bucket:
 
 
 def parse_manifest_key(key: str) -> tuple[str, int] | None:
-    """Parse a manifest key into its build name and part number. Return None for other keys."""
+    """Parse a manifest key into its build name and part number. Return None for other keys.
+
+    The build name is shared by all segments uploaded from one log window. The part numbers them.
+    """
     match = _MANIFEST.fullmatch(key)
     return None if match is None else (match["cover"], int(match["part"]))
 

@@ -36,12 +36,15 @@ _Patches = Sequence[tuple[int, int, bytes]]
 
 
 class BuildMismatch(LogDamaged):
-    """Rebuilding a window produced objects that differ from the manifests to be committed."""
+    """Converting a log window again produced objects that differ from the pending manifests."""
 
 
 @dataclass(frozen=True, slots=True)
 class WindowBuild:
-    """The objects built from one window, and the coordinator epoch when the build started."""
+    """A build: the Parquet segments and metadata objects created from one sealed log window.
+
+    ``epoch`` is the coordinator epoch when the build started.
+    """
 
     epoch: int | None
     window: LocalWindow
@@ -66,7 +69,10 @@ class _BuildResponse(msgspec.Struct):
 
 
 class SegmentBuilder:
-    """Client for the worker's ``segments.*`` calls. The worker keeps only the latest build."""
+    """Has the worker process convert sealed log windows to Parquet, upload and verify them.
+
+    The worker keeps only the objects of the most recently converted window.
+    """
 
     def __init__(
         self,
@@ -92,14 +98,18 @@ class SegmentBuilder:
         self._peers: Final = peers
 
     async def pending_slots(self, window: LocalWindow, slots: Epochs) -> Sequences:
-        """Return the last sequence in the window for each of ``slots`` that needs an upload."""
+        """Map each of ``slots`` with data to upload in a log window to its last sequence there."""
         if not slots or (stored := self._find(window)) is None:
             return {}
         await self._require_intact_index(window)
         return await self._indexes.query(self._indexes.lasts, stored, slots)
 
     async def build(self, window: LocalWindow, permit: HeldPermit | None = None) -> WindowBuild:
-        """Build the objects for a whole window, or only for the slots of ``permit``."""
+        """Convert a sealed log window to Parquet segments and metadata objects, in the worker.
+
+        With an upload ``permit``, include only its slots. Corrupt ranges are replaced with the
+        batches that other replicas have. Nothing is uploaded yet.
+        """
         epoch = self._recorder.epoch
         if permit is None:
             # With a permit, ``pending_slots`` has checked the index.
@@ -135,7 +145,7 @@ class SegmentBuilder:
             await self._remote.call("segments.put", fields, timeout_s=_timeout_s(built))
 
     async def verify(self, built: BuiltObject) -> bool:
-        """Read an uploaded object back and return whether it matches the build."""
+        """Read an uploaded object back and return whether it matches the worker's copy."""
         fields = self._object_fields(built)
         try:
             response = await self._remote.call(
@@ -215,10 +225,11 @@ class SegmentBuilder:
     def _request_body(
         self, window: LocalWindow, ids: list[int], patches: _Patches, permit: HeldPermit | None
     ) -> tuple[list[Body], dict[str, int]]:
-        """Return the chunks of a build request and the sizes of its three metadata sections.
+        """Return the body chunks of a ``segments.build`` request, and its metadata sizes.
 
-        The chunks are topic names, topic states, subscription states and then the log entries.
-        Raises LogDamaged for an unreadable range that ``patches`` does not replace.
+        The chunks are the names and states of the topics in ``ids``, subscription states and then
+        the log entries. ``patches`` has (start LSN, end LSN, replacement) for corrupt ranges; any
+        other unreadable range raises LogDamaged. An upload ``permit`` limits entries to its slots.
         """
         names, states = [], []
         for at in range(0, len(ids), _TOPICS_PER_LOCK):

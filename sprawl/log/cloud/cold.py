@@ -45,7 +45,7 @@ class WorkerCaller(Protocol):
         *body: Body,
         urgency: int = BACKGROUND,
     ) -> Response:
-        """Send the worker a request that needs the open store."""
+        """Call the worker process's handler ``name`` with the request fields in ``members``."""
 
 
 class ColdStats(msgspec.Struct):
@@ -95,7 +95,10 @@ class ColdReads:
         return tuple(self._damaged.values())
 
     def read(self, want: ColdWant, done: Callable[[Page | None], None]) -> None:
-        """Read a page in the background and pass it to ``done``, or None if the read fails."""
+        """Read a page of messages from the bucket in the background, and pass it to ``done``.
+
+        ``want`` has the offset range and its first segment. ``done`` gets None if the read fails.
+        """
 
         async def act() -> None:
             page = None
@@ -121,7 +124,7 @@ class ColdReads:
             await asyncio.wait(tasks)
 
     async def page(self, cold: ColdWant) -> Page:
-        """Read up to one page of the requested range, continuing across segments and onto disk.
+        """Read one page of the offset range in ``cold``, across segments and on to the disk.
 
         The offsets of a missing or corrupt segment become a gap. Raises StoreUnreachable,
         StoreRefused, Timeout or WorkerLost.

@@ -36,7 +36,10 @@ class Assignment(Struct, frozen=True):
 
 
 class HeldPermit(Struct, frozen=True):
-    """An upload permit held by this node. ``covered`` has each slot's last uploaded sequence."""
+    """The coordinator's permission for this node to upload the slots in ``assignment``.
+
+    ``number`` identifies the permit. ``covered`` has each slot's last uploaded sequence.
+    """
 
     number: int
     assignment: Assignment
@@ -44,7 +47,7 @@ class HeldPermit(Struct, frozen=True):
 
 
 class CoordinatorClient:
-    """Tracks this node's assignment and sends requests to the coordinator, local or remote.
+    """Tracks the slots this node must upload, and calls the local or remote coordinator.
 
     A failed request raises CoordinatorUnavailable.
     """
@@ -59,33 +62,43 @@ class CoordinatorClient:
         """None on a standalone node, which uploads whole windows without permits."""
 
     def refresh_assignment(self) -> bool:
-        """Update ``assignment``. Return whether it has new slots, epochs or a new coordinator."""
+        """Reload the slots that this node must upload into ``assignment``.
+
+        Return True if it gained slots, or if a slot's epoch or the coordinator changed.
+        """
         before, self.assignment = self.assignment, self._current_assignment()
         if before is None:
             return True
         return before.slots is not self.assignment.slots and not before.includes(self.assignment)
 
     def require_valid(self, permit: HeldPermit | None) -> None:
-        """Raise PermitRevoked if leadership has changed since the permit was granted."""
+        """Raise PermitRevoked if leadership has changed since an upload permit was granted."""
         if permit is not None and not self._current_assignment().includes(permit.assignment):
             raise leader_changed()
 
     async def request_permit(self, epochs: Epochs, lasts: Sequences) -> tuple[int, Sequences]:
-        """Ask to upload slots up to ``lasts``. Return the permit number and upload watermarks."""
+        """Ask the coordinator for permission to upload slots that this node leads.
+
+        ``epochs`` has each slot's leader epoch, and ``lasts`` the last sequence to upload. Return
+        the permit number and the last sequence already uploaded for each slot that has one.
+        """
         return await self._call(
             self._recorder.grant_permit, lambda peers: peers.grant_permit, epochs, lasts
         )
 
     async def announce(self, number: int, keys: Sequence[str]) -> bool:
-        """Register object keys before uploading them. Return False if the permit was revoked."""
+        """Tell the coordinator which objects will be uploaded under upload permit ``number``.
+
+        Return False if the permit was revoked.
+        """
         return await self._call(self._recorder.announce, lambda peers: peers.announce, number, keys)
 
     async def commit(self, number: int) -> bool:
-        """Commit the objects uploaded under a permit. Return False if it was revoked."""
+        """Commit the objects of upload permit ``number``. Return False if it is not active."""
         return await self._call(self._recorder.commit, lambda peers: peers.commit, number)
 
     async def sync_prefix(self) -> None:
-        """Adopt the coordinator's prefix, which a fork may have changed."""
+        """Adopt the coordinator's bucket prefix, which ``tier fork`` may have changed."""
         await self._call(lambda _: self._fencing.sync(), lambda _: self._fencing.sync)
 
     def _current_assignment(self) -> Assignment:
@@ -114,5 +127,5 @@ class CoordinatorClient:
 
 
 def leader_changed() -> PermitRevoked:
-    """Return the error for a permit that a leader change has revoked."""
+    """Return the error for an upload that must restart because a slot's leader changed."""
     return PermitRevoked("a slot's leader changed during the upload", retry_after_s=1)

@@ -36,14 +36,14 @@ class Engine(Expiring, Protocol):
         """Return whether records before offset ``end`` are still retained, ignoring TTLs."""
 
     def kept_until(self, since_ns: int, until_ns: int) -> int:
-        """Return the earliest deletion time for data appended and expiring at the given times."""
+        """Return the expiry time ``until_ns``, extended by the downtime since ``since_ns``."""
 
     def last_expiry(self, data: bytes) -> int | None:
         """Return when the last record of a log entry expires, or None. Raises LogDamaged."""
 
 
 class CoveredWindows:
-    """Checks whether the oldest windows are fully uploaded, and caches the results."""
+    """Checks whether the oldest sealed log windows are fully uploaded, and caches the results."""
 
     def __init__(
         self,
@@ -67,7 +67,10 @@ class CoveredWindows:
         self._expired: dict[int, list[tuple[int, Partition, int]]] = {}
 
     def end(self, below_lsn: int) -> int:
-        """Return the end LSN of the leading run of covered windows, up to ``below_lsn``, or 0."""
+        """Return the LSN below which all local log windows are fully uploaded, or 0 if none is.
+
+        Windows that end after ``below_lsn`` are not considered.
+        """
         end_lsn = 0
         known, self._known = self._known, {}
         for window in self._windows.all:
@@ -85,7 +88,7 @@ class CoveredWindows:
         return end_lsn
 
     def lost(self, window: Window) -> list[ColdSpan]:
-        """Return the offset ranges that no tier will have once a covered window is dropped.
+        """Return the offset ranges that no tier will have once an uploaded window is deleted.
 
         The leader dropped them without uploading, or has deleted them from the bucket. The log
         start offset must pass them: they may be the only record of where a partition ends, and
@@ -109,9 +112,10 @@ class CoveredWindows:
         return spans
 
     def _has_unuploaded_start(self, window: Window, place: Partition, moved: int) -> bool:
-        """Return whether a window has intact records below a partition's first uploaded offset.
+        """Return whether a log window has intact records of a partition below offset ``moved``.
 
-        Corrupt records do not count, because the upload did not omit them deliberately.
+        ``moved`` is the partition's first uploaded offset. Corrupt records do not count, because
+        the upload did not omit them deliberately.
         """
         # Usually the upload starts at offset 0, or the log start offset has passed it.
         if not moved or not self._engine.is_needed(*place, moved):
@@ -136,7 +140,10 @@ class CoveredWindows:
         return True
 
     def _missing_spans(self, slot: int, ends: Mapping[Partition, int]) -> Iterator[ColdSpan]:
-        """Yield the ranges below ``ends`` that the bucket lacks, unless older data is live."""
+        """Yield each partition's offsets between its last uploaded one and its end in ``ends``.
+
+        Partitions that still have older readable records in the bucket are skipped.
+        """
         now_ns = self._now_ns()
         for place, end in ends.items():
             below = [one for one in self._catalogue.ranges(slot, *place) if one.first < end]
@@ -146,7 +153,7 @@ class CoveredWindows:
                 yield (*place, slot, last + 1, end - 1, end - 1 - last, 0, 0, 0, 1)
 
     def _is_still_covered(self, window: Window) -> bool:
-        """Return whether a covered window is still covered after a catalogue change.
+        """Return whether a log window still counts as uploaded after the segment list changed.
 
         Uploaded data stays for as long as it is needed. Expired data that was never uploaded may be
         ignored only while its partition has no live data in the bucket.

@@ -62,7 +62,7 @@ class Expediter:
         self._last_skip_ns = 0
 
     def request(self, end_lsn: int) -> None:
-        """Schedule the windows below ``end_lsn`` for upload, here and on the other leaders."""
+        """Upload the sealed log below ``end_lsn`` without delay, here and on the other leaders."""
         self._scheduler.notify(plan.Requested(end_lsn))
         if end_lsn > self._requested_lsn:
             self._requested_lsn = end_lsn
@@ -77,9 +77,10 @@ class Expediter:
                 await self._health.attempt(self._tracker.seal_under_pressure())
 
     async def handle_request(self, lasts: Sequences) -> str:
-        """Schedule the slots that this node leads for upload up to the sequences in ``lasts``.
+        """Handle a peer's request to upload each slot now, up to its sequence in ``lasts``.
 
-        Return why uploads are failing on this node, or "".
+        Slots that this node does not lead are ignored. Return why uploads are failing on this node,
+        or "".
         """
         assignment = self._coordinator.assignment
         slots = {} if assignment is None else assignment.slots
@@ -95,7 +96,7 @@ class Expediter:
         return self._health.error or ""
 
     async def skip_deleted(self) -> None:
-        """Advance upload watermarks past requested data that was deleted before tiering began.
+        """Record data that a peer awaits as uploaded, if it was deleted before tiering began.
 
         Runs between uploads. Data that still exists locally is uploaded first. Peers that retained
         more can then drop it, so this raises Unavailable if they may have the only intact copy.
@@ -130,7 +131,7 @@ class Expediter:
                 await self._coordinator.commit(number)
 
     async def _send_requests(self) -> None:
-        """Ask the other leaders to upload their slots in the oldest requested windows."""
+        """Ask the other leaders to upload their part of the oldest expedited log windows."""
         first_lsn, end_lsn = self._scheduler.mover.covered_lsn, self._requested_lsn
         windows = [one for one in self._windows.all if first_lsn < one.end_lsn <= end_lsn]
         if not windows or self._coordinator.assignment is None or (peers := self._peers()) is None:

@@ -41,10 +41,11 @@ class _Response(msgspec.Struct, frozen=True):
 
 
 class Fencing:
-    """The background task behind the cloud tier's ``fenced`` and ``forking`` states.
+    """Stops bucket writes when another copy of this cluster owns the prefix, and runs forks.
 
-    ``is_bound`` returns whether the bucket is reachable and has this log's history.
-    ``switch_prefix`` points the tier at the prefix of a fork; it is idempotent.
+    A fork copies a fenced cluster's objects to a new prefix, where it can write again. ``is_bound``
+    returns whether the bucket is reachable and has this log's history. ``switch_prefix`` points the
+    tier at the prefix of a fork; it is idempotent.
     """
 
     def __init__(
@@ -67,7 +68,7 @@ class Fencing:
         """Progress of the running fork, or why the last one failed."""
 
     async def run(self) -> None:
-        """Poll until cancelled."""
+        """Check bucket ownership periodically and run requested forks, until cancelled."""
         # Separate loops: waiting for a commit must not delay the response to a probe.
         await asyncio.gather(_repeat(self._poll), _repeat(self._reconcile))
 
@@ -84,7 +85,10 @@ class Fencing:
             self.is_forking, self.fork_status = True, "listing objects"
 
     async def sync(self, *, starts_fork: bool = False) -> None:
-        """On a follower, exchange ownership state with the coordinator."""
+        """On a follower, exchange bucket ownership state with the coordinator.
+
+        ``starts_fork`` also asks the coordinator to move the fenced cluster to a new prefix.
+        """
         ownership, peers = self._ownership, self._peers()
         if peers is None or not peers.is_remote(0):
             return
@@ -98,7 +102,7 @@ class Fencing:
             self.is_forking, self.fork_status = response.is_forking, response.fork_status
 
     async def handle_sync(self, body: bytes) -> bytes:
-        """On the coordinator, respond to a follower's ``sync``."""
+        """On the coordinator, merge a follower's bucket ownership state and return its own."""
         ownership, request = self._ownership, _decode(body, _Request)
         self._recorder.require_leading(self._recorder.epoch)
         if await self._learn(request.record):
@@ -116,7 +120,10 @@ class Fencing:
         return msgspec.msgpack.encode(response)
 
     async def _learn(self, record: OwnerRecord) -> bool:
-        """Apply a peer's record. Return False if either node has not copied the log yet."""
+        """Apply a peer's bucket owner record. Return False if it belongs to a different log.
+
+        That happens until a new replica has finished its snapshot transfer.
+        """
         if record.history != self._ownership.record.history:
             return False
         await self._ownership.learn(record)

@@ -24,7 +24,10 @@ Location = tuple[str, str]
 
 
 class Generation(msgspec.Struct, frozen=True):
-    """One step in the history of a prefix. ``history`` is empty if the object is corrupt."""
+    """A numbered, create-only object that records which process last wrote to a prefix.
+
+    ``history`` is the id of the writer's log, or empty if the object is corrupt.
+    """
 
     number: int
     history: str = ""
@@ -45,7 +48,10 @@ def locate(directory: Path) -> Location:
 
 
 async def read_latest(prefix: Prefix, hints: Iterable[int]) -> Generation | None:
-    """Return the newest generation. ``hints`` are likely numbers, which save a listing."""
+    """Return the prefix's newest fencing generation, or None if it has none.
+
+    ``hints`` are likely generation numbers, which save a listing.
+    """
     latest = await _first_existing(prefix, hints)
     if latest is None:
         latest = await _first_existing(prefix, await _numbers(prefix))
@@ -56,7 +62,7 @@ async def read_latest(prefix: Prefix, hints: Iterable[int]) -> Generation | None
 
 
 async def create(prefix: Prefix, generation: Generation) -> None:
-    """Store a generation. Raises ObjectExists if another writer was first."""
+    """Store a fencing generation. Raises ObjectExists if another writer took its number."""
     if generation.number >= _KEPT_COUNT:
         # Deleting first keeps the sequence free of holes, which would stop ``read_latest`` early.
         await prefix.delete(_key(generation.number - _KEPT_COUNT))

@@ -26,7 +26,11 @@ _RELEASED_STATE: Final = b"released:"
 async def due_segments(
     store: LogStore, disk: Disk, released: Collection[str], now_ns: int
 ) -> list[str]:
-    """Start the grace period of newly released segments. Return those whose period has ended."""
+    """Return the keys of the segments whose grace period before deletion has ended.
+
+    ``released`` has the keys of all segments without readable records. A segment's period starts
+    when it first appears there, and survives restarts.
+    """
 
     def load() -> dict[bytes, int]:
         return {name: counter_of(name, value) for name, value in store.state_iter(_RELEASED_STATE)}

@@ -20,9 +20,10 @@ _ID_LENGTH: Final = 32
 async def check_before_start(remote: RemoteStore, cluster_id: str, claim: Claim) -> None:
     """Check before startup that this log may use the bucket.
 
-    ``cluster_id`` is empty if the data directory does not exist yet. A missing bucket is accepted
-    if the log has no segments and the bucket can be created. Creating a missing S3 bucket is the
-    only possible side effect. Raises StartError or a store error.
+    ``claim`` is the bucket identity stored in the log. ``cluster_id`` is empty if the data
+    directory does not exist yet. A missing bucket is accepted if the log has no segments and the
+    bucket can be created. Creating a missing S3 bucket is the only possible side effect. Raises
+    StartError or a store error.
     """
     prefix = cluster_prefix(claim.cluster_id or cluster_id)
     try:
@@ -40,10 +41,10 @@ async def check_before_start(remote: RemoteStore, cluster_id: str, claim: Claim)
 async def require_history(
     remote: RemoteStore, prefix: str, history: str, predecessor: str = ""
 ) -> None:
-    """Raise StartError if another log owns the prefix, or ObjectNotFound if it has no marker.
+    """Check that the prefix's marker object names the log with the id ``history``.
 
-    The history id ``predecessor``, if given, is accepted too because this log may take over from
-    it.
+    ``predecessor``, the id of a log that this one may take over from, is accepted too. Raises
+    StartError for any other id, and ObjectNotFound if there is no marker.
     """
     found = await read_history(remote, prefix)
     if not found or found not in {history, predecessor}:
@@ -56,7 +57,10 @@ async def require_history(
 
 
 async def read_history(remote: RemoteStore, prefix: str) -> str:
-    """Return a prefix's history id, or "" if its marker is malformed. Raises ObjectNotFound."""
+    """Return the id of the log that owns a prefix, or "" if its marker object is malformed.
+
+    Raises ObjectNotFound if there is no marker.
+    """
     data = await remote.get(prefix + HISTORY_KEY)
     try:
         return str(orjson.loads(data)["history"])
@@ -67,7 +71,10 @@ async def read_history(remote: RemoteStore, prefix: str) -> str:
 async def put_history(
     remote: RemoteStore, cluster_id: str, history: str, *, create_only: bool = True
 ) -> bool:
-    """Write a cluster's history marker. With ``create_only``, return False if one exists."""
+    """Write the marker object that assigns a cluster's prefix to the log with id ``history``.
+
+    Return False, without writing, if ``create_only`` is set and a marker exists.
+    """
     note = {"version": 1, "cluster_id": cluster_id, "history": history}
     key = cluster_prefix(cluster_id) + HISTORY_KEY
     try:
@@ -78,7 +85,7 @@ async def put_history(
 
 
 def split_claim(claim: str) -> tuple[str, str]:
-    """Split a claim into its cluster id and history id. Both are empty for an empty claim."""
+    """Split a bucket identity into its cluster id and history id. Both are empty for ""."""
     return claim[:_ID_LENGTH], claim[_ID_LENGTH:]
 
 

@@ -33,7 +33,10 @@ T = TypeVar("T")
 
 
 class Indexes:
-    """Read-only index queries. They block and can raise IndexDamaged; run them with ``query``."""
+    """Read-only queries on the indexes of sealed log windows, for planning uploads.
+
+    They block and can raise IndexDamaged; run them with ``query``.
+    """
 
     def __init__(self, store: LogStore, windows: Windows, catalogue: Catalogue, disk: Disk) -> None:
         self._store: Final = store
@@ -50,14 +53,14 @@ class Indexes:
             return await asyncio.to_thread(function, *args, **kwargs)
 
     def window_ends(self, places: Collection[Place]) -> dict[Place, int]:
-        """Map each (slot, sequence) to the end LSN of the window containing it, or to 0."""
+        """Map each (slot, sequence) to the end LSN of its sealed log window, or to 0 if none."""
         newest = (
             (window.end_lsn, newest_sequences(self._store, window)) for window in self._windows.all
         )
         return window_ends(places, partial(cut_sequence, self._store), newest)
 
     def sealed_until(self, lasts: Sequences) -> int | None:
-        """Return the end LSN of the windows needed to upload each slot up to ``lasts``.
+        """Return the LSN up to which to upload for each slot to reach its sequence in ``lasts``.
 
         Return 0 if nothing needs uploading, or None if some of the data is not sealed yet.
         """
@@ -79,19 +82,21 @@ class Indexes:
         return None
 
     def deleted_sequences(self, lasts: Sequences) -> dict[int, int]:
-        """Return the highest locally deleted sequence of each slot not uploaded up to ``lasts``.
+        """Return the highest locally deleted sequence of each slot whose upload is behind.
 
-        Slots from which retention and cleaning have deleted nothing are omitted.
+        ``lasts`` maps slots to the sequence that their upload should reach. Slots from which
+        retention and cleaning have deleted nothing are omitted.
         """
         behind = (slot for slot, last in lasts.items() if self._catalogue.cover(slot) < last)
         return {slot: cut for slot in behind if (cut := cut_sequence(self._store, slot)) >= 0}
 
     def fully_deleted(self, lasts: Sequences) -> tuple[dict[int, int], int]:
-        """Find the slots whose remaining messages up to ``lasts`` were all deleted before upload.
+        """Find the slots whose messages still to be uploaded were all deleted locally.
 
-        Return those entries of ``lasts``, and the LSN up to which windows must be uploaded next for
-        the partly deleted slots. Cleaning can leave older messages in place, so the highest deleted
-        sequence alone proves nothing.
+        ``lasts`` maps slots to the sequence that their upload should reach. Return its entries for
+        those slots, and the LSN up to which the log must be uploaded next for the partly deleted
+        ones. Cleaning can leave older messages in place, so the highest deleted sequence alone
+        proves nothing.
         """
         deleted_sequences, end_lsn = self.deleted_sequences(lasts), 0
         fully_deleted: list[int] = []
@@ -116,7 +121,7 @@ class Indexes:
         return {slot: lasts[slot] for slot in fully_deleted}, end_lsn
 
     def lasts(self, window: Window, slots: Epochs = ALL_SLOTS) -> dict[int, int]:
-        """Return the last sequence of each of ``slots`` with messages to upload in a window."""
+        """Map each of ``slots`` with data to upload in a log window to its last sequence there."""
         newest = newest_sequences(self._store, window)
         return {
             slot: newest[slot]
@@ -125,7 +130,7 @@ class Indexes:
         }
 
     def topics(self, first_lsn: int) -> set[tuple[int, int]]:
-        """Return (topic id, slot) for each user topic with messages in a window."""
+        """Return (topic id, slot) for the user messages in the log window at ``first_lsn``."""
         found: set[tuple[int, int]] = set()
         for _, value in self._store.index_iter(first_lsn.to_bytes(8, "big") + _PARTITION_ORDER):
             found |= {

@@ -51,7 +51,10 @@ class Engine(Expiring, Protocol):
     def export_topics(
         self, after: tuple[int, int] | None, limit: int
     ) -> list[tuple[tuple[int, int], bytes, list[tuple[int, int]]]]:
-        """List one page of topic records with their partitions' offsets."""
+        """List up to ``limit`` topics that follow the cursor ``after``, or the first if None.
+
+        Each item is its cursor, the topic record, and each partition's (start, end) offsets.
+        """
 
     def is_needed(self, topic_id: int, partition: int, end: int) -> bool:
         """Return whether records before offset ``end`` are still retained, ignoring TTLs."""
@@ -63,7 +66,7 @@ class Engine(Expiring, Protocol):
         """Return when the last record of a log entry expires, or None if it never does."""
 
     def kept_until(self, since_ns: int, until_ns: int) -> int:
-        """Return the earliest deletion time for data appended and expiring at the given times."""
+        """Return the expiry time ``until_ns``, extended by the downtime since ``since_ns``."""
 
     def skip_cold_ranges(self, spans: Sequence[ColdSpan]) -> None:
         """Advance log start offsets past ranges that exist only in the bucket."""
@@ -77,11 +80,12 @@ class Disk(Protocol):
         """Whether the log is replicated."""
 
     async def verify_index(self, window: Window) -> bool:
-        """Return whether a window's index was intact. A corrupt index is rebuilt."""
+        """Return whether a sealed log window's index was intact. A corrupt one is rebuilt."""
 
     def unpruned(self, first_lsn: int, slots: Iterable[int]) -> AbstractAsyncContextManager[None]:
-        """Fetch a window's pruned batches for ``slots`` and keep them while the context is open.
+        """Make all batches of ``slots`` in the log window at ``first_lsn`` readable locally.
 
+        Batches pruned from this replica are fetched from peers and kept while the context is open.
         Raises Unavailable if peers cannot supply them.
         """
 
@@ -98,7 +102,7 @@ class Disk(Protocol):
         """Persist the log start offsets."""
 
     async def release_to_cloud(self, window: Window, lost: Lost | None = None) -> None:
-        """Drop the oldest window after its upload, unless it is already gone.
+        """Delete the oldest log window from disk after its upload, unless it is already gone.
 
         ``lost`` returns the offset ranges that no tier will have afterwards.
         """
@@ -131,30 +135,48 @@ class Peers(Protocol):
         """Return the node id and epoch of the coordinator, the leader of slot 0."""
 
     def uploads(self, node_id: str) -> Epochs:
-        """Return the slots that a node is responsible for uploading."""
+        """Return the slots that a node is responsible for uploading, with their leader epochs."""
 
     def uploaders(self) -> Sequence[str]:
         """Return the ids of the other nodes that upload slots."""
 
     async def grant_permit(self, epochs: Epochs, lasts: Sequences) -> tuple[int, Sequences]:
-        """Call ``Recorder.grant_permit`` on the coordinator."""
+        """Request an upload permit from the coordinator (``Recorder.grant_permit``).
+
+        ``epochs`` has each slot's leader epoch, and ``lasts`` the last sequence to upload. Return
+        the permit number and the last sequence already uploaded for each slot that has one.
+        """
 
     async def announce(self, number: int, keys: Sequence[str]) -> bool:
-        """Call ``Recorder.announce`` on the coordinator."""
+        """Tell the coordinator which objects will be uploaded under upload permit ``number``.
+
+        Return False if the permit was revoked.
+        """
 
     async def commit(self, number: int) -> bool:
-        """Call ``Recorder.commit`` on the coordinator."""
+        """Ask the coordinator to commit the objects uploaded under upload permit ``number``.
+
+        Return False if the permit is no longer active.
+        """
 
     async def request_upload(self, node_id: str, lasts: Sequences) -> str:
-        """Ask a peer to upload its slots up to ``lasts`` now. Return its upload error, or ""."""
+        """Ask a peer to upload the slots it leads now, each up to its sequence in ``lasts``.
+
+        Return why uploads are failing on that peer, or "".
+        """
 
     async def sync_ownership(self, body: bytes) -> bytes:
-        """Call ``Fencing.handle_sync`` on the coordinator. Empty if its version has no fencing."""
+        """Exchange encoded bucket ownership state with the coordinator.
+
+        Return the response of its ``Fencing.handle_sync``, which is empty if its version has no
+        fencing.
+        """
 
     async def bucket_statuses(self, claim: str) -> Mapping[str, tuple[str, str, str, str, bool]]:
-        """Return the bucket status of each peer with a disk tier, or why it is unavailable.
+        """Return the ``BucketStatus`` fields of each peer with a disk tier, by node id.
 
-        Peers that find ``claim`` in their bucket bind to it first.
+        Peers that find the identity ``claim`` (cluster id + history id) in their bucket first
+        commit to that bucket.
         """
 
     async def record(self, recorded: Sequence[tuple[int, Records]]) -> None:

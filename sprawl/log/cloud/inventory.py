@@ -15,7 +15,10 @@ from sprawl.log.cloud.prefix import Prefix
 
 
 class Inventory:
-    """Writes the lists. The caller must own the prefix and serialize calls."""
+    """Maintains the bucket's per-day lists of committed segments, for ``tier verify``.
+
+    The caller must own the prefix and serialize calls.
+    """
 
     def __init__(self, prefix: Prefix) -> None:
         self._prefix = prefix
@@ -27,7 +30,7 @@ class Inventory:
         self._digests = None
 
     async def update(self, segment_keys: Iterable[str]) -> None:
-        """Make the lists name exactly these segments."""
+        """Rewrite the bucket's per-day segment lists to contain exactly ``segment_keys``."""
         lists = await asyncio.to_thread(_encode, segment_keys)
         if (digests := self._digests) is None:
             listed = await self._prefix.objects(INVENTORY_PREFIX)
@@ -49,7 +52,7 @@ class Inventory:
 
 
 def decode_inventory(data: bytes) -> list[str]:
-    """Return the segment keys in one list. Raises ObjectDamaged."""
+    """Return the segment keys in one day's inventory object. Raises ObjectDamaged if corrupt."""
     if (body := strip_checksum(data)) is None:
         raise ObjectDamaged("the inventory is corrupt: checksum mismatch")
     return body.decode(errors="replace").split()

@@ -44,24 +44,27 @@ def cluster_prefix(cluster_id: str) -> str:
 
 
 def segment_name(key: str) -> str:
-    """Extract ``{build}-{part}`` from a segment key."""
+    """Return a segment key's file name without its extension: ``{build}-{part}``."""
     match = _parsed(key)
     return f"{match['cover']}-{match['part']}"
 
 
 def build_name(key: str) -> str:
-    """Extract the build name from a segment key."""
+    """Extract from a segment key the hex name shared by all objects of the same upload."""
     return _parsed(key)["cover"]
 
 
 def object_name(key: str) -> str:
-    """Extract ``{build}-{part}`` or ``{build}`` from the key of a build object, or return ""."""
+    """Return the file name, without extension, of a segment, manifest or topics object.
+
+    That is ``{build}-{part}`` or ``{build}``. Return "" for any other key.
+    """
     match = _OF_BUILD.fullmatch(key)
     return "" if match is None else match["name"]
 
 
 def object_day(key: str) -> str:
-    """Extract the ``YYYY-MM-DD`` date from the key of a build object, or return ""."""
+    """Return the ``YYYY-MM-DD`` date in a segment, manifest or topics key, or "" for others."""
     match = _OF_BUILD.fullmatch(key)
     return "" if match is None else match["day"]
 
@@ -73,7 +76,7 @@ def manifest_key(key: str) -> str:
 
 
 def topics_key(key: str) -> str:
-    """Return the key of the build's topic configurations for a segment key."""
+    """Return the key of the topic configurations that were uploaded with the segment ``key``."""
     match = _parsed(key)
     return f"{TOPICS_PREFIX}{match['day']}/{match['cover']}"
 

@@ -30,7 +30,10 @@ _TOPICS_PER_LOCK: Final = 200
 
 
 class _Fingerprint(NamedTuple):
-    """Digests of the parts of a snapshot that are uploaded at once, and at intervals."""
+    """Digests that detect changes in a metadata snapshot.
+
+    A change in ``structure`` is uploaded at once, and a change in ``progress`` at intervals.
+    """
 
     structure: bytes
     progress: bytes

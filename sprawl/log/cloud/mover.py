@@ -65,13 +65,13 @@ class BuiltObject(Struct, frozen=True):
 
 
 class Build(Struct, frozen=True):
-    """Build a window's segments, and keep them until the window is dropped or rebuilt."""
+    """Convert a sealed log window to Parquet segments, kept until it is dropped or rebuilt."""
 
     window: LocalWindow
 
 
 class Put(Struct, frozen=True):
-    """Upload an object of the build, overwriting any object with the same key."""
+    """Upload one object created from a log window, overwriting any with the same key."""
 
     window: LocalWindow
     built: BuiltObject
@@ -85,13 +85,13 @@ class Check(Struct, frozen=True):
 
 
 class Record(Struct, frozen=True):
-    """Commit the window's manifest records durably, unless the log already has them."""
+    """Commit the manifest records of an uploaded log window, unless the log already has them."""
 
     window: LocalWindow
 
 
 class Drop(Struct, frozen=True):
-    """Delete the window from the local log."""
+    """Delete an uploaded log window from the local disk."""
 
     window: LocalWindow
 
@@ -117,7 +117,7 @@ Effect = Build | Put | Check | Record | Drop | List | ListUploads | Delete
 
 
 class Sealed(Struct, frozen=True):
-    """A window is sealed and durable. At startup, sent for each existing window, oldest first.
+    """A log window is sealed and durable. Also sent at startup for each one, oldest first.
 
     ``is_covered`` means that the log already has the window's manifest records.
     """
@@ -127,19 +127,22 @@ class Sealed(Struct, frozen=True):
 
 
 class Requested(Struct, frozen=True):
-    """The windows below ``end_lsn`` should be uploaded now, regardless of their age."""
+    """The sealed log windows below ``end_lsn`` should be uploaded now, regardless of age."""
 
     end_lsn: int
 
 
 class Covered(Struct, frozen=True):
-    """The windows below ``end_lsn`` are fully uploaded."""
+    """The sealed log windows below ``end_lsn`` are in the bucket, for all of their slots."""
 
     end_lsn: int
 
 
 class Released(Struct, frozen=True):
-    """Only uploaded windows below ``end_lsn`` may be dropped. Initially there is no limit."""
+    """Uploaded log windows below ``end_lsn`` need not be kept for lagging replicas any longer.
+
+    Later windows must stay on disk. Before the first such event there is no limit.
+    """
 
     end_lsn: int
 
@@ -160,7 +163,7 @@ class Assigned(Struct, frozen=True):
 
 
 class OrphansRemoved(Struct, frozen=True):
-    """The coordinator removed the objects of a revoked permit. More of them may still arrive."""
+    """The coordinator removed the objects of an aborted upload. More of them may still arrive."""
 
 
 class WindowsDeleted(Struct, frozen=True):
@@ -194,11 +197,14 @@ class UploadsListed(Struct, frozen=True):
 
 
 class Done(Struct, frozen=True):
-    """The current effect succeeded."""
+    """The effect last returned by ``Mover.take`` succeeded."""
 
 
 class PartDone(Struct, frozen=True):
-    """``Record`` succeeded for this node's slots. ``Covered`` follows when all are uploaded."""
+    """The slots that this node leads in a log window are uploaded and committed.
+
+    ``Covered`` follows once the other leaders have uploaded theirs.
+    """
 
 
 class Mismatch(Struct, frozen=True):
@@ -266,22 +272,22 @@ class Mover:
 
     @property
     def covered_lsn(self) -> int:
-        """The LSN below which all windows are fully uploaded."""
+        """The LSN below which the local log is fully uploaded to the bucket."""
         return self._covered_lsn
 
     @property
     def has_cleaned_up(self) -> bool:
-        """Whether this node is the coordinator and has removed its predecessors' orphans."""
+        """Whether this node is the coordinator and has removed earlier ones' aborted uploads."""
         return self._leads and self._has_cleaned_up
 
     @property
     def is_uploading(self) -> bool:
-        """Whether a build still has to be uploaded or committed."""
+        """Whether the objects created from a log window are still being uploaded or committed."""
         return bool(self._steps) and isinstance(self._steps[-1], Record)
 
     @property
     def droppable(self) -> LocalWindow | None:
-        """The oldest window if it is uploaded and released, otherwise None."""
+        """The oldest log window, if it is uploaded and not kept for lagging replicas, or None."""
         until_lsn = min(self._covered_lsn, self._released_lsn)
         return self._windows[0] if self._windows and self._windows[0].end_lsn <= until_lsn else None
 
@@ -491,7 +497,7 @@ class Mover:
         return [window for window in self._windows if window.end_lsn > done_lsn]
 
     def _is_due(self, waiting: list[LocalWindow], now_ns: int) -> bool:
-        """Return whether the oldest waiting window is due by age, request or backlog size."""
+        """Return whether the oldest log window is due for upload by age, request or backlog."""
         return (
             waiting[0].newest_ns + self._age_ns <= now_ns
             or waiting[0].end_lsn <= self._requested_lsn
@@ -517,7 +523,7 @@ def _after_build(window: LocalWindow, objects: tuple[BuiltObject, ...]) -> list[
 def _unreferenced(
     objects: Iterable[ObjectInfo], named: AbstractSet[str]
 ) -> Iterator[tuple[str, ObjectInfo]]:
-    """Yield (day, object) for each build object that the log does not reference."""
+    """Yield (day, object) for each segment, manifest or topics object not listed in ``named``."""
     for stored in objects:
         if (name := object_name(stored.key)) and name not in named:
             yield object_day(stored.key), stored
@@ -526,7 +532,7 @@ def _unreferenced(
 def orphans(
     objects: Iterable[ObjectInfo], named: AbstractSet[str], *, oldest_ns: int, now_ns: int
 ) -> tuple[str, ...]:
-    """Return the keys of build objects that are unreferenced and can never be committed.
+    """Return the keys of uploaded objects that are unreferenced and can never be committed.
 
     ``named`` has the segment and build names in the log. ``oldest_ns`` is the append time of the
     oldest local record not yet uploaded. Objects of that day or later are kept, because a delayed

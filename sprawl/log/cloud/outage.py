@@ -28,7 +28,10 @@ class HealthyPeers:
         self._since_ns: dict[str, int] = {}
 
     def update(self, healthy: Iterable[str], now_ns: int) -> None:
-        """Apply the result of one poll. ``healthy`` is empty once this node has reconnected."""
+        """Record the ids of the peers that reached the bucket in the latest poll.
+
+        ``healthy`` is empty once this node has reconnected.
+        """
         self._since_ns = {node_id: self._since_ns.get(node_id, now_ns) for node_id in healthy}
         until_ns = now_ns - CLOUD_LOCAL_OUTAGE_S * SECOND_NS
         self.nodes = frozenset(name for name, at_ns in self._since_ns.items() if at_ns <= until_ns)

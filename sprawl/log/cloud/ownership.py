@@ -38,7 +38,7 @@ _UNDECIDED_RECHECK_S: Final = 3.0
 
 
 class Coordinator(Protocol):
-    """The log operations that ownership needs; implemented by ``Recorder``."""
+    """The log operations that bucket fencing needs; implemented by ``Recorder``."""
 
     epoch: int | None
 
@@ -49,16 +49,24 @@ class Coordinator(Protocol):
         """Wait until this node knows everything that earlier coordinators committed."""
 
     async def commit_owner(self, value: bytes, epoch: int | None) -> None:
-        """Append the owner record and wait until a majority has synced it."""
+        """Append an encoded bucket owner record and wait until a majority has synced it.
+
+        Raises Unavailable unless this node is the coordinator in ``epoch``.
+        """
 
     async def unknown_builds(self) -> tuple[bool, set[str]]:
-        """Return whether the bucket is ahead of the log, and the names of redundant uploads."""
+        """Inspect the complete uploads in the bucket that the log has not recorded.
+
+        Return whether one reaches past the end of the log and, if none does, the object names of
+        those whose data this log has yet to upload.
+        """
 
 
 class Ownership:
-    """One node's view of who owns the prefix. Only the coordinator reads and writes generations.
+    """One node's view of whether this cluster, and not a copy of it, owns the bucket prefix.
 
-    ``check_contact`` returns why the bucket is unreachable or has another history, or "".
+    Only the coordinator reads and writes the generation objects that decide this. ``check_contact``
+    returns why the bucket is unreachable or has another history, or "".
     """
 
     def __init__(
@@ -97,22 +105,25 @@ class Ownership:
 
     @property
     def record(self) -> OwnerRecord:
-        """The newest committed owner record that this node knows."""
+        """The newest committed bucket ownership record that this node knows."""
         return self._record.for_history(self._history())
 
     @property
     def disposable(self) -> Mapping[str, int]:
-        """Names whose objects may be deleted unless the log or an open permit references them."""
+        """The object names of uncommitted uploads and expired segments, with the time added.
+
+        Cleanup may delete them unless the log or an active upload permit references them.
+        """
         return {} if self._latest is None else self._latest.disposable
 
     async def learn(self, record: OwnerRecord) -> None:
-        """Store a committed record if it is newer than the known one."""
+        """Persist a committed bucket ownership record if it is newer than the known one."""
         if record.serial > self._record.serial:
             self._record, self._recheck_s = record, 0.0
             await self._disk.put_states({OWNER_KEY: msgspec.json.encode(record)})
 
     def set_fence(self, reason: str) -> None:
-        """Fence this node, or lift the fence if ``reason`` is empty."""
+        """Block this node's bucket writes for ``reason``, or allow them again if it is empty."""
         if reason and reason != self.fence_reason:
             # One line per sentence, because the log truncates long messages.
             for sentence in reason.split(". "):
@@ -124,7 +135,10 @@ class Ownership:
             self.is_owner = False
 
     async def poll(self) -> None:
-        """Detect a newer generation and respond to probes. The coordinator calls this regularly."""
+        """Detect another writer of the prefix, and send or respond to ownership probes.
+
+        The coordinator calls this regularly. Raises Unavailable if a check fences this cluster.
+        """
         is_new_term = self._checked_epoch != self._coordinator.epoch
         if is_new_term or _now_s() >= self._recheck_s:
             await self.check()
@@ -140,14 +154,19 @@ class Ownership:
             await self._probe()
 
     async def check(self) -> None:
-        """Compare the bucket with the log. Raises Unavailable if this cluster is fenced."""
+        """Check that no other copy of this cluster has written to the bucket prefix.
+
+        Otherwise fence this cluster and raise Unavailable.
+        """
         async with self._lock:
             await self._check()
 
     async def acquire(self, *, mark: Collection[str] = (), unmark: Collection[str] = ()) -> None:
-        """Confirm ownership before a write, and add names to or remove them from ``disposable``.
+        """Confirm that this cluster owns the bucket prefix, before a write.
 
-        Raises Unavailable if this cluster is fenced or this node is not the coordinator.
+        ``mark`` and ``unmark`` are object names to add to and remove from ``disposable``, the set
+        that cleanup may delete. Can wait ``PROBE_WAIT_S`` for another owner to respond. Raises
+        Unavailable if this cluster is fenced or this node is not the coordinator.
         """
         async with self._lock:
             epoch = await self._check()

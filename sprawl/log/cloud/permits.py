@@ -42,7 +42,10 @@ class Permit(Struct):
 
 
 class Permits:
-    """The active permits, at most one per node. ``led`` returns the slots that a node leads now."""
+    """The coordinator's table of active upload permits, at most one per node.
+
+    ``led`` returns the slots that a node leads now, with their epochs.
+    """
 
     def __init__(self, led: Callable[[str], Epochs]) -> None:
         self._led: Final = led
@@ -62,7 +65,7 @@ class Permits:
 
     @property
     def verified(self) -> list[Permit]:
-        """The permits whose builds are ready to commit."""
+        """The upload permits whose objects were uploaded and read back, and await their commit."""
         return [permit for permit in self._active.values() if permit.is_verified]
 
     @property
@@ -88,16 +91,21 @@ class Permits:
                 self.revoke(permit.node_id)
 
     def revoke(self, node_id: str) -> None:
-        """Revoke a node's permit and mark its objects as orphaned, unless its build is verified."""
+        """Revoke a node's upload permit and queue its objects for cleanup.
+
+        A permit whose objects are already verified stays active, and will be committed.
+        """
         permit = self._active.get(node_id)
         if permit is not None and not permit.is_verified:
             self._revoked[node_id] = self._active.pop(node_id)
             self.orphaned_keys.update(permit.keys)
 
     def issue(self, node_id: str, epochs: Epochs, lasts: Sequences, epoch: int) -> Permit | None:
-        """Issue a permit, or return None if that is not possible yet.
+        """Issue an upload permit to a node, or return None if that is not possible yet.
 
-        The node must lead the slots and hold no permit, and no commit or cleanup may be pending.
+        ``epochs`` has each slot's leader epoch, and ``lasts`` the last sequence to upload.
+        ``epoch`` is the coordinator's own, and makes the permit number unique. The node must lead
+        the slots and hold no permit, and no commit or cleanup may be pending.
         """
         self.revoke_stale()
         if self.orphaned_keys or self.verified or node_id in self._active:
@@ -110,9 +118,10 @@ class Permits:
         return permit
 
     def announce(self, node_id: str, number: int, keys: tuple[str, ...]) -> bool:
-        """Record the objects that a node will upload. Return False if its permit is not active.
+        """Record the objects that a node will upload under permit ``number``.
 
-        Raises InvalidRequest for a key that does not have the form of a build object.
+        Return False if that permit is not active. Raises InvalidRequest for a key that is not that
+        of a segment, manifest or topics object.
         """
         for key in keys:
             if not object_name(key):
@@ -123,7 +132,10 @@ class Permits:
         return permit is not None
 
     def verify(self, node_id: str, number: int) -> bool:
-        """Mark a build as read back by its uploader. Return False if the permit is not active."""
+        """Record that a node has uploaded and read back all objects of permit ``number``.
+
+        Return False if that permit is not active.
+        """
         if (permit := self._active_permit(node_id, number)) is not None:
             permit.is_verified = True
             return True
@@ -139,7 +151,7 @@ class Permits:
             self.revoke(permit.node_id)
 
     def end(self, permit: Permit) -> None:
-        """Remove a permit whose build is committed."""
+        """Remove an upload permit once its objects are committed to the log."""
         if self._active.get(permit.node_id) is permit:
             del self._active[permit.node_id]
 

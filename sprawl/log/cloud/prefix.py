@@ -9,7 +9,10 @@ from sprawl.log.cloud.remote import RemoteStore
 
 
 class Prefix:
-    """A cluster's part of the bucket. ``path`` changes on bucket binding and on a fork."""
+    """Accesses the objects under one cluster's key prefix, by relative key.
+
+    ``path`` changes when the replicas first agree on a bucket, and after ``tier fork``.
+    """
 
     def __init__(self, remote: RemoteStore, path: str) -> None:
         self.remote: Final = remote

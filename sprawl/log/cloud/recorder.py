@@ -72,10 +72,11 @@ _BUILD_SLOT: Final = 0
 
 
 class _Expired(Struct, frozen=True):
-    """The expired ranges, and the segments without readable records with their state keys.
+    """The uploaded data that retention no longer needs.
 
-    Each range is (manifest, topic id, partition). Expanded into spans, it could be 100 times
-    larger.
+    ``ranges`` has (manifest, topic id, partition) for each expired range; expanded into offset
+    spans, it could be 100 times larger. ``segments`` maps each segment without readable records to
+    the keys of its local state entries.
     """
 
     ranges: list[tuple[SegmentManifest, int, int]]
@@ -85,8 +86,9 @@ class _Expired(Struct, frozen=True):
 
 
 class Recorder:
-    """Commits builds on the coordinator, and appends their manifest records on every slot leader.
+    """Commits uploads to the log and cleans up the bucket, on the coordinator.
 
+    On other nodes it appends the coordinator's manifest records to the slots that they lead.
     ``check_contact`` returns why the bucket is unreachable, or "". ``may_grant`` returns whether
     this node is ready to grant permits. ``notify`` passes an event to the mover.
     """
@@ -229,7 +231,11 @@ class Recorder:
             self.require_leading(epoch)
 
     async def set_open_build(self, name: str, epoch: int | None) -> None:
-        """Replicate the name of the build being committed, or "" when there is none."""
+        """Replicate the name of the upload being committed, or "" when there is none.
+
+        The next coordinator uses it to finish an interrupted commit. Raises Unavailable unless this
+        node is the coordinator in ``epoch``.
+        """
         await self._append([(_BUILD_SLOT, [(BUILD_KEY, name.encode())])], epoch)
 
     async def commit_owner(self, value: bytes, epoch: int | None) -> None:
@@ -237,7 +243,10 @@ class Recorder:
         await self._append([(_BUILD_SLOT, [(OWNER_KEY, value)])], epoch)
 
     async def publish_commits(self) -> None:
-        """Update the generation and inventory from the log. The caller holds ``commit_lock``."""
+        """List committed segments in the bucket's inventory and exempt them from cleanup.
+
+        The caller holds ``commit_lock``.
+        """
         self._is_reconciled = False
         keys = await asyncio.to_thread(self._catalogue.segment_keys)
         await self.ownership.acquire(unmark=await asyncio.to_thread(_names_of, keys))
@@ -245,7 +254,7 @@ class Recorder:
         self._is_reconciled = True
 
     async def reconcile(self) -> None:
-        """Publish commits that a crash, a failover or an earlier version left unpublished."""
+        """Update the bucket's segment inventory if a crash, failover or upgrade left it stale."""
         if not self._is_reconciled:
             await self.catch_up()
             async with self.commit_lock:
@@ -257,9 +266,10 @@ class Recorder:
         ends: Mapping[int, int],
         epoch: int | None,
     ) -> None:
-        """Commit manifest records in batches and apply them to the catalogue.
+        """Commit each slot's manifest records, and add them to the local segment catalogue.
 
-        ``ends`` maps each slot to the end LSN of the window that its records describe.
+        ``ends`` maps each slot to the end LSN of the log window that its records describe. Raises
+        Unavailable unless this node remains the coordinator in ``epoch``.
         """
         waiting: list[tuple[int, list[Record]]] = []
         size = 0
@@ -295,7 +305,7 @@ class Recorder:
     # --- Recovery after a coordinator change ---
 
     async def catch_up(self) -> None:
-        """Learn what earlier coordinators committed, and finish a build that they left open."""
+        """Apply what earlier coordinators committed, and finish any partly committed upload."""
         async with self._catching_up:
             epoch = self.epoch
             if not self._is_caught_up:
@@ -305,9 +315,10 @@ class Recorder:
                 self._is_caught_up = True
 
     async def unknown_builds(self) -> tuple[bool, set[str]]:
-        """Inspect the complete builds in the bucket that the log has not recorded.
+        """Inspect the complete uploads in the bucket that the log has not recorded.
 
-        Return whether one reaches past the end of the log, and the names of the others.
+        Return whether one reaches past the end of the log and, if none does, the object names of
+        those whose data this log has yet to upload.
         """
         keys = [info.key for info in await self.prefix.objects()]
         complete = {object_name(key) for key in keys if key.startswith(TOPICS_PREFIX)}
@@ -339,7 +350,7 @@ class Recorder:
         await self._disk.seal_until_now()
 
     async def _finish_build(self, epoch: int | None) -> None:
-        """Finish committing a build that the previous coordinator left open.
+        """Finish an upload that the previous coordinator had begun to commit.
 
         Its objects are complete, and some slots may already reference them. Uploading the other
         slots again would duplicate their messages in the bucket.
@@ -373,7 +384,10 @@ class Recorder:
     def _uncommitted_records(
         self, manifests: Sequence[SegmentManifest]
     ) -> tuple[list[tuple[int, list[Record]]], dict[int, int]]:
-        """Return a build's uncommitted records by slot, and the end LSN of each slot's window."""
+        """Return an upload's manifest records for the slots that have not committed it yet.
+
+        Also return, by slot, the end LSN of the local log window with the last uploaded entry.
+        """
         covers = [one for one in manifests[0].covers if self._catalogue.cover(one[0]) < one[3]]
         known = {slot for slot, *_ in covers}
         records = slot_records(manifests[0].covers, manifests)
@@ -388,11 +402,14 @@ class Recorder:
     async def grant_permit(
         self, node_id: str, epochs: Epochs, lasts: Sequences
     ) -> tuple[int, Sequences]:
-        """Permit a node to upload its slots up to ``lasts``, replacing its previous permit.
+        """Issue an upload permit to a node, replacing its previous one.
 
-        Orphaned objects of revoked permits are removed first. Return the permit number, which goes
-        into the object names, and the slots' upload watermarks. Raises Unavailable unless this node
-        is the coordinator and has caught up. Store errors propagate.
+        ``epochs`` has each slot's leader epoch, and ``lasts`` the last sequence to upload. Return
+        the permit number, which makes the object names unique, and the last sequence already
+        uploaded for each slot that has one.
+
+        Objects of revoked permits are removed first. Raises Unavailable during a leader change, or
+        unless this node is the coordinator and has caught up. Store errors propagate.
         """
         async with self.commit_lock:
             epoch = self.epoch
@@ -409,7 +426,10 @@ class Recorder:
         return permit.number, {slot: covers[slot] for slot in epochs if slot in covers}
 
     async def announce(self, node_id: str, number: int, keys: Sequence[str]) -> bool:
-        """Protect a permit's objects from cleanup before upload. Return False if it was revoked."""
+        """Protect the objects that a node will upload under permit ``number`` from cleanup.
+
+        Return False if the permit was revoked.
+        """
         if not self.permits.announce(node_id, number, tuple(keys)):
             return False
         await self.begin_upload(keys)
@@ -417,11 +437,11 @@ class Recorder:
         return self.permits.announce(node_id, number, tuple(keys))
 
     async def begin_upload(self, keys: Iterable[str]) -> None:
-        """Confirm ownership and record the intent to upload, the evidence for a later cleanup."""
+        """Confirm bucket ownership and record ``keys``, so an aborted upload can be removed."""
         await self.ownership.acquire(mark={name for key in keys if (name := object_name(key))})
 
     async def commit(self, node_id: str, number: int) -> bool:
-        """Commit the objects that a node has uploaded and verified.
+        """Commit the objects that a node has uploaded and verified under permit ``number``.
 
         Return False if the permit is no longer active, whether revoked or already committed. If
         this raises, the coordinator retries the commit in the background.
@@ -437,12 +457,12 @@ class Recorder:
         return ALL_SLOTS if peers is None else peers.uploads(node_id)
 
     async def resolve_permits(self) -> None:
-        """Commit verified builds and remove the objects of revoked permits."""
+        """Commit verified uploads, and trash the objects of those whose permit was revoked."""
         async with self.commit_lock:
             await self._resolve_permits_locked(self.epoch)
 
     async def _resolve_permits_locked(self, epoch: int | None) -> None:
-        """Commit verified builds and trash orphaned objects. The caller holds ``commit_lock``."""
+        """Commit verified uploads and trash aborted ones. The caller holds ``commit_lock``."""
         self.permits.revoke_stale()
         for permit in self.permits.verified:
             await self._commit_permit(permit, epoch)
@@ -457,7 +477,7 @@ class Recorder:
             self.permits.orphaned_keys.difference_update(orphaned_keys)
 
     async def _commit_permit(self, permit: Permit, epoch: int | None) -> None:
-        """Commit a permit's build, or its remaining slots, using the manifests in the bucket."""
+        """Commit a verified upload, or its remaining slots, using the manifests in the bucket."""
         await self._wait_until_sealed(permit.lasts, epoch)
         try:
             manifests = await self._manifests(permit.keys)
@@ -482,7 +502,10 @@ class Recorder:
             await self.publish_commits()
 
     async def _wait_until_sealed(self, lasts: Sequences, epoch: int | None) -> None:
-        """Wait until local windows contain ``lasts``, because manifest state refers to a window."""
+        """Wait until each slot's sequence in ``lasts`` is in a sealed window of the local log.
+
+        Manifest state refers to that window. Raises Unavailable if replication takes too long.
+        """
         if await self._indexes.query(self._indexes.sealed_until, lasts) is not None:
             return
         until_s = asyncio.get_running_loop().time() + CLOUD_RPC_TIMEOUT_S
@@ -536,7 +559,10 @@ class Recorder:
     async def _sweep(
         self, objects: Sequence[ObjectInfo], named: set[str]
     ) -> tuple[ObjectInfo, ...]:
-        """Empty expired trash, and return the unreferenced objects known to be disposable."""
+        """Empty expired trash, and return the objects that this cluster left unreferenced.
+
+        ``named`` has the object names still in use. Objects of unknown origin are only logged.
+        """
         disposable, now_ns = self.ownership.disposable, self._now_ns()
         unreferenced = {object_name(info.key) for info in objects} - named - {""}
         unknown = unreferenced - disposable.keys()
@@ -628,7 +654,7 @@ class Recorder:
         return _Expired(ranges, dead, oldest_ns)
 
     def names(self) -> frozenset[str]:
-        """Return the segment and build names that the log references. Blocks."""
+        """Return the names (see ``object_name``) of all objects the log references. Blocks."""
         return _names_of({manifest.key for _, manifest in self._catalogue.pieces()})
 
     async def discard(self, keys: Sequence[str], uploads: Sequence[Upload]) -> None:
@@ -640,13 +666,16 @@ class Recorder:
 
 
 def _names_of(segment_keys: Iterable[str]) -> frozenset[str]:
-    """Return the names of these segments and of their builds."""
+    """Return the names (see ``object_name``) of these segments and of their topics objects."""
     names = set(map(segment_name, segment_keys))
     return frozenset(names | {name.partition("-")[0] for name in names})
 
 
 def _batches(records: Sequence[Record]) -> list[list[Record]]:
-    """Split a slot's records into bounded batches, in order, so its watermark commits last."""
+    """Split a slot's manifest records into batches of bounded size.
+
+    Order is preserved, so the record of the last uploaded sequence commits last.
+    """
     batches: list[list[Record]] = [[]]
     size = 0
     for record in records:

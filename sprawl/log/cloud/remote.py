@@ -124,7 +124,10 @@ class RemoteStore:
         timeout_s: float | None = None,
         urgency: int = BACKGROUND,
     ) -> Response:
-        """Call the worker, opening the store if needed. Raises like ``Worker.call``."""
+        """Call the worker process's handler ``name`` with the request fields in ``members``.
+
+        Reopens the store if the worker has restarted. Raises like ``Worker.call``.
+        """
         wait_s = self._timeout_s if timeout_s is None else timeout_s
 
         async def call() -> Response:

@@ -81,9 +81,11 @@ class Restored:
 
 
 def restore_states(bucket: Bucket, store: LogStore, start: int, fault: Fault) -> Restored:
-    """Populate a new log from a bucket, and record start number ``start`` as a clean shutdown.
+    """Write the metadata from a bucket into a new log, so that it can serve those messages.
 
-    Raises ObjectNotFound or ObjectDamaged if the history marker is missing or invalid.
+    ``start`` is the node's start counter, recorded as a clean shutdown. ``fault`` gets the key and
+    reason of each object that is skipped, and may raise to abort. Raises ObjectNotFound or
+    ObjectDamaged if the history marker is missing or invalid.
     """
     history = bucket.history()
     found = Restored(bucket.cluster_id, history.history)
@@ -137,7 +139,7 @@ class _StateWriter:
 
 
 class _Totals:
-    """Offset ranges, upload watermarks and builds, aggregated over all segments."""
+    """Partition offset ranges and last uploaded slot sequences, over all restored segments."""
 
     def __init__(self, snapshot: MetadataSnapshot) -> None:
         self.snapshot: Final = snapshot
@@ -153,7 +155,10 @@ class _Totals:
         """The segment count and newest append time of each build."""
 
     def add(self, cover: str, manifest: SegmentManifest) -> bool:
-        """Add a segment. Return False if its part count contradicts the rest of its build."""
+        """Add a segment of the upload named ``cover``.
+
+        Return False if that upload's manifests disagree on its number of segments.
+        """
         for slot, _, _, last in manifest.covers:
             # Include skipped segments, so that the takeover does not see them as unknown data.
             self.covered[slot] = max(self.covered.get(slot, 0), last)
@@ -171,12 +176,12 @@ class _Totals:
         return True
 
     def covers(self) -> list[str]:
-        """Return the build names, oldest first."""
+        """Return the names of the uploads added so far, oldest first."""
         return sorted(self._builds, key=lambda cover: self._builds[cover][1])
 
 
 def _read_snapshot(bucket: Bucket, fault: Fault) -> MetadataSnapshot:
-    """Return the metadata snapshot, or an empty one, which is older than every build."""
+    """Return the bucket's metadata snapshot, or an empty one that is older than every upload."""
     if bucket.has(METADATA_KEY):
         try:
             return decode_snapshot(bucket.read(METADATA_KEY))
@@ -193,7 +198,10 @@ def _restore_metadata(
     found: Restored,
     fault: Fault,
 ) -> None:
-    """Restore topics, subscriptions and offsets from the snapshot and any later builds."""
+    """Restore topics, subscriptions and offsets from the metadata snapshot and later uploads.
+
+    ``topic_keys`` maps each upload's name to its topics object. Updates the counts in ``found``.
+    """
     snapshot = totals.snapshot
     now_ns = found.newest_ns or snapshot.taken_ns
     newer = (_records(bucket, [topic_keys[c]], fault) for c in totals.covers() if c in totals.newer)
@@ -270,7 +278,7 @@ def _count(found: Restored, manifest: SegmentManifest) -> None:
 
 
 def _pieces(manifest: SegmentManifest) -> dict[bytes, bytes]:
-    """Return the state entries for a segment's manifest, without the upload watermarks."""
+    """Return the state entries that list a segment in the catalogue, without slot watermarks."""
     states: dict[bytes, bytes] = {}
     for _, records in slot_records(manifest.covers, [manifest]):
         pieces = [record for record in records if len(record[0]) == PIECE_KEY.size]

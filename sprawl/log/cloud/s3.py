@@ -452,6 +452,8 @@ class S3Store:
 
         With ``needs_listener``, a refused connection, a DNS failure, a non-TLS response and an
         invalid certificate also count as permanent.
+
+        ``what`` names the operation in error messages.
         """
         pause_s = STORE_RETRY_S_MIN
         why: SprawlError | None = None
@@ -504,7 +506,10 @@ class S3Store:
         return StoreRefused(detail), False
 
     def _signing_error(self, here: str, error: S3Error) -> tuple[SprawlError, bool] | None:
-        """Translate an error about the credentials or the region; return None for any other."""
+        """Translate a credentials or region error into (error, is retryable); None for others.
+
+        ``here`` names the store in the message.
+        """
         code = error.code
         if code in _REGION_CODES:
             actual = error.response.headers.get("x-amz-bucket-region")

@@ -12,7 +12,7 @@ POLL_INTERVAL_S: Final = 1.0
 
 
 class Scheduler:
-    """Timestamps the mover's events and lets the upload loop sleep until work is due."""
+    """Passes timestamped events to the upload planner (``Mover``) and wakes the upload loop."""
 
     def __init__(self, mover: Mover, now_ns: Callable[[], int]) -> None:
         self.mover: Final = mover
@@ -20,16 +20,16 @@ class Scheduler:
         self._wakeup: Final = asyncio.Event()
 
     def report(self, event: Event) -> None:
-        """Pass an event from the upload loop to the mover."""
+        """Pass an event to the upload planner without waking the upload loop."""
         self.mover.receive(event, self._now_ns())
 
     def notify(self, event: Event) -> None:
-        """Pass an event to the mover and wake the upload loop."""
+        """Pass an event to the upload planner and wake the upload loop."""
         self.report(event)
         self._wakeup.set()
 
     async def wait(self) -> None:
-        """Sleep until ``notify``, the mover's next deadline or the next poll, then tick."""
+        """Sleep until ``notify``, the upload planner's deadline or the next poll, then tick it."""
         wait_s = (self.mover.wakes_ns(self._now_ns()) - self._now_ns()) / SECOND_NS
         await wait_and_clear(self._wakeup, max(0.01, min(wait_s, POLL_INTERVAL_S)))
         self.report(Tick())

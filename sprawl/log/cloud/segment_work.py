@@ -34,7 +34,7 @@ def handlers() -> Mapping[str, Handler]:
 
 
 class SegmentWork:
-    """Holds the latest build and handles the requests that use it."""
+    """Converts a log window to objects in the worker process, and holds them for upload."""
 
     def __init__(self, objects: ObjectWork) -> None:
         self._objects: Final = objects
@@ -51,7 +51,7 @@ class SegmentWork:
         }
 
     def build(self, call: Call) -> Response:
-        """Build the objects of one window, replacing the previous build.
+        """Convert one sealed log window to Parquet segments, replacing the objects held so far.
 
         The request body is the topics as JSON, topic states, subscription states and the log
         entries. ``topics_bytes``, ``states_bytes`` and ``subscriptions_bytes`` are the sizes of the
@@ -90,7 +90,7 @@ class SegmentWork:
         return Response(members, b"".join(manifests))
 
     def put(self, call: Call) -> Response:
-        """Upload the build's object ``key`` under ``prefix``.
+        """Upload the object ``key`` from the latest ``build`` call under ``prefix``.
 
         Raises ObjectNotFound if the build has no such object or its hash differs from ``sha256``.
         """

@@ -99,11 +99,11 @@ class BucketSession:
 
     @property
     def is_takeover_pending(self) -> bool:
-        """Whether this log has yet to take the prefix over from its predecessor."""
+        """Whether this restored or re-bootstrapped log has yet to take over the bucket prefix."""
         return bool(self._predecessor)
 
     def is_bound(self) -> bool:
-        """Return whether the last check reached the bucket and found this log's history id."""
+        """Return whether the last check reached the bucket and found it marked as this log's."""
         return self.is_connected and self.has_claimed and not self._predecessor
 
     async def open(self) -> None:
@@ -151,12 +151,15 @@ class BucketSession:
         return ""
 
     async def claim_prefix(self) -> str:
-        """Claim an unused prefix regardless of ``may_claim``. Return the error, or ""."""
+        """Mark an unused bucket prefix as this log's, even if ``may_claim`` returns False.
+
+        Return why the bucket cannot be written to, or "" on success.
+        """
         self._must_claim = True
         return await self.check_writable()
 
     async def read_history(self, cluster_id: str) -> str:
-        """Wait for ``open``, then return the history id under a cluster's prefix, or ""."""
+        """Wait for ``open``, then return the id of the log owning a cluster's prefix, or ""."""
         await self._first_attempt_done.wait()
         try:
             return await read_history(self._remote, cluster_prefix(cluster_id))
@@ -164,7 +167,7 @@ class BucketSession:
             return ""
 
     def refresh_health(self) -> None:
-        """Report the outcome of the mover's last step. A connection error takes precedence."""
+        """Set the tier's health from the last upload step. A connection error takes precedence."""
         if not self.is_connected:
             return
         if self._mover.error:
@@ -177,14 +180,14 @@ class BucketSession:
         self.cluster_id, self._prefix.path = cluster_id, cluster_prefix(cluster_id)
 
     async def persist_fork_id(self, fork_id: str) -> None:
-        """Replace the cluster id stored in the log, if there is one, with the id of a fork."""
+        """Replace the log's stored cluster id, if any, with the one chosen by ``tier fork``."""
         if fork_id != self._stored_fork_id:
             if await asyncio.to_thread(self._catalogue.cluster_id):
                 await self._disk.put_states({CLUSTER_STATE: bytes.fromhex(fork_id)})
             self._stored_fork_id = fork_id
 
     async def wait_for_binding(self) -> None:
-        """Wait until all replicas are bound to one bucket. The tier is degraded until then."""
+        """Wait until all replicas have agreed on one bucket. The tier is degraded until then."""
         while self._binding.is_waiting:
             try:
                 await self._binding.require_agreement()
@@ -223,7 +226,7 @@ class BucketSession:
         self.history, self._predecessor, self._inherited_ends = history.hex(), previous, ends
 
     async def _activate_binding(self) -> None:
-        """Adopt the cluster id and history id that the log is bound to."""
+        """Adopt the cluster id and history id of the bucket that the replicas agreed on."""
         # ``begin_takeover`` may run concurrently, and its new history id must not be overwritten.
         async with self._recorder.commit_lock:
             if self._binding.is_waiting:
@@ -269,8 +272,9 @@ class BucketSession:
         self.refresh_health()
 
     async def _verify_history(self, history: str, predecessor: str) -> None:
-        """Check the bucket's history id, first completing a pending takeover if possible.
+        """Check that the bucket's marker has this log's id, ``history``.
 
+        If it has ``predecessor``, the id of the log that this one replaces, try to take over first.
         The takeover waits until the node has a cluster. A node that discovers the original cluster
         still running exits without having changed the bucket.
         """
@@ -299,8 +303,8 @@ class BucketSession:
     async def _require_bucket_not_ahead(self, ends: Held) -> None:
         """Raise StartError if the bucket has data that this log lacks and a takeover would orphan.
 
-        Incomplete builds come from aborted uploads and are ignored. A restored log (``ends`` is
-        empty) references each build for all of its slots or for none.
+        ``ends`` has each slot's last local (epoch, sequence). It is empty for a restored log, which
+        references each upload for all of its slots or for none. Incomplete uploads are ignored.
         """
         objects = await self._prefix.objects()
         if not ends:
@@ -328,7 +332,10 @@ class BucketSession:
             self._checked_builds.add(name)
 
     def _is_ahead(self, manifest: SegmentManifest, ends: Held) -> bool:
-        """Return whether a build has entries beyond both the local log and its recorded uploads."""
+        """Return whether an upload has entries beyond the local log and its recorded uploads.
+
+        ``ends`` has each slot's last local (epoch, sequence).
+        """
         return any(
             last > self._catalogue.cover(slot) and (epoch, last) > ends.get(slot, (0, 0))
             for slot, epoch, _, last in manifest.covers

@@ -267,7 +267,7 @@ class CloudTier:
             self.expediter.request(windows[-1].end_lsn)
 
     def make_room(self, *, ahead_bytes: int = 0) -> None:
-        """Free disk space by uploading the oldest windows, regardless of their age.
+        """Free disk space by uploading the oldest sealed log windows, regardless of their age.
 
         By default, drop the oldest window even if a lagging replica needs it. With ``ahead_bytes``,
         upload that many bytes in advance and retain them for lagging replicas as usual.
@@ -338,7 +338,7 @@ class CloudTier:
                 await self._health.attempt(self.recorder.resolve_permits())
 
     async def _switch_prefix(self, fork_id: str) -> None:
-        """Continue under the prefix of a committed fork."""
+        """Switch to the new bucket prefix that ``tier fork`` committed. Idempotent."""
         if fork_id != self.session.cluster_id:
             self.session.set_cluster_id(fork_id)
             self._uploader.abandon_upload()

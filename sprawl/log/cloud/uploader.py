@@ -114,7 +114,7 @@ class Uploader:
             session.refresh_health()
 
     def _refresh_assignment(self) -> None:
-        """On a replica, report leadership changes to the mover. Runs only between steps."""
+        """On a replica, report leader changes to the upload planner. Call only between steps."""
         was_standalone = self._coordinator.assignment is None
         # An upload that started before the log was replicated finishes without a permit.
         if not self._disk.is_replica or (was_standalone and self._mover.is_uploading):
@@ -190,7 +190,11 @@ class Uploader:
         return self._build
 
     async def _build_with_permit(self, window: LocalWindow, assignment: Assignment) -> WindowBuild:
-        """Get a permit for this node's slots in a window, build them, and announce the objects."""
+        """Prepare the upload of this node's slots in a sealed log window.
+
+        Gets an upload permit, creates the objects and announces them to the coordinator. The result
+        has no objects if nothing needs uploading. Raises PermitRevoked after a leader change.
+        """
         empty = WindowBuild(None, window, [], ())
         lasts = await self._builder.pending_slots(window, assignment.slots)
         if not lasts:
@@ -234,7 +238,7 @@ class Uploader:
             raise leader_changed()
 
     async def _commit_locally(self, build: WindowBuild) -> None:
-        """Append a build's manifest records, and apply them once they are durable."""
+        """Commit the manifest records of an upload that began on a standalone node."""
         self._uncommitted_keys.clear()
         ends = {slot: build.window.end_lsn for slot, _ in build.records}
         async with self._recorder.commit_lock:

@@ -221,7 +221,10 @@ def _check_inventory(bucket: Bucket, ledger: "_Ledger", report: Fault) -> int:
 
 
 def _loss(bucket: Bucket, ledger: "_Ledger", key: str) -> str:
-    """Describe what a committed segment lacks, unless another check reports it."""
+    """Describe what is missing for the committed segment ``key``.
+
+    Return "" if nothing is, or if another check reports it.
+    """
     manifest, build = manifest_key(key), build_name(key)
     if not (ledger.has(manifest) or bucket.has(manifest) or bucket.has(key)):
         return _MISSING
@@ -235,7 +238,10 @@ def _loss(bucket: Bucket, ledger: "_Ledger", key: str) -> str:
 
 
 def _unnamed(bucket: Bucket, ledger: "_Ledger", report: Fault) -> int:
-    """Report segments of complete builds that lack a manifest. Count all other such objects."""
+    """Report the segments of complete uploads that lack a manifest.
+
+    Return the number of other data objects without one, such as those of running uploads.
+    """
     count = 0
     for info in bucket.objects(DATA_PREFIX):
         try:
@@ -266,7 +272,7 @@ class _Ledger:
         self._database.close()
 
     def add(self, key: str, manifest: SegmentManifest) -> None:
-        """Record a manifest's build and offset ranges."""
+        """Record which upload the manifest at ``key`` belongs to, and its offset ranges."""
         cover, part = parse_manifest_key(key) or ("", 0)
         covers = hashlib.sha256(repr(manifest.covers).encode()).digest()
         self._database.execute(
@@ -288,11 +294,11 @@ class _Ledger:
         )
 
     def finish(self, cover: str) -> None:
-        """Record that a build was uploaded completely."""
+        """Record that the upload named ``cover`` is complete."""
         self._database.execute("insert or ignore into finished values (?)", (cover,))
 
     def is_finished(self, cover: str) -> bool:
-        """Return whether a build was uploaded completely."""
+        """Return whether the upload named ``cover`` is complete."""
         found = self._database.execute("select 1 from finished where cover = ?", (cover,))
         return found.fetchone() is not None
 
@@ -306,7 +312,7 @@ class _Ledger:
         return found.fetchone() is not None
 
     def counts(self) -> tuple[int, int, int]:
-        """Count the builds, the partitions and the topics with a configuration."""
+        """Count the uploads, the partitions and the topics with a configuration."""
         builds, partitions, topics = self._database.execute(
             "select (select count(distinct cover) from parts),"
             " (select count(distinct place) from ranges), (select count(*) from topics)"
@@ -314,7 +320,7 @@ class _Ledger:
         return builds, partitions, topics
 
     def missing(self) -> tuple[int, int]:
-        """Count the incomplete builds, and the segments deleted from complete builds."""
+        """Count the incomplete uploads, and the segments deleted from complete ones."""
         unfinished, removed = self._database.execute(
             "select count(*) filter (where not is_whole),"
             " coalesce(sum(parts - count) filter (where is_whole), 0) from"
@@ -324,7 +330,7 @@ class _Ledger:
         return unfinished, removed
 
     def faults(self) -> Iterator[tuple[str, str]]:
-        """Yield (key, reason) for inconsistent builds, overlapping offsets and unknown topics."""
+        """Yield (key, reason) for conflicting manifests, offset overlaps and unknown topics."""
         yield from self._builds()
         yield from self._overlaps()
         yield from self._unknown_topics()

@@ -17,7 +17,7 @@ from sprawl.log.windows import Window, Windows
 
 
 class WindowTracker:
-    """Tracks which local windows can be uploaded, have been uploaded, and may be dropped.
+    """Tracks which sealed log windows can be uploaded, have been, and may leave the disk.
 
     ``trusts_indexes`` skips the index check for existing windows, which startup has just verified.
     """
@@ -54,7 +54,7 @@ class WindowTracker:
         self.dropped_count = 0
 
     async def report_sealed(self) -> None:
-        """Report windows that were evicted from memory, and windows that were deleted."""
+        """Tell the upload planner which log windows were evicted from memory or deleted."""
         windows, tail_lsn, now_ns = self._windows.all, self._engine.tail_lsn(), self._now_ns()
         self._mover.receive(
             plan.WindowsDeleted(windows[0].first_lsn if windows else self._reported_lsn), now_ns
@@ -75,7 +75,7 @@ class WindowTracker:
             self._mover.receive(plan.Sealed(local_window(window), is_covered=is_covered), now_ns)
 
     async def report_covered(self) -> None:
-        """On a replica, report which windows the cluster has uploaded and which may be dropped."""
+        """On a replica, tell the upload planner which log windows are uploaded and droppable."""
         if self._disk.is_replica:
             end_lsn = await asyncio.to_thread(self._covered.end, self._reported_lsn)
             self._release(end_lsn)
@@ -115,9 +115,10 @@ class WindowTracker:
             await self._disk.seal_until_now()
 
     def _release(self, covered_lsn: int) -> None:
-        """Release uploaded windows that all replicas have, or after ``COVERED_KEPT_S``.
+        """Allow dropping the uploaded log windows below ``covered_lsn`` after a delay.
 
-        The delay lets a replica that was briefly offline catch up from this disk.
+        The delay, ``COVERED_KEPT_S``, lets a replica that was briefly offline catch up from this
+        disk. The coordinator skips it for windows that all replicas have.
         """
         now_ns = self._now_ns()
         if not self._retained or self._retained[-1][0] < covered_lsn:
@@ -129,7 +130,7 @@ class WindowTracker:
 
 
 def local_window(window: Window) -> LocalWindow:
-    """Convert a window to the mover's representation."""
+    """Convert a sealed log window to the upload planner's representation."""
     return LocalWindow(
         window.first_lsn, window.end_lsn, window.oldest_ns, window.newest_ns, window.cleaned_bytes
     )
