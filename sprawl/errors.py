@@ -475,7 +475,11 @@ def error_for(
     retry_after_s: int | None = None,
     members: Mapping[str, object] | None = None,
 ) -> SprawlError:
-    """Create the exception for ``code``. Raises KeyError for an unknown code."""
+    """Create the exception for ``code``. Raises KeyError for an unknown code.
+
+    ``location`` is a JSON pointer to the invalid request field, and ``members`` holds extra fields
+    for the error response.
+    """
     kind = class_of(code)
     return kind(detail, code=code, location=location, retry_after_s=retry_after_s, members=members)
 

@@ -40,19 +40,20 @@ def node_id_of(random_bytes: bytes) -> str:
 def first_start(now_ns: int) -> int:
     """Return the initial start number for a new data directory; each restart increments it.
 
-    The number encodes the creation time, so it is unique unless two directories are created in the
-    same millisecond. ``start_of`` extracts the start count shown to users.
+    A start number identifies one boot of a node. It encodes the creation time, so it is unique
+    unless two directories are created in the same millisecond. ``start_of`` extracts the start
+    count shown to users.
     """
     return now_ns // 1_000_000 * _STARTS_COUNT_MAX + 1
 
 
 def first_start_after(number: int) -> int:
-    """Return the lowest initial start number for a directory newer than that of ``number``."""
+    """Return the lowest boot number for a data directory newer than that of boot ``number``."""
     return (number // _STARTS_COUNT_MAX + 1) * _STARTS_COUNT_MAX + 1
 
 
 def is_same_directory(number: int, other: int) -> bool:
-    """Return True if two start numbers belong to the same data directory."""
+    """Return True if two boot numbers (see ``first_start``) belong to the same data directory."""
     return number // _STARTS_COUNT_MAX == other // _STARTS_COUNT_MAX
 
 
@@ -98,7 +99,7 @@ class Absence(IntEnum):
 
 
 def start_of(number: int) -> int:
-    """Extract the data directory's start count, beginning at 1, from a start number."""
+    """Return how many times the data directory had been started at boot ``number``, from 1."""
     return number % _STARTS_COUNT_MAX
 
 

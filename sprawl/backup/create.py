@@ -66,7 +66,7 @@ def create_backup(
 
 
 class _Backup:
-    """One attempt to fill a staging folder."""
+    """One attempt to copy a node's log and cloud objects into the backup's staging folder."""
 
     def __init__(
         self, url: str, folder: Path, progress: Progress, clock: Clock, *, skip_damaged: bool
@@ -139,7 +139,10 @@ class _Backup:
             self._progress.advance(sum(len(value) for _, value in page))
 
     def _fill_pruned(self, store: LogStore, log: Found, catalogue: Catalogue) -> None:
-        """Write the batches fetched from peers to their original log positions."""
+        """Write the batches that the source node had pruned back into the backup's copy of the log.
+
+        They were fetched from peers earlier and return to their original log positions.
+        """
         lacks = PrunedWindows(store)
         for window in log.windows:
             if window.first_lsn not in self._pruned_files:
@@ -161,7 +164,11 @@ class _Backup:
     def _account_for_absent(
         self, store: LogStore, catalogue: Catalogue, pruned: PrunedRange
     ) -> None:
-        """Make sure that a restored node does not need the batches that no peer returned."""
+        """Handle the batches that the source node pruned and no peer returned.
+
+        Reports lost batches as corruption and advances log start offsets past expired ones. Raises
+        Unavailable if a batch moved to the cloud tier after the snapshot.
+        """
         for batch in pruned.lost:
             self._report_damage(
                 f"no node has offset {batch.base} of topic id {batch.topic_id:x}, "
@@ -178,7 +185,11 @@ class _Backup:
         store.state_put(starts)
 
     def _copy_objects(self, segments: dict[str, archive.Digest], open_build: str) -> list[str]:
-        """Download segments with their metadata, and all of an upload that is partly recorded."""
+        """Download cloud segments and their metadata, and return their paths within the backup.
+
+        ``open_build`` is the name prefix of an upload that the log has only partly recorded, or
+        empty. All objects of that upload are copied too.
+        """
         if not (segments or open_build):
             return []
         total_bytes = sum(digest.size_bytes for digest in segments.values())

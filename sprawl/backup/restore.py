@@ -61,8 +61,9 @@ def restore_backup(
 ) -> Identity:
     """Verify a backup and restore it into the empty or absent directory ``path``.
 
-    ``bucket`` is given exactly when the backup has cloud objects. Raise StartError if ``path`` is
-    not empty and ObjectDamaged if the backup is corrupt.
+    Return the new node's identity. ``bucket`` receives the backup's cloud objects, and is None only
+    if there are none. Raise StartError if ``path`` is not empty and ObjectDamaged if the backup is
+    corrupt.
     """
     is_new = not path.exists()
     with new_directory(
@@ -98,7 +99,10 @@ def restore_backup(
 def _assign_identity(
     folder: Path, manifest: Manifest, identity: Identity, history: bytes, clock: Clock
 ) -> None:
-    """Make the log look as if the new node had written it and shut down cleanly."""
+    """Make the log look as if the new node had written it and shut down cleanly.
+
+    ``history`` is the new id that ties the log to its cloud objects, if it has any.
+    """
     states = start_state(identity.boot_counter, manifest.end_lsn)
     if manifest.object_keys:
         states[HISTORY_STATE] = history

@@ -51,14 +51,14 @@ class BackupSession:
         self._call(None, "abort")
 
     def entries(self, database: Database) -> Iterator[list[tuple[bytes, bytes]]]:
-        """Yield the keys and values of one database, page by page."""
+        """Yield the keys and values of one of the log's LMDB databases, page by page."""
         after, page_type = b"", list[tuple[bytes, bytes]]
         while page := self._call(page_type, "entries", database=database, after=after):
             yield page
             after = page[-1][0]
 
     def pruned_ranges(self) -> Iterator[PrunedRange]:
-        """Yield the batches that the node has pruned, oldest first."""
+        """Yield the log ranges that the node has pruned and must fetch from peers, oldest first."""
         position = 0
         while pruned := self._call(PrunedRange | None, "pruned", position=position):
             yield pruned

@@ -40,9 +40,10 @@ class Acks:
         self._mark = mark
 
     async def execute(self, name: str, command: AckCommand) -> list[str]:
-        """Apply a command, wait until it is durable, and return the result for each ack id.
+        """Apply a command to the subscription ``name`` and wait until it is durable.
 
-        Raises NotFound, Unavailable, or Timeout if the outcome is unknown.
+        Returns the result for each ack id. Raises NotFound, Unavailable, or Timeout if the outcome
+        is unknown.
         """
         results, written = self.apply(name, command)
         if written is not None:

@@ -16,7 +16,7 @@ _T = TypeVar("_T")
 
 
 async def await_offset(engine: Engine, operation: Callable[[], _T]) -> _T:
-    """Call ``operation`` and return its result, retrying while its offset is past the local end.
+    """Return the result of ``operation``, retrying until its offset is replicated to this node.
 
     ``operation`` must have no effect when it raises. There is no retry if this node leads all
     slots. After ``OFFSET_WAIT_S``, re-raises its error, or raises Unavailable if this node is still

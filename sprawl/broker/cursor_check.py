@@ -16,9 +16,10 @@ _Entry = tuple[int, int, int, int]
 
 
 async def reject_diverged_cursor(engine: Engine, disk: DiskWaits, start: str, now_ns: int) -> None:
-    """Raise Expired (``cursor_diverged``) if the position ``start`` is a diverged cursor.
+    """Raise Expired (``cursor_diverged``) if cursor ``start`` is past messages lost in a restore.
 
-    Raises Unavailable if a tier cannot be read. Other invalid positions are left to the seek.
+    The error carries a cursor to resume from. Raises Unavailable if a tier cannot be read. Other
+    invalid positions are left to the seek.
     """
     if not start.startswith("cursor:"):
         return
@@ -47,7 +48,7 @@ async def reject_diverged_cursor(engine: Engine, disk: DiskWaits, start: str, no
 
 
 def _open_reader(engine: Engine, topic: str, entry: _Entry, now_ns: int) -> Reader | None:
-    """Open a stream at one cursor entry. Return None if its partition does not exist."""
+    """Open a reader at a cursor's position in one partition. Return None if that does not exist."""
 
     def open_at(start: str) -> Reader:
         query = f"partition={entry[1]}&from={start}"
@@ -64,7 +65,7 @@ def _open_reader(engine: Engine, topic: str, entry: _Entry, now_ns: int) -> Read
 
 
 async def _first_unseen(reader: Reader, disk: DiskWaits, now_ns: int) -> int | None:
-    """Return the offset that a new stream rewinds to, or None if its cursor has not diverged."""
+    """Return the offset that ``reader`` rewinds to because the log was restored, or None."""
     if (want := reader.want) is not None:
         _, _, _, since_ns, *_ = want
         if since_ns:  # The check looks up a time. Any other request only loads messages.

@@ -140,7 +140,11 @@ def _should_log(live: LiveSubscription, event: str, now_ns: int) -> bool:
 
 
 def _settle(live: LiveSubscription, place: Place) -> None:
-    """Settle a dead message and wake consumers, which may now get the next one with its key."""
+    """Remove a dead-lettered message from the subscription and wake its consumers.
+
+    ``place`` is (topic id, partition, offset). The next message with the same key can now be
+    delivered.
+    """
     live.native.settle_dead(*place)
     live.reasons.pop(place, None)
     live.settled()

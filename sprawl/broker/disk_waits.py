@@ -26,10 +26,13 @@ class Disk(Protocol):
     def when_synced(
         self, mark: int, callback: Callable[[bool], None], is_patient: bool = False
     ) -> None:
-        """Call ``callback(True)`` once ``mark`` is durable, or with False if that is unknown."""
+        """Call ``callback(True)`` once all writes up to commit sequence ``mark`` are durable.
+
+        Passes False after a leader change or timeout. ``is_patient`` disables the timeout.
+        """
 
     def read_page(self, want: Want, done: Callable[[Page | None], None]) -> None:
-        """Read a page and pass it to ``done``, or pass None if the read fails."""
+        """Read the batches that ``want`` describes. Pass them to ``done``, or None on failure."""
 
 
 def leader_lost() -> Timeout:
@@ -50,11 +53,11 @@ class DiskWaits:
         self._disk = disk
 
     async def synced(self, mark: int, *, is_patient: bool = False) -> None:
-        """Wait until all writes up to commit sequence ``mark`` are durable. Mark 0 never waits.
+        """Wait until all writes up to commit sequence ``mark`` are durable.
 
-        Raises Timeout (``leader_lost``) if leadership changes or ``publish_timeout_s`` passes; the
-        outcome is then unknown. ``is_patient`` disables the timeout. If the disk is full, the
-        writes become durable once space is available.
+        Returns at once if ``mark`` is 0. Raises Timeout (``leader_lost``) if leadership changes or
+        ``publish_timeout_s`` passes; the outcome is then unknown. ``is_patient`` disables the
+        timeout. If the disk is full, the writes become durable once space is available.
         """
         if mark == 0:
             return
@@ -74,7 +77,10 @@ class DiskWaits:
     def when_synced(
         self, mark: int, callback: Callable[[bool], None], *, is_patient: bool = False
     ) -> None:
-        """Call ``callback(True)`` when ``synced`` would return, or with False if it would raise."""
+        """Call ``callback(True)`` once all writes up to commit sequence ``mark`` are durable.
+
+        Passes False after a leader change or timeout. ``is_patient`` disables the timeout.
+        """
         if mark == 0:
             callback(True)
             return
@@ -82,7 +88,11 @@ class DiskWaits:
         self._disk.when_synced(mark, callback, is_patient)
 
     async def find_key(self, key: str, below_lsn: int) -> Found | None:
-        """Search the disk tier for an idempotency key (see ``FindKey``). None without a disk."""
+        """Search the next part of the disk log below position ``below_lsn`` for an idempotency key.
+
+        Returns the matches as (topic id, partition, offset) and the position to continue from, or
+        None if nothing remains or there is no disk tier.
+        """
         return None if self._find_key is None else await self._find_key(key, below_lsn)
 
     async def page(self, want: Want) -> Page:

@@ -12,7 +12,7 @@ from sprawl.log.reads import Want
 
 
 class TierUsage(TypedDict):
-    """One tier's share of a topic or partition. Each message is counted in exactly one tier."""
+    """A topic's or partition's usage of one storage tier. Each message counts in only one tier."""
 
     records: int
     bytes: int
@@ -122,7 +122,7 @@ class Reader(Protocol):
         """The page that must be loaded from disk or cloud before the next pull, if any."""
 
     def feed(self, page: Page) -> None:
-        """Supply the page requested by ``want``."""
+        """Supply the batches that the reader requested from disk or cloud through ``want``."""
 
     def pull(self, bytes_max: int, messages_max: int, now_ns: int) -> bytes | None:
         """Return the next encoded messages, or None if there are none.
@@ -154,10 +154,14 @@ class Engine(Protocol):
         """Whether every slot has a leader and this node has all data known to be committed."""
 
     def kept_until(self, since_ns: int, until_ns: int) -> int:
-        """Return the expiry time ``until_ns``, corrected for clock jumps after ``since_ns``."""
+        """Return the expiry time ``until_ns``, extended by any downtime after ``since_ns``."""
 
     def mark(self) -> int:
-        """Return the commit sequence that covers all writes so far, or 0 without a disk tier."""
+        """Return the commit sequence that covers all writes so far, or 0 without a disk tier.
+
+        Commit sequences number the groups of writes that are synced together. A caller waits for
+        this one to learn that its writes are durable.
+        """
 
     def ask_quorum(self) -> bool:
         """Request that the cluster enable ``quorum`` durability. Return True if it is enabled."""
@@ -187,7 +191,10 @@ class Engine(Protocol):
     def topics_for_segment(
         self, ids: Sequence[int]
     ) -> list[tuple[int, str | None, list[tuple[int, int]]]]:
-        """Look up topics by id. The second field is the name, or None for an unknown topic."""
+        """Return (id, name, TTL history) for each topic id. The name is None for an unknown topic.
+
+        The TTL history lists (effective from, TTL in seconds) pairs, oldest first.
+        """
 
     def leads_topic(self, name: str) -> bool:
         """Return True if this node leads all of the topic's partitions, or would create it."""
@@ -198,7 +205,11 @@ class Engine(Protocol):
     def topic_undelete(
         self, name: str, topic_id: str | None = None, *, rename: bool = False
     ) -> str:
-        """Restore a deleted topic and return its name. Raises NotFound or Conflict."""
+        """Restore a deleted topic and return its name. Raises NotFound or Conflict.
+
+        ``topic_id`` selects one of several deleted topics called ``name``. With ``rename``, the
+        topic gets a new name if its own is in use.
+        """
 
     def message(
         self, topic_id: str, partition: int, offset: int, page: Page | None = None
@@ -216,9 +227,10 @@ class Engine(Protocol):
         """
 
     def unindexed(self, below_lsn: int) -> tuple[int, list[Slice], bytes] | None:
-        """Return the newest unindexed batches with idempotency keys below ``below_lsn``, or None.
+        """Return the newest batches whose idempotency keys are not yet indexed on disk, or None.
 
-        The result is their start position and the first two arguments for ``find_key``.
+        Only batches below log position ``below_lsn`` count. The result is their start position, the
+        log bytes from there, and each batch's relative position, packed for ``find_key``.
         """
 
     def reader(
@@ -234,7 +246,7 @@ class Engine(Protocol):
     def publish_json(
         self, topic: str, line: bytes, now_ns: int, address: str | None = None
     ) -> tuple[bytes, int]:
-        """Publish one JSON message. Return a JSON receipt or problem, and a commit sequence.
+        """Publish one JSON message. Return a JSON receipt or error, and a commit sequence.
 
         The receipt is valid once that sequence is synced; 0 means immediately. The message counts
         against the rate limit of the client at ``address``. None stands for the node itself.

@@ -70,7 +70,10 @@ async def find_message(engine: Engine, disk: DiskWaits, message_id: str) -> Foun
 
 
 async def _by_key(engine: Engine, disk: DiskWaits, key: str) -> FoundMessage | None:
-    """Return the newest readable message with this key. Raises Expired if all matches expired."""
+    """Return the newest readable message with the idempotency key ``key``, or None.
+
+    Raises Expired if all matches have expired.
+    """
     expired = None
     async with aclosing(_positions_of_key(engine, disk, key)) as positions:
         async for position in positions:

@@ -23,8 +23,9 @@ async def commit_offset(
 ) -> Committed:
     """Commit a group member's offset for ``place``, a (group, topic, partition) tuple.
 
-    Raises InvalidRequest if the offset is past the end of the partition, and Unavailable if this
-    node no longer leads the group's slot.
+    ``generation`` is the consumer group generation that the member knows. Raises InvalidRequest if
+    the offset is past the end of the partition, and Unavailable if this node no longer leads the
+    group's slot.
     """
     group, topic, partition = place
 
@@ -40,7 +41,8 @@ async def reset_offset(
 ) -> Committed:
     """Set a group's offset without a generation check, and seek its shared subscription there.
 
-    The subscription moves only if it reads the partition, and at most to the partition's end.
+    ``place`` is (group, topic, partition). The subscription moves only if it reads the partition,
+    and at most to the partition's end.
     """
     group, topic, partition = place
     name, offsets = subscription_of(group), [(topic, partition, offset)]

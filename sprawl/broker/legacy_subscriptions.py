@@ -43,7 +43,7 @@ class Wakeups(Protocol):
 
 
 class NoWakeups:
-    """A ``Wakeups`` that never fires, used until the listener starts."""
+    """A reader notification source that never fires, used until the listener starts."""
 
     def watch(self, reader: object, callback: Callable[[], None]) -> None:
         """Do nothing."""
@@ -57,7 +57,7 @@ class NoWakeups:
 
 
 class Subscription(Struct):
-    """A subscription's topics. ``touched_ns`` is the time of its last renewal or delivery."""
+    """A subscription of the legacy HTTP API. ``touched_ns`` is its last renewal or delivery."""
 
     subscription_id: str
     topics: tuple[str, ...]
@@ -86,7 +86,10 @@ class _Feed:
 
 
 class Subscriptions:
-    """The legacy subscriptions of a node. Calls ``on_delivery`` for each message to log."""
+    """Follows the topics of the legacy HTTP API's ``/subscribe`` calls, to log their messages.
+
+    Calls ``on_delivery`` for each message that a subscription receives.
+    """
 
     def __init__(
         self,

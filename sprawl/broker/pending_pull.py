@@ -57,8 +57,8 @@ class PullScheduler:
 class PendingPull(ABC):
     """One pull request in progress. A protocol implements ``send`` and ``send_error``.
 
-    At most one of the two is called, once. The object is both the subscription's ``Waiter`` and its
-    ``Outlet``.
+    At most one of the two is called, once. The object waits in the subscription's consumer queue
+    (``Waiter``) and accepts messages directly from it (``Outlet``).
     """
 
     __slots__ = (
@@ -106,7 +106,8 @@ class PendingPull(ABC):
     def start(self, *, has_acked: bool = False) -> bool:
         """Respond with the available messages or start waiting. Return True if still pending.
 
-        ``has_acked`` has the same meaning as in ``Pulls.pull``.
+        ``has_acked`` means that the same request also acknowledged messages. A failure then
+        produces an empty response, so that the client still gets the ack results.
         """
         if not self.is_open:
             # The client disconnected while its acks were being synced. Do not lease anything.
@@ -168,7 +169,10 @@ class PendingPull(ABC):
         self.send(given)
 
     def set_result(self, has_turn: bool, /) -> None:
-        """Handle removal from the queue: continue in a task if ``has_turn``, else respond empty."""
+        """Wake the pull after it has left the subscription's queue of waiting consumers.
+
+        If ``has_turn``, it tries to lease messages in a task. Otherwise it sends an empty response.
+        """
         self._is_queued = False
         if not self._is_done:
             self._scheduler.loop.call_soon(self._resume, has_turn)

@@ -35,7 +35,7 @@ class Record(NamedTuple):
 async def publish(
     engine: Engine, connect: Callable[[], Connection], record: Record, now_ns: int
 ) -> tuple[dict[str, Any], int]:
-    """Publish a record. Return its receipt or problem, and the commit sequence to wait for.
+    """Publish a record. Return its receipt or error, and the commit sequence to wait for.
 
     ``connect`` opens a loopback connection, which is used if another node leads the topic. Raises
     Unavailable if that node does not respond.

@@ -41,7 +41,7 @@ async def publish_remote(
     idempotency_key: str,
     now_ns: int,
 ) -> dict[str, Any]:
-    """Publish a record through its partition's leader and return the receipt or problem.
+    """Publish a record through its partition's leader and return the receipt or error document.
 
     A receipt means that the topic's durability level was reached. Raises Unavailable if the outcome
     is unknown; retrying with the same idempotency key is safe.

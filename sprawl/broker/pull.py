@@ -63,7 +63,8 @@ class Pulls:
     ) -> PulledBatch | None:
         """Lease the next batch, or return None if no message arrives within ``wait_s``.
 
-        With explicit acks, messages that arrive during the wait may go straight to ``outlet``.
+        ``ask`` holds the consumer's format and limits. With explicit acks, messages that arrive
+        during the wait may go straight to ``outlet``.
 
         Raises NotFound if the subscription is deleted, and Unavailable if it changes, moves or
         cannot be read. If the same request ``has_acked`` messages, returns None instead: an error

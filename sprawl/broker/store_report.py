@@ -159,7 +159,11 @@ def _has_messages(topic: TopicSummary, tier: Literal["disk", "cloud"]) -> bool:
 def _times(
     usage: Sequence[TierUsage], count: int, written: tuple[int, int] | None, *, is_whole: bool
 ) -> _Times:
-    """Return a tier's time range: from its topics if all were examined, else from ``written``."""
+    """Return the append times of a tier's oldest and newest message.
+
+    Uses the per-topic ``usage`` if it covers every topic (``is_whole``), otherwise ``written``, the
+    time range of the tier's part of the log. ``count`` is the tier's message count.
+    """
     if not is_whole:
         oldest_ns, newest_ns = written if written and count else (None, None)
         return {"oldest_ns": oldest_ns, "newest_ns": newest_ns}

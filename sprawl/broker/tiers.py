@@ -39,7 +39,7 @@ class Cloud(Protocol):
         """Probe the object store. Return the failure reason, or an empty string if it works."""
 
     async def fork(self) -> None:
-        """Start moving a fenced cluster to a new prefix."""
+        """Start moving the cloud tier to a new bucket prefix after it was fenced from its own."""
 
     def ask(self) -> None:
         """Schedule the upload of all data evicted from memory so far, regardless of its age."""

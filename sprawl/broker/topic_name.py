@@ -17,7 +17,10 @@ _PATTERN: Final = re.compile(
 
 
 def check_topic_name(name: str, *, location: str = "") -> str:
-    """Return ``name`` if it is valid, else raise InvalidRequest pointing at ``location``."""
+    """Return ``name`` if it is valid, else raise InvalidRequest.
+
+    ``location`` is the JSON pointer of the request field, reported in the error.
+    """
     if len(name) > TOPIC_BYTES_MAX:
         raise _invalid(f"topic name of {len(name)} bytes exceeds {TOPIC_BYTES_MAX}", location)
     if _NAME.fullmatch(name) is None:

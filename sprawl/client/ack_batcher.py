@@ -31,7 +31,7 @@ _OUTCOME: Final = msgspec.json.Decoder(_Outcome)
 
 
 class AckBatcher:
-    """The queue of lease operations for the subscription at ``path``."""
+    """Batches the acks, nacks and other lease operations of the subscription at URL ``path``."""
 
     def __init__(self, caller: Caller, path: str, retry: Retry) -> None:
         self._caller = caller
@@ -56,7 +56,10 @@ class AckBatcher:
             )
 
     def say(self, verb: str, ack_id: str, **members: object) -> "asyncio.Future[Effect]":
-        """Queue an operation and return a future for its effect."""
+        """Queue an ack, nack, term or extend (``verb``), with ``members`` as extra JSON fields.
+
+        The future's result is whether the operation took effect, or None if that is unknown.
+        """
         loop = asyncio.get_running_loop()
         future: asyncio.Future[Effect] = loop.create_future()
         operation = (verb, tuple(members.items()))

@@ -18,7 +18,7 @@ Record = tuple[bytes | None, bytes | None, list[tuple[bytes, bytes]] | None, int
 
 
 class Placed(NamedTuple):
-    """The position and durability of a stored part."""
+    """The broker's acknowledgement of records appended to one partition in one request."""
 
     topic_id: str
     partition: int
@@ -30,7 +30,7 @@ class Placed(NamedTuple):
     is_duplicate: bool
 
     def receipt(self, topic: str, position: int) -> Receipt:
-        """Return the receipt of the part's message at ``position``."""
+        """Return the receipt of the record at index ``position`` within the request."""
         offset = self.base_offset + position
         return Receipt(
             id=f"{self.topic_id}-{self.partition}-{offset}" if self.topic_id else "",
@@ -88,7 +88,7 @@ class Part:
         return parts
 
     def settle(self, result: Placed | SprawlError) -> None:
-        """Set the result. The last part to settle completes the batch."""
+        """Record the acknowledgement or error. The batch completes once all its parts have one."""
         assert self.result is None
         self.result = result
         if isinstance(result, SprawlError):
@@ -110,23 +110,26 @@ class Batch(Collected):
 
     @property
     def is_done(self) -> bool:
-        """Whether every part has its result."""
+        """Whether every message has been acknowledged or has failed."""
         return not self.open_count
 
     @property
     def error(self) -> SprawlError | None:
-        """The first error among the parts, if any."""
+        """The first error among the batch's per-partition requests, if any."""
         results = [part.result for part in self.parts]
         return next((r for r in results if isinstance(r, SprawlError)), None)
 
     def divide(self, partition_of: Callable[[bytes | None], int] | None) -> list[Part]:
-        """Create one part per partition, or a single part if ``partition_of`` is None."""
+        """Create one part per partition, or a single part if ``partition_of`` is None.
+
+        ``partition_of`` maps a record key to its partition.
+        """
         root = Part(self, self.records, 0)
         self.parts = [root]
         return [root] if partition_of is None else root.split_by_key(partition_of)
 
     def part_settled(self) -> None:
-        """Count a settled part, and notify waiters and callbacks after the last one."""
+        """Count a finished per-partition request. After the last, notify waiters and callbacks."""
         self.open_count -= 1
         if self.open_count:
             return

@@ -76,7 +76,7 @@ class Caller:
         return state.leaders.pool(topic, partition) or state.pools[self._preferred]
 
     def wait_s(self, pool: Pool, answer_timeout_s: float) -> float:
-        """Return the response timeout, which is shorter for a discovered leader."""
+        """Return the response timeout, capped for a node that was discovered, not configured."""
         if pool.is_discovered:
             return min(answer_timeout_s, bounds.LEADER_TIMEOUT_S)
         return answer_timeout_s

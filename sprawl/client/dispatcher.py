@@ -135,7 +135,10 @@ class Dispatcher:
                 topic.sending[number] = self._spawn(self._send(topic, number))
 
     async def _find_route(self, topic: _Topic, partition: int) -> Callable[[Part], None] | None:
-        """Return a function that reroutes parts if the topic was recreated without ``partition``."""
+        """Return a function that repartitions queued records, or None if ``partition`` exists.
+
+        A partition disappears when its topic is recreated with fewer partitions.
+        """
         self._partitions.invalidate(topic.name)
         count = await self._partitions.count(topic.name, self._retry)
         return partial(self._route, topic, count) if partition >= count else None

@@ -15,7 +15,10 @@ Places = Mapping[tuple[str, int], int]
 
 
 class Parted(NamedTuple):
-    """A page truncated at its gaps. ``lost`` lists the gaps that ``cursor_behind`` skips."""
+    """A page of messages, truncated at the first range of lost offsets in each partition.
+
+    ``cursor`` resumes before the gaps, and ``cursor_behind`` resumes after those in ``lost``.
+    """
 
     messages: list[Message]
     cursor: str
@@ -34,7 +37,7 @@ def gaps_of(header: str) -> list[Gap]:
 
 
 def parted(messages: list[Message], gaps: list[Gap], cursor: str, begun: str) -> Parted:
-    """Truncate a page at the first gap of each partition.
+    """Truncate a page at the first gap (range of lost offsets) of each partition.
 
     The page was read from cursor ``begun`` (empty if unknown) to ``cursor``. Gaps do not name their
     topic, so in a pattern read a gap truncates every topic it could belong to.

@@ -52,7 +52,11 @@ class Lease:
         self.is_lost = False
 
     def settle(self, verb: str, **members: object) -> "asyncio.Future[Effect]":
-        """Send an ack, nack or term, unless the message is already settled."""
+        """Send an ack, nack or term, unless the message is already settled.
+
+        ``verb`` names the operation and ``members`` are extra JSON fields. The future's result is
+        whether it took effect, or None if that is unknown.
+        """
         if self.is_settled:
             return _no_effect()
         self._acks.check_owner()

@@ -44,7 +44,7 @@ _RECORD_ERRORS: Final = frozenset({"too_large", "idempotency_conflict"})
 
 
 class _Pending:
-    """A queued part with its encoded body and the state of its request."""
+    """A batch queued for one partition, with its encoded body and the state of its request."""
 
     __slots__ = ("body", "future", "is_unknown", "part", "since_s")
 
@@ -57,8 +57,9 @@ class _Pending:
 
     @property
     def needs_individual_receipts(self) -> bool:
-        """Whether a duplicate must have been detected by its records' idempotency keys.
+        """Whether the records must be resent one by one if the node reports a duplicate.
 
+        This applies when the duplicate was detected by idempotency keys, not by producer sequence.
         The node then reports only the first offset, and the others need not be consecutive.
         """
         records = self.part.records
@@ -69,7 +70,7 @@ class _Pending:
         )
 
     def settle(self, error: SprawlError) -> None:
-        """Fail the part with a copy of ``error`` that carries this part's outcome."""
+        """Fail the records with a copy of ``error`` that says whether they may have been stored."""
         own, sent = copy(error), self.future
         has_response = sent is None or (
             sent.done() and not sent.cancelled() and not sent.exception()
@@ -116,7 +117,7 @@ class PartitionSender:
         return not self._queue
 
     def push(self, part: Part) -> None:
-        """Append a part to the queue. The caller must ensure that ``run`` is running."""
+        """Queue records for sending. The caller must ensure that ``run`` is running."""
         self._queue.append(_Pending(part, asyncio.get_running_loop().time()))
 
     def fail(self, error: SprawlError) -> None:
@@ -190,7 +191,10 @@ class PartitionSender:
             window = 1 if placed.is_duplicate else bounds.LANE_BATCHES_MAX
 
     def _fill_window(self, connection: Connection, window: int) -> None:
-        """Send the window's unsent batches. A batch that cannot be encoded fails alone."""
+        """Send the unsent batches among the first ``window`` in the queue.
+
+        A batch that cannot be encoded fails alone.
+        """
         for sent in list(islice(self._queue, window)):
             if sent.future is not None:
                 continue
@@ -306,12 +310,18 @@ class PartitionSender:
             await asyncio.sleep(retry.wait_s(self._failures, error, self._caller.rng))
 
     def _fail_head(self, error: SprawlError, before_s: float = -math.inf) -> None:
-        """Fail the oldest batch and renumber the rest."""
+        """Fail the oldest batch and assign new producer sequence numbers to the rest.
+
+        Batches that were queued before ``before_s`` or may already be stored fail too.
+        """
         self._queue.popleft().settle(error)
         self._renumber(error, before_s)
 
     def _renumber(self, error: SprawlError, before_s: float = -math.inf) -> None:
-        """Start a new epoch. Fail batches queued before ``before_s`` or possibly already stored."""
+        """Restart the queue's sequence numbers under a new producer epoch.
+
+        Batches that were queued before ``before_s`` or may already be stored fail with ``error``.
+        """
         kept: deque[_Pending] = deque()
         for sent in self._queue:
             if sent.is_unknown or sent.since_s < before_s:

@@ -255,7 +255,11 @@ class Subscription:
     # Lease management.
 
     def _track_lease(self, pulled: _PulledMessage) -> Lease | None:
-        """Return a new lease, or None after renewing that of a message that is still held."""
+        """Start tracking a pulled message's lease and return it.
+
+        If the message is a redelivery of one that this consumer still holds, renew that lease and
+        return None.
+        """
         now_s = asyncio.get_running_loop().time()
         until_s = now_s + self._lease_s
         held = self._leases.get(pulled.id)

@@ -80,7 +80,7 @@ class Application:
         return path in self._route_cache
 
     def remember(self, path: str, endpoint: "_PathEndpoint", values: dict[str, str]) -> None:
-        """Cache the route of a short path. The cache is cleared when it is full."""
+        """Cache a short path's endpoint and path parameter ``values``. A full cache is cleared."""
         if len(path) <= _KNOWN_PATH_LENGTH_MAX:
             if len(self._route_cache) >= KNOWN_PATHS_MAX:
                 self._route_cache.clear()

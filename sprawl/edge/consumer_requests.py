@@ -29,7 +29,8 @@ def open_consumer(pulls: Pulls, name: str, request: Pull, form: Form = "json") -
 def ack_command(request: Ack, default_lease_s: float, pointer: str = "") -> AckCommand:
     """Convert an ack, nack, extend or term request to a broker command.
 
-    Raises InvalidRequest if it names no message. ``pointer`` is the request's location in the body.
+    Raises InvalidRequest if it names no message. ``pointer`` is the JSON pointer of the request
+    within the body, for error messages.
     """
     ack_ids = request.ack_ids
     if ack_ids is UNSET or not ack_ids:

@@ -9,7 +9,10 @@ from sprawl.errors import InvalidRequest
 
 
 def grant(credit: Credit, value: object) -> None:
-    """Add a client's ``credit`` command to ``credit``. Raises InvalidRequest, changing nothing."""
+    """Add the messages and bytes in a WebSocket client's command to its flow-control ``credit``.
+
+    Raises InvalidRequest, changing nothing, if ``value`` is not a valid ``credit`` command.
+    """
     amounts = to_builtins(convert(value, CreditGrant, "/credit"))
     if not amounts:
         raise InvalidRequest(

@@ -16,9 +16,10 @@ _UNAVAILABLE: Final = 503
 
 
 async def reroute_on_first_use(call: Call) -> Response | None:
-    """Enable per-slot storage if no subscription or group exists yet, and resend the request.
+    """Move subscription handling from the coordinator to slot leaders, and resend the request.
 
-    Returns the slot leader's response, or None if this node should handle the request itself.
+    This happens only while no subscription or consumer group exists. Returns the slot leader's
+    response, or None if this node should handle the request itself.
     """
     upgrade, connect = call.context.upgrade, call.context.connect
     if upgrade is None or connect is None or not await upgrade.begin_if_unused():

@@ -46,7 +46,7 @@ class ColdRequest(Protocol):
 
     @property
     def consumer_call(self) -> tuple[str, str] | None:
-        """The subscription name and verb if this is a plain JSON consumer request, else None."""
+        """The subscription name and operation of a plain JSON request such as a pull, else None."""
 
 
 class UpgradeHandler(Protocol):
@@ -195,7 +195,7 @@ class Watcher(Protocol):
     """Notifies readers of new messages, and writers when their data is durable."""
 
     def watch(self, reader: object, callback: Callable[[], None]) -> None:
-        """Call ``callback`` once in each tick in which the reader has new data."""
+        """Call ``callback`` once in each event loop iteration in which the reader has new data."""
 
     def park(self, reader: object) -> None:
         """Suspend the reader's notifications until ``unpark``. Ignores unwatched readers."""
@@ -250,16 +250,22 @@ class Listener(Watcher, Protocol):
         """The function set by ``use_forwarder``, or None until the node has a cluster."""
 
     def synced(self, end_lsn: int, mark: int) -> None:
-        """Release the responses and readers waiting for writes up to ``mark`` to reach the disk."""
+        """Report an fsync up to log position ``end_lsn`` and commit sequence ``mark``.
+
+        Releases the responses and readers that were waiting for those writes.
+        """
 
     def on_replicated(self, woken: list[int]) -> None:
-        """Wake the readers and responses that replication progress has unblocked."""
+        """Handle replication progress: send unblocked responses and wake readers.
+
+        ``woken`` lists the partitions that have newly readable messages.
+        """
 
     def fail_pending_commits(self) -> None:
         """Fail all requests that are waiting for durability, with an unknown outcome."""
 
     def read_page(self, want: Want, done: Callable[[Page | None], None]) -> None:
-        """Read a page from disk and pass it to ``done``, or pass None if the read fails."""
+        """Read the batches that ``want`` describes. Pass them to ``done``, or None on failure."""
 
     def histograms(self) -> dict[str, tuple[list[int], int]]:
         """Return the latency of each stage as power-of-two bucket counts and a sum in ns."""

@@ -23,7 +23,11 @@ _HOPS: Final = 1
 
 
 def loopback_connector(listener: Listener, node_id: str) -> Connect:
-    """Return a factory of loopback connections. It raises Unavailable until there is a cluster."""
+    """Return a factory of in-process HTTP connections from this node to itself.
+
+    Their requests are forwarded to the right leader. The factory takes the client's address and
+    port, and raises Unavailable until the node has a cluster.
+    """
     address = Address(url=f"node {node_id}", host="sprawl", port=80, prefix="", tls=None)
 
     def connect(peer: tuple[str, int]) -> Connection:

@@ -11,7 +11,10 @@ NodeState = Literal["starting", "ready", "draining"]
 
 
 class ClockState(Struct, frozen=True, kw_only=True):
-    """Node time and wall time in ns since the epoch. ``is_suspect`` if they differ too much."""
+    """The node's own clock and the system wall clock, in ns since the epoch.
+
+    ``is_suspect`` is set if they differ too much.
+    """
 
     node_ns: int
     wall_ns: int
@@ -94,13 +97,13 @@ class NodeView(Protocol):
         """Whether log lines may show payloads."""
 
     def now_ns(self) -> int:
-        """Return node time in nanoseconds since the Unix epoch."""
+        """Return node time (the clock for message timestamps) in ns since the Unix epoch."""
 
     def clock_state(self) -> ClockState:
-        """Compare node time with the wall clock."""
+        """Return the node's message clock, the wall clock, and whether they differ too much."""
 
     async def accept_clock(self) -> None:
-        """Adopt the wall clock as node time unconditionally, and persist the change."""
+        """Make the node's message clock follow the wall clock, and persist the change."""
 
     def uptime_s(self) -> float:
         """Return the seconds since startup, measured by the monotonic clock."""

@@ -43,23 +43,26 @@ class Peers(Protocol):
         """Transfer leadership away from a member until it restarts. Raises like ``remove``."""
 
     async def finish_upgrade(self) -> bool:
-        """Enable pruning to three copies. Return False if already enabled. Raises Conflict."""
+        """Allow a cluster of more than three storage nodes to prune old data to three copies.
+
+        Returns True if this call enabled pruning. Raises Conflict if a member's version is too old.
+        """
 
     def rebalance(self, *, is_dry: bool) -> Plan:
         """Plan leadership transfers and start them unless ``is_dry``. Runs on the coordinator."""
 
 
 class Upgrade(Protocol):
-    """The irreversible switch to per-slot subscription storage, run by the coordinator."""
+    """The irreversible upgrade that moves subscriptions from the coordinator to slot leaders."""
 
     async def begin_if_unused(self) -> bool:
-        """Switch if no subscription exists and all members support it.
+        """Enable per-slot storage if no subscription exists and all members support it.
 
         Returns True if the current request may now belong to another node.
         """
 
     async def finish(self) -> bool:
-        """Switch, including existing subscriptions. Return True if anything changed.
+        """Move all subscriptions to per-slot storage. Return True if anything changed.
 
         The change is durable after the next sync. Raises Conflict or Unavailable.
         """

@@ -19,7 +19,11 @@ def error_response(
     request_id: str,
     allow: str | None = None,
 ) -> Response:
-    """Build the HTTP response for ``error``. Statuses 429 and 503 always carry ``Retry-After``."""
+    """Build the HTTP response for ``error``. Statuses 429 and 503 always carry ``Retry-After``.
+
+    ``instance`` identifies the failed request in the RFC 9457 body. ``allow`` supplies the
+    ``Allow`` header.
+    """
     if not error.status:
         error = _with_status(error)
     headers: dict[str, str] = {}

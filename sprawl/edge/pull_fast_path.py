@@ -116,7 +116,10 @@ class PullFastPath:
         return False
 
     def _decode(self, live: LiveSubscription, body: bytes) -> tuple[PullOptions, float] | None:
-        """Decode and cache a pull's limits and wait time. Return None to use the application."""
+        """Decode and cache a pull's limits and wait time.
+
+        Returns None if the request is invalid or has ack ids; the ASGI application then handles it.
+        """
         try:
             request = decode(body, Pull)
             _, ask = open_consumer(self._pulls, live.name, request)

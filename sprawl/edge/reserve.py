@@ -19,7 +19,10 @@ _HEAD_END: Final = b"\r\n\r\n"
 
 
 class Reserve:
-    """The excess connections of one port. ``status()`` returns the body of a probe response."""
+    """Briefly holds connections above a port's limit, so that liveness probes still succeed.
+
+    ``GET /status`` gets the body that ``status()`` returns. Any other request gets a 503.
+    """
 
     def __init__(self, status: Callable[[], bytes], now_ns: Callable[[], int]) -> None:
         self._status: Final = status
@@ -61,7 +64,10 @@ class Reserve:
 
 
 class _ExcessConnection(asyncio.Protocol):
-    """One excess connection. Calls ``leave`` when it no longer occupies the reserve."""
+    """A connection above the port's limit, kept only to serve a liveness probe.
+
+    Calls ``leave`` when it no longer counts against the reserve of such connections.
+    """
 
     def __init__(
         self,
@@ -76,7 +82,7 @@ class _ExcessConnection(asyncio.Protocol):
         self._timer: Final = asyncio.get_running_loop().call_later(RESERVE_TIMEOUT_S, self.end)
 
     def data_received(self, data: bytes) -> None:
-        """Respond as soon as it is clear whether the request is a probe."""
+        """Respond as soon as it is clear whether the request is a ``GET /status`` probe."""
         received = self._received
         received += data[: HEAD_BYTES_MAX - len(received)]
         if not _PROBE.startswith(received[: len(_PROBE)]):

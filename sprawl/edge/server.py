@@ -182,7 +182,10 @@ class EdgeServer:
         await self._disk.synced(self._engine.mark())
 
     async def flush_dead_letters(self, live: LiveSubscription) -> None:
-        """Store the subscription's pending local dead letters. Raises Unavailable or Timeout."""
+        """Publish the subscription's pending dead letters on this node to its dead-letter topic.
+
+        Raises Unavailable or Timeout.
+        """
         await self._store_dead_letters(
             live, live.native.partitions_count * SUBSCRIPTION_IN_FLIGHT_MAX
         )

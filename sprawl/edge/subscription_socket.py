@@ -67,7 +67,7 @@ class SubscriptionSocket:
         return self._socket
 
     def opened(self, socket: WebSocket) -> None:
-        """Start the tasks. No message is delivered before the first credit."""
+        """Start the tasks. Delivery begins when the client grants flow-control credit."""
         self._socket = socket
         self._tasks = [
             self._spawn("edge.give", self._run(self._deliver)),

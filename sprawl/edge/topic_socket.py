@@ -92,7 +92,7 @@ class TopicSocket:
         return self._socket
 
     def opened(self, socket: WebSocket) -> None:
-        """Start watching the topic. No message is delivered before the first credit."""
+        """Start watching the topic. Delivery begins when the client grants flow-control credit."""
         self._socket = socket
         if socket.is_forwarded:
             self._label_bytes = self._reader.label()
@@ -246,7 +246,7 @@ class TopicSocket:
         self._reached.intersection_update(due for due, _ in self._unsynced)
 
     def _pump(self) -> None:
-        """Send one batch within the credit, and schedule the next for a later loop iteration."""
+        """Send one batch within the client's flow-control credit, and schedule the next."""
         socket = self.socket
         messages, size = self._credit.left()
         if min(messages, size) <= 0:

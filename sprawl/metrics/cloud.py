@@ -20,7 +20,7 @@ class CloudTierStats(Protocol):
 
     @property
     def moved_windows(self) -> int:
-        """Windows moved to the cloud tier since startup."""
+        """Sealed log windows (ranges of the local log) moved to the cloud tier since startup."""
 
     @property
     def uploaded_bytes(self) -> int:
@@ -28,15 +28,15 @@ class CloudTierStats(Protocol):
 
     @property
     def waiting_windows(self) -> int:
-        """Sealed windows that are still local."""
+        """Sealed log windows (ranges of the local log) that have not moved to the cloud tier."""
 
     @property
     def lag_s(self) -> float:
-        """Age of the oldest window awaiting upload."""
+        """Age of the oldest sealed log window awaiting upload."""
 
     @property
     def reads(self) -> int:
-        """Pages read."""
+        """Pages of messages read from the cloud tier."""
 
     @property
     def requests(self) -> int:
@@ -48,7 +48,7 @@ class CloudTierStats(Protocol):
 
     @property
     def kept_reads(self) -> int:
-        """Cache hits for row groups and footers."""
+        """Cache hits for Parquet row groups and footers."""
 
     @property
     def failed_reads(self) -> int:

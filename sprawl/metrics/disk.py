@@ -15,7 +15,7 @@ class DiskTierStats(Protocol):
 
     @property
     def used_bytes(self) -> int:
-        """Bytes of pages in use."""
+        """Bytes of LMDB pages in use."""
 
     @property
     def bytes_max(self) -> int:
@@ -23,7 +23,7 @@ class DiskTierStats(Protocol):
 
     @property
     def windows_count(self) -> int:
-        """Sealed windows."""
+        """Number of sealed log windows (indexed ranges of the local log)."""
 
     @property
     def oldest_reader_age_ns(self) -> int:
@@ -59,11 +59,11 @@ class DiskTierStats(Protocol):
 
     @property
     def dropped_windows(self) -> int:
-        """Windows deleted from the log."""
+        """Sealed log windows deleted from the local disk."""
 
     @property
     def cleaned_windows(self) -> int:
-        """Windows compacted down to their live data."""
+        """Sealed log windows compacted down to their live data."""
 
     @property
     def shed_bytes(self) -> int:

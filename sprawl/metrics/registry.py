@@ -310,8 +310,9 @@ def families(
 ) -> Iterator[Family]:
     """Yield all metric families in exposition order.
 
-    ``scaling`` is None if the predictor is disabled. ``times_to_loss_s`` maps the name of each
-    at-risk subscription to the estimated time until it loses messages.
+    ``node`` holds the labels of the node's info metric. ``scaling`` is None if the predictor is
+    disabled. ``times_to_loss_s`` maps the name of each at-risk subscription to the estimated time
+    until it loses messages.
     """
     labels = tuple(node.items())
     yield Family(Metric("sprawl_node", "info", "node identity"), (Sample("_info", labels, 1),))

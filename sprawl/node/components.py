@@ -101,7 +101,7 @@ class CloudService(Protocol):
         """Connect to the store. Raise only for errors that need an operator."""
 
     async def run(self) -> None:
-        """Upload windows until cancelled."""
+        """Upload sealed log windows to the object store until cancelled."""
 
     async def stop(self) -> None:
         """Stop in-flight reads and the worker process."""
@@ -117,7 +117,7 @@ class PredictorService(Protocol):
         """Train periodically until cancelled."""
 
     async def follow_thresholds(self) -> None:
-        """Watch the thresholds file until cancelled."""
+        """Watch the scaling thresholds file until cancelled."""
 
     async def stop(self) -> None:
         """Save the collected samples and stop the worker process."""
@@ -575,7 +575,10 @@ class _LazyCluster:
             await self._cluster.admin.evict_peers()
 
     async def finish_upgrade(self) -> bool:
-        """Enable pruning to three copies in clusters of more than three storage nodes."""
+        """Allow a cluster of more than three storage nodes to prune old data to three copies.
+
+        Returns True if this call enabled pruning. Raises Conflict if a member's version is too old.
+        """
         return self._cluster is not None and await self._cluster.admin.finish_upgrade()
 
     def rebalance(self, *, is_dry: bool) -> Plan:

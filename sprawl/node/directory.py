@@ -106,13 +106,16 @@ class Directory(Struct):
         self._save(replace(self.identity, log_start=log_start))
 
     def may_have_announced(self, start: int) -> bool:
-        """Return whether this directory may have announced boot ``start``; if not, it is stale."""
+        """Return whether this directory may have announced boot number ``start`` to the cluster.
+
+        If the cluster knows a boot that was not announced from here, the directory is a stale copy.
+        """
         announced = self.identity.told_starts
         return not announced or start in announced
 
     @property
     def last_announced_boot(self) -> int:
-        """The latest boot that may have been announced, or the current one if none is tracked."""
+        """The latest boot number that the cluster may know, or the current one if untracked."""
         return (self.identity.told_starts or (self.identity.boot_counter,))[-1]
 
     def record_announcement(self, known: int | None = None) -> None:
@@ -131,22 +134,25 @@ class Directory(Struct):
             self._save(replace(self.identity, told_starts=announced))
 
     def has_missed(self, start: int) -> bool:
-        """Return whether boot ``start`` used another disk after the last confirmed boot."""
+        """Return whether the node ran from another copy of this directory as boot number ``start``.
+
+        Only boots after the last one that the cluster confirmed count.
+        """
         return not self.may_have_announced(start) and start > self.identity.told_starts[0]
 
     @property
     def replaces(self) -> int:
-        """The boot that the cluster must remove for a pending resync, or 0."""
+        """The boot number that the cluster must remove before this stale node rejoins, or 0."""
         return self.identity.resync.start if self.identity.resync else 0
 
     def seeds(self, given: Sequence[str]) -> tuple[str, ...]:
-        """Return the seeds of a pending resync, followed by the configured seeds."""
+        """Return the seed addresses saved for a pending rejoin, followed by the ``given`` ones."""
         if self.identity.resync is None:
             return tuple(given)
         return tuple(dict.fromkeys((*self.identity.resync.seeds, *given)))[:GOSSIP_SEEDS_MAX]
 
     def schedule_resync(self, start: int, seeds: Sequence[str]) -> Path:
-        """Schedule a resync and return the path where the stale data will be archived.
+        """Schedule a rejoin with an empty log, and return the archive path for the stale data.
 
         The next boot archives the data and rejoins through ``seeds``, replacing boot ``start``.
         """
@@ -492,7 +498,10 @@ def _archive_path(path: Path, number: int) -> Path:
 
 
 def _archive_data(path: Path, aside: Path, found: Identity) -> None:
-    """Durably move the node's data into the data directory ``aside``. Resumes after a crash."""
+    """Durably move the node's data into the data directory ``aside``. Resumes after a crash.
+
+    ``found`` is the old identity, which is written to the archive's ``node.json``.
+    """
     aside.mkdir(mode=0o700, exist_ok=True)
     _write_identity(aside, replace(found, resync=None))
     sync_folder(path)
@@ -504,7 +513,10 @@ def _archive_data(path: Path, aside: Path, found: Identity) -> None:
 
 
 def _successor(old: Identity, resync: Resync) -> Identity:
-    """Return a fresh identity for the node, numbered above all its boots whatever the clock."""
+    """Return the identity with which a node rejoins after its stale data was archived.
+
+    Its boot number exceeds all earlier ones, even if the clock has gone back.
+    """
     latest = max(old.boot_counter, resync.start)
     number = max(first_start(SystemClock().now_ns()), first_start_after(latest))
     return replace(

@@ -19,7 +19,7 @@ _M_ARENA_MAX: Final = -8
 
 
 def held_bytes(gauges: Mapping[str, int]) -> int:
-    """Return the total buffered bytes."""
+    """Return the bytes buffered in partial requests, unsent responses and unsynced writes."""
     return sum(gauges[name] for name in BUFFER_GAUGES)
 
 

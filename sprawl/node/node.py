@@ -340,7 +340,10 @@ def _is_loopback(address: str) -> bool:
 
 
 async def _seal_for_snapshot(components: Components, timeout_s: float = 2.0) -> None:
-    """Seal a standalone log, so that the last metadata snapshot has current subscriptions."""
+    """Seal a standalone node's log tail at shutdown, ignoring errors and timeouts.
+
+    This lets the final metadata snapshot include the current subscription state.
+    """
     if components.disk is not None and not components.disk.replica.is_replica:
         # If the disk is full or slow, the snapshot keeps the previously sealed state.
         with contextlib.suppress(SprawlError, TimeoutError):

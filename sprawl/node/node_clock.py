@@ -31,7 +31,10 @@ class RunningClock(AdjustableClock, Protocol):
 
 
 class NodeClock:
-    """Maintains node time. Call ``begin`` when the log opens, then ``tick`` once a second."""
+    """Maintains node time, the clock for message timestamps, which never goes backwards.
+
+    Call ``begin`` when the log opens, then ``tick`` once a second.
+    """
 
     def __init__(self, time: RunningClock, clock: Clock, tasks: Tasks) -> None:
         self.now_ns: Final = time.now_ns
@@ -52,7 +55,9 @@ class NodeClock:
     ) -> None:
         """Attach the log that stores downtime intervals. The log may also add its own.
 
-        ``newest_ns`` returns the log's latest timestamp, which may come from another node.
+        Downtime does not count toward message age. ``add_downtime`` stores an interval and
+        ``downtimes`` lists them. ``newest_ns`` returns the log's latest timestamp, which may come
+        from another node.
         """
         self._add_downtime = add_downtime
         self._downtimes = downtimes
@@ -110,7 +115,10 @@ class NodeClock:
         _log.info("the machine slept for %s", go_duration(slept_ns))
 
     async def _follow_log(self) -> None:
-        """Catch up with a peer that is ahead, and persist downtime recorded for clock skew."""
+        """Advance node time to the log's latest timestamp, which a peer's clock may have set.
+
+        Also persists the downtime intervals that the log recorded for clock skew.
+        """
         await self._follow_downtimes()
         if (newest_ns := self._newest_ns()) > self.now_ns():
             self._keeper.skip(self._clock.monotonic_ns(), newest_ns)
@@ -147,7 +155,7 @@ class NodeClock:
         )
 
     async def _record_downtime(self, to_ns: int) -> None:
-        """Record the interval from now to ``to_ns`` as downtime, before skipping it."""
+        """Exclude the time from now to ``to_ns`` from message age, before the clock skips it."""
         assert self._add_downtime is not None, "use_log must be called before tick"
         await self._add_downtime(self.now_ns(), to_ns)
         self._recorded_ns = max(self._recorded_ns, to_ns)

@@ -88,7 +88,11 @@ def _own_port(port: int, role: str) -> StartError:
 
 
 def _listen(role: str, host: str, port: int, *, identify_owner: bool = True) -> list[socket.socket]:
-    """Return a non-blocking listening socket for each address that ``host`` resolves to."""
+    """Return a non-blocking listening socket for each address that ``host`` resolves to.
+
+    ``role`` selects the flag that the error message suggests. With ``identify_owner``, the message
+    also says which process is using the port.
+    """
     sockets: list[socket.socket] = []
     try:
         for family, address in _addresses(role, host, port):
@@ -149,7 +153,11 @@ def _addresses(role: str, host: str, port: int) -> list[tuple[int, tuple[str, in
 def _bind_error(
     role: str, host: str, port: int, error: OSError, *, identify_owner: bool
 ) -> StartError:
-    """Build the user-facing error for a failed bind."""
+    """Build the user-facing error for a failed bind.
+
+    ``role`` selects the flag that the error message suggests. With ``identify_owner``, the message
+    also says which process is using the port.
+    """
     flag = _FLAGS[role]
     if error.errno == errno.EADDRINUSE:
         owner = owner_line(port, flag) if identify_owner else ""

@@ -31,7 +31,8 @@ _VOLATILE: Final = b"volatile"
 def replay(engine: Engine, data: bytes, now_ns: int, was_clean: bool = False) -> None:
     """Replay the unsealed tail of the log at startup. It may still be truncated later.
 
-    Unless ``was_clean``, the previous run may have had more entries in memory.
+    Unless it shut down gracefully (``was_clean``), the previous run may have had more entries in
+    memory.
     """
     replicas = Replicas(engine)
     replicas.rest([(slot, 0) for slot in range(SLOTS_COUNT)], now_ns)
@@ -87,7 +88,7 @@ class ReplicaStorage:
 
     @property
     def has_forgotten(self) -> bool:
-        """Whether the log was volatile and has lost entries that it acknowledged."""
+        """Whether the log was kept only in memory and has lost entries that it acknowledged."""
         return self._disk.replica.has_forgotten
 
     @property
@@ -107,7 +108,7 @@ class ReplicaStorage:
 
     @property
     def shed_slots(self) -> Slots:
-        """The slots whose history may have been pruned here."""
+        """A bitmap of the slots whose old data may have been pruned here and left to peers."""
         return self._disk.pruned.slots
 
     def kept_ends(self) -> dict[int, int]:
@@ -116,12 +117,19 @@ class ReplicaStorage:
         return {slot: min(synced, committed) for slot, *_, synced, committed in stands}
 
     async def serve_entries(self, slot: int, first: int, end: int) -> Envelopes | Absence:
-        """Serve a slot's entries from ``first``. This node may itself be the lagging follower."""
+        """Read a slot's log entries in ``[first, end)`` for a leader that has pruned them.
+
+        Returns an ``Absence`` with the reason if this node cannot supply them. This node may itself
+        be the follower that needs them.
+        """
         is_behind = any(synced <= first for *_, synced, _ in self.replicas.positions([slot]))
         return await self._disk.lookups.serve_stream(slot, first, end, is_behind=is_behind)
 
     async def shed(self, placement: "HistoryPlacement") -> None:
-        """Prune surplus replicas until cancelled, and fetch pruned data from peers."""
+        """Delete old local data that enough other nodes retain, until cancelled.
+
+        ``placement`` says which nodes retain each slot. Reads of pruned data are fetched from them.
+        """
         self._disk.remote_fetcher.peer_slots = self._disk.pruner.holders = placement
         self._disk.backups.catch_up = placement.catch_up
         await self._disk.pruner.run()
@@ -151,14 +159,21 @@ class ReplicaStorage:
         return self.head_lsn == 0
 
     async def is_whole(self) -> bool:
-        """Return whether log entries alone can rebuild the log, which excludes cloud data."""
+        """Return whether a new replica can catch up by replaying entries, without a snapshot.
+
+        This is never the case once the log is bound to a bucket.
+        """
         return (
             self._cloud is None or not self._cloud.admission.claim
         ) and await self._disk.is_replayable()
 
     @property
     def claim(self) -> bytes:
-        """The bucket identity that other replicas must see, or empty without a cloud tier."""
+        """The storage identity that every replica of this log must match.
+
+        It identifies the log's data in the bucket, or marks a memory-only log. It is empty for a
+        disk log that is not bound to a bucket.
+        """
         if self.is_volatile:
             return _VOLATILE
         return b"" if self._cloud is None else self._cloud.admission.claim.encode()
@@ -168,7 +183,11 @@ class ReplicaStorage:
         return "" if self._cloud is None else await self._cloud.admission.prepare_source()
 
     async def binding_conflict(self, claim: bytes) -> str:
-        """Return why this node cannot replicate a log with ``claim``, or an empty string."""
+        """Return why this node cannot replicate a peer's log, or an empty string if it can.
+
+        ``claim`` is the peer's storage identity. Both nodes must enable the same tiers and see the
+        same bucket. Raises InvalidRequest if it is malformed.
+        """
         if self.is_volatile != (claim == _VOLATILE):
             here, there = ("off", "on") if self.is_volatile else ("on", "off")
             return f"its disk tier is {here}, and that of the cluster is {there}"
@@ -207,7 +226,10 @@ class ReplicaStorage:
         self._disk.watch_progress(changed)
 
     def on_replicated(self, woken: list[int]) -> None:
-        """Handle replication progress, waking readers and pending responses."""
+        """Handle replication progress: send unblocked responses and wake readers.
+
+        ``woken`` lists the partitions that have newly readable messages.
+        """
         assert self._listener is not None, "the edge must start before the cluster"
         self.ownership.apply_commits()
         self._listener.on_replicated(woken)
@@ -220,13 +242,13 @@ class ReplicaStorage:
         self._listener.fail_pending_commits()
 
     def take_over(self) -> None:
-        """Start coordinating uploads, because this node has become the coordinator."""
+        """Start coordinating cloud uploads, because this node has become the coordinator."""
         if self._cloud is not None:
             # The sum exceeds any earlier coordinator's: no epoch decreases, and slot 0's has
             # increased.
             self._cloud.lead(sum(epoch for _, epoch, *_ in self.replicas.positions()))
 
     def give_up(self) -> None:
-        """Stop coordinating uploads."""
+        """Stop coordinating cloud uploads."""
         if self._cloud is not None:
             self._cloud.follow()

@@ -30,10 +30,11 @@ def restore_directory(
     clock: Clock,
     fault: Fault,
 ) -> Restored:
-    """Restore the directory. An empty ``node_id`` generates a new id.
+    """Create a data directory at ``path`` from a bucket's contents, and return a summary.
 
-    ``fault`` is passed to ``restore_states``. Raises StartError if the path is unusable; errors
-    from reading the bucket propagate.
+    An empty ``node_id`` generates a new id. ``fault(key, reason)`` is called for each unusable
+    object and may raise to abort. Raises StartError if the path is unusable; errors from reading
+    the bucket propagate.
     """
     is_made = not Path(path).exists()
     directory = new_directory(

@@ -30,7 +30,10 @@ from sprawl.worker.host import Worker
 
 
 class StoreCheck:
-    """Runs the check in a worker process. Create it on a running loop and ``stop`` it on exit."""
+    """Checks the object store in a worker process before the node starts serving.
+
+    Create it on a running loop and ``stop`` it on exit.
+    """
 
     def __init__(self, settings: Settings, clock: Clock) -> None:
         self._settings = settings

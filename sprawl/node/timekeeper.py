@@ -24,11 +24,17 @@ class AdjustableClock(Protocol):
         """Return node time at a monotonic reading taken since the last ``steer``."""
 
     def steer(self, monotonic_ns: int, node_ns: int, behind_ns: int, part: int) -> None:
-        """Set node time at ``monotonic_ns``, then slew by ``behind_ns`` at a rate of 1/``part``."""
+        """Set the clock to ``node_ns`` as of the monotonic reading ``monotonic_ns``.
+
+        It then gains ``behind_ns`` (or loses it, if negative) by 1 ns in every ``part`` ns.
+        """
 
 
 class Timekeeper:
-    """Steers node time toward the wall clock. Call ``tick`` once a second."""
+    """Steers node time, the clock for message timestamps, toward the wall clock.
+
+    Node time never goes backwards. Call ``tick`` once a second.
+    """
 
     def __init__(self, time: AdjustableClock) -> None:
         self.is_suspect = False
@@ -80,7 +86,10 @@ class Timekeeper:
         return None
 
     def jump(self, monotonic_ns: int, to_ns: int) -> None:
-        """Jump to ``to_ns`` and trust the wall clock. Record the gap as downtime first."""
+        """Advance node time to ``to_ns`` and trust the wall clock.
+
+        The caller must first record the gap as downtime, so that messages do not age during it.
+        """
         self._trust(monotonic_ns, max(to_ns, self._time.at(monotonic_ns)))
 
     def skip(self, monotonic_ns: int, to_ns: int) -> None:

@@ -128,12 +128,12 @@ class LiveView:
         return (self._node_clock or self._clock).now_ns()
 
     def clock_state(self) -> ClockState:
-        """Return node time and wall time."""
+        """Return the node's message clock, the wall clock, and whether they differ too much."""
         assert self._node_clock is not None, "the clock must be set before the edge starts"
         return self._node_clock.state()
 
     async def accept_clock(self) -> None:
-        """Trust the current wall clock."""
+        """Make the node's message clock follow the wall clock, however far apart they are."""
         assert self._node_clock is not None, "the clock must be set before the edge starts"
         await self._node_clock.accept()
 

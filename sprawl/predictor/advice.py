@@ -154,7 +154,10 @@ class Advisor:
         state.verdict = verdict
 
     def _record_withdrawal(self, state: _ResourceState, now_ns: int) -> None:
-        """Widen the thresholds after a repeated withdrawal within an hour, more so if frequent."""
+        """Record that a scaling recommendation reverted to ``maintain``.
+
+        A repeat within an hour counts as oscillation and can move the thresholds further apart.
+        """
         recent = [at_ns for at_ns in state.withdrawn_ns if 0 <= now_ns - at_ns < _HOUR_NS]
         state.withdrawn_ns.append(now_ns)
         if not recent:

@@ -171,7 +171,10 @@ def _value_info(name: str, length: int) -> bytes:
 
 
 def _model(graph: _Graph, model: Fitted, length: int) -> str:
-    """Add one ensemble member, converting its ages to indices into ``length`` input values."""
+    """Add one fitted model to the ONNX graph and return the name of its output.
+
+    ``length`` is the number of past values in the graph's input.
+    """
     steps, lags = len(model.bias), len(model.weights)
     values, offset = INPUT, model.candidate.offset
     if offset is not None:

@@ -40,9 +40,10 @@ class Growth:
         self._seen_bytes = now_bytes
 
     def expect(self, rates: Sequence[float], usual: float) -> None:
-        """Update ``ahead_bytes`` from per-minute forecast rates and the last hour's mean rate.
+        """Set ``ahead_bytes`` to the peak forecast log growth in excess of the usual rate.
 
-        Both ``rates`` and ``usual`` are in messages per second.
+        ``rates`` has one forecast per minute and ``usual`` is the last hour's mean, both in
+        messages per second.
         """
         ahead = max(accumulate(rate - usual for rate in rates))
         message_bytes = self._bytes / self._messages if self._messages else 0.0

@@ -147,7 +147,10 @@ def inverse_transform(values: Floats, offset: float | None) -> Floats:
 
 
 def baseline_candidates(count: int, horizon: int, seasons: Sequence[int]) -> list[Candidate]:
-    """Return the baseline candidates that ``count`` values can support, naive first."""
+    """Return the baseline candidates that ``count`` values can support, naive first.
+
+    ``horizon`` is the forecast length and ``seasons`` are the periods to try, all in steps.
+    """
     found = [Candidate("naive")]
     if count >= 3:
         found.append(Candidate("drift", lags=4 * horizon))
@@ -165,7 +168,10 @@ def baseline_candidates(count: int, horizon: int, seasons: Sequence[int]) -> lis
 def ridge_candidates(
     series: Floats, horizon: int, repeated: Sequence[Candidate]
 ) -> list[Candidate]:
-    """Return ridge candidates based on the last value, the mean, and each of ``repeated``."""
+    """Return the ridge regression models to try for a forecast of ``horizon`` steps.
+
+    Each corrects a baseline: the last value, the mean, or a seasonal model from ``repeated``.
+    """
     count = len(series)
     offsets: list[float | None] = [None]
     low, mean = float(series.min()), float(series.mean())
@@ -199,7 +205,10 @@ def _has_enough_history(candidate: Candidate, count: int, horizon: int) -> bool:
 def fit(
     candidate: Candidate, past: History, ends: Sequence[int], horizon: int
 ) -> list[Fitted | None]:
-    """Fit one model to the values before each of the ascending ``ends``; None if too few."""
+    """Fit ``candidate`` to each prefix of ``past``, given by the ascending indices ``ends``.
+
+    Returns one model per prefix, or None in its place if the prefix is too short.
+    """
     known = [end for end in ends if _has_enough_history(candidate, end, horizon)]
     if candidate.kind == "ridge":
         found = _ridges(candidate, past, known, horizon) if known else []
@@ -224,7 +233,10 @@ def _simple(candidate: Candidate, series: Floats, horizon: int) -> Fitted:
 
 
 def _ages(candidate: Candidate, horizon: int) -> Integers:
-    """Return the ages of the baseline's inputs: the same phase of past cycles, if seasonal."""
+    """Return how many steps back each baseline input lies, where 0 is the newest value.
+
+    A seasonal baseline uses the same phase of past cycles.
+    """
     if not candidate.season:
         return np.zeros((candidate.cycles, horizon + candidate.lags), np.int64)
     ahead = (candidate.season - 1 - np.arange(horizon)) % candidate.season

@@ -203,7 +203,7 @@ class Predictor:
             self.growth.ahead_bytes = 0.0
 
     async def follow_thresholds(self) -> None:
-        """Watch the thresholds file, if one is configured, until cancelled."""
+        """Watch the scaling thresholds file, if one is configured, until cancelled."""
         await self.scaling.follow()
 
     async def save(self) -> None:

@@ -46,7 +46,7 @@ _GAP: Final = math.nan
 
 
 class Samples:
-    """All resources at all resolutions."""
+    """The load history of every resource, at several time resolutions."""
 
     def __init__(self) -> None:
         self._rings = {step_s: _Ring(count) for step_s, count in _COUNTS.items()}
@@ -124,7 +124,11 @@ class Samples:
                 seconds.put(number, values)
 
     def _downsample(self, fine: int, coarse: int, number: int) -> None:
-        """Store each resource's mean over one coarse step, if at least half was measured."""
+        """Store each resource's mean over one coarse step, if at least half was measured.
+
+        ``fine`` and ``coarse`` are step lengths in seconds, and ``number`` is the coarse step's
+        index.
+        """
         count = coarse // fine
         source = self._rings[fine]
         means = []

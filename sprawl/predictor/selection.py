@@ -81,6 +81,7 @@ def select_forecaster(
 ) -> Forecaster:
     """Select the best ensemble for the next ``horizon`` steps. Requires at least four values.
 
+    ``seasons`` are the periods to try, in steps. An error within ``tolerance`` counts as accurate.
     ``rest`` is called after each candidate, every few milliseconds, to let the caller yield the
     CPU.
     """

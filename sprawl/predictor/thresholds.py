@@ -110,7 +110,7 @@ _NAMES: Final = {row.camel: row.name for row in _ROWS} | _READ_ONLY
 
 
 class Thresholds:
-    """A node's effective thresholds.
+    """A node's effective scaling thresholds.
 
     ``given`` holds the configured and detected values, and ``source`` names their main origin.
     """
@@ -129,7 +129,10 @@ class Thresholds:
         return float(self.values[name])
 
     def to_response(self, updated: str, *, both_casings: bool) -> dict[str, object]:
-        """Return the API representation. ``updated`` is the formatted time of the last change."""
+        """Return the API representation. ``updated`` is the formatted time of the last change.
+
+        With ``both_casings``, each threshold appears in camel case as well as snake case.
+        """
         values: dict[str, object] = {
             **self.values,
             "workload_profiles": {name: dict(values) for name, values in PROFILES.items()},
@@ -142,14 +145,20 @@ class Thresholds:
         return {key: value for name, value in values.items() for key in (camel[name], name)}
 
     def change(self, members: Mapping[str, object], now_ns: int) -> None:
-        """Apply an API update atomically. Raises InvalidRequest listing every violation."""
+        """Atomically apply an API update, where ``members`` maps threshold names to new values.
+
+        Raises InvalidRequest listing every violation.
+        """
         api = {**self._api, **_read(members)}
         self._apply(self._base, self._file, api)
         self._api = api
         self.source, self.updated_ns = "api", now_ns
 
     def apply_file(self, members: Mapping[str, object], now_ns: int) -> list[str]:
-        """Replace the values from the thresholds file, and return any unknown names in it."""
+        """Apply ``members``, the parsed thresholds file, and return any unknown names in it.
+
+        These values replace those of the previous file. Values set through the API take precedence.
+        """
         found = _read(members)
         self._apply(self._base, found, self._api)
         if found != self._file:

@@ -29,7 +29,8 @@ class TopicActivity(Protocol):
     ) -> tuple[list[tuple[str, int]], int]:
         """Return per-topic record counts from log position ``since``, and the next position.
 
-        Watched topics that are still local come first, followed by the busiest others.
+        The ``watched`` topics that this node still leads come first, then up to ``count_max`` of
+        the busiest others. At most ``looks_max`` batches are sampled.
         """
 
 

@@ -26,7 +26,8 @@ def train_model(
 ) -> bytes:
     """Train and serialize a model, calling ``rest`` between units of work.
 
-    Raises Conflict (``not_enough_points``) if there are fewer than three points.
+    ``series`` has one sample every ``step_s`` seconds, and ``seasons`` are the periods to try, in
+    samples. Raises Conflict (``not_enough_points``) if there are fewer than three points.
     """
     kind = RESOURCES[resource]
     # Leading NaNs precede the series and do not count as gaps.

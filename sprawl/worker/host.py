@@ -81,9 +81,9 @@ class Worker:
     """A handle to a worker process, created on the event loop and started by the first request.
 
     ``modules`` names the handler modules that the worker imports (see ``sprawl.worker.work``).
-    ``spawn`` starts a named task. A ``SPARE`` worker is restarted as ``SOME`` if a request takes
-    longer than ``WORKER_STARVED_S``, excluding voluntary sleep. It returns to ``SPARE`` after
-    ``WORKER_BOOST_S``.
+    ``spawn`` starts a named task. ``share`` is the CPU priority. A ``SPARE`` (idle priority) worker
+    is restarted as ``SOME`` (niced) if a request takes longer than ``WORKER_STARVED_S``, excluding
+    voluntary sleep. It returns to ``SPARE`` after ``WORKER_BOOST_S``.
     """
 
     def __init__(
@@ -133,9 +133,10 @@ class Worker:
     ) -> Response:
         """Send a request and return its response, re-raising any error from the handler.
 
-        The ``body`` buffers must not change until the call returns. Raises Unavailable (``busy``)
-        if the queue is full, Timeout at the deadline, WorkerLost if the worker exits, TooLarge for
-        an oversized request, or Closed after ``stop``.
+        ``name`` selects the handler and ``members`` holds its JSON arguments. Lower ``urgency``
+        values run first. The ``body`` buffers must not change until the call returns. Raises
+        Unavailable (``busy``) if the queue is full, Timeout at the deadline, WorkerLost if the
+        worker exits, TooLarge for an oversized request, or Closed after ``stop``.
         """
         if self._closing.is_set():
             raise Closed("the worker was stopped")

@@ -185,7 +185,10 @@ class _Bench:
         self._seconds = plan.duration_s
 
     async def run(self, *, keeps_topic: bool) -> int:
-        """Run the benchmark and return its exit status."""
+        """Run the benchmark and return its exit status.
+
+        Creates the topic and deletes it afterwards, unless ``keeps_topic`` is set.
+        """
         async with Client(self._nodes) as client:
             if not keeps_topic:
                 await client.topics().put(self._plan.topic)
@@ -248,7 +251,10 @@ class _Bench:
                 await client.close()
 
     async def _read_stored(self, *, is_filled: bool) -> None:
-        """Read the topic from the start, repeatedly, until the duration has elapsed."""
+        """Read the topic from the start, repeatedly, until the duration has elapsed.
+
+        Publishes the test messages first, unless the topic already has them (``is_filled``).
+        """
         if not is_filled:
             await self._send_all(None)
         readers = [Client(self._nodes) for _ in range(self._plan.clients)]

@@ -34,7 +34,7 @@ from sprawl.node.restore import restore_directory
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Source:
-    """The parsed values of ``source_options``."""
+    """The bucket location and S3 options of a command that reads a bucket without a node."""
 
     from_: str | None
     cluster_id: str

@@ -36,8 +36,8 @@ async def query_nodes(
 ) -> tuple[list[dict[str, object]], int]:
     """GET ``path`` from every node and return the combined rows and an exit status.
 
-    A failed node contributes the row ``failed`` plus the error detail. If only one node is given,
-    its error is raised instead.
+    ``rows_of(url, response)`` converts one response to rows. A failed node contributes the row
+    ``failed`` plus the error detail. If only one node is given, its error is raised instead.
     """
     if len(nodes) == 1:
         async with Client(nodes[0]) as client:

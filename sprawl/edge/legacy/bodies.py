@@ -26,10 +26,10 @@ def text_field(fields: dict[str, object], name: str) -> str | None:
 
 
 def invalid_body() -> SprawlError:
-    """Return the legacy error for a malformed body."""
+    """Return the legacy HTTP API's error for a malformed body."""
     return error_for("bad_json", "Invalid request body")
 
 
 def missing(detail: str) -> SprawlError:
-    """Return the legacy error for a missing field."""
+    """Return the legacy HTTP API's error for a missing field."""
     return error_for("missing_field", detail)

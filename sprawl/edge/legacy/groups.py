@@ -110,7 +110,7 @@ def offset(call: Call) -> Response:
 
 
 def _groups(call: Call, name: str) -> Groups:
-    """Return the local groups. Raises Unavailable if the slot of group ``name`` is not led here."""
+    """Return this node's consumer groups. Raises Unavailable unless it leads group ``name``."""
     call.context.delivery.check_here(subscription_of(name))
     return call.context.groups
 

@@ -94,7 +94,7 @@ async def delete(call: Call) -> Response:
 
 
 def log_delivery(delivery: Delivery, shows_payload: bool) -> None:
-    """Log a delivery in the legacy format, with the payload only if ``shows_payload``."""
+    """Log a delivery as the legacy HTTP API does, with the payload only if ``shows_payload``."""
     if shows_payload:
         shown = delivery.payload[:256].encode("unicode_escape").decode("ascii")
         _log.info("Received message on topic %s: %s", delivery.topic, shown)

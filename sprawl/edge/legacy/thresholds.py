@@ -9,7 +9,7 @@ from sprawl.edge.legacy.predictor import require_predictor
 
 
 def get(call: Call) -> Response:
-    """Return all thresholds in snake case, and outside ``/api`` in camel case as well."""
+    """Return the scaling thresholds in snake case, and outside ``/api`` in camel case too."""
     thresholds = require_predictor(call).scaling.thresholds
     has_both = not call.url_path.startswith("/api/")
     return json_response(
@@ -18,14 +18,14 @@ def get(call: Call) -> Response:
 
 
 def put(call: Call) -> Response:
-    """Update the thresholds named in the body, atomically."""
+    """Update the scaling thresholds named in the body, atomically."""
     thresholds = require_predictor(call).scaling.thresholds
     thresholds.change(parse_fields(call.body), call.view.now_ns())
     return json_response({"message": "Thresholds updated successfully", "status": "success"})
 
 
 async def reload(call: Call) -> Response:
-    """Reload the thresholds file."""
+    """Reload the scaling thresholds file."""
     await require_predictor(call).scaling.reload()
     return json_response(
         {"message": "Threshold configuration reload triggered", "status": "success"}

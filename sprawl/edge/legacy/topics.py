@@ -34,7 +34,7 @@ def page(call: Call) -> Response:
 
 
 def get(call: Call) -> Response:
-    """Return one topic's totals."""
+    """Return one topic's statistics, summed over its partitions."""
     found = find_topic(call.engine, call.path["topic"])
     entries = found["partitions"]
     oldest = [p["oldest_ns"] for p in entries if p["oldest_ns"] is not None]

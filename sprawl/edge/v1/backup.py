@@ -10,7 +10,7 @@ from sprawl.log.cloud.layout import object_name
 
 
 async def run_step(call: Call) -> Response:
-    """Run one step of a backup of this node."""
+    """Handle one request of a ``sprawlctl backup create`` session. The response is MessagePack."""
     try:
         request = msgspec.json.decode(call.body, type=BackupRequest)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:

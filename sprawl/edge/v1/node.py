@@ -47,7 +47,7 @@ def get(call: Call) -> Response:
 
 
 async def accept_clock(call: Call) -> Response:
-    """Adopt the wall clock as node time and return the new clock state."""
+    """Make the node's message clock follow the wall clock, and return the new clock state."""
     await call.view.accept_clock()
     return json_response(_clock(call.view.clock_state()))
 

@@ -59,7 +59,10 @@ def get(call: Call) -> Response:
 
 
 async def fork(call: Call) -> Response:
-    """Start moving a fenced cloud tier to a new prefix. ``GET /v1/tiers`` reports the progress."""
+    """Start moving the cloud tier to a new bucket prefix after it was fenced from its own.
+
+    ``GET /v1/tiers`` reports the progress.
+    """
     if (cloud := call.context.cloud) is None:
         raise NotAvailable("the cloud tier is off")
     await cloud.fork()
