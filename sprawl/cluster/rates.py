@@ -28,7 +28,7 @@ _VALUE_MAX: Final = 1e15
 
 
 class Rates(NamedTuple):
-    """A node's rates over all slots that it leads, its busiest slots, and the machine's CPU use."""
+    """A node's message and byte rates, the load of its busiest slots, and the machine's CPU use."""
 
     cpu_percent: float = 0.0
     appended_per_s: float = 0.0

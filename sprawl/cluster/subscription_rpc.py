@@ -32,7 +32,7 @@ class SubscriptionRpc:
         return self._led != before
 
     def led(self) -> Mapping[str | None, Slots]:
-        """Map each leader to its slots. The key None has the leaderless slots."""
+        """Map each leader to a bitmap of its slots. The key None has the leaderless slots."""
         return self._led
 
     def serve(self, answer: Callable[[bytes], Awaitable[bytes]]) -> None:
@@ -49,7 +49,7 @@ class SubscriptionRpc:
 
 
 def led_by(table: SlotTable) -> dict[str | None, Slots]:
-    """Map each leader in ``table`` to its slots. The key None has the leaderless slots."""
+    """Map each leader in ``table`` to a bitmap of its slots. Key None has the leaderless ones."""
     led: dict[str | None, Slots] = {}
     for (leader, *_), slots in table.groups():
         node_id = None if leader is None else table.members[leader]

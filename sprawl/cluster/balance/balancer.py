@@ -41,7 +41,11 @@ class Balancer:
         self._continue_until_ns = 0
 
     def next_step(self, loads: Mapping[str, Rates], table: "SlotTable", now_ns: int) -> Plan:
-        """Return the next step, which the caller must execute at once. It may have no moves."""
+        """Plan the next automatic rebalancing step from ``loads``, each node's reported rates.
+
+        The plan may have no moves. If it has any, the caller must execute them at once, because
+        their slots enter a cooldown here.
+        """
         self._cooldowns = {slot: until for slot, until in self._cooldowns.items() if until > now_ns}
         is_moving = self._step_ns is not None
         workloads = _workloads(loads, table, self._cooldowns)
@@ -93,7 +97,8 @@ def _workloads(
 ) -> dict[str, Workload]:
     """Return the load of each reporting storage node, counting slots in cooldown as fixed.
 
-    Storage nodes follow all slots, so any of them can lead any slot.
+    Storage nodes follow all slots, so any of them can lead any slot. ``cooldowns`` has the slots
+    that moved too recently to move again.
     """
     names, leader = table.members, table.leader
     workloads: dict[str, Workload] = {}
@@ -139,6 +144,7 @@ def _transferred_load(loads: Mapping[str, Rates], table: "SlotTable") -> dict[in
 
 
 def _plan(workloads: Mapping[str, Workload], excess_max: float) -> Plan:
+    """Plan moves if the busiest node is more than the fraction ``excess_max`` above the mean."""
     if len(workloads) < 2:
         return Plan("no other storage node has reported its load")
     before = {name: workload.total for name, workload in workloads.items()}

@@ -25,7 +25,7 @@ class LeaderMover(Protocol):
         """Whether this node is the coordinator and may distribute leadership across nodes."""
 
     def move(self, slots: Collection[int], to: str) -> None:
-        """Request a leadership transfer to a storage node. Success shows in the slot table."""
+        """Request that storage node ``to`` lead ``slots``. Success shows in the slot table."""
 
 
 class Balancing:

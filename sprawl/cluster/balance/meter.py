@@ -19,7 +19,11 @@ class AppendCounters(Protocol):
     """The log's append counters. Implemented by ``sprawl._native.Engine``."""
 
     def take_work(self, count_max: int, record_bytes: int) -> tuple[Slots, Slots, tuple[int, int]]:
-        """Return and reset the counters: busiest led slots, followed slots, and total led."""
+        """Return and reset the append counts of led slots, followed slots, and all led slots.
+
+        The two lists have the ``count_max`` busiest slots as (slot, messages, bytes); the total is
+        (messages, bytes). For ranking, ``record_bytes`` bytes weigh as much as one message.
+        """
 
 
 class Forecaster(Protocol):
@@ -27,10 +31,10 @@ class Forecaster(Protocol):
 
     @property
     def peaks(self) -> Mapping[int, float]:
-        """The predicted peak work per second in the next minutes, for slots with a forecast."""
+        """Each forecast slot's peak load in the next minutes, in weighted messages per second."""
 
     def add(self, work: Mapping[int, float]) -> None:
-        """Record the current work per second of each slot."""
+        """Record each slot's current load, in messages per second weighted by size."""
 
 
 class Meter:

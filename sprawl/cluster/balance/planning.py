@@ -18,7 +18,10 @@ _GAP_FRACTION_MIN: Final = 1e-4
 
 @dataclass(frozen=True, slots=True)
 class Workload:
-    """A node's load in work units per second: movable ``slots`` and a ``fixed`` remainder."""
+    """A node's load, split into movable ``slots`` and a ``fixed`` remainder.
+
+    The unit is messages per second, weighted by size and deliveries.
+    """
 
     fixed: float
     slots: Mapping[int, float] = field(default_factory=dict)
@@ -103,7 +106,8 @@ def _pick_target(source: str, workloads: Mapping[str, Workload], loads: Mapping[
 def _pick_slot(slots: Iterator[tuple[int, float]], gap: float) -> int | None:
     """Return the busiest remaining slot whose load is at most half of ``gap``, if any.
 
-    Skipped slots are consumed. They would not fit later either, because gaps only shrink.
+    Skipped slots are consumed. They would not fit later either, because gaps only shrink. ``slots``
+    yields (slot, load), busiest first. ``gap`` is the source node's load minus the target's.
     """
     for slot, work in slots:
         if work <= gap * _GAP_FRACTION_MIN:

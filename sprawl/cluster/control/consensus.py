@@ -38,9 +38,10 @@ _REPORT_NS: Final = 60 * SECOND_NS
 
 
 class Output(NamedTuple):
-    """The result of a step: frames by receiver, outcomes by key, and the state if it changed.
+    """The output of a Raft step: frames to send, proposal outcomes, and the state if it changed.
 
-    ``is_more`` means that entries were just synced, so the caller should tick again at once.
+    Frames are paired with the receiver's id, and outcomes with their idempotency key. ``is_more``
+    means that entries were just synced, so the caller should tick again at once.
     """
 
     frames: tuple[tuple[str, bytes], ...] = ()
@@ -137,7 +138,7 @@ class Consensus:
         self._engine.receive(node_id, frame, now_ns)
 
     def propose(self, key: bytes, request: bytes) -> None:
-        """Propose a request built by ``encode_request`` with the same ``key``.
+        """Propose a command that ``encode_request`` encoded with the idempotency key ``key``.
 
         It is retried until ``take`` returns its outcome or ``forget`` is called.
         """
@@ -156,7 +157,7 @@ class Consensus:
         self._engine.request_transfer(node_id)
 
     def force_sole_voter(self, gone: str) -> str:
-        """Force this node to be the only voter, after the other of two is permanently lost.
+        """Force this node to be the only voter, after ``gone``, the other of two, is lost for good.
 
         Return an empty string on success, or else the reason for rejecting the request. The Raft
         log, including uncommitted entries, must show that this node is in sync for all slots.

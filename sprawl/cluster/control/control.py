@@ -162,7 +162,7 @@ class Control:
             del self._proposals[key]
 
     async def force_sole_voter(self, gone: str) -> str:
-        """Force this node to be the only voter, after the other of two is permanently lost.
+        """Force this node to be the only voter, after ``gone``, the other of two, is lost for good.
 
         Return an empty string once this node leads, or else the reason for rejecting the request.
         Raises Timeout and Closed.
@@ -261,6 +261,7 @@ class Control:
                 _resolve(self._proposals[key], outcome)
 
     def _swap(self, state: ClusterState) -> None:
+        """Publish a new cluster state to pending ``wait`` calls and to ``on_change``."""
         self.state = state
         for watcher in list(self._watchers):
             if watcher[0](state):
@@ -290,6 +291,7 @@ class Control:
     # --- Raft thread ---
 
     def _call(self, function: Callable[..., None], *arguments: object) -> None:
+        """Schedule ``function`` on the event loop from the Raft thread."""
         assert self._loop is not None, "the thread is started by the loop"
         self._loop.call_soon_threadsafe(function, *arguments)
 

@@ -203,7 +203,7 @@ class Engine:
             self._has_proposals = self._raft._getLeader() is None  # noqa: SLF001
 
     def _is_due(self) -> bool:
-        """Return whether a library tick has work to do. Idle ticks are expensive and skipped."""
+        """Return whether a PySyncObj tick has work to do. Idle ticks are expensive and skipped."""
         raft, now_s = self._raft, self._now_s
         has_work = self._has_proposals or raft._SyncObj__forceLogCompaction  # noqa: SLF001
         if has_work or self._snapshots.has_result or now_s >= self._tick_at_s:
@@ -239,7 +239,7 @@ class Engine:
         self._raft._applyCommand(REGULAR + command, None)  # noqa: SLF001
 
     def close(self) -> None:
-        """Shut down the library and close the journal."""
+        """Shut down PySyncObj and close the journal."""
         self._raft.destroy()
 
     def request_transfer(self, node_id: str | None) -> None:
@@ -312,7 +312,7 @@ class Engine:
         return [command[1:] for command, _, _ in unapplied if command[:1] == REGULAR]
 
     def receive(self, node_id: str, frame: Frame, now_ns: int) -> None:
-        """Validate a frame from an authenticated peer and pass it to the library."""
+        """Validate a Raft frame from an authenticated peer and pass it to PySyncObj."""
         self._now_s = now_ns / SECOND_NS
         match frame:
             case Append() | Install():
@@ -394,7 +394,10 @@ class Engine:
             _apply_voter_change(self._voters, body)
 
     def update_own_voter_status(self, kind: str, *, is_undone: bool) -> None:
-        """Record that a log entry adds or removes this node as a voter, or that it was undone."""
+        """Track whether this node is a voter after a configuration entry that names it.
+
+        ``kind`` is ``add`` or ``rem``. ``is_undone`` means that the entry is being rolled back.
+        """
         if kind in ("add", "rem"):
             self._is_voter = (kind == "add") != is_undone
 
@@ -403,14 +406,18 @@ class Engine:
         self._known_voters = None
 
     def truncatable_entries(self, found: list[Entry]) -> list[Entry]:
-        """Hide the log's tail from the library if an append has no new or conflicting entries.
+        """Keep PySyncObj from truncating the Raft log on a duplicate AppendEntries request.
 
-        The library truncates everything after the first of the returned entries.
+        ``found`` is the local log from the request's previous index on. PySyncObj truncates if it
+        gets more than one entry back, so only the first is returned for a duplicate.
         """
         return found[:1] if self._is_duplicate_append else found
 
     def capture(self, last: Entry, previous: Entry) -> Snapshot:
-        """Build a snapshot that ends at ``last``, the last applied entry."""
+        """Build a snapshot that ends at ``last``, the last applied entry.
+
+        ``previous`` is the entry before it. The compacted journal starts with these two.
+        """
         assert last[1] == self.applied_index, "a snapshot ends with what was applied"
         command, index, term = last
         voters = tuple(sorted(self._voters))
@@ -466,7 +473,7 @@ class Engine:
             self._pre_votes.add(node_id)
 
     def _is_first_vote(self, node_id: str, frame: Vote) -> bool:
-        """Return whether a vote is a voter's first in this term. The library counts duplicates."""
+        """Record a vote; return whether it is new in this term. PySyncObj counts duplicates."""
         if self._votes_term != self.term:
             self._votes_term = self.term
             self._votes.clear()
@@ -476,7 +483,7 @@ class Engine:
         return True
 
     def _checked_response(self, node_id: str, frame: Appended) -> Appended | None:
-        """Return a follower's response with a usable index, or None if it is stale or invalid."""
+        """Validate an AppendEntries response and clamp its next index. None if stale or invalid."""
         if frame.term > self.term:
             self._adopt_term(frame.term)
             return None
@@ -540,12 +547,13 @@ class Engine:
         return any(command[:1] == MEMBERSHIP for command, _, _ in unapplied)
 
     def _change(self, kind: str, node_id: str) -> None:
+        """Propose adding (``kind`` is ``add``) or removing (``rem``) one voter."""
         self._has_proposals = True
         change = MEMBERSHIP + ChangeCodec.dumps([kind, node_id])
         self._raft._applyCommand(change, None)  # noqa: SLF001
 
     def _set_learners(self, names: Iterable[str]) -> None:
-        """Set the non-voting members, which the library calls read-only nodes."""
+        """Set the non-voting members, which PySyncObj calls read-only nodes."""
         raft, wanted = self._raft, {self._node(name) for name in names}
         current = raft._SyncObj__readonlyNodes  # noqa: SLF001
         # The library disconnects a removed voter, but it must keep receiving the log as a learner.

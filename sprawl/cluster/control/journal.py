@@ -66,7 +66,11 @@ _decoder: Final = msgspec.msgpack.Decoder(list[_Record])
 
 
 class Journal:
-    """Implements PySyncObj's journal interface. A missing file is created with ``voters``."""
+    """The durable Raft log, term and vote, behind PySyncObj's journal interface.
+
+    A missing file is created with ``voters`` as the initial configuration. With ``must_exist``, it
+    raises StartError instead.
+    """
 
     def __init__(
         self,
@@ -380,7 +384,10 @@ def _hash(data: bytes) -> int:
 
 
 def _checksum(generation: int, position: int, body: bytes) -> int:
-    """Return a batch checksum that is valid only in this file generation and position."""
+    """Return a batch checksum that is valid only in this file generation and position.
+
+    ``generation`` counts the rewrites of the journal, and ``position`` is the batch's byte offset.
+    """
     state = xxhash.xxh3_64(_SEED.pack(generation, position))
     state.update(body)
     return state.intdigest()

@@ -56,16 +56,26 @@ class EngineHooks(Protocol):
         """Apply a committed entry."""
 
     def truncatable_entries(self, found: list[Entry]) -> list[Entry]:
-        """Limit ``found`` so that the library, which keeps only the first, truncates safely."""
+        """Keep PySyncObj from truncating the Raft log on a duplicate AppendEntries request.
+
+        ``found`` is the local log from the request's previous index on. PySyncObj truncates if it
+        gets more than one entry back, so only the first is returned for a duplicate.
+        """
 
     def update_own_voter_status(self, kind: str, *, is_undone: bool) -> None:
-        """Record that a log entry adds or removes this node as a voter, or that it was undone."""
+        """Track whether this node is a voter after a configuration entry that names it.
+
+        ``kind`` is ``add`` or ``rem``. ``is_undone`` means that the entry is being rolled back.
+        """
 
     def invalidate_voters(self) -> None:
         """Clear the cached set of voters after a configuration change."""
 
     def capture(self, last: Entry, previous: Entry) -> Snapshot:
-        """Build a snapshot that ends at ``last``, the last applied entry."""
+        """Build a snapshot that ends at ``last``, the last applied entry.
+
+        ``previous`` is the entry before it. The compacted journal starts with these two.
+        """
 
     def check(self, snapshot: Snapshot) -> None:
         """Raise ValueError if the snapshot's state is invalid."""
@@ -125,11 +135,11 @@ class Transport:
         return lambda *args: self._callbacks.__setitem__(name[3:-8], args[-1])
 
     def deliver(self, node: Any, message: dict[str, Any]) -> None:
-        """Pass a peer's message to the library."""
+        """Pass a Raft message from the peer ``node`` to PySyncObj."""
         self._callbacks["OnMessageReceived"](node, message)
 
     def send(self, node: Any, message: dict[str, Any]) -> bool:
-        """Queue a library message as a frame. Return False if it is not meant to be sent."""
+        """Queue a PySyncObj message as a frame. Return False if it is not meant to be sent."""
         frame = from_engine(message, self._engine.term)
         if frame is not None:
             self._engine.send(str(node.id), frame)
@@ -167,7 +177,7 @@ class Snapshots:
 
     @property
     def has_result(self) -> bool:
-        """Whether the library has yet to collect the result of the last ``serialize`` call."""
+        """Whether PySyncObj has yet to collect the result of the last ``serialize`` call."""
         return self._state != _IDLE
 
     def take_received(self) -> Snapshot:
@@ -177,7 +187,10 @@ class Snapshots:
         return snapshot
 
     def serialize(self, data: tuple[Any, Entry, Entry, Any], index: int) -> None:
-        """Write a snapshot to disk. ``checkSerializing`` reports whether that succeeded."""
+        """Write a snapshot to disk. ``checkSerializing`` reports whether that succeeded.
+
+        Of PySyncObj's ``data``, only the last applied entry and the one before it are used.
+        """
         _, last, previous, _ = data
         encoded = encode_snapshot(self._engine.capture(last, previous))
         self._index = index
@@ -207,7 +220,10 @@ class Snapshots:
         return self._data[start:end], start == 0, is_last
 
     def setTransmissionData(self, chunk: tuple[bytes, bool, bool]) -> bool:  # noqa: N802
-        """Receive a chunk. Return True once a newer snapshot is complete, valid and on disk."""
+        """Receive a chunk. Return True once a newer snapshot is complete, valid and on disk.
+
+        ``chunk`` is (data, is_first, is_last).
+        """
         data, is_first, is_last = chunk
         if is_first:
             self._incoming = bytearray()

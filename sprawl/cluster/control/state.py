@@ -42,7 +42,7 @@ class ClusterState:
 
     @property
     def leaders(self) -> frozenset[str | None]:
-        """The nodes that lead a slot, and None if any slot is leaderless."""
+        """The set of slot leaders' ids. It contains None if any slot is leaderless."""
         if self.table is None:
             return frozenset()
         names = self.table.members

@@ -109,7 +109,10 @@ class Machine:
         self._outcomes: OrderedDict[bytes, Outcome] = OrderedDict()
 
     def apply(self, data: bytes) -> tuple[bytes, Outcome]:
-        """Apply a request and return its key and outcome. A retry gets the original outcome."""
+        """Apply an encoded command and return its idempotency key and outcome.
+
+        A retry gets the original outcome. A malformed command gets an empty key and ``invalid``.
+        """
         request = decode_request(data)
         if request is None:
             return b"", _INVALID
@@ -125,7 +128,7 @@ class Machine:
         return request.key, outcome
 
     def outcome(self, key: bytes) -> Outcome | None:
-        """Return the outcome of a recent request, or None if it is unknown or was evicted."""
+        """Return the outcome for an idempotency key, or None if it is unknown or was evicted."""
         return self._outcomes.get(key)
 
     def encode(self) -> bytes:
@@ -217,6 +220,7 @@ class Machine:
         return Outcome("ok")
 
     def _start(self, member: Member, *, is_new: bool) -> Outcome:
+        """Apply a ``Join`` (``is_new``) or ``Boot``. Reject outdated directories and versions."""
         state = self.state
         known = state.members.get(member.node_id)
         if known is None:
@@ -252,10 +256,11 @@ class Machine:
         return Outcome("ok", count=self._fence(member.node_id) if is_new else 0)
 
     def _fence(self, node_id: str) -> int:
-        """Start a new epoch in all slots when an unassigned node joins, and return their count.
+        """Start a new epoch in all slots when a node that replicates none joins; return the count.
 
         The node may have lost its log, so this invalidates its earlier acks and any pending changes
-        based on them. Below ``FEATURE_HOLDERS`` unassigned nodes follow no slots.
+        based on them. Below feature level ``FEATURE_HOLDERS`` such a node follows no slots, and
+        nothing is fenced.
         """
         if self.state.feature_level < FEATURE_HOLDERS or self._slots_of(node_id):
             return 0
@@ -442,6 +447,7 @@ def _without(entry: Entry, index: int) -> Entry:
 
     This starts a new epoch, because entries committed with the removed replica's ack must reach a
     new majority before the set changes again. If two replicas remain, only the leader is in sync.
+    ``index`` is the removed node's position in ``State.nodes``.
     """
     leader, epoch, replicas, in_sync = entry
     position = replicas.index(index)

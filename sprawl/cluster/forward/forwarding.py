@@ -53,9 +53,10 @@ class Forwarding:
         return sum(streams.count for streams in self._peers.values())
 
     def open(self, node_id: str, address: str, port: int, hops: int, sink: Sink) -> Stream:
-        """Open a stream to a node for one client.
+        """Open a stream that forwards the connection of the client at ``address`` and ``port``.
 
-        ``sink.cut`` is called if it has no link in time.
+        ``hops`` is how often its requests will have been forwarded on arrival, and ``sink``
+        receives the responses. ``sink.cut`` is called if no link to ``node_id`` comes up in time.
         """
         may_relay = node_id not in self._peers and hops < FORWARD_HOPS_MAX
         relay = self.relays.get(node_id) if may_relay else None
@@ -96,7 +97,7 @@ class Forwarding:
             self._flush(node_id, streams)
 
     def credited(self, node_id: str) -> None:
-        """Resume sending to a peer whose link has credit again."""
+        """Resume sending to a peer whose link has flow-control credit again."""
         if streams := self._peers.get(node_id):
             self._flush(node_id, streams)
 

@@ -30,7 +30,7 @@ class Latencies:
         """The expected latency in nanoseconds, by node id."""
 
     def learn(self, loads: Mapping[str, Load], table: "SlotTable") -> None:
-        """Update the estimates from a poll. Nodes absent from ``loads`` lose their estimate."""
+        """Update the latency estimates from polled load reports, dropping nodes without one."""
         others = {node_id: load for node_id, load in loads.items() if node_id != self._me}
         # Average the logarithms, so that one slow response has little effect.
         trips = {

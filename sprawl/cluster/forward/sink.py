@@ -28,7 +28,7 @@ class Sink(Protocol):
         """Handle the loss of the stream. The last ``unseen`` bytes definitely did not arrive."""
 
     def write_paused(self) -> None:
-        """Stop writing: the bytes waiting for credit exceed the high-water mark."""
+        """Stop writing: the bytes waiting for flow-control credit exceed the high-water mark."""
 
     def write_resumed(self) -> None:
         """Resume writing: the bytes waiting for credit have fallen to the low-water mark."""

@@ -54,11 +54,11 @@ class VirtualTransport(asyncio.Transport):
         self._stream.high, self._stream.low = high, low
 
     def pause_reading(self) -> None:
-        """Stop granting credit. Up to one window of data may still arrive."""
+        """Stop granting flow-control credit. Data covered by earlier credit may still arrive."""
         self._stream.pause()
 
     def resume_reading(self) -> None:
-        """Grant credit again."""
+        """Grant flow-control credit again, so that the forwarding node resumes sending."""
         self._stream.resume()
 
     def is_closing(self) -> bool:
@@ -86,11 +86,17 @@ class VirtualTransport(asyncio.Transport):
         self._loop.call_soon(self._protocol.connection_lost, None)
 
     def ended(self, unseen: int) -> None:  # noqa: ARG002 # only the forwarding side retries
-        """Pass the client's end of stream to the protocol."""
+        """Pass the client's end of stream to the protocol.
+
+        ``unseen``, the number of written bytes that the peer did not process, is ignored.
+        """
         if not self._is_closing and not self._protocol.eof_received():
             self.close()
 
     def cut(self, unseen: int) -> None:  # noqa: ARG002
-        """Notify the protocol that the client or the link was lost."""
+        """Notify the protocol that the client or the link was lost.
+
+        ``unseen``, the number of written bytes that the peer did not process, is ignored.
+        """
         self._is_closing = True
         self._protocol.connection_lost(None)

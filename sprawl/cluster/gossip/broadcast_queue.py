@@ -35,7 +35,10 @@ class BroadcastQueue:
         self._entries.pop(node_id, None)
 
     def take(self, free_bytes: int, members_count: int) -> tuple[Update, ...]:
-        """Return the least-sent updates that fit in ``free_bytes``, and count them as sent."""
+        """Return the least-sent updates that fit in ``free_bytes``, and count them as sent.
+
+        The cluster size ``members_count`` sets how often an update is sent before it is dropped.
+        """
         transmits_max = 4 * math.ceil(math.log10(members_count + 1))
         taken = []
         for entry in sorted(self._entries.values(), key=lambda entry: entry.sent_count):

@@ -179,7 +179,10 @@ class Gossip:
         self._arm()
 
     def report(self, body: bytes) -> None:
-        """Broadcast a status report once. Raises ValueError above ``gossip_report_bytes_max``."""
+        """Gossip an opaque status report, such as this node's load, without retransmission.
+
+        Raises ValueError if ``body`` exceeds ``gossip_report_bytes_max``.
+        """
         if len(body) > GOSSIP_REPORT_BYTES_MAX:
             raise ValueError(
                 f"a report of {len(body)} bytes exceeds gossip_report_bytes_max {GOSSIP_REPORT_BYTES_MAX}"
@@ -189,7 +192,7 @@ class Gossip:
         self._perform()
 
     def reports(self) -> dict[str, bytes]:
-        """Return each peer's latest report, unless it is older than ``gossip_report_s``."""
+        """Return the body of each peer's latest unexpired status report, by node id."""
         return self._swim.reports(self._clock.monotonic_ns())
 
     def set_keys(self, keys: KeyRing) -> None:
@@ -203,7 +206,10 @@ class Gossip:
         self._swim.cluster_id = cluster_id
 
     def suspect(self, members: Iterable[tuple[str, Address]]) -> None:
-        """Add those of ``members`` that gossip does not know as suspects, which they can refute."""
+        """Add the (node id, address) pairs that gossip does not know yet as suspected members.
+
+        Each is declared dead unless it refutes the suspicion in time.
+        """
         me = self.me.node_id
         known = {member.node_id for member in self.members()}
         found = [
@@ -293,6 +299,7 @@ class Gossip:
         self._perform()
 
     def _perform(self, effects: Effects | None = None) -> None:
+        """Execute the SWIM state machine's pending effects and schedule its next tick."""
         effects = effects or self._swim.take()
         if not self._is_running:
             return

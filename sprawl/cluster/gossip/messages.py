@@ -148,7 +148,7 @@ def size_of(update: Update) -> int:
 
 
 def update_capacity(message: Message, sender: str, cluster_id: str) -> int:
-    """Return the bytes left for updates in a datagram that carries ``message``."""
+    """Return the bytes left for piggybacked member updates in a datagram with ``message``."""
     bare = len(_encoder.encode((cluster_id, message, ()))) + _ARRAY_BYTES
     return GOSSIP_DATAGRAM_BYTES_MAX - SEAL_BYTES - len(sender) - bare
 

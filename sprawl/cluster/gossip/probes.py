@@ -19,7 +19,7 @@ class Probe(Struct):
 
     @property
     def next_ns(self) -> int:
-        """The next deadline."""
+        """The monotonic time of the indirect probe or, once that is sent, of the timeout."""
         return self.indirect_ns or self.end_ns
 
 
@@ -36,7 +36,7 @@ class Relay(Struct):
 
     @property
     def next_ns(self) -> int:
-        """The next deadline."""
+        """The monotonic time at which to send the nack or, once that is sent, to give up."""
         return self.nack_ns or self.end_ns
 
 

@@ -113,7 +113,10 @@ class Roster:
             self._accuse(replace(known, state="suspect"), (self.me.node_id,), now_ns)
 
     def claim(self, incarnation: int) -> None:
-        """Advance our incarnation past a higher one that a peer has for this node."""
+        """Advance this node's SWIM incarnation past ``incarnation``, a peer's value for it.
+
+        Values that are not higher than the current one, or implausibly high, are ignored.
+        """
         if self.me.incarnation < incarnation <= self._highest():
             self._renew(replace(self.me, incarnation=incarnation))
 
@@ -155,6 +158,7 @@ class Roster:
             suspicion.delay(stall_ns)
 
     def _merge_own_record(self, reported: Member, now_ns: int) -> None:
+        """Refute a peer's incorrect record of this node by advancing the local incarnation."""
         me = self.me
         if reported.incarnation < me.incarnation:
             if reported.state != "alive":
@@ -198,6 +202,7 @@ class Roster:
         self.broadcasts.put(self.update_of(self.me))
 
     def _make_space(self) -> bool:
+        """Evict the longest-departed member if the list is full. Return False if it stays full."""
         if len(self._known) + 1 < MEMBERS_COUNT_MAX:
             return True
         if self._ended_ns:

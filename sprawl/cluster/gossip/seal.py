@@ -129,7 +129,7 @@ def check_header(data: bytes) -> Drop | None:
 
 
 def boot_of(data: bytes) -> Boot:
-    """Return the sender's boot from the header of an authenticated datagram."""
+    """Return the sender's boot counter and start time from an authenticated datagram's header."""
     _, _, _, counter, started_ns, _, _ = _HEADER.unpack_from(data)
     return Boot(counter, started_ns)
 
@@ -249,7 +249,11 @@ def _decrypt(ciphers: list[AESGCM], nonce: bytes, sealed: bytes, header: bytes) 
 
 
 def _read(name: bytes, plain: bytes, size: int) -> Datagram | Drop:
-    """Decode and validate a decrypted body."""
+    """Decode the decrypted body of a datagram from node ``name``, or return why it is dropped.
+
+    ``size`` is the datagram's wire size. Requests for the member list must be padded to the
+    maximum, to prevent amplification.
+    """
     body = plain[_LENGTH.size :][: _LENGTH.unpack_from(plain)[0]]
     try:
         sender = msgspec.convert(name.decode("ascii"), NodeId)

@@ -31,7 +31,7 @@ class Suspicion:
         return self._begin_ns + self._max_ns - int(fraction * (self._max_ns - self._min_ns))
 
     def accuse(self, accusers: Iterable[str]) -> bool:
-        """Add accusers. Return True if any of them is new."""
+        """Record the ids of nodes that also suspect the member. Return True if any was added."""
         found = tuple(dict.fromkeys((*self.accusers, *accusers)))[:GOSSIP_ACCUSERS_MAX]
         is_new = len(found) > len(self.accusers)
         self.accusers = found

@@ -158,7 +158,7 @@ class Swim:
         self._forward_report(report, ())
 
     def reports(self, now_ns: int) -> dict[str, bytes]:
-        """Return each peer's latest unexpired report."""
+        """Return the body of each peer's latest unexpired status report, by node id."""
         return self._reports.bodies(now_ns)
 
     def forget(self, node_id: str) -> None:
@@ -176,7 +176,10 @@ class Swim:
             self._send(member.address, Broadcast())
 
     def pull(self, address: Address, now_ns: int, *, tries_count: int = _PAGE_TRIES) -> None:
-        """Start a full-state exchange over UDP with the node at ``address``."""
+        """Start a full-state exchange over UDP with the node at ``address``.
+
+        Its member list is fetched in pages. ``tries_count`` limits the attempts for the first page.
+        """
         is_own = address == self.me.address or self._seeds.get(address) == self.me.node_id
         if is_own or address in self._pulls or self.me.state == "left":
             return
@@ -328,7 +331,7 @@ class Swim:
         self._send(request.address, Ping(number, request.target, request.incarnation), first)
 
     def _on_page_request(self, after: str, source: Address) -> None:
-        """Send one page: this node's record, then the members after ``after`` in id order."""
+        """Send ``source`` a page of the member list: this node, then the ids above ``after``."""
         first = self._roster.update_of(self.me)
         free_bytes = update_capacity(Page("x" * 128), self.me.node_id, self.cluster_id) - size_of(
             first
@@ -359,7 +362,11 @@ class Swim:
             del self._pulls[source]
 
     def _push_newer(self, after: str, until: str, page: Sequence[Update], source: Address) -> None:
-        """Send ``source`` the records that are missing or outdated in the page that it sent."""
+        """Send ``source`` the records that are missing or outdated in the page that it sent.
+
+        The page covers the node ids above ``after`` and up to ``until``, which is empty on the last
+        page.
+        """
         ranks = {update.member.node_id: update.member.rank for update in page}
         better = []
         for member in self.members():
@@ -457,7 +464,7 @@ class Swim:
                 del self._pulls[address]
 
     def _request_page(self, address: Address, now_ns: int) -> None:
-        """Request a pull's current page, attaching our record and our record of the receiver."""
+        """Request the next page of a peer's member list, attaching our records of both nodes."""
         pull = self._pulls[address]
         pull.tries_count -= 1
         pull.end_ns = now_ns + self._health.stretched(self._timing.probe_timeout_ns)

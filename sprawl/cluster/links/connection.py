@@ -91,7 +91,7 @@ class Owner(Protocol):
         """Register a new socket. Raises LinkRefused to reject it before the handshake."""
 
     def admit(self, connection: "Connection", peer: Hello) -> None:
-        """Check a peer's hello. Raises LinkRefused to reject the peer."""
+        """Check the identity in a peer's handshake message. Raises LinkRefused to reject it."""
 
     def proved(self, connection: "Connection", peer: Hello) -> None:
         """Handle the successful authentication of an incoming connection."""
@@ -106,7 +106,7 @@ class Owner(Protocol):
         """Handle a request, and respond through ``reply`` or ``fail``."""
 
     def credited(self, connection: "Connection") -> None:
-        """Handle new credit, after a send had failed for lack of it."""
+        """Handle new flow-control credit, after a send had failed for lack of it."""
 
     def ended(self, connection: "Connection", error: SprawlError) -> None:
         """Handle the close of a connection."""
@@ -212,7 +212,7 @@ class Connection(asyncio.Protocol):
     # --- Operations ---
 
     def send(self, channel: int, body: bytes) -> bool:
-        """Queue a one-way message. Return False if the channel has no credit."""
+        """Queue a one-way message. Return False if the channel has no flow-control credit."""
         link = self._up()
         if not link.send(channel, body):
             self._is_blocked = True
@@ -284,7 +284,7 @@ class Connection(asyncio.Protocol):
     def heartbeat(self, *, in_doubt: bool) -> None:
         """Ping the peer, or close the connection if it has been silent for too long.
 
-        ``in_doubt`` shortens that timeout.
+        ``in_doubt``, which is set while no Raft leader is known, shortens that timeout.
         """
         if self._link is None or self.stage is Stage.CLOSED:
             return

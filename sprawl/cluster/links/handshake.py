@@ -116,7 +116,8 @@ class Dialer:
     def accepted(self, body: bytes) -> tuple[Hello, Keys, bytes]:
         """Verify an ACCEPT body.
 
-        Return the peer's hello, the session keys and our PROOF message.
+        Return the peer's hello, the session keys and our PROOF message. Raises LinkRefused if the
+        peer has another cluster secret or no common protocol version.
         """
         payload, tag = body[:-TAG_BYTES], body[-TAG_BYTES:]
         before = _digest(self._body)
@@ -166,7 +167,10 @@ class Acceptor:
         return greeting(Greeting.ACCEPT, body)
 
     def proved(self, body: bytes) -> Keys:
-        """Verify the PROOF that the DIAL was not a replay, and return the session keys."""
+        """Verify the dialer's final handshake message (PROOF), and return the session keys.
+
+        This shows that its first message was not a replay. Raises LinkRefused if it is invalid.
+        """
         if self._keys is None or not hmac.compare_digest(
             _tag(self._key, Greeting.PROOF, self._transcript), body
         ):
@@ -189,7 +193,10 @@ def _tag(key: bytes, role: Greeting, data: bytes) -> bytes:
 def _session(
     key: bytes, private: X25519PrivateKey, peer: Hello, nonces: bytes, transcript: bytes
 ) -> tuple[bytes, bytes]:
-    """Derive the session keys for the dialer's records and for the acceptor's."""
+    """Derive the session keys for the dialer's records and for the acceptor's.
+
+    ``key`` is derived from the cluster secret, and ``transcript`` is the hash of the handshake.
+    """
     try:
         shared = private.exchange(X25519PublicKey.from_public_bytes(peer.public_key))
     except ValueError as error:

@@ -77,11 +77,11 @@ class Link:
         return self._missed_heartbeats
 
     def credit(self, channel: int) -> int:
-        """Return the channel's credit in bytes. While it is positive, one body may exceed it."""
+        """Return a channel's flow-control credit in bytes. If positive, one body may exceed it."""
         return self._credit[channel]
 
     def send(self, channel: int, body: bytes) -> bool:
-        """Queue a one-way message. Return False if the channel has no credit."""
+        """Queue a one-way message. Return False if the channel has no flow-control credit."""
         if self._credit[channel] <= 0:
             return False
         self._add(Kind.MESSAGE, channel, 0, body)
@@ -99,7 +99,10 @@ class Link:
         return self._request_id
 
     def reply(self, request_id: int, body: bytes, kind: Kind = Kind.REPLY) -> None:
-        """Queue the only response to a request. After TooLarge the request is still pending."""
+        """Queue the only response to a request. After TooLarge the request is still pending.
+
+        ``kind`` is ``FAILURE`` if ``body`` is an encoded error.
+        """
         channel, cost = self._requests[request_id]
         self._add(kind, channel, request_id, body)
         del self._requests[request_id]
@@ -137,14 +140,18 @@ class Link:
         return found
 
     def take(self, *, allow_bulk: bool = True) -> bytes:
-        """Return the next record to write, or b"". Without ``allow_bulk``, only urgent frames."""
+        """Return the next encrypted record to write to the socket, or b"" if there is none.
+
+        Without ``allow_bulk``, only control traffic is returned, such as Raft, acks and pings.
+        """
         queue = self._urgent if self._urgent.bytes or not allow_bulk else self._bulk
         return self._sealer.seal(queue.take()) if queue.bytes else b""
 
     def heartbeat(self, *, in_doubt: bool) -> bool:
         """Queue a ping, and return False if the peer has been silent for too long.
 
-        Call this at a fixed interval. ``in_doubt`` shortens the timeout.
+        Call this at a fixed interval. ``in_doubt``, which is set while no Raft leader is known,
+        shortens the timeout.
         """
         self._missed_heartbeats += 1
         self._urgent.add(frame_header(Kind.PING, _CONTROL, 0, 0), b"")
@@ -206,6 +213,7 @@ class Link:
             self._missed_heartbeats = 0
 
     def _charge(self, channel: int, body: bytes) -> int:
+        """Charge a received frame to the peer's flow-control credit; return its cost in bytes."""
         if self._charged[channel] >= CREDIT[channel]:
             raise LinkBroken(f"the peer sends on channel {channel} without credit")
         cost = HEAD.size + len(body)
@@ -213,6 +221,7 @@ class Link:
         return cost
 
     def _settle(self, channel: int, cost: int) -> None:
+        """Release ``cost`` bytes of flow-control credit, returning them to the peer in batches."""
         settled = self._settled[channel] + cost
         if settled * _CREDIT_RETURN_DIVISOR >= CREDIT[channel]:
             self._urgent.add(frame_header(Kind.CREDIT, channel, settled, 0), b"")

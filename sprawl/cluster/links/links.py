@@ -256,7 +256,10 @@ class Links:
             connection.flush()
 
     def credit(self, node_id: str, channel: Channel) -> int:
-        """Return a channel's credit in bytes, or 0 without a link. One body may exceed it."""
+        """Return a channel's flow-control credit in bytes, or 0 without a link to the peer.
+
+        While it is positive, one message may exceed it.
+        """
         connection = self._links.get(node_id)
         return connection.credit(channel) if connection else 0
 
@@ -375,11 +378,11 @@ class Links:
             peer.hello_s = self._loop.time()
 
     def _is_hello_overdue(self, peer: "_Peer") -> bool:
-        """Return True if a peer's hello is unauthenticated for so long that it may be a replay."""
+        """Return True if a peer's incoming handshake has stalled, so that it may be a replay."""
         return peer.hello_s is not None and self._loop.time() - peer.hello_s > _HELLO_S
 
     def proved(self, connection: Connection, peer: Hello) -> None:
-        """Abandon our own dial to a peer, now that its hello is known not to be a replay."""
+        """Abandon our own connection attempt, now that the peer's incoming one is authenticated."""
         wanted = self._peers.get(peer.identity.node_id)
         if wanted and wanted.dial and not connection.is_one_shot and wanted.dial.stage < Stage.UP:
             wanted.dial.close(rejection_error(Rejection.DUPLICATE))
@@ -420,7 +423,7 @@ class Links:
             self._on_down(node_id)
 
     def credited(self, connection: Connection) -> None:
-        """Report that a blocked send may be retried."""
+        """Call ``on_credit``: a send that was blocked by flow control may be retried."""
         if connection.peer and not connection.is_one_shot:
             self._on_credit(connection.peer.node_id)
 

@@ -70,7 +70,10 @@ class Admin:
         self._list_topics: Final = list_topics
 
     def handle(self, _: str, request: bytes) -> bytes | Awaitable[bytes]:
-        """Serve a peer's request on the ``TABLE`` channel. An unknown request lists the topics."""
+        """Serve a peer's request for history, load, topics, a drain or a memory-tier eviction.
+
+        An unknown request lists the topics.
+        """
         if is_history_request(request):
             return self._placement.handle(request)
         if request == _DRAIN:
@@ -174,8 +177,9 @@ class Admin:
             raise NotAvailable(f"the version of {node_id} cannot drain: stop it instead")
 
     async def finish_upgrade(self) -> bool:
-        """Enable pruning to three copies on more than three storage nodes; return True if changed.
+        """Raise the cluster's feature level so that nodes prune history down to three copies.
 
+        Return True if it was raised, which needs a disk tier and more than three storage nodes.
         Raises Conflict if a member's version does not support pruning.
         """
         state = self._raft.state

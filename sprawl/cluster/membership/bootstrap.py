@@ -170,8 +170,8 @@ class Bootstrap:
     def add_caller(self, address: str, *, is_awaited: bool = False) -> None:
         """Treat a cluster member that contacted this node as a seed for as long as it responds.
 
-        With ``is_awaited``, keep waiting for it until it reports that it has no cluster, because no
-        other seed leads to that cluster.
+        Pass ``is_awaited`` if no other seed leads to its cluster. Even while that member is down,
+        this node then does not bootstrap, until the member reports that it has no cluster.
         """
         if len(self._known) < MEMBERS_COUNT_MAX:
             seed = self._known.setdefault(address, _Seed(self.now_ns, is_caller=True))

@@ -302,7 +302,7 @@ class Cluster:
             self._peers.gossip.set_keys(ring)
 
     def report(self, rates: Rates) -> None:
-        """Record this node's measured rates, and gossip them if it is a storage node."""
+        """Record this node's message rates for leader balancing. Storage nodes gossip them."""
         self._monitor.own_rates = rates
         if self._peers.gossip is not None and self._node.node_id in self._raft.state.storage_nodes:
             self._peers.gossip.report(encode_rates(rates))
@@ -451,15 +451,15 @@ class Cluster:
         return self._registration.is_registered
 
     def _is_standalone(self) -> bool:
-        """Return True if this node serves alone and has never replicated.
+        """Return True if this node is the only member and its log has never been replicated.
 
-        A sole member with a replicated log was left alone on purpose.
+        A sole member with a replicated log does not count: its peers were removed on purpose.
         """
         is_alone = self._lifecycle.is_serving and self._raft.is_sole_member
         return is_alone and not (self._log and self._log.is_replica)
 
     def _active_rates(self) -> Mapping[str, Rates]:
-        """Return the rates of the members that can lead slots and are not draining."""
+        """Return the message rates of the members that can lead slots and are not draining."""
         members = self._raft.state.members
         return {
             node_id: rates
@@ -503,7 +503,12 @@ class Cluster:
             self._replication.begin()
 
     def _on_stale_directory(self, boot_count: int, members: Sequence[Member]) -> None:
-        """Disconnect from the cluster, so that peers fail over, and ask them for a resync."""
+        """Disconnect because the data directory is stale, and ask to rejoin with an empty one.
+
+        ``boot_count`` identifies the later run of this node that used another directory.
+        ``members`` are peers to ask, in addition to the seeds and the members in the local Raft
+        state.
+        """
         if not self._lifecycle.is_serving or self._membership_task is None:
             return
         self._resync.mark_stale(boot_count)

@@ -71,7 +71,10 @@ class Discovery:
         return self._bootstrap is not None and self._bootstrap.has_other_seeds
 
     def add_caller(self, address: str, *, is_awaited: bool) -> None:
-        """Query a member that contacted this node as if it were a seed."""
+        """Query a member that contacted this node as if it were a seed.
+
+        With ``is_awaited``, do not bootstrap a cluster even while that member is unreachable.
+        """
         assert self._bootstrap is not None, "discovery must be running"
         self._bootstrap.add_caller(address, is_awaited=is_awaited)
         self._progress.set()

@@ -35,7 +35,10 @@ class Listener(Protocol):
         """The protocol factory for incoming connections."""
 
     def use_forwarder(self, open_stream: Any) -> None:
-        """Set the function that opens a forwarding stream to another node."""
+        """Set the function that opens a forwarding stream to another node.
+
+        ``open_stream`` has the signature of ``Forwarding.open``.
+        """
 
 
 class Log(HeldLog, PrunedLog, Protocol):
@@ -46,29 +49,38 @@ class Log(HeldLog, PrunedLog, Protocol):
 
 
 class BootHistory(Protocol):
-    """The data directory's record of the boot counters that it announced to a cluster."""
+    """The data directory's record of which runs (boots) of the node it announced to a cluster.
+
+    If the cluster knows a boot counter that is not recorded here, the directory is a stale copy.
+    """
 
     def may_have_announced(self, start: int) -> bool:
-        """Return True if boot ``start`` may have been announced from this directory."""
+        """Return True if the run with boot counter ``start`` may have registered from this disk."""
 
     @property
     def last_announced_boot(self) -> int:
         """The latest boot counter that a cluster may know."""
 
     def record_announcement(self, known: int | None = None) -> None:
-        """Persist that this boot is about to be announced; ``known`` is the last registered one."""
+        """Persist this run's boot counter before it is announced to the cluster.
+
+        ``known`` is a boot counter that the cluster has confirmed. Earlier ones are forgotten.
+        """
 
     def has_missed(self, start: int) -> bool:
-        """Return True if boot ``start`` used another disk, after this one's last confirmed boot."""
+        """Return True if the run with boot counter ``start`` shows this directory to be stale.
+
+        Such a run used another disk, after the last run that the cluster confirmed for this one.
+        """
 
     @property
     def replaces(self) -> int:
         """The boot counter of the member to replace after a stale disk was set aside, or 0."""
 
     def schedule_resync(self, start: int, seeds: Sequence[str]) -> Path:
-        """Mark the directory stale and return the path that the next boot moves its data to.
+        """Mark the directory stale and return the path that the next startup moves its data to.
 
-        That boot asks ``seeds`` to admit it in place of boot ``start``.
+        The node then asks ``seeds`` to admit it in place of its run with boot counter ``start``.
         """
 
     def finish_resync(self) -> None:

@@ -114,14 +114,15 @@ class JoinHandler:
         return self._describe()
 
     async def _check_resync(self, request: JoinRequest) -> bytes:
-        """Tell a stale node whether it may set its data aside and rejoin."""
+        """Tell a node with an outdated data directory whether it may rejoin with an empty one."""
         return self._describe(may_resync=await self._is_replaceable(request))
 
     async def _is_replaceable(self, request: JoinRequest) -> bool:
-        """Return True if the boot in ``request.replaces`` is still the sender's registered boot.
+        """Return True if a member with a stale data directory may be removed so that it can rejoin.
 
-        Raises StartError if the cluster can never do without that member's data, and Unavailable
-        or Timeout if it cannot yet.
+        Return False if ``request.replaces`` is no longer its registered boot counter. Raises
+        StartError if the cluster can never do without that member's data, and Unavailable or
+        Timeout if it cannot yet.
         """
         raft, node_id = self._raft, request.member.node_id
         if raft.state.leader_id is None:
@@ -153,7 +154,7 @@ class JoinHandler:
         return True
 
     async def _remove_stale_member(self, request: JoinRequest) -> None:
-        """Remove the member that the sender replaces; wait until its loss of vote is committed."""
+        """Remove a rejoining node's old membership, and wait until it is no longer a Raft voter."""
         raft, node_id = self._raft, request.member.node_id
         if await self._is_replaceable(request):
             outcome = await raft.propose(Leave(node_id))

@@ -93,9 +93,10 @@ class PeerMonitor:
         return loads
 
     def eligible_rates(self) -> dict[str, Rates]:
-        """Return the rates of the nodes that may be given slots, including this one.
+        """Return the message rates of the nodes that may be given slots, including this one.
 
-        Exclude nodes that are stuck, cannot use the object store or missed the last poll.
+        Exclude nodes that report being unable to lead, cannot use the object store or missed the
+        last poll.
         """
         eligible = self._available - self.stuck
         return {name: rates for name, rates in self._rates().items() if name in eligible}
@@ -107,7 +108,7 @@ class PeerMonitor:
         }
 
     def update(self, loads: Mapping[str, Load]) -> bool:
-        """Apply the result of ``poll``. Return True if ``stuck`` changed."""
+        """Apply polled load reports. Return True if the set of nodes unable to lead changed."""
         others = {node_id: load for node_id, load in loads.items() if node_id != self._me}
         self._warn_of_clocks(others)
         # A leader with a wrong clock would impose its time on every replica.

@@ -49,13 +49,17 @@ def unroutable_nodes(
     """Return the disconnected or unresponsive nodes that have no responsive relay.
 
     A dead link can stay open for seconds, and requests forwarded on it would hang that long.
+    ``relays`` maps an unreachable node to the peer that forwards requests to it.
     """
     relayed = {node_id for node_id, relay in relays.items() if relay not in unresponsive}
     return {*disconnected, *unresponsive} - relayed
 
 
 def missing_majority(state: ClusterState, linked: Collection[str]) -> str:
-    """Explain why no Raft leader can be elected, or return "" if there is or can be one."""
+    """Explain why no Raft leader can be elected, or return "" if there is or can be one.
+
+    ``linked`` lists the peers that this node is connected to.
+    """
     missing = sorted(state.voters - {state.node_id, *linked})
     count = len(state.voters)
     if state.leader_id is not None or count - len(missing) > count // 2:
@@ -73,7 +77,10 @@ def missing_majority(state: ClusterState, linked: Collection[str]) -> str:
 
 
 def _missing_copy(state: ClusterState, linked: Collection[str]) -> str | None:
-    """Explain the outage of a sole voter whose second, not yet voting, storage node is down."""
+    """Explain why publishes fail if this sole voter's only other storage node is down.
+
+    Return None in every other case. ``linked`` lists the connected peers.
+    """
     if state.voters != {state.node_id}:
         return None
     holders = state.storage_nodes
@@ -88,7 +95,10 @@ def _missing_copy(state: ClusterState, linked: Collection[str]) -> str | None:
 
 
 def removal_blocker(state: ClusterState, gone: str, linked: Collection[str]) -> str:
-    """Explain why removing a member would cost Raft or a slot its majority, or return ""."""
+    """Explain why removing a member would cost Raft or a slot its majority, or return "".
+
+    ``gone`` is the member to remove, and ``linked`` lists the connected peers.
+    """
     reachable = {state.node_id, *linked}
     groups = {state.voters}
     if state.table is not None:
@@ -120,7 +130,10 @@ def _is_majority(some: Collection[str], group: Collection[str]) -> bool:
 
 
 def missing_voters(state: ClusterState, linked: Collection[str]) -> str:
-    """List the unreachable voters as text; return "" if there are none or there is a leader."""
+    """List the unreachable voters as text; return "" if there are none or there is a leader.
+
+    ``linked`` lists the peers that this node is connected to.
+    """
     if state.leader_id is not None:
         return ""
     missing = sorted(state.voters - {state.node_id, *linked})

@@ -17,7 +17,7 @@ _ELECTION_GRACE_S: Final = 0.7
 
 
 class QuorumGate:
-    """Applies the rules in ``quorum`` to the engine, with a grace period for elections."""
+    """Makes the engine reject publishes without a quorum, after a grace period for elections."""
 
     def __init__(
         self,

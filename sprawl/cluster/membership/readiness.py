@@ -21,7 +21,10 @@ _POLL_S: Final = 0.05
 
 
 def is_replicated(state: ClusterState, expected: set[str]) -> bool:
-    """Return True if the voters and each slot's replicas are complete or include ``expected``."""
+    """Return True if the Raft voters and every slot's replica set are ready for traffic.
+
+    Each set must have at least three nodes or include all of the ``expected`` node ids.
+    """
     if state.table is None:
         return False
     names = state.table.members

@@ -69,7 +69,11 @@ class Registration:
         self._boot_check: BootCheck | None = None
 
     def begin(self, *, is_new: bool, is_replica: bool) -> None:
-        """Prepare to register. ``is_new`` means that this boot joined or created the cluster."""
+        """Prepare to register. ``is_new`` means that this boot joined or created the cluster.
+
+        ``is_replica`` means that the local log is already replicated. Otherwise a node that joined
+        ignores Raft state from before its join.
+        """
         self._is_new = is_new
         if not is_new:
             self._boot_check = BootCheck(
@@ -82,7 +86,11 @@ class Registration:
         self._is_catching_up = not is_replica and self._raft.load_join_response() is not None
 
     def verify_peer(self, node_id: str) -> bool:
-        """Return True if Raft messages from a peer are safe to accept; otherwise start checking."""
+        """Return True if Raft messages from a peer are safe to accept; otherwise start checking.
+
+        They are safe once the peer has confirmed that it knows no run of this node from another
+        copy of the data directory.
+        """
         return self._boot_check is None or self._boot_check.verify(node_id)
 
     def link_down(self, node_id: str) -> None:
@@ -123,7 +131,7 @@ class Registration:
                 return
 
     async def run(self) -> None:
-        """Register this boot, then keep checking that the node has not been removed."""
+        """Record this node's startup in Raft, then keep checking that it has not been removed."""
         while True:
             if not self.is_registered:
                 try:
@@ -147,7 +155,10 @@ class Registration:
                 _log.warning("The cluster has no leader: waiting for %s", missing)
 
     async def _register(self) -> bool:
-        """Try once to commit this boot. Raises StartError if the node can never take part."""
+        """Try once to commit this run's boot counter to Raft, and return whether that succeeded.
+
+        Raises StartError if the node can never take part, for example because it was removed.
+        """
         raft, boots = self._raft, self._node.boots
         try:
             if not self._is_directory_verified:

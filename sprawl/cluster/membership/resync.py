@@ -61,7 +61,10 @@ class BootCheck:
         self._verified: Final[set[str]] = set()
 
     def verify(self, node_id: str) -> bool:
-        """Return True if the peer knows no boot that we missed; otherwise start querying it."""
+        """Return True if the peer has confirmed that our data directory is not a stale copy.
+
+        Otherwise query it in the background and return False.
+        """
         if node_id in self._verified:
             return True
         if node_id not in self._pending:
@@ -120,7 +123,10 @@ class Resync:
         _log.warning("%s", self.reason)
 
     async def run(self, seeds: Sequence[str]) -> None:
-        """Ask ``seeds`` until one permits the resync; stop the node if one rules it out."""
+        """Ask ``seeds`` until one lets this node restart and rejoin with an empty data directory.
+
+        Stop the node if a seed reports that the cluster can never do without its data.
+        """
         try:
             while True:
                 reasons = []
@@ -142,7 +148,11 @@ class Resync:
             self._on_fatal(error)
 
     async def _try_seed(self, seed: str) -> str:
-        """Restart the node and return "", or return why it must wait. Raises StartError."""
+        """Ask one seed whether this node may set its stale data aside and rejoin.
+
+        Return "" if a restart was requested, or else why the node must wait. Raises StartError if
+        it can never rejoin.
+        """
         node = self._node
         request = JoinRequest(VERSION, node.member, is_member=True, replaces=self._boot_count)
         try:
@@ -181,7 +191,7 @@ class Resync:
 
 
 def permanent_blocker(state: ClusterState, node_id: str) -> str:
-    """Explain why a stale member cannot be replaced however long it waits, or return ""."""
+    """Explain why a member with a stale data directory can never rejoin empty, or return ""."""
     if node_id in state.voters and len(state.voters) == 2:
         (other,) = state.voters - {node_id}
         return (

@@ -96,7 +96,7 @@ class Router:
             self._refresh_if_leader(node_id)
 
     def update_latencies(self, loads: Mapping[str, Load]) -> None:
-        """Update the read routes from a new round of load reports."""
+        """Update the latencies by which replica reads are routed, from polled load reports."""
         if (table := self._raft.state.table) is not None:
             self._latencies.learn(loads, table)
             self.update_read_routes()

@@ -28,7 +28,10 @@ _INTERVAL_S: Final = 1.0
 
 
 class SeedProber:
-    """Probes seeds while ``is_enabled()``, and records the confirmed ones in ``directory``."""
+    """Contacts disconnected seeds, so that an empty node there does not start a second cluster.
+
+    It runs while ``is_enabled()``. Seeds found to be in this cluster are recorded in ``directory``.
+    """
 
     def __init__(
         self, me: Member, links: Links, directory: Path, is_enabled: Callable[[], bool]

@@ -29,7 +29,11 @@ _EXPECTED_NAME: Final = "missed"
 
 
 class SplitBrainGuard:
-    """Steers discovery to a caller's cluster, or stops a node that has already bootstrapped."""
+    """Keeps a node that lost its disk from running a second cluster beside its original one.
+
+    When a member of the original contacts it, the node joins that cluster, or stops if it has
+    already bootstrapped.
+    """
 
     def __init__(
         self,
@@ -53,7 +57,11 @@ class SplitBrainGuard:
         self._on_fatal: Final = on_fatal
 
     def on_caller(self, address: Address, *, is_seed_probe: bool = False) -> None:
-        """Check in the background whether this node belongs to the cluster that contacted it."""
+        """Check in the background whether this node belongs to the cluster that contacted it.
+
+        ``address`` is that cluster's member. ``is_seed_probe`` means that it contacted this node as
+        one of its seeds, not as a known member.
+        """
         if self._discovery.is_running or self._is_standalone():
             self._spawn("cluster.caller", self._check(address, is_seed_probe=is_seed_probe))
 

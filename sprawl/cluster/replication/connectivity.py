@@ -27,7 +27,10 @@ _decoder: Final = msgspec.msgpack.Decoder(_LinkReport)
 def encode_link_report(
     unreachable: Collection[str], voters: Collection[str] = (), storage_nodes: Collection[str] = ()
 ) -> bytes:
-    """Encode as many unreachable peers as fit in gossip metadata: voters, then storage nodes."""
+    """Encode the ids of ``unreachable`` peers as gossip metadata.
+
+    If they do not all fit, ``voters`` have priority, then ``storage_nodes``.
+    """
     names = sorted(
         unreachable, key=lambda name: (name not in voters, name not in storage_nodes, name)
     )
@@ -50,7 +53,11 @@ def relays(
     reports: Mapping[str, frozenset[str] | None],
     connected: Collection[str],
 ) -> dict[str, str]:
-    """Map each unreachable node to the best-connected peer that can relay requests to it."""
+    """Map each unreachable node to the best-connected peer that can relay requests to it.
+
+    Relays are chosen from ``connected``. ``reports`` maps each node to the peers that it cannot
+    reach. Nodes without a relay are omitted.
+    """
     routes = {}
     usable = {name: report for name in connected if (report := reports.get(name)) is not None}
     for name in unreachable:
@@ -97,7 +104,10 @@ class LinkMonitor:
         candidates: Collection[str],
         needed: Collection[str | None],
     ) -> str | None:
-        """Return the candidate that reaches the most ``needed`` nodes, if more than this node."""
+        """Return the candidate that reaches the most ``needed`` nodes, if more than this node.
+
+        Otherwise return None. ``reports`` maps each node to the peers that it cannot reach.
+        """
         counts = [
             (len(report.intersection(needed)), name)
             for name in candidates
@@ -109,9 +119,10 @@ class LinkMonitor:
     def fully_connected(
         self, reports: Mapping[str, frozenset[str] | None], candidates: Collection[str]
     ) -> str | None:
-        """Return a candidate that reaches every peer, if this node has lost a live one.
+        """Return a candidate that reaches all peers if this node cannot reach a live one, or None.
 
-        Only an empty report proves that non-voters are reachable, as others may be truncated.
+        ``reports`` maps each live node to the peers that it cannot reach. Only an empty report
+        proves that non-voters are reachable, as others may be truncated.
         """
         if self.lost.isdisjoint(reports):
             return None

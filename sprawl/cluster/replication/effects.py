@@ -23,7 +23,10 @@ class Effects(Protocol):
         """Submit a Raft command, and call ``Proposals.finished`` when it succeeds or fails."""
 
     def read(self, node_id: str, wanted: ReadRange) -> None:
-        """Start a disk read for a follower, and report the result to ``PeerStreams``."""
+        """Start a disk read for a follower, and report the result to ``PeerStreams``.
+
+        ``wanted`` is (slot, first sequence, end sequence).
+        """
 
     def transfer_raft_leadership(self, node_id: str) -> None:
         """Ask Raft to make another node the leader of the metadata group."""
@@ -38,7 +41,7 @@ class Effects(Protocol):
         """Arrange a snapshot for a follower that needs entries this log no longer has."""
 
     def notify_progress(self, woken: list[int]) -> None:
-        """Wake the readers of the given partitions, and check pending writes and acks."""
+        """Wake the readers of the ``woken`` partitions, and recheck requests awaiting a commit."""
 
     def fail_pending(self) -> None:
         """Fail all requests that wait for a commit, reporting their outcome as unknown."""

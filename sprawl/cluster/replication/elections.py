@@ -46,7 +46,7 @@ class Elections:
         self._failover.set_vacancies(self._context.assignments.vacancies, self._context.ticks)
 
     def peer_disconnected(self, node_id: str) -> None:
-        """Discard the positions that a peer reported."""
+        """Discard the log positions that a disconnected peer reported for open elections."""
         self._failover.forget(node_id)
 
     def receive_positions(self, node_id: str, positions: Iterable[LogPosition]) -> None:
@@ -69,7 +69,10 @@ class Elections:
         self._proposals.submit(change_slots(plans))
 
     def advance(self) -> None:
-        """Give up stale leadership, or else report local positions and decide open elections."""
+        """Report local log positions for leaderless slots, and decide elections if Raft leader.
+
+        A node that has restarted or is replacing its log first gives up the slots that it leads.
+        """
         context = self._context
         if context.table is None:
             return

@@ -26,7 +26,10 @@ class Vacancy(NamedTuple):
     """Whether the slot has two replicas and both received every acknowledged entry."""
 
     def is_clean(self, reports: Mapping[str, LogPosition]) -> bool:
-        """Return whether some reporting replica must have all entries acked at ``quorum``."""
+        """Return whether some reporting replica must have all entries acked at ``quorum``.
+
+        ``reports`` has the log position of each replica that has reported, by node id.
+        """
         intact_count = [position.may_have_lost for position in reports.values()].count(False)
         return 2 * intact_count > len(self.replicas) or (self.is_pair and intact_count > 0)
 
@@ -48,7 +51,10 @@ class Failover:
         """Slots of the last ``elect`` call whose winner may lack entries acked at ``quorum``."""
 
     def set_vacancies(self, vacant: Mapping[int, Vacancy], tick: int = 0) -> None:
-        """Replace the set of leaderless slots, keeping the reports of those that are unchanged."""
+        """Replace the set of leaderless slots, keeping the reports of those that are unchanged.
+
+        ``tick`` is the current tick count, from which the wait for a new election is measured.
+        """
         known, since = self._vacant, self._since
         kept = {slot for slot, vacancy in vacant.items() if known.get(slot) == vacancy}
         self._reports = {slot: reports for slot, reports in self._reports.items() if slot in kept}

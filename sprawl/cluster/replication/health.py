@@ -64,7 +64,7 @@ class NodeHealth:
         }
 
     def stalled_leaders(self) -> set[str]:
-        """Return the stalled nodes that lead a slot whose other replicas could take over."""
+        """Return the leaders with a stalled disk or wrong clock whose replicas could take over."""
         return {
             name
             for name, replicas in self._leaders()

@@ -59,7 +59,11 @@ class FollowerLag:
         return min(sorted(node_ids), key=lambda name: self._log.behind(connected[name]))
 
     def tick(self, fetchers: Collection[str]) -> None:
-        """Update the counters. A new follower is ineligible until it has caught up once."""
+        """Update each follower's count of consecutive ticks spent lagging.
+
+        ``fetchers`` are the peers that request entries, including those not assigned a slot yet. A
+        new follower cannot become a replica until it has caught up once.
+        """
         context, lagging_ticks = self._context, dict[str, int]()
         storage_nodes, ticks_max = context.assignments.storage_nodes, limits.REPLICA_REPLACE_TICKS
         for name in storage_nodes.union(fetchers) & context.assignments.members - {context.me}:

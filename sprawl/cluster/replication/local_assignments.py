@@ -25,7 +25,7 @@ class SlotGroup(NamedTuple):
     in_sync: int
 
     def plan(self, slot: int) -> SlotPlan:
-        """Return a plan that leaves the leader and replicas of ``slot`` as they are."""
+        """Return the current table entry of ``slot`` as a ``SlotPlan``, to base a change on."""
         in_sync = tuple(name for at, name in enumerate(self.replicas) if self.in_sync >> at & 1)
         return SlotPlan(slot, self.epoch, self.leader, self.replicas, in_sync)
 
@@ -109,7 +109,7 @@ class Assignments:
         )
 
     def current_plans(self, slots: Iterable[int]) -> Iterator[tuple[SlotPlan, list[int]]]:
-        """Split ``slots`` by group, and yield each group's unchanged plan with its slots."""
+        """Group ``slots`` by table entry, and yield each entry as a ``SlotPlan`` with its slots."""
         selected = frozenset(slots)
         for group in self.groups:
             if matching := sorted(group.slots & selected):

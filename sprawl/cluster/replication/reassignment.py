@@ -57,7 +57,10 @@ def quorum_members(replicas: Sequence[str], incoming: str) -> frozenset[str]:
 
 
 def plan_with_replica(current: SlotPlan, incoming: str, wanted: Collection[str]) -> SlotPlan:
-    """Return the plan with ``incoming`` added. In a full set it replaces a node not ``wanted``."""
+    """Return a slot's assignment with node ``incoming`` added as an in-sync replica.
+
+    If the slot already has three other replicas, the last one not in ``wanted`` is dropped.
+    """
     kept = [name for name in current.replicas if name != incoming]
     if len(kept) == REPLICAS_WANTED_COUNT:
         kept.remove(next(name for name in reversed(kept) if name not in wanted))
@@ -68,6 +71,6 @@ def plan_with_replica(current: SlotPlan, incoming: str, wanted: Collection[str])
 
 
 def copy_plan(plan: SlotPlan, slots: Iterable[int]) -> dict[int, SlotPlan]:
-    """Return a copy of ``plan`` for each slot."""
+    """Map each of ``slots`` to a plan with the same epoch, leader and replicas as ``plan``."""
     fields = plan.epoch, plan.leader, plan.replicas, plan.in_sync
     return {slot: SlotPlan(slot, *fields) for slot in slots}

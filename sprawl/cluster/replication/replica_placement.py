@@ -109,7 +109,10 @@ class ReplicaPlacement:
         return tuple(sorted(eligible | {context.me}))
 
     def _find_misplaced(self, eligible: tuple[str, ...]) -> list[_Misplaced]:
-        """Return the led slots that lack one of their target replicas, under-replicated first."""
+        """Return the led slots that lack one of their target replicas, under-replicated first.
+
+        The hash ring picks the targets from the ``eligible`` nodes.
+        """
         misplaced = []
         targets = target_replicas(eligible, self._context.me)
         for group in self._context.assignments.groups:

@@ -97,12 +97,12 @@ class Replicator:
 
     @property
     def storage_nodes(self) -> frozenset[str]:
-        """The current storage nodes and the candidates."""
+        """The nodes that replicate a slot, and the invited nodes that are still catching up."""
         return self.context.assignments.storage_nodes.union(self.candidates)
 
     @property
     def admissible_counts(self) -> range:
-        """How many candidates may be added now. Empty unless this node is the coordinator."""
+        """The range of how many storage nodes may be invited now; empty unless coordinator."""
         context, assignments = self.context, self.context.assignments
         is_ready = self._served.is_coordinator or not context.is_active
         is_consolidating = assignments.is_undersized and not assignments.has_single_leader
@@ -118,7 +118,10 @@ class Replicator:
 
     @property
     def is_redundant(self) -> bool | None:
-        """Whether other nodes have all committed local entries. None if unassigned or rejoining."""
+        """Whether other nodes have all of this node's committed entries.
+
+        None if this node is not a replica of any slot, or is still rejoining after a restart.
+        """
         return None if self.context.is_rejoining else self.context.assignments.is_redundant
 
     @property
@@ -133,7 +136,11 @@ class Replicator:
         return node_id in self.context.assignments.storage_nodes
 
     def is_spare(self, node_id: str) -> bool:
-        """Return whether a node is unassigned while enough storage nodes exist and all keep up."""
+        """Return whether a node's catch-up can be throttled, because no write quorum needs it.
+
+        It must not be a replica of any slot, and at least three storage nodes must exist, with none
+        lagging.
+        """
         assignments = self.context.assignments
         is_lagging = any(map(self._lag.is_lagging, assignments.storage_nodes))
         return not (assignments.is_undersized or is_lagging or self.is_assigned(node_id))
@@ -150,7 +157,11 @@ class Replicator:
         link_reports: Mapping[str, frozenset[str] | None] | None = None,
         stalled: Collection[str] = (),
     ) -> None:
-        """Apply the latest slot table and node states. ``Context`` describes the arguments."""
+        """Apply the latest slot table, Raft roles and node health, and advance slot elections.
+
+        ``link_reports`` maps each live node to the peers that it cannot reach. ``stalled`` lists
+        the nodes that report a stalled disk or a wrong clock.
+        """
         context = self.context
         context.raft_leader, context.voters = raft_leader, frozenset(voters)
         context.dead, context.draining = frozenset(dead), frozenset(draining)
@@ -162,7 +173,7 @@ class Replicator:
             self._elections.advance()
 
     def metadata_caught_up(self) -> None:
-        """Start rejoining, now that all Raft commands from before this start have been applied."""
+        """Resume replication after a restart, now that the local Raft state has caught up."""
         context = self.context
         context.is_metadata_current = True
         if context.is_rejoining and context.table is not None:
@@ -231,7 +242,7 @@ class Replicator:
     def reappend_uncommitted(self, node_id: str) -> bool:
         """Append the uncommitted entries again, after the end of the snapshot for ``node_id``.
 
-        Return False if a client may have been acknowledged on the strength of that node's copy.
+        Return False if a publish may have been acknowledged because that node had stored it.
         """
         is_appended = self._log.carry_for(self.context.peer_number(node_id), self._now_ns())
         self._effects.notify_progress([])
@@ -382,7 +393,7 @@ class Replicator:
             self._log.clear_void_mark()
 
     def _expire_candidates(self) -> None:
-        """Drop candidates that have been disconnected for too long, so others can be invited."""
+        """Drop invited storage nodes that stay disconnected, so that others can be invited."""
         offline = set(self.candidates) - self.context.connected.keys()
         ticks = {name: self._candidate_offline_ticks.get(name, 0) + 1 for name in offline}
         self._candidate_offline_ticks = ticks

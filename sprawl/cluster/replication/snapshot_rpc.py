@@ -28,29 +28,39 @@ class SnapshotSource(Protocol):
     """The log that is being copied. ``who`` is the id of the receiving node."""
 
     async def begin(self, who: str) -> int:
-        """Pin the log while space allows, and return the subscription checkpoint position."""
+        """Start a snapshot for node ``who``, and keep the log from deletion while space allows.
+
+        Return the log position up to which the subscription checkpoint is valid.
+        """
 
     async def entries(self, who: str, database: Database, after: bytes) -> Entries:
-        """Return the next key-value pairs after a key, or an empty sequence at the end."""
+        """Return the next key-value pairs of an LMDB database in the snapshot for node ``who``.
+
+        They follow the key ``after``. An empty result marks the end.
+        """
 
     async def seal(self, who: str, carry: Callable[[], bool]) -> int:
-        """Fix and return the end position of the snapshot.
+        """Fix and return the log position at which the snapshot for node ``who`` ends.
 
         ``carry`` appends the uncommitted entries again after it, or returns False if it cannot.
         """
 
     async def end(self, who: str) -> Mapping[bytes, bytes]:
-        """Finish the transfer and return the current clock state records."""
+        """Finish the snapshot for node ``who``, and return the records of the log's clock state."""
 
 
 class SnapshotSink(Protocol):
     """A snapshot that is being written to disk. Every method blocks."""
 
     def put(self, database: Database, entries: Entries) -> None:
-        """Write the next key-value pairs."""
+        """Write the next key-value pairs to one of the snapshot's LMDB databases."""
 
     def finish(self, settled_lsn: int, end_lsn: int, time: Mapping[bytes, bytes]) -> None:
-        """Mark the snapshot as complete."""
+        """Verify the snapshot and stage it to replace the log at the next startup.
+
+        It ends at log position ``end_lsn``, and its subscription checkpoint is valid up to
+        ``settled_lsn``. ``time`` has the source's clock state records.
+        """
 
     def close(self) -> None:
         """Close the files. An unfinished snapshot is deleted by the next transfer or startup."""
@@ -68,7 +78,11 @@ class _Request(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
 async def handle_request(
     source: SnapshotSource, who: str, body: bytes, carry: Callable[[], bool] = lambda: False
 ) -> bytes:
-    """Handle one request, passing ``carry`` to ``seal``. Raise LinkBroken if it is invalid."""
+    """Serve one snapshot request from node ``who``. Raise LinkBroken if it is invalid.
+
+    When the snapshot's end is fixed, ``carry`` appends the uncommitted entries again after it, or
+    returns False if it cannot.
+    """
     try:
         request = msgspec.msgpack.decode(body, type=_Request)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
@@ -93,8 +107,10 @@ async def download(
 ) -> int:
     """Download a complete snapshot into ``copy`` and return its size in bytes.
 
-    ``run`` executes a blocking call on a thread. ``before_seal`` must stop this node from
-    acknowledging entries. Raises LinkBroken for an invalid response, and propagates other errors.
+    ``call`` sends a request to the source, and ``run`` executes a blocking call on a thread.
+    ``before_seal`` runs just before the source fixes the snapshot's end, and must stop this node
+    from acknowledging entries. Raises LinkBroken for an invalid response, and propagates other
+    errors.
     """
 
     async def send(request: _Request) -> bytes:

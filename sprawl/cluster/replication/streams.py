@@ -20,7 +20,10 @@ class PeerStreams:
         self._active_reads: dict[str, set[int]] = {}
 
     def flush(self, *, send_commits: bool) -> bool:
-        """Send pending acks and entries to all peers. Return True if more can be sent at once."""
+        """Send pending acks and entries to all peers. Return True if more can be sent at once.
+
+        ``send_commits`` forces commit positions to be sent now instead of on the next tick.
+        """
         effects, log, may_ack = self._effects, self._log, self._may_ack()
         assignments = self._context.assignments
         # Readers on followers wait for the commit position, and may soon have no other node to ask.
@@ -81,7 +84,10 @@ class PeerStreams:
             self._effects.send(node_id, Channel.REPLICATION, body)
 
     def read_failed(self, node_id: str, wanted: ReadRange) -> None:
-        """Queue a disk read again after a transient failure."""
+        """Queue a disk read again after a transient failure.
+
+        ``wanted`` is (slot, first sequence, end sequence).
+        """
         self._active_reads[node_id].discard(wanted[0])
         self._queued_reads.setdefault(node_id, {}).setdefault(wanted[0], wanted)
 
@@ -99,7 +105,10 @@ class PeerStreams:
             self._effects.send(node_id, Channel.ACKS, body)
 
     def _start_reads(self, node_id: str, peer: int) -> None:
-        """Start a follower's disk reads: one per slot, and no more than its credit covers."""
+        """Start a follower's disk reads: one per slot, within its flow-control credit.
+
+        ``peer`` is the number by which the native log knows ``node_id``.
+        """
         new = self._log.take_wants(peer)
         if not new and not self._queued_reads.get(node_id):
             return

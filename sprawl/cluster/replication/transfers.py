@@ -36,7 +36,7 @@ class _Transfer:
 
 
 class Transfers:
-    """Runs at most one transfer at a time."""
+    """Executes leadership transfers and replica set changes, one at a time."""
 
     def __init__(
         self,
@@ -75,10 +75,11 @@ class Transfers:
         return self.start(target, plans)
 
     def start(self, target: str, plans: dict[int, SlotPlan]) -> bool:
-        """Add ``target`` to the write quorum of the planned slots. Return whether that was done.
+        """Start a leader or replica change by adding ``target`` to the slots' write quorums.
 
-        Nothing starts during another transfer, or if the target is disconnected or so far behind
-        that writes would have to wait for it.
+        ``plans`` has each slot's next assignment, which is proposed once ``target`` has caught up.
+        Return False during another transfer, or if the target is disconnected or so far behind that
+        writes would have to wait for it.
         """
         context = self._context
         peer = context.connected.get(target)
