@@ -61,7 +61,11 @@ class BackupSource:
         return self._session is not None and self._snapshots.is_pinned
 
     async def begin(self, session: str, origin: Origin) -> Started:
-        """Start a session once this node has everything the cluster has committed."""
+        """Start a backup once this node has everything the cluster has committed.
+
+        ``session`` is an id chosen by the client. Raises Conflict if another backup is running, and
+        Unavailable if this replica has not joined its cluster yet.
+        """
         if not session:
             raise InvalidRequest("session is required to begin a backup", code="invalid_member")
         time_ns = self._now_ns()
@@ -86,7 +90,10 @@ class BackupSource:
         )
 
     async def advance(self, request: BackupRequest) -> object:
-        """Run one step of the current session. Raise Unavailable if the backup must restart."""
+        """Run one step of the current backup and return the response body for that step.
+
+        Raises Unavailable if the backup must restart.
+        """
         if not self.is_active or request.session != self._session:
             raise Unavailable("the backup session has expired or does not exist", retry_after_s=1)
         if request.step == "entries":
@@ -114,7 +121,11 @@ class BackupSource:
             raise Unavailable(f"cannot read the bucket: {error.detail}", retry_after_s=1) from error
 
     async def _next_pruned(self, position: int) -> PrunedRange | None:
-        """Fetch the pruned batches of the first range after ``position``, if there is one."""
+        """Fetch from peers the batches pruned from the next log range after ``position``.
+
+        Return None if no pruned window remains. Raises Unavailable if a batch cannot be fetched
+        yet.
+        """
         for window in self._snapshots.windows_of(_READER):
             if window.end_lsn > position and self._pruned.of(window).slots:
                 break

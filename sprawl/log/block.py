@@ -22,7 +22,10 @@ _SECTIONS_COUNT: Final = 8
 
 
 class Block(Struct, frozen=True):
-    """A window's index: its header, its values in key order, and its number of cleaned bytes."""
+    """The index of a sealed log window: its header and its key-value ``items`` in key order.
+
+    ``cleaned_bytes`` is the size of the obsolete batches that were removed from the window.
+    """
 
     header: "_WindowHeader"
     items: Sequence[Item]
@@ -30,7 +33,10 @@ class Block(Struct, frozen=True):
 
 
 def verify_index(values: Iterable[tuple[bytes, bytes]]) -> tuple["_WindowHeader | None", str]:
-    """Verify all index values of one window. Return its header and the first fault, or ""."""
+    """Check that the key-value pairs of a sealed log window's index are intact and complete.
+
+    Return the decoded header (None if unreadable) and a description of the first fault, or "".
+    """
     header, fault = None, ""
     counts = [0] * _SECTIONS_COUNT
     for key, value in values:

@@ -98,7 +98,11 @@ class ColdRange(Struct, frozen=True):
 def slot_records(
     covers: Iterable[Cover], manifests: Iterable[SegmentManifest]
 ) -> list[tuple[int, list[Record]]]:
-    """Return an upload's ``$sys.manifest`` records by slot, each slot's coverage record last."""
+    """Build the ``$sys.manifest`` records that commit an upload, as (slot, records) pairs.
+
+    ``covers`` gives the uploaded sequence range of each slot. A slot's list holds its parts of the
+    segment manifests, followed by a record of its last uploaded sequence.
+    """
     last = {slot: sequence for slot, _, _, sequence in covers}
     records: dict[int, list[Record]] = {slot: [] for slot in sorted(last)}
     for manifest in manifests:
@@ -113,7 +117,10 @@ def slot_records(
 
 
 def manifest_records(value: bytes) -> list[Record]:
-    """Extract the ``$sys.manifest`` records from a value of an index's snapshot section."""
+    """Extract the ``$sys.manifest`` records from one value of a sealed log window's index.
+
+    ``value`` is from the snapshot section, which holds the records of the internal topics.
+    """
     return [
         (key, state)
         for key, state in snapshot_entries(value)
@@ -123,7 +130,10 @@ def manifest_records(value: bytes) -> list[Record]:
 
 
 def removed_pieces(value: bytes) -> list[bytes]:
-    """Return the state keys of the manifest pieces that an index snapshot value deletes."""
+    """Return the state keys of the segment manifests that have tombstones in ``value``.
+
+    ``value`` is from a log window index's snapshot section, which holds internal topic records.
+    """
     return [
         COLD_STATE + key
         for key, state in snapshot_entries(value)
@@ -132,7 +142,10 @@ def removed_pieces(value: bytes) -> list[bytes]:
 
 
 def states_of_records(records: Iterable[Record], end_lsn: int) -> dict[bytes, bytes]:
-    """Convert manifest records to state records. ``end_lsn`` ends the window that they cover."""
+    """Convert ``$sys.manifest`` records to key-value pairs for the store's state database.
+
+    ``end_lsn`` is the end of the local log window that holds the uploaded data, or 0 if deleted.
+    """
     states: dict[bytes, bytes] = {}
     for key, value in records:
         if len(key) == PIECE_KEY.size:
@@ -145,7 +158,10 @@ def states_of_records(records: Iterable[Record], end_lsn: int) -> dict[bytes, by
 
 
 class CatalogueUpdate(Struct, frozen=True):
-    """Catalogue changes found in a window: state records to write and manifests to remove."""
+    """The changes to the cloud segment catalogue that a newly sealed log window contains.
+
+    ``states`` are the records to write and ``removed`` the manifests to delete, both by state key.
+    """
 
     states: Mapping[bytes, bytes]
     removed: Mapping[bytes, SegmentManifest]
@@ -186,13 +202,14 @@ class Catalogue:
             return list(self._sizes)
 
     def owner(self) -> OwnerRecord:
-        """Return the stored bucket owner record."""
+        """Return the stored record of this log's bucket ownership, or a blank one."""
         return decode_owner(self._store.state_get(OWNER_KEY))
 
     def load(self) -> Iterator[tuple[int, bytes]]:
-        """Count and yield every (window end, manifest piece) in slot order.
+        """Yield the stored manifests in slot order, adding their segments to the statistics.
 
-        Call once at startup.
+        Each item is the end position of the uploaded log window and an encoded single-slot part of
+        a manifest. Call once at startup.
         """
         for name, value in self._store.state_iter(COLD_STATE):
             end_lsn, piece = _stored(name, value)
@@ -200,13 +217,19 @@ class Catalogue:
             yield end_lsn, piece
 
     def count(self, states: Mapping[bytes, bytes]) -> None:
-        """Add the segments in ``states`` to the totals, for records that bypass ``add``."""
+        """Add the segments in the state records ``states`` to the size and time statistics.
+
+        Recovery uses this for manifests that it has not stored yet.
+        """
         for name, value in states.items():
             if name.startswith(COLD_STATE):
                 self._count_segment(SegmentManifest(_stored(name, value)[1]))
 
     def add(self, slot: int, records: Iterable[Record]) -> None:
-        """Register a slot's manifest records after their state is stored. This is idempotent."""
+        """Update the cache and statistics after a slot's manifest ``records`` were stored.
+
+        This is idempotent.
+        """
         with self._lock:
             for key, piece in records:
                 if len(key) == PIECE_KEY.size:
@@ -216,7 +239,7 @@ class Catalogue:
             self.changes += 1
 
     def learn(self, learned: CatalogueUpdate) -> None:
-        """Apply changes committed by another node, after their state is stored."""
+        """Update the cache and statistics after another node's manifest changes were stored."""
         manifests = {
             name: SegmentManifest(_stored(name, value)[1])
             for name, value in learned.states.items()
@@ -235,10 +258,11 @@ class Catalogue:
     def moved(
         self, slot: int, ends: Mapping[tuple[int, int], int], after: int
     ) -> dict[tuple[int, int], tuple[int, int]]:
-        """Return the first and last uploaded offsets of the partitions in ``ends``.
+        """Return the (first, last) uploaded offsets of the partitions in ``ends``.
 
-        Reads the store rather than the cache. The scan starts with the manifests that end after
-        slot sequence ``after``, and stops once every partition has reached its offset in ``ends``.
+        ``ends`` maps (topic id, partition) to the end offset at which its search can stop. Only
+        manifests that end after slot sequence ``after`` are read, bypassing the cache. Partitions
+        that appear in none of them are omitted.
         """
         prefix, left = COLD_STATE + _SLOT.pack(slot), dict(ends)
         moved: dict[tuple[int, int], tuple[int, int]] = {}
@@ -270,7 +294,11 @@ class Catalogue:
         }
 
     def remove(self, names: Iterable[bytes], keys: Iterable[str]) -> None:
-        """Forget the deleted state records ``names`` and the unreferenced segments ``keys``."""
+        """Update the cache and statistics after manifests were deleted from the store.
+
+        ``names`` are their state keys, and ``keys`` the object keys of the now unreferenced
+        segments.
+        """
         with self._lock:
             for name in names:
                 self._evict_slot(_SLOT.unpack_from(name, len(COLD_STATE))[0])
@@ -281,7 +309,10 @@ class Catalogue:
     def find(
         self, slot: int, topic_id: int, partition: int, offset: int, since_ns: int
     ) -> ColdRange | None:
-        """Return the first range that reaches ``offset`` and, if nonzero, time ``since_ns``."""
+        """Return the partition's first cloud range that ends at or after ``offset``, or None.
+
+        If ``since_ns`` is nonzero, ranges appended entirely before that time are skipped.
+        """
         for found in self.ranges(slot, topic_id, partition):
             if found.last >= offset and (since_ns == 0 or found.newest_ns >= since_ns):
                 return found
@@ -320,12 +351,12 @@ class Catalogue:
                 yield from (span for span in manifest.spans(topic_id, partition) if span[4] >= low)
 
     def pieces(self) -> Iterator[tuple[bytes, SegmentManifest]]:
-        """Yield every stored manifest piece with its state key."""
+        """Yield (state key, manifest) for every stored single-slot part of a segment manifest."""
         for name, value in self._store.state_iter(COLD_STATE):
             yield name, SegmentManifest(_stored(name, value)[1])
 
     def is_covered(self, window: Window) -> bool:
-        """Return True if all of a local window has been uploaded."""
+        """Return True if a sealed log window has entries and all of them have been uploaded."""
         newest = newest_sequences(self._store, window)
         return bool(newest) and all(self.cover(slot) >= at for slot, at in newest.items())
 
@@ -347,22 +378,30 @@ class Catalogue:
         return (self._store.state_get(BUILD_KEY) or b"").decode()
 
     def cluster_id(self) -> str:
-        """Return the hex cluster id of the object prefix, or "" if the log is not yet shared."""
+        """Return the hex cluster id under which replicas store their objects, or "" if unset."""
         return _id_of(CLUSTER_STATE, self._store.state_get(CLUSTER_STATE))
 
     def history(self) -> str:
-        """Return the hex history id that marks this log's objects, or "" if not yet assigned."""
+        """Return the history id in hex, or "" if it is not yet assigned.
+
+        This random id distinguishes this log's cloud objects from those of any other log.
+        """
         return _id_of(HISTORY_STATE, self._store.state_get(HISTORY_STATE))
 
     def bucket_binding(self) -> str:
-        """Return the bucket binding agreed by replicas that enabled the cloud tier later.
+        """Return the bucket identity agreed by replicas that enabled the cloud tier later.
 
-        The result is the cluster id and history id as 64 hex digits, or "" if there is no binding.
+        The result is 64 hex digits: the cluster id (the object prefix), then the history id (which
+        identifies the owning log). It is "" if there is no such agreement.
         """
         return (self._store.state_get(BINDING_STATE) or b"").hex()
 
     def pending_takeover(self) -> tuple[str, Held]:
-        """Return the previous history id and slot positions of a pending bucket takeover, if any."""
+        """Describe the log whose cloud segments this one has yet to take over.
+
+        Return its hex history id and the last (epoch, sequence) of each slot when this log split
+        from it. Both are empty if no takeover is pending.
+        """
         value = self._store.state_get(TAKEOVER_STATE) or b""
         held = _HELD.iter_unpack(value[_ID_BYTES:])
         return value[:_ID_BYTES].hex(), {slot: (epoch, last) for slot, epoch, last in held}
@@ -403,12 +442,12 @@ class Catalogue:
 
 
 class Claim(Struct, frozen=True):
-    """The bucket identity stored in a log.
+    """The stored ids that tie a log to its objects in the cloud bucket.
 
-    ``history`` is the log's history id, or empty if unassigned. ``cluster_id`` is the object
-    prefix, or empty to use the directory's own id. ``takeover_from`` is the history id from which a
-    restored log has yet to take over its segments. ``is_waiting`` marks a replica that is not yet
-    bound to a bucket.
+    ``history`` is the random id that marks the log's objects, or empty if unassigned.
+    ``cluster_id`` is the object prefix, or empty to use the directory's own id. ``takeover_from``
+    is the history id from which a restored log has yet to take over its segments. ``is_waiting``
+    marks a replica that has not yet agreed on a bucket with its peers.
     """
 
     history: str
@@ -419,7 +458,7 @@ class Claim(Struct, frozen=True):
 
 
 def claim_of(directory: Path) -> Claim:
-    """Read the bucket identity of a closed log without modifying it."""
+    """Read the ids that tie a closed log to its cloud objects, without modifying the log."""
     names = [HISTORY_STATE, COLD_STATE, CLUSTER_STATE, TAKEOVER_STATE, REPLICA_STATE, OWNER_KEY]
     history, segment, cluster, pending_takeover, replica, owner = first_states(directory, names)
     history_id = _id_of(HISTORY_STATE, history and history[1])
@@ -459,13 +498,19 @@ def cloud_is_off(path: Path) -> StartError:
 
 
 def takeover_state(history: str, held: Held) -> dict[bytes, bytes]:
-    """Encode the state record for taking over the bucket of the log with id ``history``."""
+    """Encode the state record for taking over the bucket of the log with id ``history``.
+
+    ``held`` is the last (epoch, sequence) of each slot when this log split from that one.
+    """
     slots = b"".join(_HELD.pack(slot, epoch, last) for slot, (epoch, last) in held.items())
     return {TAKEOVER_STATE: bytes.fromhex(history) + slots}
 
 
 def new_history() -> bytes:
-    """Generate a history id for a log that starts using a bucket or was restored from one."""
+    """Generate a history id: the random id that marks one log's objects in a bucket.
+
+    A log gets one when it starts using a bucket or is restored from one.
+    """
     return secrets.token_bytes(_ID_BYTES)
 
 
@@ -508,7 +553,7 @@ def window_ends(
     cut: Callable[[int], int],
     windows: Iterable[tuple[int, Mapping[int, int]]],
 ) -> dict[Place, int]:
-    """Map each (slot, sequence) to the end of the window that contains it, or to 0 if deleted.
+    """Map each (slot, sequence) to the end of the log window that holds it, or 0 if none does.
 
     ``cut`` returns a slot's last deleted sequence. ``windows`` yields each window's end and last
     sequences by slot, oldest first, and is consumed only as far as needed.

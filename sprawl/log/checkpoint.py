@@ -65,7 +65,7 @@ class Engine(Protocol):
         """Restore the log start offset of a partition."""
 
     def restore_sequence(self, slot: int, sequence: int, epoch: int) -> None:
-        """Restore the last deleted sequence of a slot, and its epoch (0 if unknown)."""
+        """Restore the sequence and leader epoch (0 if unknown) of a slot's last deleted entry."""
 
 
 def restore_topics(engine: Engine, store: LogStore) -> None:
@@ -115,7 +115,10 @@ def subscription_states(records: Mapping[bytes, bytes]) -> dict[bytes, bytes]:
 
 
 def subscription_records(values: Iterable[bytes]) -> dict[bytes, bytes | None]:
-    """Return the latest subscription record per key in index snapshot values; None if deleted."""
+    """Return the latest ``$sys.subscriptions`` record per key, or None for a deleted key.
+
+    ``values`` are a log window index's snapshot section, which holds internal topic records.
+    """
     return {
         key: record
         for value in values
@@ -125,10 +128,10 @@ def subscription_records(values: Iterable[bytes]) -> dict[bytes, bytes | None]:
 
 
 def subscription_changes(records: Mapping[bytes, bytes | None], end_lsn: int) -> list[Changes]:
-    """Split a window's subscription records into one or more transactions.
+    """Split a log window's subscription records into one or more checkpoint transactions.
 
-    The last one advances the checkpoint to ``end_lsn`` and must be committed with the window's
-    index.
+    A None record deletes its key. Each transaction is (state records to write, keys to delete). The
+    last one advances the checkpoint to ``end_lsn`` and must be committed with the window's index.
     """
     found, parts = list(records.items()), []
     for at in range(0, max(1, len(found)), STATES_PUT_MAX):
@@ -142,9 +145,10 @@ def subscription_changes(records: Mapping[bytes, bytes | None], end_lsn: int) ->
 def stale_progress(
     records: Mapping[bytes, bytes], is_known: Callable[[int], bool]
 ) -> dict[bytes, bytes]:
-    """Find progress records of deleted subscriptions or purged topics.
+    """Find the consumer progress records of deleted subscriptions or purged topics.
 
-    Return a mapping from their record keys to their state keys.
+    ``records`` are from ``$sys.subscriptions``, and ``is_known`` tests whether a topic id still
+    exists. Return a mapping from each stale record's key to its key in the state database.
     """
     stale = {}
     for key in records:
@@ -180,19 +184,19 @@ def sequence_states(sequences: Iterable[tuple[int, int, int]]) -> dict[bytes, by
 
 
 def cut_sequence(store: LogStore, slot: int) -> int:
-    """Return the last deleted sequence of a slot, or -1 if none was deleted."""
+    """Return a slot's last sequence in the deleted or cleaned log windows, or -1 if none."""
     name = _SLOT + _NUMBER.pack(slot)
     value = store.state_get(name)
     return -1 if value is None else counter_of(name, value)
 
 
 def cleaned_state(first_lsn: int, cleaned_bytes: int) -> dict[bytes, bytes]:
-    """Encode the record of how many bytes were cleaned from the window at ``first_lsn``."""
+    """Encode how many obsolete bytes were removed from the log window at ``first_lsn``."""
     return {_CLEANED + _ID.pack(first_lsn): counter(cleaned_bytes)}
 
 
 def cleaned_windows(store: LogStore) -> dict[int, int]:
-    """Return the number of cleaned bytes of each cleaned window, by its first position."""
+    """Map the start of each cleaned log window to the number of obsolete bytes removed."""
     return {
         _ID.unpack(name[len(_CLEANED) :])[0]: counter_of(name, value)
         for name, value in store.state_iter(_CLEANED)
@@ -254,10 +258,11 @@ def states_of_topic(store: LogStore, topic_id: int) -> list[bytes]:
 def states_of_window(
     store: LogStore, window: Window, is_known: Callable[[int], bool]
 ) -> Iterator[dict[bytes, bytes]]:
-    """Yield the records to write before deleting a window, about ``STATES_PUT_MAX`` at a time.
+    """Yield the topic configs, offsets and sequences to save before deleting a log window.
 
-    They include the log start offsets of internal topics only; the others are written separately
-    (``low_states``). Purged topics are omitted. Raises LogDamaged.
+    Each item is one transaction of about ``STATES_PUT_MAX`` state records. Only internal topics get
+    log start offsets here; see ``low_states`` for the others. Topics whose id fails ``is_known``
+    were purged and are omitted. Raises LogDamaged.
     """
     states: dict[bytes, bytes] = {}
     for _, value in store.index_iter(_SECTION.pack(window.first_lsn, _SNAPSHOT)):
@@ -271,7 +276,7 @@ def states_of_window(
 
 
 def end_states(store: LogStore, window: Window) -> dict[bytes, bytes]:
-    """Return state records for the end offsets of the internal partitions in a window.
+    """Return state records that advance the internal topics' start offsets past a log window.
 
     Higher stored offsets are kept: a later window may have been cleaned before this one is deleted.
     """

@@ -42,10 +42,10 @@ _END: Final = object()
 
 @dataclass(frozen=True, slots=True)
 class Commit:
-    """The data of one commit.
+    """The data of one group commit to disk.
 
-    ``parts`` hold the log bytes ``[first_lsn, end_lsn)``. ``tick`` is the newest tick that they
-    complete, and ``records`` is their message count (0 if not counted).
+    ``parts`` hold the log bytes ``[first_lsn, end_lsn)``. ``tick`` identifies the last event loop
+    iteration whose appends they include. ``records`` is their message count (0 if not counted).
     """
 
     first_lsn: int
@@ -59,15 +59,16 @@ class Source(Protocol):
     """The supplier of commits. Called on the committer thread."""
 
     def take_commit(self, bytes_max: int) -> Commit | None:
-        """Take whole ticks of up to ``bytes_max`` bytes, or a single larger tick.
+        """Take up to ``bytes_max`` bytes of unwritten appends, or return None if there are none.
 
-        Return None if there is nothing to write.
+        The appends of one event loop iteration are never split, even if they exceed the limit.
         """
 
     def follow(self, signal: CommitSignal, bytes_max: int, timeout_s: float) -> Commit | None:
-        """Wait for a commit that the committer must write. Return None on a call or timeout.
+        """Wait for a commit that the committer must write.
 
-        The source may make other commits durable itself and report them through ``signal``.
+        The source may make other commits durable itself and report them through ``signal``. Return
+        None after ``timeout_s``, or when ``signal.call`` interrupts the wait.
         """
 
 
@@ -177,8 +178,8 @@ class Committer:
     ) -> None:
         """Queue one transaction of index values and state records, to run between commits.
 
-        ``then`` is called on the loop after the sync. Raises Unavailable if ``LOG_JOBS_MAX`` jobs
-        are queued.
+        ``deletes`` are index keys to delete, and ``state_deletes`` state keys. ``then`` is called
+        on the loop after the sync. Raises Unavailable if ``LOG_JOBS_MAX`` jobs are queued.
         """
 
         def put() -> Iterator[None]:
@@ -193,14 +194,14 @@ class Committer:
         self._submit(_Job(put, then))
 
     def drop_window(self, window: int, end_lsn: int, then: Callable[[], None]) -> None:
-        """Queue the deletion of the oldest window, and call ``then`` when it is complete.
+        """Queue the deletion of the oldest log window, at positions ``[window, end_lsn)``.
 
-        Raises Unavailable if ``LOG_JOBS_MAX`` jobs are queued.
+        ``then`` is called on completion. Raises Unavailable if ``LOG_JOBS_MAX`` jobs are queued.
         """
         self._submit(_Job(lambda: self._store.drop_window(window, end_lsn), then))
 
     def clean_window(self, cleaning: Cleaning, then: Callable[[bool], None]) -> None:
-        """Queue the cleaning of a window, and call ``then`` with whether it succeeded.
+        """Queue the removal of a log window's obsolete batches. ``then`` gets True on success.
 
         On a full disk the job is abandoned, so that it blocks neither commits nor jobs that free
         space. The window stays valid. Raises Unavailable if ``LOG_JOBS_MAX`` jobs are queued.
@@ -210,7 +211,10 @@ class Committer:
     def rewrite(
         self, rewrite: Rewrite, state: Mapping[bytes, bytes], then: Callable[[bool], object]
     ) -> None:
-        """Queue an atomic rewrite of fragments and state. ``then`` gets False on a full disk."""
+        """Queue one transaction that replaces a stored log range and writes ``state`` records.
+
+        ``then`` is called with True after the sync, or with False if the disk is full.
+        """
 
         def steps() -> Iterator[None]:
             self._store.rewrite(rewrite, state)
@@ -221,7 +225,11 @@ class Committer:
     def _submit_best_effort(
         self, begin: Callable[[], Iterator[None]], then: Callable[[bool], object]
     ) -> None:
-        """Queue a job that is abandoned instead of retried if the disk is full."""
+        """Queue a job that is abandoned instead of retried if the disk is full.
+
+        ``begin`` returns an iterator that runs one transaction per step. ``then`` is called with
+        whether the job completed.
+        """
         is_done = True
 
         def steps() -> Iterator[None]:
@@ -364,7 +372,7 @@ class Committer:
             callback(*arguments)
 
     def _report_native_commits(self) -> None:
-        """Report the newest commit that the source made durable itself."""
+        """Report the newest commit that native code wrote directly to the journal."""
         if (newest := self._signal.take_synced()) is not None:
             self._report_durable(*newest)
 

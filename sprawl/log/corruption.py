@@ -51,15 +51,19 @@ class CorruptionRegistry:
             return is_new
 
     def record_unrecoverable(self, found: DamagedRange) -> bool:
-        """Record offsets that no node has, which a snapshot cannot repair. Call on the loop."""
+        """Record offsets that no node has, which a snapshot cannot repair. Call on the loop.
+
+        Return False if the range was already known.
+        """
         is_new = self.note(found)
         self._unrecoverable_count += is_new
         return is_new
 
     def record_unindexed(self, lsn: int, claim: Claim | None, why: str) -> None:
-        """Record unindexed corruption at ``lsn``, with its offsets if they can be inferred.
+        """Record corruption at log position ``lsn``, for which the index lists no batch.
 
-        This reads the index and blocks.
+        ``claim`` is the unverified (topic id, partition, base offset, record count) from the
+        entry's header. Checking it against the index blocks.
         """
         if found := self._claimed(claim, why):
             self.note(found)

@@ -75,8 +75,9 @@ class Engine(Protocol):
     ) -> tuple[int, int, Sequence[Slice], Unwritten | None, tuple[int, str] | None]:
         """Write commits to the journal until interrupted; see ``Journal.follow``.
 
-        Return the next file offset, the position and buffers written, the commit left unwritten,
-        and the errno and message of any failure.
+        ``place`` is the journal's (write offset, file size, salt). Return the next write offset,
+        the log position and buffers written, the commit left unwritten, and the errno and message
+        of any failure.
         """
 
 
@@ -93,7 +94,7 @@ class Followed(NamedTuple):
 
 
 class Journal:
-    """An open journal. ``start`` is the number of the boot that wrote its records."""
+    """An open write-ahead journal. ``start`` is the node boot number that wrote its records."""
 
     def __init__(self, path: Path, *, is_volatile: bool = False) -> None:
         """Open an existing journal. Raise StartError if it is missing, truncated or invalid.
@@ -180,7 +181,10 @@ class Journal:
 
 
 def make_journal(path: Path, start: int) -> None:
-    """Create the journal, overwriting a partial one, and sync the file and its directory."""
+    """Create the journal, overwriting a partial one, and sync the file and its directory.
+
+    ``start`` is the node boot number to store in its header.
+    """
     try:
         handle = os.open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
         try:
@@ -198,7 +202,7 @@ def make_journal(path: Path, start: int) -> None:
 
 
 def relevant(records: Iterator[Record], end_lsn: int, path: Path) -> list[Record]:
-    """Return, in order, the records that extend beyond the store's end, ``end_lsn``.
+    """Return the journal records to replay: those past the store's end, ``end_lsn``.
 
     A hole before a record indicates corruption, and an empty record is kept only to end such a
     hole. Raises LogDamaged if records are out of order or overlap the stored log.

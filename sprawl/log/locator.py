@@ -34,7 +34,10 @@ class PartitionLocator:
     def find_cloud_range(
         self, topic_id: int, partition: int, offset: int, since_ns: int
     ) -> ColdRange | None:
-        """Return the partition's first cloud range from ``offset`` or from time ``since_ns``."""
+        """Return the partition's first cloud range that ends at or after ``offset``, or None.
+
+        If ``since_ns`` is nonzero, ranges appended entirely before that time are skipped.
+        """
         assert self._catalogue is not None, "the cloud tier is off"
         slot = self.slot(topic_id, partition)
         if slot is None:
@@ -42,7 +45,10 @@ class PartitionLocator:
         return self._catalogue.find(slot, topic_id, partition, offset, since_ns)
 
     def cloud_spans(self, topic_id: int, partition: int, offset: int) -> list[ColdSpan]:
-        """Return up to ``RETIRE_RANGES_MAX`` of the partition's cloud spans from ``offset``."""
+        """Return up to ``RETIRE_RANGES_MAX`` of the partition's cloud spans from ``offset``.
+
+        A span is a group of uploaded records that expire together.
+        """
         assert self._catalogue is not None, "the cloud tier is off"
         slot = self.slot(topic_id, partition)
         if slot is None:

@@ -50,8 +50,9 @@ class LogLookups:
     async def serve_stream(
         self, slot: int, first: int, end: int, *, is_behind: bool
     ) -> Envelopes | Absence:
-        """Read a slot's entries in ``[first, end)`` for a leader that has pruned them.
+        """Read a slot's sequences ``[first, end)`` for a leader that has pruned its own copy.
 
+        Return the encoded entries and the next sequence, or the reason they are absent.
         ``is_behind`` means that this replica has not received entry ``first`` yet. Raise
         Unavailable if the entries may be in a part of the log that cannot be sealed yet.
         """
@@ -73,14 +74,18 @@ class LogLookups:
         return found if isinstance(found, tuple) else Absence.LACKING
 
     async def find_key(self, key: str, below_lsn: int) -> Found | None:
-        """Search the next few windows below ``below_lsn`` for an idempotency key.
+        """Search the next few sealed log windows below ``below_lsn`` for an idempotency key.
 
-        See ``Windows.find_key``. Raise LogDamaged if a corrupt index cannot be rebuilt.
+        Return the matching (topic id, partition, offset) tuples and the next ``below_lsn``, or None
+        if no window is left. Raise LogDamaged if a corrupt index cannot be rebuilt.
         """
         found = await self._repair.run(partial(self._windows.find_key, key, below_lsn))
         # Continue with the windows that have moved to the cloud.
         return found or await self._run(partial(find_publisher_id, self._store, key, below_lsn))
 
     async def subscriptions_sealed(self, prefixes: Sequence[bytes] = (b"",)) -> dict[bytes, bytes]:
-        """Return the sealed ``$sys.subscriptions`` records whose keys have one of ``prefixes``."""
+        """Return the checkpointed ``$sys.subscriptions`` records under the key ``prefixes``.
+
+        Records in the unsealed tail of the log are not included.
+        """
         return await self._run(partial(load_subscriptions, self._store, prefixes))

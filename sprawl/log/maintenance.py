@@ -82,46 +82,63 @@ class Engine(RetentionEngine, CleaningEngine, Protocol):
         """Return the earliest append time that deduplication still covers."""
 
     def expire(self) -> bool:
-        """Remove a bounded number of expired messages from the totals.
+        """Subtract a bounded number of expired messages from the message and byte counts.
 
         Return True if more remain. Retention removes nothing until they are done.
         """
 
     def overdue(self, count_max: int) -> Sequence[Overdue]:
-        """Return the partitions whose oldest evicted data exceeds their retention limits."""
+        """Return the partitions whose oldest disk or cloud data exceeds their retention limits."""
 
     def retire(
         self, place: tuple[int, int], batches: Sequence[Stored], lifespans: Lifespans
     ) -> bool:
-        """Apply retention to batches on disk. Return True if later batches may be due too."""
+        """Apply retention to batches on disk. Return True if later batches may be due too.
+
+        ``place`` is their (topic id, partition), and ``lifespans`` holds their TTLs.
+        """
 
     def discard_value(
         self, value: bytes, lifespans: Lifespans, oldest_ns: int, start: int
     ) -> int | None:
-        """Advance log start offsets past an index value's batches. See ``Count``."""
+        """Advance log start offsets past the batches in ``value``, a part of a window's index.
+
+        ``lifespans`` holds their TTLs, and ``oldest_ns`` is the oldest append time left on disk.
+        Runs one step from batch number ``start``. Return the next ``start``, or None when done.
+        """
 
     def cold_value(
         self, value: bytes, lifespans: Lifespans, oldest_ns: int, start: int
     ) -> int | None:
-        """Move an index value's batches from the disk totals to the cloud totals. See ``Count``."""
+        """Count the batches in ``value``, a part of a window's index, as moved to the cloud.
+
+        ``lifespans`` holds their TTLs, and ``oldest_ns`` is the oldest append time left on disk.
+        Runs one step from batch number ``start``. Return the next ``start``, or None when done.
+        """
 
     def retire_cold(self, spans: Sequence[ColdSpan]) -> bool:
-        """Apply retention to cloud-only spans. Return True if later spans may be due too."""
+        """Apply retention to cloud-only offset ranges. Return True if later ones may be due."""
 
     def skip_cold_ranges(self, spans: Sequence[ColdSpan]) -> None:
-        """Advance log start offsets past cloud-only spans."""
+        """Advance log start offsets past offset ranges that exist only in the cloud tier."""
 
     def is_known(self, topic_id: int) -> bool:
         """Return True if the topic exists, or is deleted but not yet purged."""
 
     def set_room(self, new_lsn: int, old_lsn: int) -> None:
-        """Reject publishes from ``new_lsn`` for discard-new topics, and from ``old_lsn`` for all."""
+        """Set the log positions at which publishes are rejected for lack of disk space.
+
+        ``new_lsn`` applies to topics with ``discard=new``, and ``old_lsn`` to all topics.
+        """
 
     def head_lsn(self) -> int:
         """Return the end position of the log."""
 
     def age_out(self, before_ns: int, end_lsn: int) -> bool:
-        """Evict memory chunks written entirely before ``before_ns``. Return True if more remain."""
+        """Evict memory chunks written entirely before ``before_ns``. Return True if more remain.
+
+        Pass the log's end at the first call as ``end_lsn`` each time, to exclude newer appends.
+        """
 
 
 class Backfill(Protocol):
@@ -130,7 +147,8 @@ class Backfill(Protocol):
     def whole(self, window: Window, slots: Slots) -> contextlib.AbstractAsyncContextManager[None]:
         """Return a context in which ``window`` has all live batches of ``slots``.
 
-        Raises Unavailable or LogDamaged.
+        Entering it fetches pruned batches from peers. Raises Unavailable if that fails, or
+        LogDamaged if the window is corrupt.
         """
 
     def forget(self, window: Window) -> None:
@@ -199,9 +217,10 @@ class LogMaintenance:
         return self._bytes_max or self._room_bytes
 
     async def step(self, *, full_scan: bool = False) -> int:
-        """Run one maintenance round and return the number of windows deleted.
+        """Apply retention and the size limit once. Return the number of log windows deleted.
 
-        Cleaning scans only a few windows per round, unless ``full_scan`` is set.
+        The round also rewrites mostly obsolete windows. It checks all windows for that if
+        ``full_scan`` is set, and otherwise only the next few.
         """
         async with self._round_lock:
             dropped = self.dropped_windows
@@ -234,16 +253,16 @@ class LogMaintenance:
             await self._repair_index(error.window)
 
     async def _obsolete_window(self) -> Window | None:
-        """Return the oldest window if it is obsolete, checking under the rewrite lock."""
+        """Return the oldest sealed log window if it has no live batches, else None."""
         async with self._windows.rewriting:
             return await self._run(self._cleaner.can_drop)
 
     async def release_to_cloud(self, window: Window, lost: Lost | None = None) -> None:
-        """Delete the oldest window after it has been uploaded. Do nothing if it is already gone.
+        """Delete the oldest log window after its upload. Do nothing if it is already gone.
 
-        Log start offsets advance past the spans that ``lost`` returns. This waits for snapshot
-        transfers unless space is low. If the index is corrupt, it is rebuilt, the window is kept
-        and IndexDamaged is raised.
+        ``lost`` returns the unreadable offset ranges that no tier will have afterwards; log start
+        offsets advance past them. This waits for snapshot transfers unless space is low. If the
+        index is corrupt, it is rebuilt, the window is kept and IndexDamaged is raised.
         """
         while self._is_frozen():
             _log.debug("window deletion is waiting for a snapshot transfer")
@@ -296,13 +315,19 @@ class LogMaintenance:
             await self.put_states({}, names)
 
     async def _dedup_checkpoint(self, window: Window) -> Sequence[Mapping[bytes, bytes]]:
-        """Return a window's deduplication checkpoint, or nothing if the window is too old."""
+        """Return a log window's idempotency keys and producer sequences as state records.
+
+        The result is empty if the window is older than the deduplication period.
+        """
         if window.newest_ns < self._remembered_since():
             return ()
         return await self._run(lambda: list(dedup_states(self._store, window)))
 
     async def _save_publisher_ids(self, window: Window) -> None:
-        """Save a window's index of publisher-assigned ids, evicting the oldest if over budget."""
+        """Save a log window's idempotency key index, so that lookups work after its deletion.
+
+        The oldest saved records are deleted if they exceed their fraction of the size limit.
+        """
         for states in await self._run(lambda: list(publisher_id_states(self._store, window))):
             await self.put_states(states)
         # These records need their own budget, because uploading never frees them.
@@ -350,16 +375,18 @@ class LogMaintenance:
             low = batches[-1][0] + batches[-1][1]
 
     async def _drop(self, window: Window, count: Count, lost: Lost | None = None) -> None:
-        """Delete the oldest window under the rewrite lock."""
+        """Delete the oldest log window under the rewrite lock; see ``_checkpoint_and_delete``."""
         async with self._windows.rewriting:
             oldest = self._windows.all[0]
             assert oldest.first_lsn == window.first_lsn, f"{window} is not the oldest"
             await self._checkpoint_and_delete(oldest, count, lost)
 
     async def _checkpoint_and_delete(self, window: Window, count: Count, lost: Lost | None) -> None:
-        """Update the totals, write the checkpoint, and then delete the oldest window.
+        """Save the state that must outlive the oldest log window, then delete the window.
 
-        The caller must have verified its index. The window stays on disk until the last step.
+        ``count`` removes its batches from the disk tier's message and byte counts. ``lost`` returns
+        unreadable offset ranges to advance the log start offsets past. The caller must have
+        verified the window's index.
         """
         later = self._windows.all[1:]
         # A cleaned window may be empty.
@@ -394,7 +421,11 @@ class LogMaintenance:
         _log.debug("window dropped", extra={"lsn": window.first_lsn, "end_lsn": window.end_lsn})
 
     async def _clean(self, *, full_scan: bool) -> None:
-        """Clean mostly obsolete windows. Skipped with a cloud tier, which will upload them soon."""
+        """Rewrite mostly obsolete log windows to reclaim their space.
+
+        Checks all windows if ``full_scan`` is set, and otherwise only the next few. Skipped with a
+        cloud tier, which will upload them soon.
+        """
         if self._cold_ranges is not None:
             return
         if full_scan:
@@ -419,14 +450,17 @@ class LogMaintenance:
                 )
 
     async def _clean_unless_changed(self, sparse: Sparse) -> bool:
-        """Clean a window unless it was replaced. Return False if cleaning must stop for now."""
+        """Remove a log window's obsolete batches, unless it has changed since it was scanned.
+
+        Return False if a snapshot transfer, a backup or a full disk prevents cleaning for now.
+        """
         async with self._windows.rewriting:
             if self._is_frozen():
                 return False
             return sparse.window not in self._windows.all or await self._clean_window(sparse)
 
     async def _clean_window(self, sparse: Sparse) -> bool:
-        """Clean one window. Return False if the disk has no space for the rewrite."""
+        """Remove a log window's obsolete batches. Return False if the disk is too full for that."""
         window = sparse.window
         try:
             cleaning, cleaned = await self._run(partial(plan_cleaning, self._store, sparse))
@@ -497,7 +531,10 @@ class LogMaintenance:
         self._log_usage("warning" if percent >= DISK_WARN_PERCENT else "ok", percent)
 
     def _set_growth_limits(self, refuse_lsn: int, drop_lsn: int) -> None:
-        """Pass the growth limits to the engine and set the position of the next check."""
+        """Set the log positions at which publishes are rejected and usage is next checked.
+
+        ``refuse_lsn`` applies to topics with ``discard=new``, and ``drop_lsn`` to all topics.
+        """
         self._refuse_lsn = refuse_lsn
         self._engine.set_room(refuse_lsn, drop_lsn)
         head_lsn = self._engine.head_lsn()

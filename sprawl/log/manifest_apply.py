@@ -41,9 +41,10 @@ def learn(
     sealed: Window,
     items: Sequence[Item],
 ) -> CatalogueUpdate | None:
-    """Return the catalogue changes in the index ``items`` of window ``sealed``, or None.
+    """Return the unapplied cloud catalogue changes in a newly sealed log window, or None.
 
-    ``windows`` are the earlier windows. Raises IndexDamaged if one of their indexes is corrupt.
+    ``items`` is the index of that window, ``sealed``, and ``windows`` are the earlier ones. Raises
+    IndexDamaged if one of their indexes is corrupt.
     """
     values = [bytes(value) for key, value in items if key[_SECTION_AT] == _SNAPSHOT]
     records = [record for value in values for record in manifest_records(value)]
@@ -85,7 +86,10 @@ class ManifestApplier:
         self._skip_spans = skip_spans
 
     def plan(self, window: Window, items: Sequence[Item]) -> CatalogueUpdate | None:
-        """Return the catalogue changes in a new window's index, if any. Runs on a pool thread."""
+        """Return the cloud catalogue changes in ``items``, a newly sealed log window's index.
+
+        Return None if there are none or the log is not replicated. Runs on a pool thread.
+        """
         if not self._replica.is_replica:
             return None
         return learn(self._store, self._catalogue, self._windows.all, window, items)

@@ -31,15 +31,21 @@ class Engine(Protocol):
     """The engine operations that track each partition's oldest append time."""
 
     def take_oldest_lookups(self, is_cloud: bool, count_max: int) -> Sequence[StalePartition]:
-        """Take partitions whose oldest time in the disk or cloud tier may be too early."""
+        """Dequeue partitions whose reported oldest append time may be that of a removed message.
+
+        ``is_cloud`` selects the cloud tier's queue instead of the disk tier's.
+        """
 
     def requeue_oldest_lookup(self, topic_id: int, partition: int, is_cloud: bool) -> None:
-        """Requeue a partition whose lookup did not finish."""
+        """Requeue a partition whose oldest append time on disk or in the cloud is still stale."""
 
     def find_on_disk(
         self, place: tuple[int, int], batches: Sequence[Stored], lifespans: Lifespans
     ) -> bool:
-        """Update a partition's oldest time from ``batches``. Return True if it was found."""
+        """Update a partition's oldest append time. Return True if ``batches`` contained it.
+
+        ``place`` is the (topic id, partition), and ``lifespans`` holds the batches' TTLs.
+        """
 
     def find_in_cloud(self, page: Page) -> bool:
         """Update a partition's oldest time from a cloud page. Return True if it was found."""
@@ -67,7 +73,7 @@ class OldestTimes:
         self._cloud_from_ns = 0
 
     async def look(self) -> None:
-        """Refresh a bounded number of partitions. Call every second."""
+        """Refresh the oldest append time of a bounded number of partitions. Call every second."""
         for topic_id, partition, offset, end in self._engine.take_oldest_lookups(
             False, OLDEST_ON_DISK_MAX
         ):

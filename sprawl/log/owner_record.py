@@ -23,7 +23,10 @@ class OwnerRecord(msgspec.Struct, frozen=True):
     """The bucket had messages past the end of this log. Later appends would hide that."""
 
     def for_history(self, history: str) -> "OwnerRecord":
-        """Return this record, or a blank one if the log has started a new history since."""
+        """Return this record if it belongs to the log identified by ``history``.
+
+        Otherwise, as after a restore, return a blank record that keeps only ``serial``.
+        """
         return self if self.history == history else OwnerRecord(self.serial, history)
 
 

@@ -30,7 +30,7 @@ ReadCloud = Callable[[ColdWant, PageCallback], None]
 
 
 class PageReader:
-    """Runs page reads and owns the tasks of those that are waiting."""
+    """Reads pages of messages that were evicted from memory, from disk, peers or the cloud."""
 
     def __init__(
         self,
@@ -67,7 +67,10 @@ class PageReader:
             task.cancel()
 
     def read(self, want: Want, done: PageCallback) -> None:
-        """Start reading a page and call ``done`` with it on the event loop, or with None."""
+        """Start reading the page of a partition's messages that ``want`` requests.
+
+        ``done`` is called on the event loop with the page, or with None if the read fails.
+        """
         future = self._pool.submit(self._read_local, want, is_last=False)
 
         def finished(_: object) -> None:
@@ -128,7 +131,10 @@ class PageReader:
         return await self._pool.run(lambda: self._read_local(want, is_last=True))
 
     async def _complete_from_peers(self, want: Want, parts: Parts) -> _Result:
-        """Fetch the pruned batches of a page. Log a failure only when its cause changes."""
+        """Fetch from peers the batches of a page that this node has pruned.
+
+        Return None on failure, which is logged only when its cause changes.
+        """
         try:
             return await self._fetch_pruned(want, parts)
         except Unavailable as error:

@@ -36,7 +36,11 @@ def publisher_id_states(store: LogStore, window: Window) -> Iterator[dict[bytes,
 
 
 def find_publisher_id(store: LogStore, key: str, below_lsn: int) -> Found | None:
-    """Search like ``Windows.find_key``, in windows that moved to the cloud. Raises LogDamaged."""
+    """Search the next few uploaded log windows below ``below_lsn`` for an idempotency key.
+
+    Return the matching (topic id, partition, offset) tuples and the next ``below_lsn``, or None if
+    no window is left. Raises LogDamaged.
+    """
     hashed = key_hash(key)
     with store.state_view() as states:
         for looked in range(KEY_WINDOWS_COUNT):
@@ -51,7 +55,7 @@ def find_publisher_id(store: LogStore, key: str, below_lsn: int) -> Found | None
 
 
 def expired_publisher_id_keys(store: LogStore, oldest_ns: int) -> list[bytes]:
-    """Return the state keys of the windows whose last append precedes ``oldest_ns``."""
+    """Return the state keys of the saved idempotency key indexes older than ``oldest_ns``."""
     return [
         name
         for name in store.state_names(_SENT)
@@ -60,7 +64,7 @@ def expired_publisher_id_keys(store: LogStore, oldest_ns: int) -> list[bytes]:
 
 
 def excess_publisher_id_keys(store: LogStore, bytes_max: int) -> list[bytes]:
-    """Return the oldest state keys to delete so that the rest fit in ``bytes_max``."""
+    """Return the oldest state keys to delete so idempotency key indexes fit in ``bytes_max``."""
     found = store.state_sizes(_SENT)
     over = sum(len(name) + size for name, size in found) - bytes_max
     names: list[bytes] = []

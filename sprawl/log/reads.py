@@ -46,7 +46,11 @@ class ColdWant(Struct, frozen=True):
 
 
 class Parts(Struct, frozen=True):
-    """The unverified batches of a page that covers the offsets up to ``end``."""
+    """The unverified batches of a page that covers the offsets up to ``end``.
+
+    ``located`` holds their index entries, and ``data`` each one's bytes or the reason they are
+    absent. ``gaps`` are unreadable offset ranges.
+    """
 
     end: int
     located: list[Located]
@@ -70,9 +74,10 @@ def read_page(
 ) -> Page | ColdWant | Parts:
     """Return the requested page, its cloud location, or its parts if some batches are pruned.
 
-    If the index or store is corrupt, the whole requested range becomes a gap. Unless ``is_last``, a
-    corrupt index raises IndexDamaged instead, so that the caller can rebuild it and retry. Raises
-    DiskFailed if the disk cannot be read.
+    ``find_cold`` looks up cloud ranges, and ``note`` records corruption. If the index or store is
+    corrupt, the whole requested range becomes a gap. Unless this is the final attempt
+    (``is_last``), a corrupt index raises IndexDamaged instead, so that the caller can rebuild it
+    and retry. Raises DiskFailed if the disk cannot be read.
     """
     found = read_parts(store, windows, want, find_cold, DISK_PAGE_BYTES, note=note, is_last=is_last)
     if isinstance(found, ColdWant) or any(isinstance(part, Pruned) for part in found.data):
@@ -81,7 +86,10 @@ def read_page(
 
 
 def page_of(windows: Windows, want: Want, found: Parts, note: Note) -> Page:
-    """Verify the batches and build a page, with gaps for the corrupt ones."""
+    """Verify the batches in ``found`` and build the page for the read request ``want``.
+
+    Corrupt batches become offset gaps and are reported to ``note``.
+    """
     gaps = found.gaps + [
         _damaged(want, batch, part.why, note)
         for batch, part in zip(found.located, found.data, strict=True)

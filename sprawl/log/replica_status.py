@@ -61,7 +61,7 @@ class ReplicaStatus:
         self.has_forgotten = self.is_doubted = False
 
     async def forget_history(self) -> None:
-        """Delete the history id of a log whose cloud tier is off.
+        """Delete the id that marks this log's cloud objects. For use when the cloud tier is off.
 
         If the cloud tier is enabled later, the log gets a new id and leaves its former bucket to
         the other nodes.

@@ -47,14 +47,20 @@ class Expiring(Protocol):
     def stored_expiry(
         self, place: tuple[int, int], batch: Stored, lifespans: Lifespans
     ) -> int | None:
-        """Return when a batch's last record expires according to the index, or None for never."""
+        """Return when a batch's last record expires according to the index, or None for never.
+
+        ``place`` is its (topic id, partition), and ``lifespans`` holds the indexed TTLs.
+        """
 
 
 class Engine(Expiring, Protocol):
     """The engine operations that decide which batches are still live."""
 
     def first_needed(self, value: bytes, start: int) -> Needed | None:
-        """Return the value's first batch from ``start`` that ends above its log start offset."""
+        """Find the first batch that ends above its partition's log start offset, or return None.
+
+        Searches ``value``, a part of a log window's index, from batch number ``start``.
+        """
 
     def is_needed(self, topic_id: int, partition: int, end: int) -> bool:
         """Return True if the partition exists and ``end`` is above its log start offset."""
@@ -72,10 +78,11 @@ class Engine(Expiring, Protocol):
 def retention_candidates(
     windows: Windows, due: Overdue, low: int
 ) -> tuple[list[Stored], Lifespans] | None:
-    """Return the next candidates for removal from offset ``low`` with their TTLs, or None.
+    """Return the next batches from offset ``low`` that retention may remove, with their TTLs.
 
-    The partition must have no cloud-only data. The engine decides how many to remove, since it
-    knows which records have expired, so the caller may need several calls.
+    ``due`` describes a partition that exceeds its limits, and must have no cloud-only data. Return
+    None if no batch is left. The engine decides how many to remove, since it knows which records
+    have expired, so the caller may need several calls.
     """
     place, _, end, before_ns, bytes_over, records_over, cold_end = due
     assert cold_end == 0, f"the oldest data of {place} is in the cloud"
@@ -180,7 +187,7 @@ class Cleaner:
             raise IndexDamaged(window, error.detail) from error
 
     def values(self, window: Window) -> list[bytes]:
-        """Return the values of the partition section of a window's index."""
+        """Return the encoded index values that list a log window's batches by partition."""
         section = _SECTION.pack(window.first_lsn, _PARTITION_ORDER)
         return [value for _, value in self._store.index_iter(section)]
 
@@ -218,7 +225,11 @@ class Cleaner:
     def _expiry_ns(
         self, window: Window, ending: tuple[int, int, int], lsn: int, length: int
     ) -> int | None:
-        """Return the expiry time of the batch at ``lsn``, or None if it never expires."""
+        """Return the expiry time of the batch at ``lsn``, or None if it never expires.
+
+        ``ending`` is its (topic id, partition, end offset). An unreadable batch returns 0, unless
+        it is corrupt and must be kept because other nodes may have it.
+        """
         (data,) = self._store.read_ranges([(lsn, length)])
         if isinstance(data, Pruned):
             topic_id, partition, end = ending

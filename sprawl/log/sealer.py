@@ -58,7 +58,7 @@ class Engine(Protocol):
 
 
 class WindowSealer:
-    """Seals windows and tracks the position up to which the log is sealed."""
+    """Seals committed log ranges into indexed windows, which can then be evicted from memory."""
 
     def __init__(
         self,
@@ -176,7 +176,11 @@ class WindowSealer:
         self._pool.submit(build).add_done_callback(built)
 
     def _build(self, first_lsn: int, parts: Buffers, keyed: bytes) -> _Built:
-        """Index a range of the in-memory log. Runs on a pool thread."""
+        """Index a range of the in-memory log. Runs on a pool thread.
+
+        ``keyed`` encodes the positions of the batches that have idempotency keys. Return the
+        window, its index, and its subscription and cloud catalogue changes.
+        """
         header, items = seal_window(first_lsn, parts, keyed)
         snapshot = (bytes(value) for key, value in items if key[8] == _SNAPSHOT)
         changes = subscription_changes(subscription_records(snapshot), header["end_lsn"])
@@ -210,10 +214,11 @@ class WindowSealer:
         changes: Sequence[Changes],
         update: CatalogueUpdate | None,
     ) -> None:
-        """Commit each group of subscription changes in turn, and the index with the last group.
+        """Store a log window's subscription ``changes`` and, in the last commit, its index.
 
-        Every commit includes the downtime intervals. Startup derives node time from the newest
-        window, and that time may already have skipped an interval.
+        ``items`` is the index. The cloud catalogue ``update`` is applied afterwards. Every commit
+        includes the downtime intervals, because startup derives node time from the newest window
+        and that time may already have skipped an interval.
         """
         (states, deletes), *rest = changes
         self._committer.submit(

@@ -196,7 +196,8 @@ def _open_log(
 def _dispose_of_quarantined_log(directory: Path, store: LogStore, starts: Starts) -> None:
     """Delete the quarantined corrupt log once a snapshot has replaced it.
 
-    If the snapshot is pruned, keep the old log: it may hold the last copy of some messages.
+    If the snapshot lacks batches that its sender had pruned, keep the old log: it may hold the last
+    copy of some messages.
     """
     if not has_quarantined_log(directory):
         return

@@ -141,9 +141,10 @@ Absent = Damage | Cleaned | Pruned
 
 
 class Piece(Struct, frozen=True):
-    """The range of one stored fragment, and the position of the first entry that starts in it.
+    """The log range held by one fragment (LMDB value).
 
-    Cleaned markers and sparse fragments also count as fragments. Both start at an entry boundary.
+    ``first_lsn`` is the position of the first entry that starts in it, or None. Markers of cleaned
+    ranges and partly pruned fragments also count, and both start at an entry boundary.
     """
 
     lsn: int
@@ -152,7 +153,7 @@ class Piece(Struct, frozen=True):
 
 
 class Rewrite(Struct, frozen=True):
-    """Replacements for the fragments that cover exactly ``[lsn, end_lsn)``."""
+    """The LMDB key-value ``items`` that replace the stored log range ``[lsn, end_lsn)``."""
 
     lsn: int
     end_lsn: int
@@ -161,7 +162,7 @@ class Rewrite(Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class Cleaning:
-    """The writes that clean one window.
+    """The writes that remove the obsolete batches from one sealed log window.
 
     ``states`` and ``known`` (deduplication state, one transaction per element) checkpoint what must
     outlive the removed data. ``rewrites`` are applied next. The last transaction writes the new
@@ -186,7 +187,7 @@ _open_files_lock: Final = threading.Lock()
 
 
 def counter(number: int, epoch: int = 0) -> bytes:
-    """Encode a number as a state value. ``epoch`` is used for slot sequences."""
+    """Encode a number for the state database, with its leader ``epoch`` if it is a sequence."""
     return _COUNTER.pack(_PIECE_VERSION, epoch, number)
 
 
@@ -207,7 +208,10 @@ def epoch_of(value: bytes) -> int:
 
 
 def piece_item(lsn: int, data: bytes, first_lsn: int | None) -> Item:
-    """Encode ``data`` at ``lsn`` as one fragment whose first entry starts at ``first_lsn``."""
+    """Encode the log bytes ``data`` at position ``lsn`` as an LMDB key and value.
+
+    ``first_lsn`` is the position of the first entry that starts in ``data``, or None.
+    """
     first = _NO_ENVELOPE if first_lsn is None else (first_lsn - lsn).to_bytes(3, "little")
     return _KEY.pack(lsn), _PIECE_HEAD.pack(_PIECE_VERSION, first, len(data), lsn) + data
 
@@ -228,7 +232,7 @@ def cut_piece(key: bytes, value: bytes, end_lsn: int) -> tuple[bytes, bytes] | N
 
 
 def cleaned_item(lsn: int, end_lsn: int) -> Item:
-    """Encode the marker that replaces the cleaned range ``[lsn, end_lsn)``."""
+    """Encode the LMDB key and value that mark ``[lsn, end_lsn)`` as removed, not corrupt."""
     return _KEY.pack(lsn), _PIECE_HEAD.pack(_CLEANED_VERSION, bytes(3), end_lsn - lsn, lsn)
 
 
@@ -410,11 +414,11 @@ class LogStore:
         self._end_lsn = None
 
     def drop_window(self, window: int, end_lsn: int) -> Iterator[None]:
-        """Delete the oldest window, yielding after each bounded, synced transaction.
+        """Delete the oldest log range, ``[window, end_lsn)``, yielding after each transaction.
 
-        The first transaction advances the log start to ``end_lsn``. Anything that a crash leaves
-        below that position is deleted by the next call. A fragment that crosses ``end_lsn`` is
-        kept.
+        Transactions are bounded and synced. The first advances the log start to ``end_lsn``.
+        Anything that a crash leaves below that position is deleted by the next call. A fragment
+        that crosses ``end_lsn`` is kept.
         """
         assert window < end_lsn, f"a window from {window} to {end_lsn}"
         cut = self.cut_lsn()
@@ -427,7 +431,7 @@ class LogStore:
             yield
 
     def clean_window(self, cleaning: Cleaning) -> Iterator[None]:
-        """Apply a cleaning plan, yielding after each synced transaction.
+        """Remove a log window's obsolete batches, yielding after each synced transaction.
 
         A crash between transactions is safe: the old index then only lists some obsolete batches
         that no longer exist. The operation is idempotent.
@@ -487,7 +491,7 @@ class LogStore:
         return value is not None and counter_of(FORMAT_STATE, value) >= _FORMAT_WITH_JOURNAL
 
     def ends(self) -> tuple[int, int]:
-        """Return the range ``[first, end)`` that fragments cover, or ``(0, 0)`` if there are none.
+        """Return the stored log positions ``[first, end)``, or ``(0, 0)`` if the log is empty.
 
         ``first`` may be below ``cut_lsn``. If the last fragment is a cleaned marker, ``end`` is the
         end of the newest window.
@@ -550,7 +554,7 @@ class LogStore:
                 yield part
 
     def iter_pieces(self, lsn: int) -> Iterator[tuple[bytes, bytes]]:
-        """Yield raw, unverified fragments, starting with the one at or below ``lsn``.
+        """Yield the log's unverified LMDB key-value pairs, from the one at or below ``lsn``.
 
         Uses one transaction per ``LOG_STRETCH_BYTES``. None is open while the caller runs.
         """
@@ -570,7 +574,7 @@ class LogStore:
             start, is_first = found[-1][0] + b"\0", False
 
     def pieces(self, lsn: int, end_lsn: int) -> list[Piece]:
-        """Return the fragments that cover ``[lsn, end_lsn)``, in order.
+        """Return the bounds of the fragments (LMDB values) that cover ``[lsn, end_lsn)``, in order.
 
         Raise LogDamaged if one is missing or corrupt.
         """
@@ -915,7 +919,10 @@ class LogStore:
         return failure
 
     def _translate_error(self, error: Exception, doing: str, written: int = 0) -> SprawlError:
-        """Map an LMDB or OS error to DiskFull, LogDamaged or DiskFailed."""
+        """Map an LMDB or OS error to DiskFull, LogDamaged or DiskFailed.
+
+        ``doing`` names the operation in the message, and ``written`` is the attempted write's size.
+        """
         number = error.errno if isinstance(error, OSError) else getattr(error, "code", 0)
         if isinstance(error, lmdb.MapFullError):
             return DiskFull(f"{doing}: the map of {self._map_bytes} bytes is full")
@@ -1078,7 +1085,7 @@ def _append(txn: "lmdb.Transaction[bytes]", db: lmdb._Database, log: Sequence[It
 def _stretches(
     cursor: "lmdb.Cursor[memoryview]", lsn: int, end_lsn: int
 ) -> Iterator[LogBytes | Absent]:
-    """Yield the results of ``_walk``, copying adjacent views into single byte strings."""
+    """Yield the data and absent ranges of ``[lsn, end_lsn)``, joining adjacent data into bytes."""
     parts: list[memoryview] = []
     start = lsn
     for at, data in _walk(cursor, lsn, end_lsn):
@@ -1175,7 +1182,7 @@ def _seems_thin(value: memoryview) -> bool:
 
 
 def _thin_end(lsn: int, value: memoryview) -> int:
-    """Return the end of a sparse fragment with a valid run table, or 0 for any other value."""
+    """Return the end position of a valid, partly pruned log fragment, or 0 for any other value."""
     span = thin_span(_KEY.pack(lsn), value, lsn) if _seems_thin(value) else None
     return span[0] if span else 0
 

@@ -87,7 +87,11 @@ class Engine(
     """The operations of the native engine that the disk tier and its components use."""
 
     def take_commit(self, bytes_max: int) -> tuple[int, Buffers, int, int] | None:
-        """Take the next unwritten ticks: first position, bytes, end position and commit mark."""
+        """Take about ``bytes_max`` of unwritten appends, or return None if there are none.
+
+        Return the first position, the bytes, the end position, and the commit number to pass to
+        ``Listener.synced`` once they are durable.
+        """
 
     def set_disk_full(self, is_full: bool) -> None:
         """Set whether publishes are rejected because the disk is full."""
@@ -109,7 +113,10 @@ class Listener(Protocol):
     """The client listener, which holds acknowledgements until their data is synced."""
 
     def synced(self, end_lsn: int, mark: int) -> None:
-        """Report that the log is synced up to ``end_lsn``, which completes commit ``mark``."""
+        """Report that the log is synced up to ``end_lsn``, releasing waiting acknowledgements.
+
+        ``mark`` is the engine's number for the newest synced commit.
+        """
 
     def use_disk(
         self, wake_committer: Callable[[], None], read_disk: Callable[[Want, PageCallback], None]
@@ -125,21 +132,25 @@ class MakeRoom(Protocol):
 
 
 class Source:
-    """Supplies the committer with the engine's unwritten ticks. Runs on the committer thread."""
+    """Supplies the committer with the engine's unwritten appends. Runs on its thread."""
 
     def __init__(self, engine: Engine, ahead: WriteAhead) -> None:
         self._engine = engine
         self._ahead = ahead
 
     def take_commit(self, bytes_max: int) -> Commit | None:
-        """Take the next whole ticks, or return None if there is nothing to write."""
+        """Take about ``bytes_max`` of unwritten appends, or return None if there are none."""
         taken = self._engine.take_commit(bytes_max)
         if taken is None:
             return None
         return Commit(*taken)
 
     def follow(self, signal: CommitSignal, bytes_max: int, timeout_s: float) -> Commit | None:
-        """Journal small commits in native code. Return the first one that does not fit."""
+        """Journal small commits in native code. Return the first one that does not fit.
+
+        Return None after ``timeout_s`` without a commit, or when ``signal.call`` interrupts the
+        wait.
+        """
         left = self._ahead.follow(self._engine, signal, bytes_max, timeout_s)
         return None if left is None else Commit(*left)
 
@@ -414,7 +425,7 @@ class DiskTier:
         await self.maintenance.age_out(self._now_ns() - int(self._memory_age_s * SECOND_NS))
 
     async def maintain(self) -> None:
-        """Apply retention, clean sparse windows and enforce the size limit. Call every second."""
+        """Apply retention, reclaim obsolete space and enforce the size limit. Call every second."""
         if self._listener is None:
             return
         await self.maintenance.step()
@@ -437,10 +448,10 @@ class DiskTier:
             self._early_maintenance.add_done_callback(_log_failure)
 
     async def evict_memory(self) -> None:
-        """Seal and evict everything that is in memory now, up to the end of its last window.
+        """Seal all current messages into indexed log windows and evict them from memory.
 
-        With concurrent publishes, that window ends inside the next chunk. A second pass closes that
-        chunk too and waits for the window that holds the rest of it.
+        With concurrent publishes, the last window ends inside the next memory chunk. A second pass
+        closes that chunk too and waits for the window that holds the rest of it.
         """
         await self.maintenance.age_out(_END_OF_TIME_NS)
         for _ in range(2):
@@ -469,14 +480,18 @@ class DiskTier:
         return await self.maintenance.step(full_scan=True)
 
     async def add_lapse(self, start_ns: int, end_ns: int) -> None:
-        """Durably exclude from retention an interval that node time is about to skip."""
+        """Persist a downtime interval that must not count towards message retention.
+
+        Call this before the node's clock jumps from ``start_ns`` to ``end_ns``.
+        """
         self._engine.add_lapse(start_ns, end_ns)
         await self.maintenance.put_states(time_state(end_ns, self._engine.lapses()))
 
     async def note_slots(self, is_sharded: bool = False) -> None:
-        """Raise the stored format version before writing per-slot or sharded subscription records.
+        """Raise the stored format version before writing per-slot subscription records.
 
-        Older versions would silently ignore those records.
+        ``is_sharded`` selects the newer format, for subscriptions whose progress is split across
+        their partitions' slots. Older versions would silently ignore those records.
         """
         number = FORMAT if is_sharded else FORMAT_IN_SLOTS
         # A replica calls this after every restart, so skip the write if nothing changes.
@@ -499,7 +514,10 @@ class DiskTier:
     # --- Status ---
 
     async def is_replayable(self) -> bool:
-        """Return True if replaying the entries reproduces the log: no removals, no offset jumps."""
+        """Return True if a new replica could rebuild this log from its entries alone.
+
+        That requires that nothing was removed, and that no crash or corruption skipped offsets.
+        """
         if self.pruned or any(window.cleaned_bytes for window in self.windows.all):
             return False
         names = (DAMAGED_STATE, UNCLEAN_STATE)

@@ -13,7 +13,7 @@ from sprawl.model import slots_of
 
 
 class TieringSource:
-    """Implements the cloud tier's ``Disk`` protocol.
+    """Gives the cloud tier access to the local log that it uploads (its ``Disk`` protocol).
 
     ``verify_entry`` raises LogDamaged if the log entry passed to it is corrupt.
     """

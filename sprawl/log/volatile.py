@@ -19,7 +19,10 @@ _NOTE_NAME: Final = "machine"
 
 
 class VolatileLog(NamedTuple):
-    """A volatile log. Use ``path`` instead of the data directory to open it."""
+    """The unsynced log of a cluster node without a disk tier, discarded when the machine reboots.
+
+    Use ``path`` instead of the data directory to open it.
+    """
 
     path: Path
     starts: Starts
@@ -30,7 +33,7 @@ class VolatileLog(NamedTuple):
 def find_volatile(
     directory: Path, start: int, *, was_clean: bool, had_company: bool
 ) -> VolatileLog:
-    """Return the volatile log for this start, discarding it if the machine has rebooted.
+    """Locate the unsynced log for node start ``start``, discarding it after a machine reboot.
 
     ``was_clean`` means that the previous shutdown was clean, and ``had_company`` that this node may
     have counted towards a quorum. Raises StartError.
@@ -51,14 +54,14 @@ def find_volatile(
 
 
 def begin_volatile(directory: Path) -> None:
-    """Prepare an empty volatile log that the next start will not treat as lost. Raises OSError."""
+    """Prepare an empty unsynced log that the next start will not treat as lost. Raises OSError."""
     path = directory / _FOLDER_NAME
     path.mkdir(mode=0o700, exist_ok=True)
     record_volatile_start(path, 0)
 
 
 def was_replica(directory: Path, clock: Clock) -> bool:
-    """Return True if the directory holds a volatile log that was a replica."""
+    """Return True if the directory holds an unsynced (memory-only) log that was replicated."""
     path = directory / _FOLDER_NAME
     if not path.exists():
         return False
@@ -75,7 +78,10 @@ def was_replica(directory: Path, clock: Clock) -> bool:
 
 
 def record_volatile_start(path: Path, start: int) -> None:
-    """Record that node start ``start`` has opened and marked the log. Raises OSError."""
+    """Record the machine's boot id and the node start number that opened the unsynced log.
+
+    The next start uses them to detect a reboot. Raises OSError.
+    """
     fresh = path / f"{_NOTE_NAME}.new"
     fresh.write_text(f"{portable.boot_id()} {start}\n")
     # The rename is atomic, so a crash leaves either the old or the new file.
@@ -83,7 +89,7 @@ def record_volatile_start(path: Path, start: int) -> None:
 
 
 def has_volatile(directory: Path) -> bool:
-    """Return True if the node ever had a volatile log, and so was once part of a cluster."""
+    """Return True if the node ever had an unsynced log, and so was once part of a cluster."""
     return (directory / _FOLDER_NAME).exists()
 
 

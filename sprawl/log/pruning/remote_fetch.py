@@ -65,7 +65,10 @@ class Engine(Protocol):
     def discard(
         self, place: tuple[int, int], batches: Sequence[Stored], lifespans: Lifespans
     ) -> None:
-        """Advance a partition's log start offset past ``batches``."""
+        """Advance a partition's log start offset past ``batches``.
+
+        ``place`` is the (topic id, partition), and ``lifespans`` holds the batches' TTLs.
+        """
 
 
 class RunLookup(Protocol):
@@ -125,7 +128,8 @@ class RemoteFetcher:
     async def page(self, want: Want, parts: Parts) -> Page | ColdWant:
         """Complete a partly pruned page from peers, up to the first batch that is unavailable.
 
-        Raises Unavailable if that is the first batch of the page and the cloud does not have it.
+        ``parts`` is the local result of the read request ``want``. If no peer returns the page's
+        first batch, return its location in the cloud, or raise Unavailable if it is not there.
         """
         topic_id, partition, *_ = want
         slot = self._slot_of(topic_id, partition) or 0
@@ -214,7 +218,11 @@ class RemoteFetcher:
     async def _classify_missing(
         self, result: FetchResult, left: Sequence[Batch], moved: set[int]
     ) -> None:
-        """Classify the batches that no peer returned as in the cloud, pending or lost."""
+        """Add the batches in ``left``, which no peer returned, to ``result`` as pending or lost.
+
+        Batches in the cloud catalogue are omitted. ``moved`` holds the log positions of those that
+        a peer reported as uploaded.
+        """
         if moved.intersection(batch.lsn for batch in left):
             # A replica applies upload records only when it seals them.
             await self._seal()
@@ -309,9 +317,10 @@ class RemoteFetcher:
     # --- Serving ---
 
     async def serve_batches(self, asked: Asked) -> list[bytes | Absence]:
-        """Return each requested batch, or the reason for its absence.
+        """Serve a peer's fetch: return each batch's bytes, or the reason for its absence.
 
-        Raise InvalidRequest if they exceed ``REMOTE_FETCH_BYTES_MAX``.
+        ``asked`` lists (topic id, partition, base offsets). Raise InvalidRequest if the batches
+        exceed ``REMOTE_FETCH_BYTES_MAX``.
         """
         found, may_be_unsealed = await self._lookup(partial(self._read, asked))
         if may_be_unsealed:

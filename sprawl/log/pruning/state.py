@@ -52,7 +52,10 @@ class PruneState(NamedTuple):
 
 
 class PrunedWindows:
-    """The pruning state of all windows. Loading raises LogDamaged for a malformed record."""
+    """Tracks which slots were removed from each sealed log window because peers retain them.
+
+    Loading raises LogDamaged for a malformed record.
+    """
 
     def __init__(self, store: LogStore) -> None:
         self._states: Final = {
@@ -68,12 +71,12 @@ class PrunedWindows:
         return self.of(window).shed_bytes > 0
 
     def of(self, window: Window) -> PruneState:
-        """Return the pruning state of a window."""
+        """Return the slots and byte count pruned from a log window, which are zero by default."""
         return self._states.get(window.first_lsn, PruneState())
 
     @property
     def slots(self) -> Slots:
-        """The slots that may be incomplete in any window."""
+        """A bitmap of the slots whose batches may have been pruned from any log window."""
         return reduce(or_, (state.slots for state in self._states.values()), 0)
 
     @property
@@ -131,7 +134,10 @@ def filter_pruned(store: LogStore, batches: Sequence[Batch]) -> list[Batch]:
 
 
 def steps_of(store: LogStore, window: Window) -> list[tuple[int, int]]:
-    """Split a window at entry boundaries into one range per transaction. Raises LogDamaged."""
+    """Split a log window into (start, end) ranges that can each be rewritten in one transaction.
+
+    The ranges start at entry boundaries. Raises LogDamaged if a stored fragment is invalid.
+    """
     begins = [window.first_lsn]
     for piece in store.pieces(window.first_lsn, window.end_lsn):
         lsn = piece.first_lsn
@@ -145,7 +151,8 @@ def plan_step(
 ) -> tuple[Rewrite, int] | None:
     """Plan a rewrite of range ``step`` that removes the ``prune`` slots and restores ``fills``.
 
-    Return it with the change in pruned bytes, or None if nothing would change. Raises LogDamaged.
+    ``fills`` are (log position, entry bytes) pairs. Return the rewrite with the change in pruned
+    bytes, or None if nothing would change. Raises LogDamaged.
     """
     pieces = store.pieces(*step)
     values: Iterator[tuple[bytes, bytes]] = takewhile(

@@ -88,7 +88,8 @@ class LogCopy:
     ) -> None:
         """Verify the copy and stage it for the next startup, as if cleanly stopped at ``end_lsn``.
 
-        Its subscription checkpoint is valid up to ``settled_lsn``. ``replica`` becomes the value of
+        Its subscription checkpoint is valid up to ``settled_lsn``. ``time`` holds extra state
+        records, normally the sender's node time. ``replica`` becomes the value of
         ``REPLICA_STATE``. Raises LogDamaged if the copy is invalid and NotAvailable if its format
         is too new; the old log then stays in use.
         """
@@ -159,7 +160,10 @@ def has_quarantined_log(directory: Path) -> bool:
 
 
 def keep_quarantined_log(directory: Path, start: int) -> Path:
-    """Rename the quarantined log so that it is never deleted automatically. Return its path."""
+    """Rename the quarantined log so that it is never deleted automatically. Return its path.
+
+    The boot number ``start`` becomes the suffix of the new name.
+    """
     return (directory / _DAMAGED_NAME).rename(directory / f"{_DAMAGED_NAME}.{start}")
 
 
@@ -169,7 +173,10 @@ def delete_quarantined_log(directory: Path) -> None:
 
 
 def install_copy(directory: Path) -> None:
-    """Install a complete copy, if any, and delete leftovers. Call before opening the log."""
+    """Replace the log with a fully received snapshot, if any, and delete transfer leftovers.
+
+    Call before opening the log.
+    """
     copied, old, log = (directory / name for name in (_COPIED_NAME, _OLD_NAME, FOLDER_NAME))
     damaged = directory / _DAMAGED_NAME
     if (copied / FOLDER_NAME).exists():

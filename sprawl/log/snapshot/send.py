@@ -96,7 +96,10 @@ class SnapshotSender:
         return transfer.settled_lsn
 
     async def seal(self, receiver: str, reappend: Callable[[], bool]) -> int:
-        """Fix and return the end position of the copy. ``reappend`` re-appends uncommitted entries."""
+        """Seal everything appended so far, and return the position at which the snapshot ends.
+
+        If sealing stalls, ``reappend`` is called to move uncommitted entries to the end of the log.
+        """
         with self._transfer(receiver) as transfer:
             end_lsn = await self._seal(reappend)
             self._require_unchanged(transfer)
@@ -104,7 +107,10 @@ class SnapshotSender:
             return end_lsn
 
     def windows_of(self, receiver: str) -> Sequence[Window]:
-        """Return the windows of a copy that are still in the log, and extend its hold."""
+        """Return the sealed log windows of the snapshot for ``receiver`` that still exist.
+
+        This also resets the transfer's idle timeout. Raises Unavailable if it must restart.
+        """
         with self._transfer(receiver) as transfer:
             self._require_unchanged(transfer)
             return [window for window in self._windows.all if window.end_lsn <= transfer.end_lsn]
@@ -185,11 +191,11 @@ class SnapshotSender:
         return states
 
     def _states(self, after: bytes, fixed: Mapping[bytes, bytes], *, is_last: bool) -> list[Entry]:
-        """Return the next page of state records, substituting the ``fixed`` values.
+        """Return the state records that follow key ``after``, substituting the ``fixed`` values.
 
-        Cloud coverage is frozen because a newer value could refer to manifests whose keys were
-        already passed. Recovery finds those in the windows, unless the coverage says that they are
-        applied. The last pass omits subscription records, which may be newer than the copied
+        Each slot's last uploaded sequence is frozen, because a newer value could refer to manifests
+        whose keys were already passed. Recovery would then wrongly treat those as applied. The
+        final pass (``is_last``) omits subscription records, which may be newer than the copied
         windows.
         """
         while found := self._store.entries("state", after, SNAPSHOT_PAGE_BYTES):
