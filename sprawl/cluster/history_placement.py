@@ -249,11 +249,7 @@ class HistoryPlacement:
         if not self._has_booted():
             raise Unavailable("the cluster's members are not known yet", retry_after_s=1)
         shares = shares_of(state.storage_nodes)
-        return {
-            name: shares.get(name, 0)
-            for name, member in state.members.items()
-            if name != self._me and member.feature_level >= FEATURE_SHEDDING
-        }
+        return {name: shares.get(name, 0) for name in state.members if name != self._me}
 
     async def batches(self, node_id: str, asked: Asked) -> Sequence[bytes | Absence]:
         """Fetch batches from a peer, in request order, with an ``Absence`` for each missing one."""

@@ -14,7 +14,7 @@ from msgspec import Meta
 
 from sprawl._native import SlotTable
 from sprawl.cluster.control import ClusterState
-from sprawl.cluster.control.commands import FEATURE_UPLOADS, Epoch, SlotNumber
+from sprawl.cluster.control.commands import Epoch, SlotNumber
 from sprawl.cluster.links import Channel, Links
 from sprawl.errors import LinkBroken, NotAvailable, SprawlError, Unavailable
 from sprawl.limits import CLOUD_RPC_TIMEOUT_S, SLOTS_COUNT
@@ -213,27 +213,19 @@ class TieringRpc:
         return table.leader_id(0), table.epoch(0)
 
     def uploads(self, node_id: str) -> BySlot:
-        """Return the slots that a node uploads, normally those that it leads, with their epochs.
+        """Return the slots that a node leads, and therefore uploads, with their epochs.
 
         The same object is returned until the Raft state changes.
         """
         if (state := self._state()) is not self._seen:
             self._uploads = {}
-            if state.table is not None and (coordinator := state.table.leader_id(0)) is not None:
+            if state.table is not None and state.table.leader_id(0) is not None:
                 for (leader, epoch, *_), slots in state.table.groups():
                     if leader is not None:
                         name = state.table.members[leader]
-                        name = (
-                            name if self._knows(name) and self._knows(coordinator) else coordinator
-                        )
                         self._uploads.setdefault(name, {}).update(dict.fromkeys(slots, epoch))
             self._seen = state
         return self._uploads.setdefault(node_id, {})
-
-    def _knows(self, node_id: str) -> bool:
-        """Return True if a node's version supports upload permits."""
-        member = self._state().members.get(node_id)
-        return member is not None and member.feature_level >= FEATURE_UPLOADS
 
     async def grant_permit(self, epochs: BySlot, lasts: BySlot) -> tuple[int, BySlot]:
         """Request a permit from the coordinator to upload slots up to ``lasts``.
@@ -271,7 +263,7 @@ class TieringRpc:
     def uploaders(self) -> list[str]:
         """Return the peers that currently upload at least one slot."""
         others = sorted(self._state().members.keys() - {self.node_id})
-        return [node_id for node_id in others if self._knows(node_id) and self.uploads(node_id)]
+        return [node_id for node_id in others if self.uploads(node_id)]
 
     async def bucket_statuses(self, claim: str) -> dict[str, BucketStatus]:
         """Return the bucket status of every peer with a disk tier.
@@ -356,10 +348,6 @@ class TieringRpc:
 
     async def _call_coordinator(self, request: _Request) -> bytes:
         coordinator = self._leader(self._table(), 0)
-        if not self._knows(coordinator):
-            raise Unavailable(
-                f"node {short_id(coordinator)} moves all slots itself", retry_after_s=1
-            )
         return await self._call(coordinator, request)
 
     def _table(self) -> SlotTable:

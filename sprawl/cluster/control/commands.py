@@ -38,12 +38,10 @@ MemberState = Literal["active", "draining"]
 
 
 # Feature levels, in order: follow slots without being their replica; support durability level
-# `quorum`; upload from each slot leader; serve subscriptions from their slots; read pruned data
-# from peers and shard subscriptions. Level 4 is unused. Levels 5 and 6 describe members only, and
-# are never the level of the cluster.
+# `quorum`; serve subscriptions from their slots; read pruned data from peers and shard
+# subscriptions. Levels 4 and 5 are unused. Level 6 is never the level of the cluster.
 FEATURE_HOLDERS: Final = 2
 FEATURE_QUORUM: Final = 3
-FEATURE_UPLOADS: Final = 5
 FEATURE_SUBSCRIPTIONS: Final = 6
 FEATURE_SHEDDING: Final = 7
 FEATURE_PARTS: Final = 7

@@ -661,20 +661,17 @@ class Replication:
         state = self._state
         known = [state.members[node_id] for node_id in eligible if node_id in state.members]
         is_new = any(start_of(member.boot_count) == 1 for member in known)
-        can_shed = all(one.feature_level >= FEATURE_SHEDDING for one in state.members.values())
         may_shed = (is_new or state.feature_level < FEATURE_HOLDERS) and not self._held.is_volatile
-        return FEATURE_SHEDDING if can_shed and may_shed else FEATURE_HOLDERS
+        return FEATURE_SHEDDING if may_shed else FEATURE_HOLDERS
 
     def _begin_quorum(self) -> None:
-        """Enable level ``quorum`` once a client requests it and all members support it."""
+        """Enable level ``quorum`` once a client requests it."""
         state = self._state
         if state.feature_level < FEATURE_QUORUM and self._held.replicas.misses_quorum:
-            levels = [member.feature_level for member in state.members.values()]
-            if min(levels, default=0) >= FEATURE_QUORUM:
-                # Irreversible, so clusters that never use the level keep the option to roll back.
-                why = "requested by a client; once it is enabled, older versions cannot join"
-                self._warn_once("quorum", "level quorum", why)
-                self._replicator.proposals.submit_if_idle(SetFeatureLevel(FEATURE_QUORUM))
+            # Irreversible, so clusters that never use the level keep the option to roll back.
+            why = "requested by a client; once it is enabled, older versions cannot join"
+            self._warn_once("quorum", "level quorum", why)
+            self._replicator.proposals.submit_if_idle(SetFeatureLevel(FEATURE_QUORUM))
 
     def _warn_once(self, key: str, what: str, why: str) -> None:
         """Log a warning, unless the last one with this key had the same reason."""
@@ -685,14 +682,13 @@ class Replication:
     def _admissible_counts(self) -> range:
         """Return how many storage nodes may be added.
 
-        Exceeding three needs all members' support.
+        Exceeding three needs a higher feature level, so the cluster first grows to three.
         """
         counts, state = self._replicator.admissible_counts, self._state
         if not counts or state.feature_level >= FEATURE_HOLDERS:
             return counts
         few = range(counts.start, REPLICAS_WANTED_COUNT + 1 - len(self._replicator.storage_nodes))
-        levels = (member.feature_level for member in state.members.values())
-        return few if few or min(levels, default=0) < FEATURE_HOLDERS else counts
+        return few or counts
 
     async def _prepared(self, node_ids: list[str], count_max: int) -> list[str]:
         """Return up to ``count_max`` nodes that can follow this log without a further snapshot.

@@ -14,6 +14,7 @@ from sprawl.cluster.control import ClusterState
 from sprawl.cluster.control.commands import (
     FEATURE_HOLDERS,
     FEATURE_QUORUM,
+    FEATURE_SHEDDING,
     Join,
     Member,
     SetFeatureLevel,
@@ -203,7 +204,7 @@ async def test_failed_snapshot_does_not_block_other_candidates(
             await node.links.stop()
 
 
-async def test_feature_level_rises_for_a_fourth_storage_node_if_all_support_it() -> None:
+async def test_feature_level_rises_for_a_fourth_storage_node() -> None:
     nodes = [await Node(name).start() for name in "ad"]
     coordinator, fourth = nodes
     responses, asked = [b"", *2 * [b"it has no disk tier"]], list[bytes]()
@@ -226,20 +227,16 @@ async def test_feature_level_rises_for_a_fourth_storage_node_if_all_support_it()
     assert isinstance(agree, AsyncMock)
     table = SlotTable(["a", "b", "c", "d"], [(0, 1, [0, 1, 2], 0b111)] * SLOTS_COUNT, 1)
 
-    def learn(oldest: int, level: int) -> None:
-        levels = dict.fromkeys("abc", FEATURE_HOLDERS) | {"d": oldest}
-        members = {name: Member(name, "h", 1, 1, 1, levels[name]) for name in levels}
+    def learn(level: int) -> None:
+        members = {name: Member(name, "h", 1, 1, 1, FEATURE_SHEDDING) for name in "abcd"}
         state = ClusterState(
             "a", "c1", members=members, table=table, feature_level=level, leader_id="a"
         )
         replication.learn(state, ())
 
     try:
-        learn(1, 1)
+        learn(1)
         await until(lambda: replication.may_spread and "d" in coordinator.links.node_ids)
-        await replication._invite()
-        assert not asked
-        learn(FEATURE_HOLDERS, 1)
         # A proposal from the first call would be visible after the second.
         for _ in range(2):
             await replication._invite()
@@ -247,16 +244,16 @@ async def test_feature_level_rises_for_a_fourth_storage_node_if_all_support_it()
         assert not agree.called
         await replication._invite()
         await until(lambda: agree.called)
-        agree.assert_called_once_with(SetFeatureLevel(FEATURE_HOLDERS))
+        agree.assert_called_once_with(SetFeatureLevel(FEATURE_SHEDDING))
         assert asked == [driver._CAN_REPLICATE] * 3
-        learn(FEATURE_HOLDERS, FEATURE_HOLDERS)
+        learn(FEATURE_SHEDDING)
         assert replication._admissible_counts() == range(1, STORAGE_NODES_MAX - 2)
     finally:
         for node in nodes:
             await node.links.stop()
 
 
-async def test_quorum_level_is_enabled_on_first_use_if_all_support_it() -> None:
+async def test_quorum_level_is_enabled_on_first_use() -> None:
     node = await Node("a").start()
     replication = replication_of(
         node, is_replica=False, is_shared=True, take_over=Mock(), on_replicated=Mock()
@@ -265,30 +262,26 @@ async def test_quorum_level_is_enabled_on_first_use_if_all_support_it() -> None:
     assert isinstance(agree, AsyncMock)
     table = SlotTable(["a", "b", "c"], [(0, 1, [0, 1, 2], 0b111)] * SLOTS_COUNT, 1)
 
-    def learn(oldest: int, level: int) -> None:
-        levels = {"a": FEATURE_QUORUM, "b": FEATURE_QUORUM, "c": oldest}
-        members = {name: Member(name, "h", 1, 1, 1, levels[name]) for name in levels}
+    def learn(level: int) -> None:
+        members = {name: Member(name, "h", 1, 1, 1, FEATURE_SHEDDING) for name in "abc"}
         state = ClusterState(
             "a", "c1", members=members, table=table, feature_level=level, leader_id="a"
         )
         replication.learn(state, ())
 
     try:
-        learn(FEATURE_QUORUM, 1)
+        learn(1)
         await until(lambda: replication.may_spread)
         replication._begin_quorum()
         with pytest.raises(Unavailable, match="level quorum"):
             put_topic(engine, "t", {"durability": "quorum"})
-        learn(FEATURE_HOLDERS, 1)
-        replication._begin_quorum()
         for _ in range(5):
             await asyncio.sleep(0)
         assert not agree.called
-        learn(FEATURE_QUORUM, 1)
         replication._begin_quorum()
         await until(lambda: agree.called)
         agree.assert_called_once_with(SetFeatureLevel(FEATURE_QUORUM))
-        learn(FEATURE_QUORUM, FEATURE_QUORUM)
+        learn(FEATURE_QUORUM)
         assert engine.ask_quorum()
     finally:
         await node.links.stop()

@@ -12,7 +12,7 @@ import pytest
 
 from sprawl._native import Replicas, SegmentManifest, SlotTable, slot_of
 from sprawl.cluster.control import ClusterState
-from sprawl.cluster.control.commands import FEATURE_QUORUM, Member
+from sprawl.cluster.control.commands import FEATURE_SHEDDING, Member
 from sprawl.cluster.tiering_rpc import TieringRpc
 from sprawl.errors import Unavailable
 from sprawl.limits import SLOTS_COUNT
@@ -29,8 +29,6 @@ from tests.unit.log.cloud.test_replicas import (
     TOPICS,
     cancel_tasks,
     damage,
-    in_bucket,
-    is_uploaded,
     replicate,
     until,
     write,
@@ -82,12 +80,8 @@ async def two(
     place: StorePlace,
     tmp_path: Path,
     coordinator: str = ONE,
-    level: int = FEATURE_QUORUM,
 ) -> AsyncIterator[tuple[Side, Side]]:
-    """Start two connected replicas of one log that share a slot table.
-
-    With a ``level`` below ``FEATURE_UPLOADS``, the coordinator uploads all slots.
-    """
+    """Start two connected replicas of one log that share a slot table."""
     sides: list[Side] = []
     known: dict[str, TieringRpc] = {}
     table = slot_table(coordinator)
@@ -114,7 +108,7 @@ async def two(
     await other.cloud.open()
     one.node.connect(other.node)
     await until(lambda: bool(one.node.links.node_ids and other.node.links.node_ids))
-    members = {name: Member(name, "127.0.0.1", 1, 1, 1, level) for name in (ONE, TWO)}
+    members = {name: Member(name, "127.0.0.1", 1, 1, 1, FEATURE_SHEDDING) for name in (ONE, TWO)}
     for side in sides:
         name = side.node.node_id
         side.state = ClusterState(name, members=members, table=table)
@@ -161,28 +155,6 @@ def records(built: Any) -> int:
     """Count the messages in a build."""
     pieces = (piece for _, of_slot in built.records for _, piece in of_slot[:-1])
     return sum(SegmentManifest(piece).records for piece in pieces)
-
-
-async def test_coordinator_uploads_for_leaders_of_older_versions(
-    worker: Worker, place: StorePlace, tmp_path: Path
-) -> None:
-    async with two(worker, place, tmp_path) as (one, other):
-        async with replicating(one, other):
-            await publish_all(one, other)
-            await until(lambda: is_equal(one, other))
-            await one.house.tier.evict_memory()
-            one.cloud.lead(1)
-            one.cloud.ask()
-            moving = asyncio.ensure_future(one.cloud.run())
-            await until(lambda: all(is_uploaded(one.house, topic) for topic in TOPICS))
-            await until(lambda: is_equal(one, other))
-            # Records appended through another leader reach both logs.
-            await other.house.tier.evict_memory()
-            await until(lambda: all(is_uploaded(other.house, topic) for topic in TOPICS))
-            await cancel_tasks(moving)
-        found = in_bucket(place)
-        assert len(found) == len(TOPICS) * EACH
-        assert set(found.values()) == {1}
 
 
 async def test_records_from_a_non_coordinator_are_rejected(

@@ -11,8 +11,7 @@ import pytest
 
 from sprawl._native import SlotTable, slot_of
 from sprawl.clock import SystemClock
-from sprawl.cluster.control.commands import FEATURE_QUORUM, FEATURE_UPLOADS, Member
-from sprawl.errors import StoreUnreachable, Timeout
+from sprawl.errors import StoreUnreachable
 from sprawl.limits import SLOTS_COUNT
 from sprawl.log.cloud.layout import SUBSCRIPTIONS_KEY
 from sprawl.log.cloud.mover import BuiltObject, List, Listed, LocalWindow
@@ -55,7 +54,7 @@ async def pair(worker: Worker, place: StorePlace, tmp_path: Path) -> AsyncIterat
         clock=SystemClock(),
         rng=random.Random(8),
     )
-    async with two(worker, place, tmp_path, level=FEATURE_UPLOADS) as sides, replicating(*sides):
+    async with two(worker, place, tmp_path) as sides, replicating(*sides):
         one, other = sides
         other.cloud._builder._remote = RemoteStore(own, place, timeout_s=30)
         await publish_all(one, other)
@@ -181,28 +180,6 @@ async def test_stale_leader_cannot_commit(pair: Pair, place: StorePlace) -> None
     resume.set()
     await until(lambda: bool(answers) and not one.cloud.recorder.permits.is_busy)
     assert answers == [False]
-    assert is_there_once(place)
-
-
-async def test_timed_out_commit_recovers_under_an_older_coordinator(
-    pair: Pair, place: StorePlace
-) -> None:
-    one, other = pair
-    was_asked = asyncio.Event()
-
-    async def commit(node_id: str, number: int) -> bool:
-        if node_id == ONE:
-            return await Recorder.commit(one.cloud.recorder, node_id, number)
-        was_asked.set()
-        raise Timeout("request timed out")
-
-    one.cloud.recorder.commit = commit  # type: ignore[method-assign]
-    one.cloud.ask()
-    await was_asked.wait()
-    members = {**one.state.members, ONE: Member(ONE, "127.0.0.1", 1, 1, 2, FEATURE_QUORUM)}
-    for side in pair:
-        side.state = dataclasses.replace(side.state, members=members)
-    await until(lambda: has_uploaded(one)() and not other.cloud._mover.is_uploading)
     assert is_there_once(place)
 
 
