@@ -138,7 +138,6 @@ class _WindowHeader(TypedDict):
     newest_ns: int
     bloom_bytes: int
     pieces: tuple[int, int, int, int, int, int, int]
-    has_lifetimes: bool
 
 def cut_log(lsn: int, parts: Sequence[_Buffer]) -> list[tuple[bytes, Slice]]:
     """Split log bytes starting at ``lsn`` into key-value pairs for the ``log`` database.
@@ -351,7 +350,7 @@ class Lifespans:
     """The TTLs of on-disk records, by partition and offset."""
 
     def __new__(cls, values: Sequence[_Buffer]) -> Lifespans:
-        """Load TTL index values (section 5), or section 1 for older windows without them.
+        """Load TTL index values (section 5).
 
         Releases the GIL from 64 KiB. Raises LogDamaged.
         """
@@ -1783,10 +1782,7 @@ class SegmentManifest:
         """
 
     def spans(self, topic_id: int, partition: int) -> list[_PartitionRange]:
-        """Split a partition's range into spans that expire in the same second, in offset order.
-
-        A version 1 manifest yields one span with the last record's expiry.
-        """
+        """Split a partition's range into spans by expiry second, in offset order."""
 
     def slots(self, bytes_max: int) -> list[tuple[int, list[bytes]]]:
         """Split the manifest by covered slot into pieces of at most ``bytes_max`` bytes.

@@ -45,7 +45,6 @@ fn header_dict<'py>(py: Python<'py>, header: &Header) -> PyResult<Bound<'py, PyD
     dict.set_item("newest_ns", header.newest_ns)?;
     dict.set_item("bloom_bytes", header.bloom_bytes)?;
     dict.set_item("pieces", PyTuple::new(py, header.pieces)?)?;
-    dict.set_item("has_lifetimes", header.has_lifetimes)?;
     Ok(dict)
 }
 

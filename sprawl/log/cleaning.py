@@ -38,6 +38,7 @@ from sprawl.log.windows import IndexDamaged, Window, Windows, window_of
 
 _SECTION: Final = struct.Struct(">QB")
 _PARTITION_ORDER: Final = 1
+_LIFETIMES: Final = 5
 
 Run = tuple[int, int]
 """A log range ``[start, end)`` of adjacent whole batches."""
@@ -129,8 +130,8 @@ class SparseWindows:
 
         This is deferred until it frees space, because readers see skipped offsets as a gap.
         """
-        section = _SECTION.pack(window.first_lsn, window.lifetimes_section)
-        if not window.has_lifetimes or self._store.index_seek_ge(section, section) is None:
+        section = _SECTION.pack(window.first_lsn, _LIFETIMES)
+        if self._store.index_seek_ge(section, section) is None:
             return False
         lifespans = self._windows.lifespans(window)
         values = [

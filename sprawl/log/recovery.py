@@ -49,7 +49,7 @@ from sprawl.log.windows import Window, newest_in, window_of
 from sprawl.model import SHARDED_MARKER_KEY, SLOTTED_MARKER_KEY
 
 _log: Final = logging.getLogger("sprawl.log")
-_PARTITIONS, _SLOTS, _BLOOM, _SNAPSHOT = range(1, 5)
+_PARTITIONS, _SLOTS, _BLOOM, _SNAPSHOT, _LIFETIMES = range(1, 6)
 _KEYS, _PRODUCERS = 6, 7
 _SECTION: Final = struct.Struct(">QB")
 UNCLEAN_STATE: Final = b"unclean"
@@ -250,7 +250,7 @@ def restore(
         catalogue.count(lost)
         _restore_cold(engine, store, found, catalogue)
     for window in found.windows:
-        lifespans = Lifespans(list(_values(store, found, window, window.lifetimes_section)))
+        lifespans = Lifespans(list(_values(store, found, window, _LIFETIMES)))
         for value in _values(store, found, window, _PARTITIONS):
             engine.restore_batches(window.first_lsn, value, lifespans)
         for value in _values(store, found, window, _SLOTS):

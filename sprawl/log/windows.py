@@ -70,16 +70,10 @@ class Window:
     records: int
     oldest_ns: int
     newest_ns: int
-    has_lifetimes: bool = True
     cleaned_bytes: int = 0
     """The number of bytes removed by cleaning."""
     has_keys: bool = False
     """Whether its index lists any idempotency keys."""
-
-    @property
-    def lifetimes_section(self) -> int:
-        """The index section that holds TTLs. Old windows have only the partition section."""
-        return _LIFETIMES if self.has_lifetimes else _PARTITION_ORDER
 
 
 def window_of(header: "_WindowHeader", cleaned_bytes: int = 0) -> Window:
@@ -91,7 +85,6 @@ def window_of(header: "_WindowHeader", cleaned_bytes: int = 0) -> Window:
         records=header["records"],
         oldest_ns=header["oldest_ns"],
         newest_ns=header["newest_ns"],
-        has_lifetimes=header["has_lifetimes"],
         cleaned_bytes=cleaned_bytes,
         has_keys=header["pieces"][_KEYS - 1] > 0,
     )
@@ -252,7 +245,7 @@ class Windows:
 
     def lifespans(self, window: Window) -> Lifespans:
         """Return the TTLs of a window's records. Raises LogDamaged."""
-        section = _SECTION.pack(window.first_lsn, window.lifetimes_section)
+        section = _SECTION.pack(window.first_lsn, _LIFETIMES)
         return Lifespans([value for _, value in self._store.index_iter(section)])
 
     def lifespans_of(self, topic_id: int, partition: int, batches: Sequence[Located]) -> Lifespans:
@@ -261,7 +254,7 @@ class Windows:
         first, last = batches[0], batches[-1]
         for window in self._windows:
             if window.first_lsn <= last.lsn and first.lsn < window.end_lsn:
-                section = _SECTION.pack(window.first_lsn, window.lifetimes_section)
+                section = _SECTION.pack(window.first_lsn, _LIFETIMES)
                 place = section + _PARTITION.pack(topic_id, partition)
                 found = self._store.index_seek_le(
                     place + _KEY.pack(first.base), section

@@ -131,8 +131,6 @@ def disk_document() -> dict[str, object]:
     block = [[key.hex(), value.hex()] for key, value in disk.build(first, log)]
     before, after = log.split(b"x" * 70_000)
     source = {"first_lsn": first, "before": before.hex(), "x": 70_000, "after": after.hex()}
-    # Older header versions, which readers must still accept.
-    old = [disk.header_before(disk.build(first, log)[0][1], version).hex() for version in (1, 2)]
     gone = [part.hex() for part in disk.cleaned(first, first + 70_000)]
     # Prune two slots, removing the first, fifth and last two batches.
     left = [
@@ -143,16 +141,12 @@ def disk_document() -> dict[str, object]:
     run = log[left[0].lsn - first :][: sum(one.length for one in left)]
     thin = disk.thin(first, first + len(log), [(left[0].lsn, run)])
     state = disk.shed_state(first, [9, 4095], len(log) - len(run))
-    # A topic's record of each version.
     lifetimes = [(-(1 << 63), 0), (1_700_000_000_123_456_789, 60), (1_700_000_001_000_000_000, 9)]
-    topics = [
-        bucket.topic_record("orders", 9, lifetimes=known).hex() for known in (None, lifetimes)
-    ]
+    topics = [bucket.topic_record("orders", 9, lifetimes=lifetimes).hex()]
     return {
         "source": source,
         "log": values,
         "index": block,
-        "headers_before": old,
         "cleaned": [gone],
         "topics": topics,
         "shed": [[part.hex() for part in item] for item in (thin, state)],
@@ -176,8 +170,7 @@ DOCUMENTS = {"ids.json": ids_document, "log.json": log_document, "disk.json": di
 def write_segment() -> None:
     """Write the golden segment with the current build, unless it exists.
 
-    Compression may vary between releases; the files only have to stay readable. ``segment.*`` uses
-    manifest version 1, which has no TTLs.
+    Compression may vary between releases; the files only have to stay readable.
     """
     from sprawl._native import build_segments
 

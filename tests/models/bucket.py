@@ -17,22 +17,17 @@ def topic_record(
     name: str,
     ttl_s: int = 0,
     deleted_ns: int = 0,
-    lifetimes: Sequence[tuple[int, int]] | None = None,
+    lifetimes: Sequence[tuple[int, int]] = (),
 ) -> bytes:
     """Encode a ``$sys.topics`` record, with defaults for the remaining settings.
 
-    ``lifetimes`` lists (first append time, TTL seconds). Without it, the record uses version 1.
+    ``lifetimes`` lists (first append time, TTL seconds).
     """
-    # The replica count is no longer read; version 2 always stores 3.
-    version, replicas, named = 1, 1, b""
-    if lifetimes is not None:
-        version, replicas = 2, 3
-        named = struct.pack("<H", len(lifetimes))
-        named += b"".join(struct.pack("<qQ", *lifetime) for lifetime in lifetimes)
     return (
-        struct.pack("<BBBBII", version, 0, 0, 0, 1, replicas)
+        struct.pack("<BBBBII", 2, 0, 0, 0, 1, 3)
         + struct.pack("<6Qqq", ttl_s, 0, 0, 0, 600, 1 << 20, 5, deleted_ns)
-        + named
+        + struct.pack("<H", len(lifetimes))
+        + b"".join(struct.pack("<qQ", *lifetime) for lifetime in lifetimes)
         + name.encode()
     )
 

@@ -125,12 +125,6 @@ def _value(section: int, count: int, body: bytes) -> bytes:
     return struct.pack("<BBHIQ", version, section, 0, count, xxhash.xxh3_64_intdigest(body)) + body
 
 
-def header_before(value: bytes, version: int) -> bytes:
-    """Downgrade a window header to version 2 (no deduplication) or 1 (no TTLs either)."""
-    body = value[HEAD : {1: -12, 2: -8}[version]]
-    return struct.pack("<BBHIQ", version, 0, 0, 1, xxhash.xxh3_64_intdigest(body)) + body
-
-
 def key_hash(key: str) -> bytes:
     """Hash an idempotency key for the index."""
     digest: bytes = xxhash.xxh3_128_digest(key.encode())

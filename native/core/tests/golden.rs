@@ -2,6 +2,7 @@
 use serde_json::Value;
 use sprawl_core::batch::{records, stamp, verify, Header};
 use sprawl_core::cursor::{self, Entry};
+use sprawl_core::delivery::progress::Progress;
 use sprawl_core::disk;
 use sprawl_core::envelope::{Envelope, ENVELOPE_LEN};
 use sprawl_core::ids;
@@ -112,23 +113,35 @@ fn values_of_the_disk_tier_are_fixed() {
         assert_eq!((&pair.key, &pair.value[..]), (&bytes(&stated[0]), &bytes(&stated[1])[..]));
         disk::check_value(&pair.key, &pair.value).unwrap();
     }
-    let mut pieces = window.header.pieces;
+    let pieces = window.header.pieces;
     assert!(pieces.iter().all(|count| *count > 0), "a section is not covered: {pieces:?}");
-    for (version, sections) in [(2, 5), (1, 4)] {
-        let old = disk::Header::parse(&bytes(&golden["headers_before"][version - 1])).unwrap();
-        pieces[sections..].fill(0);
-        assert_eq!(old, disk::Header { pieces, has_lifetimes: version > 1, ..window.header });
+    let mut header = bytes(&stated[0][1]);
+    for version in [1, 2, 4] {
+        header[0] = version;
+        let error = disk::Header::parse(&header).unwrap_err().to_string();
+        assert!(error.contains(&format!("version {version} is not supported, expected 3")), "{error}");
     }
 }
 
 #[test]
 fn records_of_topics_are_fixed() {
     let golden = load("disk.json");
-    let records = golden["topics"].as_array().unwrap().iter().map(bytes).collect::<Vec<_>>();
-    let decoded = |value| TopicRecord::decode(&7_u64.to_be_bytes(), value).expect("every version is read");
-    let [old, new] = [&records[0], &records[1]].map(|value| decoded(value));
-    assert_eq!((&*old.name, old.config.ttl_s, &old.lifetimes[..]), (&b"orders"[..], 9, &[][..]));
+    let (key, mut value) = (7_u64.to_be_bytes(), bytes(&golden["topics"][0]));
+    let record = TopicRecord::decode(&key, &value).unwrap();
+    assert_eq!((&*record.name, record.config.ttl_s), (&b"orders"[..], 9));
     let lifetimes = [(i64::MIN, 0), (1_700_000_000_123_456_789, 60), (1_700_000_001_000_000_000, 9)];
-    assert_eq!(new, TopicRecord { lifetimes: lifetimes.to_vec(), ..old });
-    assert_eq!(new.encode(), records[1]);
+    assert_eq!(record.lifetimes, lifetimes);
+    assert_eq!(record.encode(), value);
+    value[0] = 1;
+    assert_eq!(TopicRecord::decode(&key, &value), None);
+}
+
+#[test]
+fn progress_of_another_version_is_rejected() {
+    // An empty record has 40 bytes of fixed fields. Version 2 adds three totals.
+    for (version, length, is_read) in [(1, 40, false), (1, 43, false), (2, 43, true), (3, 43, false)] {
+        let mut record = vec![0; length];
+        record[0] = version;
+        assert_eq!(Progress::decode(&record).is_some(), is_read, "version {version}");
+    }
 }

@@ -6,9 +6,10 @@ from typing import Final, NamedTuple
 
 from sprawl.errors import ObjectDamaged
 
-# The fixed part of a topic record (docs/design/disk.md): version, partitions, creation and
+# The fixed part of a topic record (docs/design/formats.md): version, partitions, creation and
 # deletion time.
 _HEADER: Final = struct.Struct("<B3xI52xqq")
+_VERSION: Final = 2
 _DELETED: Final = struct.Struct("<q")
 _TTL_COUNT_BYTES: Final = 2
 _TTL_ENTRY_BYTES: Final = 16
@@ -45,13 +46,14 @@ def merge_topics(sources: Iterable[Mapping[bytes, bytes]], now_ns: int) -> dict[
 
 
 def _parse(record: bytes) -> Topic:
-    if len(record) <= _HEADER.size or record[0] not in (1, 2):
-        raise ObjectDamaged("a topic record in the bucket is truncated or from a newer version")
+    if len(record) <= _HEADER.size:
+        raise ObjectDamaged("a topic record in the bucket is truncated")
     version, partitions, created_ns, deleted_ns = _HEADER.unpack_from(record)
-    name = record[_HEADER.size :]
-    if version > 1:
-        count = int.from_bytes(name[:_TTL_COUNT_BYTES], "little")
-        name = name[_TTL_COUNT_BYTES + count * _TTL_ENTRY_BYTES :]
+    if version != _VERSION:
+        raise ObjectDamaged(f"topic record version {version} is not supported, expected {_VERSION}")
+    rest = record[_HEADER.size :]
+    count = int.from_bytes(rest[:_TTL_COUNT_BYTES], "little")
+    name = rest[_TTL_COUNT_BYTES + count * _TTL_ENTRY_BYTES :]
     return Topic(record, name, partitions, created_ns, is_deleted=deleted_ns != 0)
 
 

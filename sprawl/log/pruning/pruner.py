@@ -193,9 +193,6 @@ class Pruner:
             or window.end_lsn > self._tail_lsn()
         ):
             return False
-        if not window.has_lifetimes:
-            # The index has no TTLs, so retention needs the batches themselves.
-            return False
         return self._maintenance.state != "ok" or self._now_ns() - window.newest_ns >= self._age_ns
 
     async def _prune(

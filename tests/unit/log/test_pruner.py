@@ -2,7 +2,6 @@
 
 import asyncio
 import shutil
-from dataclasses import replace
 from functools import cache
 from pathlib import Path
 from random import Random
@@ -225,15 +224,6 @@ async def test_recent_data_is_pruned_only_when_space_is_low(
     monkeypatch.setattr(LogMaintenance, "state", "warning")
     await a.round()
     assert a.shed_slots == PRUNED_SLOTS
-
-
-async def test_window_without_indexed_ttls_is_not_pruned(holders: StorageCluster) -> None:
-    """Retention would otherwise apply the topic's TTL to a message that has its own."""
-    a = holders["a"]
-    old, *later = a.tier.windows.all
-    a.tier.windows.replace(old, replace(old, has_lifetimes=False))
-    await a.round()
-    assert [a.tier.pruned.is_pruned(window) for window in (old, *later)] == [False, True, True]
 
 
 async def test_nearly_full_disk_is_not_backfilled(

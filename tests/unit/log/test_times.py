@@ -12,7 +12,7 @@ from sprawl.log.windows import Window
 
 
 def window(newest_ns: int) -> Window:
-    return Window(0, 1, 1, 1, 1, newest_ns, 64)
+    return Window(0, 1, 1, 1, 1, newest_ns)
 
 
 def test_latest_time_comes_from_the_record_or_a_window(tmp_path: Path) -> None:

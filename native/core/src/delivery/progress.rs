@@ -1188,14 +1188,12 @@ impl Progress {
         let (leased_until_ns, mut rest) = rest.split_first_chunk()?;
         let (count, end) = (u32::from_le_bytes(*count), u64::from_le_bytes(*end));
         let head = u32::from_le_bytes(*head);
-        if ![1, VERSION].contains(&(head & 0xff)) || count as usize > 4 * SUBSCRIPTION_IN_FLIGHT_MAX {
+        if head & 0xff != VERSION || count as usize > 4 * SUBSCRIPTION_IN_FLIGHT_MAX {
             return None;
         }
         let mut totals = Totals::default();
-        if head & 0xff == VERSION {
-            for total in [&mut totals.dead, &mut totals.lost, &mut totals.dropped] {
-                *total = leb::read(&mut rest)?;
-            }
+        for total in [&mut totals.dead, &mut totals.lost, &mut totals.dropped] {
+            *total = leb::read(&mut rest)?;
         }
         let mut listed = BTreeMap::new();
         while listed.len() < count as usize {
@@ -1318,7 +1316,7 @@ impl Resumed {
     }
 }
 
-/// Version 1 had neither totals nor retry deadlines.
+/// Format version of a progress record.
 const VERSION: u32 = 2;
 /// Largest seek count; it then wraps to 0.
 pub const SEEKS_MAX: u32 = (1 << 24) - 1;

@@ -1,5 +1,5 @@
 //! The window header: section 0 of a window's index.
-use super::index::{open_sized, put, Section, HEADER_VERSION, HEAD_LEN};
+use super::index::{open_sized, put, Section, HEAD_LEN};
 use super::{bloom, entries, i64_at, u32_at, u64_at, Damage};
 use crate::arena::Tail;
 use crate::limits::WINDOW_BYTES_MAX;
@@ -11,8 +11,6 @@ const HEADER_BODY_LEN: usize = HEADER_PIECES_AT + 4 * SECTIONS_COUNT;
 const HEADER_PIECES_AT: usize = 52;
 /// Number of index sections, excluding the header.
 const SECTIONS_COUNT: usize = 7;
-/// The first header version with a TTL section.
-const HEADER_VERSION_LIFETIMES: u8 = 2;
 
 /// Summary of a window: its LSN range, totals, and the size of each index section.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -31,10 +29,8 @@ pub struct Header {
     pub newest_ns: i64,
     /// Bytes of the Bloom filter.
     pub bloom_bytes: u32,
-    /// Number of values in each of sections 1 to 7. Sections that an older format lacks have 0.
+    /// Number of values in each of sections 1 to 7.
     pub pieces: [u32; SECTIONS_COUNT],
-    /// Whether the window has a TTL index. False for older formats.
-    pub has_lifetimes: bool,
 }
 
 impl Header {
@@ -58,18 +54,7 @@ impl Header {
 
     /// Parses a header and checks that its fields are in range and consistent.
     pub fn parse(value: &[u8]) -> Result<Self, Damage> {
-        let version = value.first().copied().unwrap_or_default();
-        let sections = match version {
-            HEADER_VERSION => SECTIONS_COUNT,
-            HEADER_VERSION_LIFETIMES => 5,
-            _ => 4,
-        };
-        let size = HEADER_PIECES_AT + 4 * sections;
-        let (_, body) = open_sized(value, Section::Header, size)?;
-        let mut pieces = [0; SECTIONS_COUNT];
-        for (at, count) in pieces[..sections].iter_mut().enumerate() {
-            *count = u32_at(body, HEADER_PIECES_AT + 4 * at);
-        }
+        let (_, body) = open_sized(value, Section::Header, HEADER_BODY_LEN)?;
         let header = Self {
             first_lsn: u64_at(body, 0),
             end_lsn: u64_at(body, 8),
@@ -78,11 +63,10 @@ impl Header {
             oldest_ns: i64_at(body, 32),
             newest_ns: i64_at(body, 40),
             bloom_bytes: u32_at(body, 48),
-            pieces,
-            has_lifetimes: version >= HEADER_VERSION_LIFETIMES,
+            pieces: std::array::from_fn(|at| u32_at(body, HEADER_PIECES_AT + 4 * at)),
         };
         let covered = header.end_lsn.checked_sub(header.first_lsn);
-        let holds = body.len() == size
+        let holds = body.len() == HEADER_BODY_LEN
             && covered.is_some_and(|covered| (1..=WINDOW_BYTES_MAX).contains(&covered))
             && header.oldest_ns <= header.newest_ns
             && header.bloom_bytes as usize % bloom::BLOCK_LEN == 0

@@ -9,9 +9,8 @@ use xxhash_rust::xxh3::xxh3_64;
 pub(super) const HEAD_LEN: usize = 16;
 /// Maximum size of a value's body.
 pub(super) const BODY_BYTES_MAX: usize = DISK_VALUE_BYTES_MAX - HEAD_LEN;
-/// Format version of the window header. Version 2 added section 5, and version 3 added sections 6
-/// and 7. All other values use [`VERSION`].
-pub(super) const HEADER_VERSION: u8 = 3;
+/// Format version of the window header. All other values use [`VERSION`].
+const HEADER_VERSION: u8 = 3;
 
 /// A section of a window's index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,7 +35,7 @@ pub enum Section {
 }
 
 impl Section {
-    /// Returns the format version used to write this section.
+    /// Returns the format version of this section.
     fn version(self) -> u8 {
         if self == Section::Header {
             HEADER_VERSION
@@ -211,9 +210,9 @@ pub(super) fn open(value: &[u8], section: Section) -> Result<(usize, &[u8]), Dam
     let Some(head) = value.first_chunk::<HEAD_LEN>() else {
         return Err(damage(format!("{} bytes are less than a header of {HEAD_LEN}", value.len())));
     };
-    let newest = section.version();
-    if !(VERSION..=newest).contains(&head[0]) {
-        return Err(damage(format!("version {} is not {VERSION} to {newest}", head[0])));
+    let version = section.version();
+    if head[0] != version {
+        return Err(damage(format!("version {} is not supported, expected {version}", head[0])));
     }
     if head[1] != section as u8 || head[2..4] != [0, 0] {
         return Err(damage(format!("header has section {} and reserved bytes {:?}", head[1], &head[2..4])));

@@ -52,8 +52,7 @@ pub fn begun(salt: u64, bytes: &[u8]) -> Option<u64> {
 #[must_use]
 pub fn read(salt: u64, bytes: &[u8]) -> Option<(u64, &[u8])> {
     let head = bytes.get(..RECORD_HEADER_LEN).filter(|head| u64_at(head, 8) == salt)?;
-    let lsn = u64_at(head, 16);
-    whole(bytes).or_else(|| (head_sum(head) == u32_at(head, 28)).then_some(&[][..])).map(|log| (lsn, log))
+    (head_sum(head) == u32_at(head, 28)).then(|| (u64_at(head, 16), whole(bytes).unwrap_or_default()))
 }
 
 /// Returns a record's payload if its checksum matches.
@@ -113,18 +112,6 @@ mod tests {
             damaged[bit / 8] ^= 1 << (bit % 8);
             assert_eq!(read(SALT, &damaged), None, "bit {bit}");
         }
-    }
-
-    #[test]
-    fn version_1_record_is_readable_but_has_no_header_checksum() {
-        // Version 1 had a 64-bit length, whose upper half is now the header checksum.
-        let mut old = record(SALT, 7, &[b"some bytes of the log"]);
-        old[28..32].fill(0);
-        let checksum = xxh3_64(&old[8..]);
-        old[..8].copy_from_slice(&checksum.to_le_bytes());
-        assert_eq!(read(SALT, &old), Some((7, &b"some bytes of the log"[..])));
-        old[40] ^= 1;
-        assert_eq!((read(SALT, &old), begun(SALT, &old)), (None, Some(7)));
     }
 
     #[test]

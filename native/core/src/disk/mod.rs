@@ -46,8 +46,7 @@ use crate::problem::{Code, Problem};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Format version of all values except window headers. Readers accept the current and the previous
-/// version.
+/// Format version of all values except window headers.
 pub const VERSION: u8 = 1;
 
 /// An error for stored bytes that fail validation.

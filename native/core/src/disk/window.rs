@@ -233,7 +233,6 @@ impl Builder {
                 self.keys.len().div_ceil(KEY_ENTRIES_MAX) as u32,
                 self.producers.len().div_ceil(PRODUCER_ENTRIES_MAX) as u32,
             ],
-            has_lifetimes: true,
         };
         header.pieces = header.expected_pieces();
         let numbers = header.pieces[2].max(header.pieces[3]).max(header.pieces[6]);

@@ -31,8 +31,7 @@ pub struct ColdRange {
     pub oldest_ns: i64,
     /// Latest append time of the partition in this segment.
     pub newest_ns: i64,
-    /// Expiry time, ns since the Unix epoch; 0 means never. A version 1 manifest has only the last
-    /// record's expiry, so all records count until then.
+    /// Expiry time, ns since the Unix epoch; 0 means never.
     pub last_expiry_ns: i64,
 }
 
@@ -234,7 +233,7 @@ impl Log {
             return self.trim_cloud(handle);
         }
         let (span, left) = (to - low, cold.end - to);
-        // Counts from a version 1 manifest are estimates. Clamp them so that expired records do not
+        // Counts for part of a range can be estimates. Clamp them so that expired records do not
         // exceed those counted, and remaining records do not exceed the remaining offsets.
         let live = (before.records - after.records)
             .max(span.saturating_sub(over))

@@ -8,7 +8,7 @@ use super::parse::base_offset;
 use super::partition::Tier;
 use super::time::whole_second;
 use super::Log;
-use crate::disk::{lifetime_entries, Damage, LifetimeEntry, PartitionEntries, PartitionEntry, Section};
+use crate::disk::{lifetime_entries, Damage, LifetimeEntry, PartitionEntry};
 use crate::envelope::Envelope;
 use std::ops::Range;
 
@@ -64,31 +64,14 @@ pub struct Lifespans {
 }
 
 impl Lifespans {
-    /// Reads TTL index values (section 5). For an older window without them, reads section 1 and
-    /// uses the topic's TTL.
+    /// Reads TTL index values (section 5).
     ///
     /// # Errors
     /// A value is corrupt.
     pub fn open(values: &[&[u8]]) -> Result<Self, Damage> {
         let mut runs = Vec::new();
         for value in values {
-            if value.get(1) == Some(&(Section::Partitions as u8)) {
-                let entries = PartitionEntries::open(value)?;
-                runs.extend((0..entries.len()).map(|at| {
-                    let entry = entries.get(at);
-                    LifetimeEntry {
-                        topic_id: entry.topic_id,
-                        first: entry.base,
-                        append_ns: entry.append_ns,
-                        earliest_ns: 0,
-                        records: entry.records,
-                        ttl_s: 0,
-                        partition: entry.partition,
-                    }
-                }));
-            } else {
-                runs.extend(lifetime_entries(value)?);
-            }
+            runs.extend(lifetime_entries(value)?);
         }
         // The input is sorted only within each window.
         runs.sort_by_key(|run| (run.topic_id, run.partition, run.first));

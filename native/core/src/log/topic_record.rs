@@ -6,7 +6,7 @@ use crate::limits::{TOPIC_LIFETIMES_MAX, TTL_S_MAX};
 
 /// Key length of a topic record. Other internal records must use different lengths.
 pub(super) const TOPIC_KEY_LEN: usize = 8;
-/// Format version. Version 1 has no TTL history, so its current TTL applies to all records.
+/// Format version.
 const VERSION: u8 = 2;
 /// Size of the fixed fields, which precede the TTL history.
 const RECORD_LEN: usize = 4 + 4 + 4 + 8 * 8;
@@ -82,17 +82,12 @@ impl TopicRecord {
     pub fn decode(key: &[u8], value: &[u8]) -> Option<Self> {
         let id = u64::from_be_bytes(key.try_into().ok()?);
         let (bytes, rest) = value.split_first_chunk::<RECORD_LEN>()?;
-        if bytes[2] > 2 || bytes[3] != 0 {
+        if bytes[0] != VERSION || bytes[2] > 2 || bytes[3] != 0 {
             return None;
         }
-        let (lifetimes, name) = match bytes[0] {
-            1 => rest.split_at(0),
-            VERSION => {
-                let (count, rest) = rest.split_first_chunk()?;
-                rest.split_at_checked(usize::from(u16::from_le_bytes(*count)) * LIFETIME_LEN)?
-            }
-            _ => return None,
-        };
+        let (count, rest) = rest.split_first_chunk()?;
+        let (lifetimes, name) =
+            rest.split_at_checked(usize::from(u16::from_le_bytes(*count)) * LIFETIME_LEN)?;
         let lifetimes = decode_lifetimes(lifetimes)?;
         crate::ids::valid_topic(name).ok()?;
         let level = match bytes[1] {

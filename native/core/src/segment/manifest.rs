@@ -4,7 +4,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::lifetimes::{self, Run};
 use super::SegmentError;
 
-/// Format version. Version 1 has no expiry runs, only each range's last expiry time.
+/// Format version.
 const VERSION: u8 = 2;
 const HEAD_LEN: usize = 16;
 const FIXED_LEN: usize = 96;
@@ -252,9 +252,9 @@ impl Manifest {
     pub fn parse(bytes: &[u8]) -> Result<Self, SegmentError> {
         let mut head = In(bytes);
         let [version, spare @ ..] = head.take::<4>()?;
-        if !(1..=VERSION).contains(&version) || spare != [0; 3] {
+        if version != VERSION || spare != [0; 3] {
             return Err(SegmentError::new(format!(
-                "manifest of version {version} is not of versions 1 to {VERSION}"
+                "manifest version {version} is not supported, expected {VERSION}"
             )));
         }
         let (length, sum) = (head.u32()? as usize, head.u64()?);
@@ -276,7 +276,7 @@ impl Manifest {
         let (mut partitions, mut lengths) = (Vec::new(), Vec::new());
         for _ in 0..partitions_count {
             partitions.push(partition(&mut body)?);
-            lengths.push(if version == 1 { 0 } else { body.u32()? as usize });
+            lengths.push(body.u32()? as usize);
         }
         let lifetimes = lengths
             .into_iter()
@@ -348,8 +348,7 @@ impl Manifest {
         )
     }
 
-    /// Splits `partitions[index]` into ranges that expire in the same second, in offset order. A
-    /// version 1 manifest yields the whole range.
+    /// Splits `partitions[index]` into ranges that expire in the same second, in offset order.
     #[must_use]
     pub fn spans(&self, index: usize) -> Vec<PartitionRange> {
         let (range, lifetimes) = (&self.partitions[index], &self.lifetimes[index]);

@@ -501,20 +501,6 @@ fn partition_with_many_ttls_splits_into_readable_pieces() {
 }
 
 #[test]
-fn version_1_manifest_has_one_span_per_partition() {
-    let bytes = include_bytes!("../../../../tests/golden/segment.manifest");
-    assert_eq!(bytes[0], 1);
-    let manifest = Manifest::parse(bytes).unwrap();
-    for (index, range) in manifest.partitions.iter().enumerate() {
-        assert_eq!(manifest.spans(index), [*range]);
-    }
-    let mut newer = manifest.encode();
-    assert_eq!(Manifest::parse(&newer).unwrap(), manifest);
-    newer[0] += 1;
-    assert!(Manifest::parse(&newer).unwrap_err().reason.contains("version 3"));
-}
-
-#[test]
 fn purged_topics_are_covered_but_omitted() {
     let log = window(&[piece(0, 3), piece(1, 3)]);
     let mut topics = topics();

@@ -39,6 +39,13 @@ def test_the_newest_topic_keeps_a_reused_name():
     assert topics[key(9)].record == topic_record("a", deleted_ns=77, lifetimes=[(1, 60)])
 
 
+@pytest.mark.parametrize("version", [1, 3])
+def test_a_topic_record_of_another_version_is_rejected(version):
+    record = bytes([version]) + topic_record("a")[1:]
+    with pytest.raises(ObjectDamaged, match=f"version {version} is not supported"):
+        merge_topics([{key(9): record}], now_ns=1)
+
+
 def test_a_stale_record_does_not_shrink_a_topic():
     stale = topic_record("a")
     grown = stale[:4] + struct.pack("<I", 4) + stale[8:]

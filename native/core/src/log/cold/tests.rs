@@ -970,23 +970,6 @@ fn batch_that_expires_during_upload_is_counted_once() {
     assert_eq!(world.log.counters().expired_records, 2);
 }
 
-#[test]
-fn old_window_without_a_ttl_index_uses_the_topic_ttl() {
-    let mut world = World::new();
-    world.publish(&[None, Some(100)]);
-    world.evict();
-    for (ttl_s, left) in [(0, 2), (5, 0)] {
-        let mut log = empty();
-        topic(&mut log, &Config { ttl_s, ..Config::default() });
-        log.restore_batch(&world.stored[0].as_indexed(), &opened(&world.batches));
-        log.finish_restore(&[], &[]);
-        log.expire(6 * SECOND - 1);
-        assert_eq!(totals(&log).1, 2);
-        log.expire(6 * SECOND);
-        assert_eq!(totals(&log).1, left);
-    }
-}
-
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
 
