@@ -39,16 +39,22 @@ class PrunedLog(Protocol):
 
     @property
     def shed_slots(self) -> Slots:
-        """The slots from which data may have been pruned."""
+        """A bitmap of the slots whose old data may have been pruned, since peers retain it."""
 
     def kept_ends(self) -> Mapping[int, int]:
         """Return, per slot, the sequence below which everything is committed and fsynced here."""
 
     async def serve_batches(self, asked: Asked) -> Sequence[bytes | Absence]:
-        """Return each requested batch, or the reason that it is absent."""
+        """Read batches for a peer that pruned them. Return each batch or why it is absent.
+
+        ``asked`` lists (topic id, partition, base offsets).
+        """
 
     async def serve_entries(self, slot: int, first: int, end: int) -> Envelopes | Absence:
-        """Return a slot's log entries from sequence ``first``, or why they are absent."""
+        """Read a slot's log entries for a peer, from sequence ``first`` up to at most ``end``.
+
+        Return the encoded entries and the next sequence, or why they are absent.
+        """
 
 
 _Offset = Annotated[int, Meta(ge=0, lt=2**63 - 1)]
@@ -92,7 +98,7 @@ _decoder: Final = msgspec.msgpack.Decoder(_Request)
 
 @lru_cache(maxsize=2)
 def shares_of(holders: frozenset[str]) -> Mapping[str, Slots]:
-    """Map each storage node to the slots whose history the hash ring assigns to it."""
+    """Map each storage node to a bitmap of the slots whose full history it must retain."""
     replica_sets = ring_replicas(tuple(sorted(holders)))
     return {
         name: slots_of(slot for slot, named in enumerate(replica_sets) if name in named)
@@ -117,7 +123,10 @@ def _pruned_ends(statuses: Iterable[_Status]) -> dict[int, int]:
 
 
 def _lacking(slots: Slots, statuses: Iterable[_Status], ends: Mapping[int, int]) -> Slots:
-    """Return the ``slots`` that every node has pruned or not received up to ``ends``."""
+    """Return a bitmap of the ``slots`` whose full history no node in ``statuses`` has.
+
+    A node lacks a slot if it has pruned it or has not reached the slot's sequence in ``ends``.
+    """
     for status in statuses:
         behind = slots_of(slot for slot, end in ends.items() if status.ends.get(slot, 0) < end)
         slots &= ~status.complete | behind
@@ -169,9 +178,10 @@ class HistoryPlacement:
         return self._share
 
     async def prunable_sequences(self, share: Share) -> Mapping[int, int]:
-        """Map each slot outside ``share`` to the sequence below which three peers retain it all.
+        """Return, per slot, the sequence below which three peers confirm having all entries.
 
-        Only peers at the table epoch of ``share`` count.
+        This node may prune below it. ``share`` has the slots that this node must retain itself,
+        which are omitted. Only peers with the same slot table version as ``share`` count.
         """
         state = self._state()
         if state.table_epoch != share.table_epoch:
@@ -244,7 +254,10 @@ class HistoryPlacement:
         return lacking.bit_count()
 
     def peer_slots(self) -> Mapping[str, Slots]:
-        """Map each peer to its retained slots. Raises Unavailable until the members are known."""
+        """Map each peer to a bitmap of the slots whose full history it must retain.
+
+        Raises Unavailable until the members are known.
+        """
         state = self._state()
         if not self._has_booted():
             raise Unavailable("the cluster's members are not known yet", retry_after_s=1)
@@ -252,7 +265,11 @@ class HistoryPlacement:
         return {name: shares.get(name, 0) for name in state.members if name != self._me}
 
     async def batches(self, node_id: str, asked: Asked) -> Sequence[bytes | Absence]:
-        """Fetch batches from a peer, in request order, with an ``Absence`` for each missing one."""
+        """Fetch batches from a peer, in request order, with an ``Absence`` for each missing one.
+
+        ``asked`` lists (topic id, partition, base offsets). Raises LinkBroken for an invalid
+        response.
+        """
         request = _Batches([(*place, list(bases)) for *place, bases in asked])  # type: ignore[misc]
         found = await self._call(node_id, request, list[bytes | Absence])
         if len(found) != sum(len(bases) for *_, bases in asked):
@@ -260,7 +277,10 @@ class HistoryPlacement:
         return found
 
     async def stream(self, node_id: str, slot: int, first: int, end: int) -> Envelopes | Absence:
-        """Fetch a slot's log entries from a peer, from sequence ``first`` up to at most ``end``."""
+        """Fetch a slot's log entries from a peer, from sequence ``first`` up to at most ``end``.
+
+        Return the encoded entries and the next sequence, or why the peer does not have them.
+        """
         found: Envelopes | Absence = await self._call(
             node_id,
             _Stream(slot, first, end),
@@ -271,7 +291,10 @@ class HistoryPlacement:
         return found
 
     async def handle(self, body: bytes) -> bytes:
-        """Serve a peer's request. Raises LinkBroken if it is malformed."""
+        """Serve a peer's request for retention status, batches or log entries.
+
+        Raises LinkBroken if it is malformed.
+        """
         try:
             request = _decoder.decode(body)
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:

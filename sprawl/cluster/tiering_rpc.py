@@ -37,46 +37,64 @@ T = TypeVar("T")
 
 
 class Recorder(Protocol):
-    """The local manifest writer, which serves upload requests from peers."""
+    """Writes the manifest, the replicated index of uploaded objects, on behalf of peers."""
 
     async def append(self, recorded: Sequence[tuple[int, Records]]) -> None:
-        """Append manifest records to slots that this node leads, and wait for a majority."""
+        """Append manifest records to slots that this node leads, and wait for a majority.
+
+        ``recorded`` pairs each slot with its (key, value) changes to the index of uploaded objects.
+        """
 
     def ends(self) -> Mapping[int, int]:
         """Return each slot's committed end sequence (exclusive)."""
 
     async def grant_permit(self, node_id: str, epochs: BySlot, lasts: BySlot) -> tuple[int, BySlot]:
-        """On the coordinator, permit a node to upload slots up to the sequences in ``lasts``.
+        """On the coordinator, issue ``node_id`` a permit to upload slots to the object store.
 
-        Return the permit number and how far each slot has already been uploaded.
+        ``epochs`` maps each slot to its leader epoch, and ``lasts`` to the last sequence to upload.
+        Return the permit number and the sequence up to which each slot is already uploaded.
         """
 
     async def announce(self, node_id: str, number: int, keys: Sequence[str]) -> bool:
-        """On the coordinator, record the keys about to be uploaded. False if the permit ended."""
+        """On the coordinator, protect the object ``keys`` that a node will upload from cleanup.
+
+        Return False if its upload permit ``number`` has been revoked.
+        """
 
     async def commit(self, node_id: str, number: int) -> bool:
-        """On the coordinator, commit a verified upload. Return False if the permit has ended."""
+        """On the coordinator, commit the objects that a node uploaded and verified to the manifest.
+
+        Return False if its upload permit ``number`` is no longer valid.
+        """
 
 
 class Binding(Protocol):
-    """The node's durable binding to one bucket."""
+    """The durable record of which object store bucket this node's log uses."""
 
     async def status(self, cluster_id: str, claim: str) -> BucketStatus:
-        """Return the bucket status for a cluster, first binding to it if it matches ``claim``."""
+        """Report which bucket identity this node finds in its object store, and which its log uses.
+
+        ``claim`` is a proposed identity (cluster id and history id), or empty. A log that has none
+        yet adopts it permanently if the bucket matches.
+        """
 
 
 class Fencing(Protocol):
-    """The node's bucket ownership state."""
+    """Tracks whether this cluster, rather than a copy of it, may write to the bucket."""
 
     async def handle_sync(self, body: bytes) -> bytes:
-        """On the coordinator, exchange that state with a follower."""
+        """On the coordinator, take a follower's encoded bucket ownership state and return ours."""
 
 
 class Expediter(Protocol):
-    """Handles requests for an immediate upload."""
+    """Handles requests to upload to the object store ahead of schedule."""
 
     async def handle_request(self, lasts: BySlot) -> str:
-        """Schedule this node's slots for upload up to ``lasts``. Return its upload error, or ""."""
+        """Schedule the slots that this node leads for immediate upload to the object store.
+
+        ``lasts`` maps each slot to the last sequence to upload. Return why this node's uploads are
+        failing, or "".
+        """
 
 
 class Cloud(Protocol):
@@ -84,15 +102,15 @@ class Cloud(Protocol):
 
     @property
     def recorder(self) -> Recorder:
-        """The manifest writer."""
+        """The writer of the manifest, the replicated index of uploaded objects."""
 
     @property
     def fencing(self) -> Fencing:
-        """The bucket ownership state."""
+        """Tracks whether this cluster, rather than a copy of it, may write to the bucket."""
 
     @property
     def binding(self) -> Binding:
-        """The bucket binding."""
+        """The durable record of which object store bucket this node's log uses."""
 
     async def envelope(self, topic_id: int, partition: int, offset: int) -> bytes:
         """Return the batch that starts at ``offset``, or b"" if it is deleted or corrupt."""
@@ -171,9 +189,9 @@ def _unknown_status(why: str) -> BucketStatus:
 
 
 class TieringRpc:
-    """The client and server for the ``CLOUD`` channel.
+    """Sends and serves the peer requests that coordinate uploads to the object store.
 
-    ``state()`` returns the latest Raft state, which may date from the previous boot until
+    ``state()`` returns the latest Raft state, which may date from the previous run until
     ``has_booted()``. Only a node that ``has_disk`` can have a cloud tier.
     """
 
@@ -228,30 +246,41 @@ class TieringRpc:
         return self._uploads.setdefault(node_id, {})
 
     async def grant_permit(self, epochs: BySlot, lasts: BySlot) -> tuple[int, BySlot]:
-        """Request a permit from the coordinator to upload slots up to ``lasts``.
+        """Request a permit from the coordinator to upload slots to the object store.
 
-        Return the permit number and how far each slot has already been uploaded.
+        ``epochs`` maps each slot to its leader epoch, and ``lasts`` to the last sequence to upload.
+        Return the permit number and the sequence up to which each slot is already uploaded.
         """
         request = _RequestPermit([(slot, epoch, lasts[slot]) for slot, epoch in epochs.items()])
         return _decode_response(await self._call_coordinator(request), tuple[int, dict[int, int]])
 
     async def announce(self, number: int, keys: Sequence[str]) -> bool:
-        """Announce object keys to the coordinator before the upload. False if the permit ended."""
+        """Tell the coordinator which object ``keys`` will be uploaded, so that cleanup spares them.
+
+        Return False if upload permit ``number`` has been revoked.
+        """
         return _decode_response(await self._call_coordinator(_Announce(number, list(keys))), bool)
 
     async def commit(self, number: int) -> bool:
-        """Ask the coordinator to commit the announced objects.
+        """Ask the coordinator to commit the objects of upload permit ``number`` to the manifest.
 
-        Return False if the permit has ended; they may or may not have been committed then.
+        Return False if the permit is no longer valid; they may or may not have been committed then.
         """
         return _decode_response(await self._call_coordinator(_Commit(number)), bool)
 
     async def request_upload(self, node_id: str, lasts: BySlot) -> str:
-        """Make a peer upload its slots up to ``lasts`` now. Return its upload error or ""."""
+        """Ask a peer to upload the slots that it leads to the object store now.
+
+        ``lasts`` maps each slot to the last sequence to upload. Return why the peer's uploads are
+        failing, or "".
+        """
         return _decode_response(await self._call(node_id, _UploadNow(dict(lasts))), str)
 
     async def sync_ownership(self, body: bytes) -> bytes:
-        """Exchange bucket ownership state with the coordinator. Empty if its version has no fencing."""
+        """Exchange with the coordinator the encoded state of which cluster may write to the bucket.
+
+        Return the coordinator's state, or b"" if its version does not track bucket ownership.
+        """
         try:
             return _decode_response(await self._call_coordinator(_SyncOwnership(body)), bytes)
         except SprawlError as error:
@@ -266,9 +295,10 @@ class TieringRpc:
         return [node_id for node_id in others if self.uploads(node_id)]
 
     async def bucket_statuses(self, claim: str) -> dict[str, BucketStatus]:
-        """Return the bucket status of every peer with a disk tier.
+        """Ask every peer with a disk tier which bucket it sees and which one its log uses.
 
-        A peer whose bucket matches ``claim`` binds itself to it. Raises Unavailable while the
+        ``claim`` is a proposed bucket identity (cluster id and history id), or empty. A peer that
+        has none yet adopts it permanently if its bucket matches. Raises Unavailable while the
         member list may be outdated.
         """
         if not self._has_booted():
@@ -296,7 +326,8 @@ class TieringRpc:
         """Append manifest records at their slots' leaders, and wait for a majority.
 
         Raises SprawlError, possibly after a partial append. The records are idempotent, so retrying
-        is safe.
+        is safe. ``recorded`` pairs each slot with its (key, value) changes to the index of uploaded
+        objects.
         """
         table = self._table()
         requests: dict[str, _Record] = {}
@@ -400,7 +431,10 @@ class TieringRpc:
         return b""
 
     async def _local_status(self, claim: str) -> list[BucketStatus]:
-        """Return the local bucket status as a one-item list, or [] without a disk tier."""
+        """Return the local bucket status as a one-item list, or [] without a disk tier.
+
+        ``claim`` is a bucket identity to adopt if the local bucket matches it, or empty.
+        """
         if self._cloud is not None:
             return [await self._cloud.binding.status(self.cluster_id, claim)]
         why = "its cloud tier is off, start it with SPRAWL_STORAGE_CLOUD_ENABLED=true"

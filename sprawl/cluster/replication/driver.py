@@ -97,23 +97,23 @@ class OwnershipManager(Protocol):
 
     @property
     def in_slots(self) -> bool:
-        """Whether subscription records are stored in their own slots."""
+        """Whether each subscription's records are replicated in the slot that it belongs to."""
 
     @property
     def holds_retention(self) -> bool:
-        """Whether any local subscription has a retention hold."""
+        """Whether any local subscription keeps retention from deleting messages that it needs."""
 
     def lead(self, slots: frozenset[int]) -> None:
-        """Own the subscriptions of exactly these slots."""
+        """Manage the subscriptions of exactly these slots, releasing those of all others."""
 
     def write_progress(self) -> None:
         """Append the in-flight deliveries of all subscriptions to the log."""
 
     def suspend_retention(self) -> None:
-        """Suspend retention until all retention holds are known again, as after a restart."""
+        """Suspend retention until the messages that subscriptions need are known again."""
 
     def tick(self) -> None:
-        """Resume retention if all retention holds are known."""
+        """Resume retention once the messages that all subscriptions still need are known."""
 
     async def run(self) -> None:
         """Load the subscriptions of newly led slots until cancelled."""
@@ -143,7 +143,10 @@ class HeldLog(Protocol):
         """The stored flag that says that other nodes have all committed entries."""
 
     async def note_shared(self, *, is_shared: bool) -> None:
-        """Store that flag. Startup may discard a corrupt log only if it is set."""
+        """Persist whether other nodes have all committed entries of this log.
+
+        Startup may discard a corrupt log only if they do.
+        """
 
     @property
     def is_volatile(self) -> bool:
@@ -151,14 +154,14 @@ class HeldLog(Protocol):
 
     @property
     def has_forgotten(self) -> bool:
-        """Whether a volatile log has lost entries that this node acknowledged."""
+        """Whether a log that is never fsynced has lost entries that this node acknowledged."""
 
     @property
     def is_doubted(self) -> bool:
         """Whether acknowledged entries may be missing, after a crash or a lost volatile log."""
 
     async def record_refetched(self) -> None:
-        """Record that any lost entries have been fetched again."""
+        """Record that any acknowledged entries lost in a crash or restart were fetched again."""
 
     @property
     def is_damaged(self) -> bool:
@@ -180,12 +183,12 @@ class HeldLog(Protocol):
         """Return whether a new replica can rebuild the log from its entries, without a snapshot."""
 
     async def inherit(self) -> None:
-        """Take sole ownership of a log that was replicated."""
+        """Adopt a log that another cluster replicated, when this node bootstraps a new cluster."""
 
     def new_copy(self, *, is_strict: bool) -> SnapshotSink:
-        """Start a snapshot that replaces the log on restart.
+        """Return a writer for a peer's snapshot, which replaces the local log on restart.
 
-        ``is_strict`` rejects a corrupt one.
+        With ``is_strict``, a snapshot that contains corruption is rejected.
         """
 
     def request_restart(self, why: str) -> None:
@@ -196,10 +199,17 @@ class HeldLog(Protocol):
 
     @property
     def claim(self) -> bytes:
-        """The bucket binding that all replicas must share. Empty without a cloud tier."""
+        """The storage identity that all replicas must share, sent with replication requests.
+
+        It is the bucket's cluster id and history id, a fixed marker if there is no disk tier, or
+        else empty without a cloud tier.
+        """
 
     async def binding_conflict(self, claim: bytes) -> str:
-        """Return why this node cannot replicate a log with this bucket binding, or "" if it can."""
+        """Return why this node's storage is incompatible with a peer's log, or "" if it is not.
+
+        ``claim`` is that log's storage identity, which gives its tiers and its bucket.
+        """
 
     async def become_replica(self, changed: Callable[[], None]) -> None:
         """Durably mark the log as replicated, and call ``changed`` whenever it advances."""
@@ -207,10 +217,13 @@ class HeldLog(Protocol):
     async def read_stream(
         self, slot: int, first: int, end: int, bytes_max: int
     ) -> tuple[bytes, int] | None:
-        """Read a slot's entries and the next sequence from disk. Return None if they are gone."""
+        """Read about ``bytes_max`` of a slot's entries from disk, in sequences [first, end).
+
+        Return the encoded entries and the next sequence, or None if they are no longer stored.
+        """
 
     def on_replicated(self, woken: list[int]) -> None:
-        """Wake the readers of the given partitions, and check pending writes and acks."""
+        """Wake the readers of the ``woken`` partitions, and recheck requests awaiting a commit."""
 
     @property
     def is_stuck(self) -> bool:
@@ -393,17 +406,17 @@ class Replication:
             self._changed()
 
     def _older(self, level: int) -> list[str]:
-        """Return the members below a feature level."""
+        """Return the ids of the members whose version does not support feature level ``level``."""
         members = self._state.members.values()
         return sorted(one.node_id for one in members if one.feature_level < level)
 
     def _suspend_retention(self) -> None:
-        """Suspend retention, because this node may miss the holds of new subscriptions."""
+        """Suspend retention, because subscriptions unknown to this node may need old messages."""
         if self._ownership_task is not None:
             self._held.ownership.suspend_retention()
 
     def begin(self) -> None:
-        """Start rejoining, now that all Raft commands from before this start have been applied."""
+        """Resume replication after a restart, now that the local Raft state has caught up."""
         self._replicator.metadata_caught_up()
 
     def leave(self) -> bool:
@@ -444,12 +457,12 @@ class Replication:
         return self._replicator.leadership.may_spread
 
     def move(self, slots: Collection[int], to: str) -> None:
-        """On the coordinator, request a leadership transfer. Success shows in the slot table."""
+        """On the coordinator, request that node ``to`` lead ``slots``, without waiting for it."""
         self._replicator.leadership.move(slots, to)
         self._changed()
 
     def up(self, node_id: str) -> None:
-        """Handle a new peer connection, and check soon whether the peer can be recruited."""
+        """Handle a new peer connection, and check soon if the peer can become a storage node."""
         self._invited_s = 0.0
         self._replicator.peer_connected(node_id)
         self._changed()
@@ -463,7 +476,7 @@ class Replication:
     # --- Effects of the replicator ---
 
     def credit(self, node_id: str, channel: Channel) -> int:
-        """Return how many bytes may be sent now, which is none during a catch-up pause."""
+        """Return the flow-control credit for a peer in bytes; 0 while its catch-up is throttled."""
         if self._paused and channel == Channel.REPLICATION and node_id in self._paused:
             return 0
         return self._links.credit(node_id, channel)
@@ -479,7 +492,10 @@ class Replication:
         self._spawn("replication.propose", self._propose(command))
 
     def read(self, node_id: str, wanted: ReadRange) -> None:
-        """Start a background disk read of entries that a follower needs."""
+        """Start a background disk read of entries that a follower needs.
+
+        ``wanted`` is (slot, first sequence, end sequence).
+        """
         self._spawn("replication.read", self._read(node_id, wanted))
 
     def require_snapshot(self, node_id: str) -> None:
@@ -489,7 +505,7 @@ class Replication:
             self._spawn("replication.renew", self._request_snapshot(node_id))
 
     def notify_progress(self, woken: list[int]) -> None:
-        """Wake the readers of the given partitions, and check pending writes and acks."""
+        """Wake the readers of the ``woken`` partitions, and recheck requests awaiting a commit."""
         self._held.on_replicated(woken)
 
     def fail_pending(self) -> None:
@@ -574,7 +590,7 @@ class Replication:
         return 0 < self._grown_bytes < REPLICA_MESSAGE_BYTES
 
     def _throttle(self, node_id: str) -> None:
-        """Pause a spare node after a large message, so that it does not get the backlog at once."""
+        """Briefly pause catch-up traffic to a node that no quorum needs, after a large message."""
         # A volatile log would meanwhile drop the entries that the node needs next.
         may_pause = (
             self._is_traffic_light and not self._held.is_volatile and node_id not in self._paused
@@ -589,7 +605,7 @@ class Replication:
         self._changed()
 
     def _update_redundancy(self) -> None:
-        """Update the stored redundancy flag in the background if it has changed."""
+        """Persist in the background whether peers have all committed entries, if that changed."""
         if self._is_redundancy_stale() and (
             self._redundancy_task is None or self._redundancy_task.done()
         ):
@@ -656,7 +672,7 @@ class Replication:
         """Return the feature level to enable before adding storage nodes beyond three.
 
         A returning node does not force the highest level, which would prevent a rollback: it may
-        only have restarted for an upgrade.
+        only have restarted for an upgrade. ``eligible`` lists the nodes that may be added.
         """
         state = self._state
         known = [state.members[node_id] for node_id in eligible if node_id in state.members]
@@ -665,7 +681,7 @@ class Replication:
         return FEATURE_SHEDDING if may_shed else FEATURE_HOLDERS
 
     def _begin_quorum(self) -> None:
-        """Enable level ``quorum`` once a client requests it."""
+        """Enable durability level ``quorum`` for the cluster once a client requests it."""
         state = self._state
         if state.feature_level < FEATURE_QUORUM and self._held.replicas.misses_quorum:
             # Irreversible, so clusters that never use the level keep the option to roll back.
@@ -716,7 +732,11 @@ class Replication:
         return prepared
 
     async def _request(self, node_id: str, request: bytes) -> str | None:
-        """Send a request and return the response text, or None on failure or invalid UTF-8."""
+        """Send a replication control request, followed by this log's storage identity.
+
+        Return "" if the peer accepts, its reason if it does not, or None if the request fails or
+        the response is not UTF-8.
+        """
         try:
             request += self._held.claim
             response = await self._links.call(node_id, Channel.ACKS, request, _REQUEST_TIMEOUT_S)
@@ -835,12 +855,19 @@ class Replication:
         return is_alone and not self._can_fence(self._state.node_id)
 
     def _can_fence(self, node_id: str) -> bool:
-        """Return whether a node is unassigned and can be fenced, so any snapshot source is safe."""
+        """Return whether a node replicates no slot and a new epoch can invalidate its past acks.
+
+        Such a node can safely replace its log with a snapshot from any source.
+        """
         is_fenced = self._state.feature_level >= FEATURE_HOLDERS
         return is_fenced and not self._replicator.is_assigned(node_id)
 
     async def _suspend_and_fence(self) -> bool:
-        """Suspend replication and fence this node's earlier acks. Return False if not possible."""
+        """Suspend replication, and start a new epoch in all slots to invalidate our earlier acks.
+
+        Return False if this node cannot be fenced that way. Raises Unavailable if it is assigned a
+        slot meanwhile.
+        """
         me = self._state.members.get(self._state.node_id)
         if me is None or not self._held.is_replica or not self._can_fence(me.node_id):
             return False
@@ -849,7 +876,11 @@ class Replication:
         return True
 
     def _begin_renewal(self, requester: str) -> None:
-        """Fetch the coordinator's snapshot. An assigned replica accepts only an intact one."""
+        """Start replacing the local log with a snapshot, as the slot leader ``requester`` asked.
+
+        The source is the coordinator if that is another node, or else ``requester``. An assigned
+        replica that still has its log accepts only a snapshot without corruption.
+        """
         node_id = self._replicator.context.remote_coordinator or requester
         if self._held.is_lost or self._replicator.is_redundant is None:
             self._begin_copy(node_id)
@@ -873,14 +904,18 @@ class Replication:
         )
 
     async def _require_redundancy(self) -> None:
-        """Raise Unavailable if this log has the only copy of data that the source has pruned."""
+        """Raise Unavailable if replacing this log would lose the only full history of any slot."""
         is_kept = self._held.is_replica and not self._held.is_lost
         if is_kept and self._sole_slots is not None and (count := await self._sole_slots()):
             detail = f"no other reachable storage node has the full history of {count} slots yet"
             raise Unavailable(detail, retry_after_s=1)
 
     async def _copy(self, node_id: str, *, is_strict: bool) -> None:
-        """Download a snapshot and restart with it. On failure, resume and back off."""
+        """Download a snapshot and restart with it. On failure, resume and back off.
+
+        ``node_id`` is the source. With ``is_strict``, a snapshot that contains corruption is
+        rejected.
+        """
 
         async def call(request: bytes) -> bytes:
             return await self._links.call(node_id, Channel.REPLICATION, request, SNAPSHOT_TIMEOUT_S)
