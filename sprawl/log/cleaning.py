@@ -48,33 +48,36 @@ class Engine(Protocol):
     """The engine operations that decide which batches are still live."""
 
     def kept_ranges(self, value: bytes) -> tuple[Sequence[tuple[int, int]], int]:
-        """Return the batches of an index value to keep, and the total size of all its batches.
+        """Return the batches that cleaning must keep, and the size of all batches in ``value``.
 
-        Each batch is a (position within the window, length) pair.
+        ``value`` is a part of a log window's partition index. Each returned batch is a (position
+        within the window, length) pair.
         """
 
     def live_bytes(self, value: bytes, lifespans: Lifespans, start: int) -> tuple[int, int | None]:
-        """Sum the sizes of the readable batches in an index value, for one step from ``start``.
+        """Sum the sizes of the readable batches in ``value``, a part of a log window's index.
 
-        Return the sum and the next ``start``, which is None at the end.
+        ``lifespans`` holds the window's TTLs. One call examines a bounded number of batches from
+        number ``start``. Return their sum and the next ``start``, which is None at the end.
         """
 
     def skip_expired_batches(self, value: bytes, lifespans: Lifespans, start: int) -> int | None:
         """Advance log start offsets past the leading expired batches in an index value.
 
-        Runs one step from batch ``start``. Return the next ``start``, or None at the end.
+        ``lifespans`` holds the batches' TTLs. One call examines a bounded number of batches from
+        number ``start``. Return the next ``start``, or None at the end.
         """
 
 
 class Sparse(Struct, frozen=True):
-    """A mostly obsolete window and the ranges to keep in it."""
+    """A sealed log window that is mostly obsolete, and the byte ranges to keep in it."""
 
     window: Window
     kept: Sequence[Run]
 
 
 class SparseWindows:
-    """Incrementally scans the windows for those that are worth cleaning."""
+    """Incrementally finds sealed log windows with enough obsolete data to be worth rewriting."""
 
     def __init__(self, store: LogStore, windows: Windows, engine: Engine) -> None:
         self._store = store
@@ -92,7 +95,7 @@ class SparseWindows:
         self._excluded.add(window.first_lsn)
 
     def find(self, values_max: int) -> Sparse | None:
-        """Return the next window to clean.
+        """Return the next mostly obsolete log window, with the byte ranges to keep.
 
         Return None at the end of a pass, or after about ``values_max`` index values. After
         IndexDamaged, the corrupt window is skipped for the rest of the pass.
@@ -120,7 +123,10 @@ class SparseWindows:
         return None
 
     def refresh(self, sparse: Sparse) -> Sparse:
-        """Recompute the ranges to keep in a window. Raises LogDamaged."""
+        """Recompute the byte ranges to keep, since log start offsets may have advanced.
+
+        Raises LogDamaged if the window's index is corrupt.
+        """
         kept, _ = self._ranges_to_keep(sparse.window)
         self._windows.verify_window_index(sparse.window)
         return sparse if kept is None else Sparse(sparse.window, kept)
@@ -156,7 +162,10 @@ class SparseWindows:
         return True
 
     def _ranges_to_keep(self, window: Window) -> tuple[list[Run] | None, int]:
-        """Return the ranges to keep (None if not worth cleaning) and the number of values read."""
+        """Return a log window's live byte ranges and the number of index values read.
+
+        The ranges are None if rewriting the window would free too little space.
+        """
         span = window.end_lsn - window.first_lsn
         found: list[Run] = []
         kept = held = count = 0
@@ -176,7 +185,7 @@ class SparseWindows:
 
 
 def plan_cleaning(store: LogStore, sparse: Sparse) -> tuple[Cleaning, Window]:
-    """Return the writes that clean a window, and the resulting window.
+    """Return the writes that remove a log window's obsolete batches, and the resulting window.
 
     Raises LogDamaged if a batch that must be kept is corrupt.
     """
@@ -242,7 +251,11 @@ def _split(runs: Iterable[Run], cuts: Sequence[int]) -> Iterator[Run]:
 def _rewrite(
     store: LogStore, window: Window, group: Sequence[Piece], kept: Sequence[tuple[Run, bytes]]
 ) -> Rewrite:
-    """Plan the rewrite of a fragment group, preserving bytes that belong to adjacent windows."""
+    """Plan one transaction that replaces the stored log fragments in ``group``.
+
+    ``kept`` holds the window's live ranges with their bytes; the rest become cleaned markers. Bytes
+    that belong to adjacent windows are preserved.
+    """
     first, end = group[0], group[-1].end_lsn
     low, high = max(first.lsn, window.first_lsn), min(end, window.end_lsn)
     items: list[Item] = []
@@ -268,7 +281,7 @@ def _begin(kept: tuple[Run, bytes]) -> int:
 
 
 def _read(store: LogStore, runs: Iterable[Run]) -> Iterator[bytes]:
-    """Yield the bytes of each run. Raise LogDamaged if any are absent."""
+    """Yield the bytes of each log range in ``runs``. Raise LogDamaged if any are absent."""
     ranges: list[tuple[int, int]] = []
     size = 0
     for start, end in runs:

@@ -84,13 +84,16 @@ class Engine(CheckpointEngine, Protocol):
     """The engine operations that recovery uses."""
 
     def restore_topics(self, value: bytes) -> None:
-        """Restore the topics in a value of an index's snapshot section."""
+        """Restore the ``$sys.topics`` records in one value of a sealed log window's index."""
 
     def restore_batches(self, first_lsn: int, value: bytes, lifespans: Lifespans) -> None:
-        """Restore the batches in a value of an index's partition section, with their TTLs."""
+        """Restore the batches listed in one index value of the log window at ``first_lsn``.
+
+        ``lifespans`` holds their TTLs.
+        """
 
     def restore_sequences(self, value: bytes) -> None:
-        """Restore the sequences in a value of an index's slot section."""
+        """Restore the slots' sequence numbers from one value of a sealed log window's index."""
 
     def restore_keys(self, value: bytes, now_ns: int) -> None:
         """Restore the idempotency keys in an index value that are still needed at ``now_ns``."""
@@ -105,19 +108,33 @@ class Engine(CheckpointEngine, Protocol):
         """Set whether the cloud tier is on. Topics then report it even while it is empty."""
 
     def restore_cold(self, piece: bytes, end_lsn: int) -> None:
-        """Restore the cloud ranges in a manifest piece whose window ended at ``end_lsn``."""
+        """Restore the cloud ranges in ``piece``, an encoded single-slot part of a manifest.
+
+        ``end_lsn`` is the end of the log window that held the uploaded data.
+        """
 
     def exempt_from_restore_jump(self, created_ns: int) -> None:
-        """Keep a bucket restore's offset jump from applying to topics created after this time."""
+        """Exempt topics created after ``created_ns`` from skipping offsets for a bucket restore.
+
+        Restored topics skip ahead so that they do not reuse the offsets of lost messages.
+        """
 
     def finish_restore(
         self, unclean: Sequence[tuple[int, int]], damaged_lsns: Sequence[int]
     ) -> int | None:
-        """Complete recovery. Return the id of a topic with batches but no config record, if any."""
+        """Complete recovery. Return the id of a topic with batches but no config record, if any.
+
+        ``unclean`` lists (log end position, count) of unclean shutdowns, and ``damaged_lsns`` the
+        ends of corrupt ranges. Affected partitions skip offsets to avoid reusing them.
+        """
 
 
 class DamagedBytes(Struct, frozen=True):
-    """A corrupt range ``[lsn, end_lsn)``. ``claim`` is from its first, unverified entry header."""
+    """A corrupt log range ``[lsn, end_lsn)``.
+
+    ``claim`` is the unverified (topic id, partition, base offset, record count) from its first
+    entry header, if there is one.
+    """
 
     lsn: int
     end_lsn: int
@@ -166,10 +183,10 @@ def log_end(store: LogStore, windows: Sequence[Window]) -> int:
 
 
 def find_log(store: LogStore, starts: Starts) -> Found:
-    """Read and verify the index and the unsealed tail.
+    """Scan the log at startup, verifying its index and unsealed tail without writing.
 
-    Raises LogDamaged for unrecoverable corruption, and StartError if the log and ``starts`` are
-    from different boots.
+    ``starts`` is the boot history from ``node.json``. Raises StartError if it does not match the
+    log, and LogDamaged for unrecoverable corruption.
     """
     index = _read_index(store)
     sealed_lsn = index.end_lsn
@@ -228,10 +245,10 @@ def find_log(store: LogStore, starts: Starts) -> Found:
 def restore(
     engine: Engine, store: LogStore, found: Found, start: int, catalogue: Catalogue | None = None
 ) -> dict[bytes, bytes]:
-    """Load the catalogue and windows into the engine, then persist the results of the scan.
+    """Load the stored log into the engine, then persist the results of the scan ``found``.
 
-    Return the ``$sys.subscriptions`` records by key. Raises LogDamaged if a topic has messages but
-    its config record is corrupt.
+    ``start`` is the current boot number. Return the ``$sys.subscriptions`` records by key. Raises
+    LogDamaged if a topic has messages but its config record is corrupt.
     """
     restore_topics(engine, store)
     subscriptions, settled_lsn = load_subscriptions(store), subscriptions_end(store)

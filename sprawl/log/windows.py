@@ -144,7 +144,7 @@ def places_of_key(values: IndexView, prefix: bytes, hashed: bytes) -> list[tuple
 
 
 class Windows:
-    """All sealed windows, oldest first."""
+    """The sealed, indexed ranges of the log, oldest first, with lookups across their indexes."""
 
     def __init__(self, store: LogStore) -> None:
         self.rewriting: Final = asyncio.Lock()
@@ -214,8 +214,9 @@ class Windows:
     def find_key(self, key: str, below_lsn: int) -> Found | None:
         """Search the windows that start below ``below_lsn``, newest first, for an idempotency key.
 
-        Stops at the first window with a match, or after ``KEY_WINDOWS_COUNT`` windows. Return None
-        if no window is left to search. Raises IndexDamaged.
+        Stops at the first window with a match, or after ``KEY_WINDOWS_COUNT`` windows. Return the
+        matching (topic id, partition, offset) tuples and the next ``below_lsn``, or None if no
+        window is left to search. Raises IndexDamaged.
         """
         hashed = key_hash(key)
         looked = last_lsn = 0
@@ -333,7 +334,7 @@ class Windows:
 
 
 def _admits(index: IndexView, head: memoryview, topic_id: int, partition: int) -> bool:
-    """Check the Bloom filter of the window with header ``head`` for a partition."""
+    """Return False if the Bloom filter of the window with header ``head`` rules out a partition."""
     header = window_header(head)
     first_lsn, bloom_bytes = header["first_lsn"], header["bloom_bytes"]
     place = bloom_place(topic_id, partition, bloom_bytes)

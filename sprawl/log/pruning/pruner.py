@@ -44,7 +44,11 @@ class Placement(Protocol):
         """The slots that this node retains, or None if unknown or it is not a storage node."""
 
     async def prunable_sequences(self, share: Share) -> Mapping[int, int]:
-        """Return, per slot outside ``share``, the sequence below which three nodes have it all."""
+        """Ask peers how much they store of the slots that this node need not retain.
+
+        ``share`` lists the slots that it must retain. Return, for the others, the sequence below
+        which three nodes have every entry.
+        """
 
 
 class Maintenance(Protocol):
@@ -64,10 +68,11 @@ class Maintenance(Protocol):
 
 
 class Pruner:
-    """Prunes and backfills windows. The cluster sets ``holders`` and starts ``run``.
+    """Removes (prunes) old batches that peers retain, and backfills those this node must retain.
 
-    A window is pruned once it is evicted from memory (ends at or below ``tail_lsn()``) and either
-    is ``age_s`` old or the disk is low on space.
+    A sealed log window is pruned once it is evicted from memory (ends at or below ``tail_lsn()``)
+    and either is ``age_s`` old or the disk is low on space. The cluster sets ``holders`` and starts
+    ``run``.
     """
 
     def __init__(
@@ -106,7 +111,7 @@ class Pruner:
 
     @property
     def lacking(self) -> Slots:
-        """The slots that this node must retain but has not fully backfilled."""
+        """A bitmap of the slots that this node must retain but has not fully backfilled."""
         share = self.holders.share if self.holders is not None and self._pruned else None
         return 0 if share is None else self._pruned.slots & share.slots
 
@@ -117,7 +122,7 @@ class Pruner:
             await self.round()
 
     async def round(self) -> None:
-        """Visit each window once. Failures are retried in a later round."""
+        """Prune and backfill each sealed log window once. A later round retries failures."""
         await self._forget_gone()
         holders = self.holders
         share = None if holders is None else holders.share
@@ -143,9 +148,9 @@ class Pruner:
 
     @asynccontextmanager
     async def whole(self, window: Window, slots: Slots) -> AsyncIterator[None]:
-        """Backfill ``slots`` in a window and suspend pruning for the ``with`` block.
+        """Restore a log window's pruned batches of ``slots``, and suspend pruning until exit.
 
-        Raises Unavailable or LogDamaged.
+        Raises Unavailable if peers cannot supply them yet, or LogDamaged if the window is corrupt.
         """
         async with self._lock:
             await self._backfill(window, slots)
@@ -173,7 +178,11 @@ class Pruner:
         share: Share,
         get_confirmed: Callable[[], Awaitable[Mapping[int, int]]],
     ) -> None:
-        """Prune a window, which frees space, and then backfill it."""
+        """Make a log window match ``share``, the slots that this node must retain.
+
+        Other slots are pruned first, to free space. ``get_confirmed`` returns, per slot, the
+        sequence below which three peers have every entry.
+        """
         try:
             if share.may_shed and self._is_due(window, share):
                 await self._prune(window, share, get_confirmed)
@@ -201,7 +210,11 @@ class Pruner:
         share: Share,
         get_confirmed: Callable[[], Awaitable[Mapping[int, int]]],
     ) -> None:
-        """Prune the slots that three other nodes confirm. Raise Unavailable if some must wait."""
+        """Remove a log window's batches outside ``share``, the slots this node must retain.
+
+        ``get_confirmed`` returns, per slot, the sequence below which three peers have every entry.
+        Slots without that confirmation are kept, and Unavailable is raised after pruning the rest.
+        """
         newest = await self._lookup(partial(newest_sequences, self._store, window))
         record = self._pruned.of(window)
         surplus = slots_of(newest) & ~share.slots & ~(record.slots if record.is_settled else 0)
@@ -220,7 +233,10 @@ class Pruner:
                 self._pruned_to[window.first_lsn] = share.slots
 
     async def _drop(self, window: Window, share: Share, prunable: Slots) -> None:
-        """Rewrite a window without the batches of the slots in ``prunable``."""
+        """Rewrite a window without the batches of the slots in ``prunable``.
+
+        Raises Unavailable if ``share`` is no longer this node's assignment of slots to retain.
+        """
         # Pruned batches can be restored only through an intact index.
         await self._lookup(partial(self._windows.verify_window_index, window))
         steps = await self._lookup(partial(steps_of, self._store, window))
@@ -244,7 +260,7 @@ class Pruner:
         await self._save_state(window, self._pruned.of(window)._replace(is_settled=is_settled))
 
     async def _backfill(self, window: Window, slots: Slots) -> None:
-        """Backfill ``slots`` in a window.
+        """Fetch a log window's pruned batches of ``slots`` from peers and store them again.
 
         Raise Unavailable if some batches cannot be fetched yet.
         """
@@ -278,7 +294,11 @@ class Pruner:
     async def _rewrite(
         self, window: Window, step: tuple[int, int], shed: Slots, fills: Sequence[tuple[int, bytes]]
     ) -> None:
-        """Rewrite one range, then pause for as long as it took, to leave the disk to publishes."""
+        """Rewrite the log range ``step``, removing the slots ``shed`` and restoring ``fills``.
+
+        ``fills`` are (position, entry bytes) pairs. Unless space is low, this then pauses for as
+        long as it took, to leave the disk to publishes.
+        """
         loop = asyncio.get_running_loop()
         began_s = loop.time()
         async with self._rewriting(window):
