@@ -661,8 +661,7 @@ struct World {
     stored: Vec<Stored>,
     cold: usize,
     moved: usize,
-    /// Partition and TTL index values of the sealed windows.
-    batches: Vec<Vec<u8>>,
+    /// TTL index values of the sealed windows.
     lifetimes: Vec<Vec<u8>>,
     topic_ttl_s: u64,
     now_ns: i64,
@@ -680,7 +679,6 @@ impl World {
             stored: Vec::new(),
             cold: 0,
             moved: 0,
-            batches: Vec::new(),
             lifetimes: Vec::new(),
             topic_ttl_s: 0,
             now_ns: SECOND,
@@ -723,7 +721,6 @@ impl World {
             let parts: Vec<&[u8]> = window.slices.iter().map(|slice| &**slice).collect();
             let built = disk::build(window.first_lsn, &parts, false, &[]).unwrap();
             let values = |section| built.pairs.iter().filter(move |pair| pair.key[8] == section);
-            self.batches.extend(values(1).map(|pair| pair.value.to_vec()));
             self.lifetimes.extend(values(5).map(|pair| pair.value.to_vec()));
             self.log.window_sealed(window.end_lsn);
         }
