@@ -1,6 +1,6 @@
 """Encodes and decodes replica position reports and leadership-transfer requests.
 
-The native log handles all other replication messages. docs/design/replication.md has the layouts.
+The native log handles all other replication messages. docs/design/protocols.md has the layouts.
 """
 
 import struct

@@ -1,7 +1,7 @@
 """Object key layout of a bucket.
 
 A segment's key is derived from the log ranges it contains. Segments are under ``data/``. Internal
-objects are under ``_sprawl/``, which query engines ignore. See docs/design/cloud.md.
+objects are under ``_sprawl/``, which query engines ignore. See docs/design/formats.md.
 """
 
 import re
