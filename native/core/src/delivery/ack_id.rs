@@ -1,7 +1,7 @@
 //! Ack ids: signed tokens that identify one delivery attempt.
 //!
 //! Any node with the cluster's keys can verify an ack id without having issued it. The signature is
-//! SipHash-2-4. The layout is in `docs/design/delivery.md`.
+//! SipHash-2-4. The layout is in `docs/design/formats.md`.
 
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use base64::Engine;

@@ -1,4 +1,4 @@
-//! Wire format of replication messages. See `docs/design/replication.md`.
+//! Wire format of replication messages. See `docs/design/protocols.md`.
 //!
 //! Numbers are little-endian. Lengths are checked before reading, and an incomplete message is
 //! rejected.
