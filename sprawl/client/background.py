@@ -15,16 +15,21 @@ from sprawl.errors import Closed
 _T = TypeVar("_T")
 
 
-def _run(loop: asyncio.AbstractEventLoop) -> None:
+def _run(loop: asyncio.AbstractEventLoop, _keep_alive: object) -> None:
     # Leaving the runner cancels the remaining tasks, which wakes the threads that wait for them.
     with asyncio.Runner(loop_factory=lambda: loop):
         loop.run_forever()
 
 
 class BackgroundLoop:
-    """A private event loop in a daemon thread. A forked child starts its own on first use."""
+    """A private event loop in a daemon thread. A forked child starts its own on first use.
 
-    def __init__(self) -> None:
+    The thread references ``keep_alive`` until the loop has closed. Otherwise an abandoned client
+    could be garbage collected during the loop's shutdown, which would leave its sockets open.
+    """
+
+    def __init__(self, keep_alive: object = None) -> None:
+        self._keep_alive = keep_alive
         self.is_stopped = False
         # Reentrant, because a signal handler may call the client.
         self._lock = threading.RLock()
@@ -34,7 +39,7 @@ class BackgroundLoop:
     def _start(self) -> asyncio.AbstractEventLoop:
         loop = uvloop.new_event_loop()
         self._thread = threading.Thread(
-            target=_run, args=(loop,), name="sprawl client", daemon=True
+            target=_run, args=(loop, self._keep_alive), name="sprawl client", daemon=True
         )
         self._thread.start()
         self._finalizer = weakref.finalize(self, loop.call_soon_threadsafe, loop.stop)

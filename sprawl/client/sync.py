@@ -67,14 +67,14 @@ class Client:
         self._client = AsyncClient(
             urls, timeout_s=timeout_s, tries_max=tries_max, answer_timeout_s=answer_timeout_s
         )
-        self._loop = BackgroundLoop()
+        self._loop = BackgroundLoop(self._client)
 
     def __getstate__(self) -> AsyncClient:
         return self._client
 
     def __setstate__(self, client: AsyncClient) -> None:
         self._client = client
-        self._loop = BackgroundLoop()
+        self._loop = BackgroundLoop(self._client)
 
     def __enter__(self) -> Self:
         return self

@@ -137,7 +137,8 @@ def test_the_last_node_to_stop_has_all_messages(pair: Pair, starts_first: str) -
         assert publish(first, "t", "x").status_code == 503
         last.start()
         until(first.is_ready)
-        assert publish(last, "t", "2").status_code == 201
+        # Rejoining changes the replica sets, during which a publish may get a retryable 503.
+        store(last, "t", "2")
     until_both_replicate(pair)
     for node in pair:
         assert payloads(node, "t") == ["0", "1", "2"]

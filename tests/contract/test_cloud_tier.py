@@ -113,7 +113,9 @@ def require_rejected_move(node: NodeProcess, topic: str, why: str = "") -> None:
     before = counts(node)
     response = post(node, "/store/tiers", {"topic": topic, "tier": "cloud"})
     assert (response.status_code, response.json()["code"]) == (503, "unavailable"), response.text
-    assert response.json()["error"].startswith("Failed to set storage tier: the cloud tier cannot")
+    assert response.json()["error"].startswith(
+        "Failed to set storage tier: the cloud tier is unavailable"
+    )
     assert why in response.json()["error"]
     assert response.headers["Retry-After"] == "1"
     assert counts(node) == before

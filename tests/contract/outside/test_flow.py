@@ -178,16 +178,33 @@ def test_input_pipelined_behind_a_long_poll_is_bounded(node: RunningNode) -> Non
         assert response is not None and response.status == 200
 
 
-def test_unread_ndjson_errors_use_bounded_memory(
+def test_buffered_ndjson_bodies_with_unread_results_share_the_body_budget(
     node: RunningNode,
 ) -> None:
+    before = node.rss_bytes
+    with contextlib.ExitStack() as stack:
+        for _ in range(14):
+            wire = stack.enter_context(Wire(node.port, receive_bytes=TINY))
+            wire.send(
+                b"POST /v1/topics/lines/messages HTTP/1.1\r\nHost: node\r\n"
+                b"Content-Type: application/x-ndjson\r\nContent-Length: 15728640\r\n\r\n"
+            )
+            wire.send(b"x\n" * (15 * MIB // 2))
+        settle(node)
+        # A growing body may briefly need twice its size during reallocation.
+        assert node.rss_bytes - before < (2 * 64 + 16) * MIB
+    until(lambda: _takes_a_large_payload(node), "capacity for a 10 MiB payload")
+
+
+def test_unread_ndjson_errors_use_bounded_memory(node: RunningNode) -> None:
+    """A body above 16 MiB is streamed, so the node stops reading when its results back up."""
     before = node.rss_bytes
     with contextlib.ExitStack() as stack:
         for _ in range(5):
             wire = stack.enter_context(Wire(node.port, receive_bytes=TINY))
             wire.send(
                 b"POST /v1/topics/lines/messages HTTP/1.1\r\nHost: node\r\n"
-                b"Content-Type: application/x-ndjson\r\nContent-Length: 16777216\r\n\r\n"
+                b"Content-Type: application/x-ndjson\r\nContent-Length: 16777218\r\n\r\n"
             )
             assert send_until_stalled(wire, b"x\n" * 8 * MIB, quiet_s=0.3) < 16 * MIB
         check_growth(node, before, 5 * STALLED_BYTES_MAX)

@@ -27,7 +27,7 @@ def test_key_partition_matches_model(key: bytes, partitions: int) -> None:
 
 
 def test_partition_count_must_be_positive() -> None:
-    with pytest.raises(SprawlError, match="partitions 0"):
+    with pytest.raises(SprawlError, match="partitions is 0"):
         _native.partition_of_key(b"", 0)
 
 

@@ -75,6 +75,7 @@ class CredentialsServer(HTTPServer):
 
 class _Handler(BaseHTTPRequestHandler):
     server: CredentialsServer
+    timeout = 5  # A client stops reading a response that is too large.
 
     def do_PUT(self) -> None:
         self._respond("imds-token", is_allowed=self.path == "/latest/api/token")
