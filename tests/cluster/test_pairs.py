@@ -13,7 +13,16 @@ from typing import Any
 import httpx
 import pytest
 
-from tests.cluster.conftest import Nodes, Pair, ask, payloads, publish, until, until_both_replicate
+from tests.cluster.conftest import (
+    Nodes,
+    Pair,
+    ask,
+    payloads,
+    publish,
+    store,
+    until,
+    until_both_replicate,
+)
 from tests.faults.checker import check
 from tests.faults.history import History, read_records
 from tests.faults.node import NodeProcess
