@@ -239,8 +239,8 @@ class Engine(Protocol):
         """Open a reader on a topic or pattern.
 
         ``query`` is a URL query such as ``from=latest&partition=0``. ``form`` is ``ndjson``, or
-        ``ws-json`` or ``ws-binary`` for one unmasked WebSocket frame per message. Raises
-        InvalidRequest, NotFound or Expired.
+        ``ws-json`` or ``ws-binary`` for one unmasked WebSocket frame per message.
+        ``last_event_id`` is a cursor to resume from. Raises InvalidRequest, NotFound or Expired.
         """
 
     def publish_json(

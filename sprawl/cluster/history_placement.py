@@ -13,7 +13,7 @@ import msgspec
 from msgspec import Meta
 
 from sprawl.cluster.control import ClusterState
-from sprawl.cluster.control.commands import FEATURE_SHEDDING, Count, SlotNumber
+from sprawl.cluster.control.commands import FEATURE_PRUNING, Count, SlotNumber
 from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.replication.reassignment import ring_replicas
 from sprawl.errors import LinkBroken, SprawlError, Unavailable
@@ -173,7 +173,7 @@ class HistoryPlacement:
             self._seen, self._share = seen, None
             if self._me in (holders := state.storage_nodes):
                 is_many = len(holders) > REPLICAS_WANTED_COUNT
-                may_shed = is_many and state.feature_level >= FEATURE_SHEDDING
+                may_shed = is_many and state.feature_level >= FEATURE_PRUNING
                 self._share = Share(state.table_epoch, shares_of(holders)[self._me], may_shed)
         return self._share
 
@@ -232,7 +232,7 @@ class HistoryPlacement:
         If that is the local node, count only the slots that it has in full.
         """
         state = self._state()
-        if state.feature_level < FEATURE_SHEDDING:
+        if state.feature_level < FEATURE_PRUNING:
             return 0
 
         async def staying() -> list[_Status]:

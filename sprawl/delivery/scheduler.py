@@ -59,8 +59,9 @@ class Scheduler:
         self._topics_deadline_ns = self._now_ns() + UNKNOWN_TOPIC_GRACE_S * SECOND_NS
 
     def tick(self, find: Callable[[int], LiveSubscription | None]) -> bool:
-        """Expire leases, advance retention holds, and maintain active subscriptions once a second.
+        """Expire leases and advance retention holds.
 
+        Each active subscription is also visited once a second, to persist its progress.
         ``find`` looks up the current instance by id. Returns True if work remains.
         """
         now_ns = self._now_ns()

@@ -56,9 +56,9 @@ class Upgrade(Protocol):
     """The irreversible upgrade that moves subscriptions from the coordinator to slot leaders."""
 
     async def begin_if_unused(self) -> bool:
-        """Enable per-slot storage if no subscription exists and all members support it.
+        """Switch to storing subscriptions in their own slots, if none exists yet.
 
-        Returns True if the current request may now belong to another node.
+        All members must support it. Returns True if the current request must be routed again.
         """
 
     async def finish(self) -> bool:

@@ -57,7 +57,7 @@ _PROGRAMS: Final = {
         "-c",
         (
             "import asyncio; from sprawl.cluster.replication import driver; from sprawl import limits; from sprawl.log.pruning import pruner; "
-            "driver.FEATURE_SHEDDING = driver.FEATURE_HOLDERS; limits.REPLICA_STEP_TICKS = 1; "
+            "driver.FEATURE_PRUNING = driver.FEATURE_STORAGE_NODES; limits.REPLICA_STEP_TICKS = 1; "
             "from sprawl.log.cloud import window_tracker; window_tracker.COVERED_KEPT_S = 0; "
             "pruner.Pruner._backfill_retained = lambda *_: asyncio.sleep(0); "
             "from sprawl.cli.node import main; raise SystemExit(main())"

@@ -15,8 +15,8 @@ from sprawl._native import Replicas
 from sprawl.clock import SECOND_NS
 from sprawl.cluster.balance import Balancer
 from sprawl.cluster.control.commands import (
+    FEATURE_PRUNING,
     FEATURE_QUORUM,
-    FEATURE_SHEDDING,
     KEY_BYTES,
     Boot,
     Command,
@@ -60,7 +60,7 @@ COMMIT_BYTES: Final = 4 << 20
 
 def member_of(name: str, boot_count: int) -> Member:
     """Return the membership record that a node proposes at startup."""
-    return Member(name, "127.0.0.1", 7000 + ord(name), 8000, boot_count, FEATURE_SHEDDING)
+    return Member(name, "127.0.0.1", 7000 + ord(name), 8000, boot_count, FEATURE_PRUNING)
 
 
 class Waiting(NamedTuple):

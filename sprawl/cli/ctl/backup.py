@@ -33,7 +33,7 @@ _quiet_option: Final = click.option("--quiet", is_flag=True, help="Do not print 
 
 @click.group()
 def backup() -> None:
-    """Backups: create, verify, restore."""
+    """Create, verify and restore backups."""
 
 
 @backup.command("create")

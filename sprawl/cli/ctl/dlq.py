@@ -20,7 +20,7 @@ _PREFIX = "dead-letter-"
 
 @click.group()
 def dlq() -> None:
-    """Dead letters: list, show, replay."""
+    """Inspect and replay dead letters."""
 
 
 dlq.add_command(get, "show")

@@ -16,7 +16,7 @@ from sprawl.errors import BadAnswer
 
 @click.group()
 def message() -> None:
-    """Messages: get."""
+    """Look up a message by id."""
 
 
 @message.command("get")

@@ -24,7 +24,7 @@ from sprawl.client.subscriptions import SubscriptionDetails, Subscriptions
 
 @click.group()
 def subscription() -> None:
-    """Subscriptions: list, show, create, seek, pause, resume, delete."""
+    """Manage subscriptions."""
 
 
 def _show(

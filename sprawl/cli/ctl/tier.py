@@ -28,7 +28,7 @@ _FORK_POLL_S: Final = 0.5
 
 @click.group()
 def tier() -> None:
-    """Tiers: status, move, fork, verify, restore, query."""
+    """Manage the storage tiers and the bucket."""
 
 
 @tier.command("status")

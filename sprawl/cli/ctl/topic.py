@@ -21,7 +21,7 @@ from sprawl.client import Client
 
 @click.group()
 def topic() -> None:
-    """Topics: list, show, create, delete, undelete."""
+    """Manage topics."""
 
 
 @topic.command("ls")

@@ -40,11 +40,11 @@ MemberState = Literal["active", "draining"]
 # Feature levels, in order: follow slots without being their replica; support durability level
 # `quorum`; serve subscriptions from their slots; read pruned data from peers and shard
 # subscriptions. Levels 4 and 5 are unused. Level 6 is never the level of the cluster.
-FEATURE_HOLDERS: Final = 2
+FEATURE_STORAGE_NODES: Final = 2
 FEATURE_QUORUM: Final = 3
 FEATURE_SUBSCRIPTIONS: Final = 6
-FEATURE_SHEDDING: Final = 7
-FEATURE_PARTS: Final = 7
+FEATURE_PRUNING: Final = 7
+FEATURE_SHARDS: Final = 7
 
 
 class Member(Struct, frozen=True, array_like=True):
@@ -82,7 +82,7 @@ class CreateCluster(Struct, frozen=True, array_like=True, tag=1):
 class Join(Struct, frozen=True, array_like=True, tag=2):
     """Adds a member. A node that lost its log may join again if it is not a replica of any slot.
 
-    From ``FEATURE_HOLDERS`` on, this starts a new epoch in all slots to fence the node's earlier
+    From ``FEATURE_STORAGE_NODES`` on, this starts a new epoch in all slots to fence the node's earlier
     acks. The outcome's ``count`` is the number of slots fenced.
     """
 

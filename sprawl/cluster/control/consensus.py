@@ -157,7 +157,7 @@ class Consensus:
         self._engine.request_transfer(node_id)
 
     def force_sole_voter(self, gone: str) -> str:
-        """Force this node to be the only voter, after ``gone``, the other of two, is lost for good.
+        """Force this node to be the only voter, after ``gone``, the other of two, is lost.
 
         Return an empty string on success, or else the reason for rejecting the request. The Raft
         log, including uncommitted entries, must show that this node is in sync for all slots.

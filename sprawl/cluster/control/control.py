@@ -162,7 +162,7 @@ class Control:
             del self._proposals[key]
 
     async def force_sole_voter(self, gone: str) -> str:
-        """Force this node to be the only voter, after ``gone``, the other of two, is lost for good.
+        """Force this node to be the only voter, after ``gone``, the other of two, is lost.
 
         Return an empty string once this node leads, or else the reason for rejecting the request.
         Raises Timeout and Closed.

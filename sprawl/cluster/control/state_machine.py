@@ -15,7 +15,7 @@ import msgspec
 from msgspec import Struct, structs
 
 from sprawl.cluster.control.commands import (
-    FEATURE_HOLDERS,
+    FEATURE_STORAGE_NODES,
     Barrier,
     BeginFailover,
     Boot,
@@ -238,7 +238,7 @@ class Machine:
         if known is None or (is_new and not has_replicas):
             # The node has no replicas, so it cannot have lost data.
             pass
-        elif is_new and state.feature_level >= FEATURE_HOLDERS:
+        elif is_new and state.feature_level >= FEATURE_STORAGE_NODES:
             # Reject regardless of the boot counter. At lower levels the admitting node checks this.
             return Outcome("stale_boot", lost_disk(member.node_id))
         elif member.boot_count < known.boot_count:
@@ -259,10 +259,10 @@ class Machine:
         """Start a new epoch in all slots when a node that replicates none joins; return the count.
 
         The node may have lost its log, so this invalidates its earlier acks and any pending changes
-        based on them. Below feature level ``FEATURE_HOLDERS`` such a node follows no slots, and
+        based on them. Below feature level ``FEATURE_STORAGE_NODES`` such a node follows no slots, and
         nothing is fenced.
         """
-        if self.state.feature_level < FEATURE_HOLDERS or self._slots_of(node_id):
+        if self.state.feature_level < FEATURE_STORAGE_NODES or self._slots_of(node_id):
             return 0
         entries = self.state.slots
         self._set_table(

@@ -9,7 +9,7 @@ import msgspec
 
 from sprawl.cluster.addresses import format_address
 from sprawl.cluster.balance import Balancing, Plan
-from sprawl.cluster.control.commands import FEATURE_SHEDDING, Leave, Member, SetFeatureLevel
+from sprawl.cluster.control.commands import FEATURE_PRUNING, Leave, Member, SetFeatureLevel
 from sprawl.cluster.history_placement import HistoryPlacement, is_history_request
 from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.load import LOAD_REQUEST, Load, encode_load
@@ -185,9 +185,9 @@ class Admin:
         state = self._raft.state
         has_surplus = len(state.storage_nodes) > REPLICAS_WANTED_COUNT
         has_disk = self._log is not None and not self._log.is_volatile
-        if not (has_surplus and has_disk) or state.feature_level >= FEATURE_SHEDDING:
+        if not (has_surplus and has_disk) or state.feature_level >= FEATURE_PRUNING:
             return False
-        outcome = await self._raft.propose(SetFeatureLevel(FEATURE_SHEDDING))
+        outcome = await self._raft.propose(SetFeatureLevel(FEATURE_PRUNING))
         if not outcome.is_ok:
             detail = f"a node has an older version ({outcome.detail}): upgrade it first"
             raise Conflict(detail, code="older_version")

@@ -7,7 +7,7 @@ from typing import Any, Protocol
 
 from sprawl._native import SlotTable
 from sprawl.cluster.history_placement import HistoryPlacement, PrunedLog
-from sprawl.cluster.replication import HeldLog
+from sprawl.cluster.replication import ReplicatedLog
 
 Spawn = Callable[[str, Coroutine[Any, Any, None]], "asyncio.Task[None]"]
 """Starts a named background task."""
@@ -41,7 +41,7 @@ class Listener(Protocol):
         """
 
 
-class Log(HeldLog, PrunedLog, Protocol):
+class Log(ReplicatedLog, PrunedLog, Protocol):
     """The local log, as replication and pruning use it."""
 
     async def shed(self, placement: HistoryPlacement, /) -> None:

@@ -15,10 +15,10 @@ from typing import Any, Final, Protocol
 from sprawl._native import Replicas, SlotTable
 from sprawl.cluster.control import ClusterState
 from sprawl.cluster.control.commands import (
-    FEATURE_HOLDERS,
-    FEATURE_PARTS,
+    FEATURE_PRUNING,
     FEATURE_QUORUM,
-    FEATURE_SHEDDING,
+    FEATURE_SHARDS,
+    FEATURE_STORAGE_NODES,
     FEATURE_SUBSCRIPTIONS,
     Command,
     Join,
@@ -119,7 +119,7 @@ class OwnershipManager(Protocol):
         """Load the subscriptions of newly led slots until cancelled."""
 
 
-class HeldLog(Protocol):
+class ReplicatedLog(Protocol):
     """The local storage, as replication uses it."""
 
     @property
@@ -252,7 +252,7 @@ class Replication:
     def __init__(
         self,
         node_id: str,
-        log: HeldLog,
+        log: ReplicatedLog,
         links: Links,
         *,
         now_ns: Callable[[], int],
@@ -313,7 +313,7 @@ class Replication:
         # The last reason logged for each subject.
         self._warned: dict[str, str] = {}
         log.ownership.older = partial(self._older, FEATURE_SUBSCRIPTIONS)
-        log.ownership.older_than_parts = partial(self._older, FEATURE_PARTS)
+        log.ownership.older_than_parts = partial(self._older, FEATURE_SHARDS)
         self._leaders.serve(log.ownership.connect(self._leaders))
         links.on_message(Channel.REPLICATION, self._receive)
         links.on_message(Channel.ACKS, self._receive)
@@ -677,8 +677,10 @@ class Replication:
         state = self._state
         known = [state.members[node_id] for node_id in eligible if node_id in state.members]
         is_new = any(start_of(member.boot_count) == 1 for member in known)
-        may_shed = (is_new or state.feature_level < FEATURE_HOLDERS) and not self._held.is_volatile
-        return FEATURE_SHEDDING if may_shed else FEATURE_HOLDERS
+        may_shed = (
+            is_new or state.feature_level < FEATURE_STORAGE_NODES
+        ) and not self._held.is_volatile
+        return FEATURE_PRUNING if may_shed else FEATURE_STORAGE_NODES
 
     def _begin_quorum(self) -> None:
         """Enable durability level ``quorum`` for the cluster once a client requests it."""
@@ -701,7 +703,7 @@ class Replication:
         Exceeding three needs a higher feature level, so the cluster first grows to three.
         """
         counts, state = self._replicator.admissible_counts, self._state
-        if not counts or state.feature_level >= FEATURE_HOLDERS:
+        if not counts or state.feature_level >= FEATURE_STORAGE_NODES:
             return counts
         few = range(counts.start, REPLICAS_WANTED_COUNT + 1 - len(self._replicator.storage_nodes))
         return few or counts
@@ -835,7 +837,7 @@ class Replication:
             return
         if not self._held.is_lost and self._is_needed(coordinator):
             why = "it would block publishes until a third node is available"
-            self._warn_once("mend", "The log is corrupt, but its repair is postponed", why)
+            self._warn_once("repair", "The log is corrupt, but its repair is postponed", why)
             return
         if (
             not self._can_fence(self._state.node_id)
@@ -859,7 +861,7 @@ class Replication:
 
         Such a node can safely replace its log with a snapshot from any source.
         """
-        is_fenced = self._state.feature_level >= FEATURE_HOLDERS
+        is_fenced = self._state.feature_level >= FEATURE_STORAGE_NODES
         return is_fenced and not self._replicator.is_assigned(node_id)
 
     async def _suspend_and_fence(self) -> bool:

@@ -69,7 +69,7 @@ class _BuildResponse(msgspec.Struct):
 
 
 class SegmentBuilder:
-    """Has the worker process convert sealed log windows to Parquet, upload and verify them.
+    """Converts sealed log windows to Parquet, then uploads and verifies them, in the worker.
 
     The worker keeps only the objects of the most recently converted window.
     """

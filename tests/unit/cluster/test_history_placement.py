@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from sprawl.cluster.control import ClusterState
-from sprawl.cluster.control.commands import FEATURE_HOLDERS
+from sprawl.cluster.control.commands import FEATURE_STORAGE_NODES
 from sprawl.cluster.history_placement import HistoryPlacement, is_history_request, shares_of
 from sprawl.errors import LinkBroken, Unavailable
 from sprawl.limits import REMOTE_FETCH_BATCHES_MAX, SLOTS_COUNT
@@ -143,7 +143,7 @@ async def test_node_has_the_last_copy_if_the_other_two_are_unreachable(
 
 
 async def test_removal_is_not_blocked_before_pruning_is_enabled(five: dict[str, Node]) -> None:
-    five["a"].state = state_of("a", NAMES, 1, FEATURE_HOLDERS)
+    five["a"].state = state_of("a", NAMES, 1, FEATURE_STORAGE_NODES)
     for node in five.values():
         node.is_sound = False
     assert await five["a"].shares.count_sole_copies("c") == 0

@@ -18,7 +18,7 @@ import pytest
 
 from sprawl._native import Replicas, SlotTable, slot_of
 from sprawl.cluster.control import ClusterState
-from sprawl.cluster.control.commands import FEATURE_SHEDDING, Member
+from sprawl.cluster.control.commands import FEATURE_PRUNING, Member
 from sprawl.cluster.history_placement import HistoryPlacement, shares_of
 from sprawl.cluster.links import Channel, Links
 from sprawl.errors import Unavailable
@@ -56,7 +56,7 @@ KEPT: Final = tuple(topic for topic in TOPICS if topic not in PRUNED)
 
 
 def state_of(
-    node_id: str, holders: str, epoch: int, level: int = FEATURE_SHEDDING, members: str = NAMES
+    node_id: str, holders: str, epoch: int, level: int = FEATURE_PRUNING, members: str = NAMES
 ) -> ClusterState:
     """Return a node's cluster state for a slot table with the given storage nodes."""
     ones = [[at] for at in range(len(holders))]
@@ -64,7 +64,7 @@ def state_of(
     return ClusterState(
         node_id,
         "c1",
-        {name: Member(name, "10.0.0.1", 1, 2, 1, FEATURE_SHEDDING) for name in members},
+        {name: Member(name, "10.0.0.1", 1, 2, 1, FEATURE_PRUNING) for name in members},
         SlotTable(list(holders), entries[:SLOTS_COUNT], epoch),
         feature_level=level,
     )

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from sprawl._native import slot_of
-from sprawl.cluster.control.commands import FEATURE_HOLDERS
+from sprawl.cluster.control.commands import FEATURE_STORAGE_NODES
 from sprawl.errors import DiskFull, LogDamaged, Unavailable
 from sprawl.log.maintenance import LogMaintenance
 from sprawl.log.pruning.state import PrunedWindows
@@ -203,7 +203,7 @@ async def test_confirmations_for_an_outdated_slot_table_are_ignored(
 
 
 @pytest.mark.parametrize(
-    ("names", "level"), [("abc", 7), ("bcde", 7), (NAMES, FEATURE_HOLDERS)], ids=str
+    ("names", "level"), [("abc", 7), ("bcde", 7), (NAMES, FEATURE_STORAGE_NODES)], ids=str
 )
 async def test_ineligible_nodes_do_not_prune(
     holders: StorageCluster, names: str, level: int

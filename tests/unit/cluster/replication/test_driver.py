@@ -12,9 +12,9 @@ from sprawl._native import Engine, Replicas, SlotTable
 from sprawl.broker.put_topic import put_topic
 from sprawl.cluster.control import ClusterState
 from sprawl.cluster.control.commands import (
-    FEATURE_HOLDERS,
+    FEATURE_PRUNING,
     FEATURE_QUORUM,
-    FEATURE_SHEDDING,
+    FEATURE_STORAGE_NODES,
     Join,
     Member,
     SetFeatureLevel,
@@ -228,7 +228,7 @@ async def test_feature_level_rises_for_a_fourth_storage_node() -> None:
     table = SlotTable(["a", "b", "c", "d"], [(0, 1, [0, 1, 2], 0b111)] * SLOTS_COUNT, 1)
 
     def learn(level: int) -> None:
-        members = {name: Member(name, "h", 1, 1, 1, FEATURE_SHEDDING) for name in "abcd"}
+        members = {name: Member(name, "h", 1, 1, 1, FEATURE_PRUNING) for name in "abcd"}
         state = ClusterState(
             "a", "c1", members=members, table=table, feature_level=level, leader_id="a"
         )
@@ -244,9 +244,9 @@ async def test_feature_level_rises_for_a_fourth_storage_node() -> None:
         assert not agree.called
         await replication._invite()
         await until(lambda: agree.called)
-        agree.assert_called_once_with(SetFeatureLevel(FEATURE_SHEDDING))
+        agree.assert_called_once_with(SetFeatureLevel(FEATURE_PRUNING))
         assert asked == [driver._CAN_REPLICATE] * 3
-        learn(FEATURE_SHEDDING)
+        learn(FEATURE_PRUNING)
         assert replication._admissible_counts() == range(1, STORAGE_NODES_MAX - 2)
     finally:
         for node in nodes:
@@ -263,7 +263,7 @@ async def test_quorum_level_is_enabled_on_first_use() -> None:
     table = SlotTable(["a", "b", "c"], [(0, 1, [0, 1, 2], 0b111)] * SLOTS_COUNT, 1)
 
     def learn(level: int) -> None:
-        members = {name: Member(name, "h", 1, 1, 1, FEATURE_SHEDDING) for name in "abc"}
+        members = {name: Member(name, "h", 1, 1, 1, FEATURE_PRUNING) for name in "abc"}
         state = ClusterState(
             "a", "c1", members=members, table=table, feature_level=level, leader_id="a"
         )
@@ -358,7 +358,7 @@ async def test_unassigned_node_fetches_a_snapshot_without_consolidation() -> Non
     asked: list[str] = []
     entries = [(1, 1, [0, 1, 2], 0b111)] + [(0, 1, [0, 1, 2], 0b111)] * (SLOTS_COUNT - 1)
     table = SlotTable(["a", "b", "c", "d"], entries, 1)
-    members = {name: Member(name, "h", 1, 1, 1, FEATURE_HOLDERS) for name in "abcd"}
+    members = {name: Member(name, "h", 1, 1, 1, FEATURE_STORAGE_NODES) for name in "abcd"}
 
     def responder(name: str) -> Callable[[str, bytes], bytes]:
         def response(sender: str, _: bytes) -> bytes:
@@ -381,7 +381,12 @@ async def test_unassigned_node_fetches_a_snapshot_without_consolidation() -> Non
         )
         name = node.node_id
         state = ClusterState(
-            name, "c1", members=members, table=table, feature_level=FEATURE_HOLDERS, leader_id="b"
+            name,
+            "c1",
+            members=members,
+            table=table,
+            feature_level=FEATURE_STORAGE_NODES,
+            leader_id="b",
         )
         replication.learn(state, ())
         replication.begin()

@@ -11,7 +11,7 @@ import pytest
 from sprawl import limits
 from sprawl._native import SlotTable, slot_of
 from sprawl.cluster.control.commands import (
-    FEATURE_HOLDERS,
+    FEATURE_STORAGE_NODES,
     ChangeSlots,
     Join,
     Leave,
@@ -329,7 +329,7 @@ def test_candidate_that_loses_its_log_is_not_assigned_on_old_acks(
     world: Changing, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     state = world._machine.state
-    state.feature_level = FEATURE_HOLDERS
+    state.feature_level = FEATURE_STORAGE_NODES
     world.nodes["a"].replicator.add_candidates(["d"])
     world.nodes["d"].replicator.follow("a")
     with monkeypatch.context() as waiting:
@@ -340,7 +340,7 @@ def test_candidate_that_loses_its_log_is_not_assigned_on_old_acks(
     for other in "abc":
         world.cut("d", other)
     world.nodes["d"] = Node("d", world)
-    world.agree(Join(Member("d", "h", 3, 1, 1, FEATURE_HOLDERS)))
+    world.agree(Join(Member("d", "h", 3, 1, 1, FEATURE_STORAGE_NODES)))
     while world.decide():
         pass
     assert world.copies()["d"] == 0

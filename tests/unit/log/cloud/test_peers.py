@@ -12,7 +12,7 @@ import pytest
 
 from sprawl._native import Replicas, SegmentManifest, SlotTable, slot_of
 from sprawl.cluster.control import ClusterState
-from sprawl.cluster.control.commands import FEATURE_SHEDDING, Member
+from sprawl.cluster.control.commands import FEATURE_PRUNING, Member
 from sprawl.cluster.tiering_rpc import TieringRpc
 from sprawl.errors import Unavailable
 from sprawl.limits import SLOTS_COUNT
@@ -108,7 +108,7 @@ async def two(
     await other.cloud.open()
     one.node.connect(other.node)
     await until(lambda: bool(one.node.links.node_ids and other.node.links.node_ids))
-    members = {name: Member(name, "127.0.0.1", 1, 1, 1, FEATURE_SHEDDING) for name in (ONE, TWO)}
+    members = {name: Member(name, "127.0.0.1", 1, 1, 1, FEATURE_PRUNING) for name in (ONE, TWO)}
     for side in sides:
         name = side.node.node_id
         side.state = ClusterState(name, members=members, table=table)
