@@ -426,12 +426,12 @@ def test_get_of_a_subscription_route_is_405(http: httpx.Client, path: str, allow
     assert response.headers["allow"] == allow
 
 
-def test_delivery_logs_one_line_without_payload(
-    http: httpx.Client, node: RunningNode, topic: str
-) -> None:
-    http.post("/subscribe", json={"topic": topic})
-    secret = uuid.uuid4().hex
-    sent = http.post("/publish", json={"topic": topic, "payload": secret}).json()["id"]
+def test_delivery_logs_one_line_without_payload(start, topic: str) -> None:
+    node = start()  # Other tests use up the shared node's log rate limit.
+    with httpx.Client(base_url=node.url, timeout=60) as http:
+        http.post("/subscribe", json={"topic": topic})
+        secret = uuid.uuid4().hex
+        sent = http.post("/publish", json={"topic": topic, "payload": secret}).json()["id"]
     line = f"Received message on topic {topic}: id={sent} bytes={len(secret)}\n"
     eventually(lambda: line in _text(node.log), "the delivery was not logged")
     assert secret not in _text(node.log)

@@ -103,10 +103,10 @@ async def test_gap_is_reported_after_preceding_messages(
     node.gaps = LOST
     read, error = await until_gap(client.read("t", follow=False))
     assert read == VALUES[:4]
-    assert "offsets 4 to 7 of partition 0 (damaged); go on with" in error.detail
+    assert "offsets 4 to 7 of partition 0 (damaged); resume with" in error.detail
     read, error = await until_gap(client.read("t", from_=f"cursor:{error.members['cursor']}"))
     assert read == VALUES[8:12]
-    assert "offsets 12 to 13 of partition 0 (lost_tail); go on with" in error.detail
+    assert "offsets 12 to 13 of partition 0 (lost_tail); resume with" in error.detail
     rest = client.read("t", from_=f"cursor:{error.members['cursor']}", follow=False)
     assert [message.data async for message in rest] == VALUES[14:]
 
