@@ -172,6 +172,7 @@ def test_one_node_can_run_alone_after_a_simultaneous_shutdown(pair: Pair) -> Non
         assert payloads(node, "t") == ["0", "1"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("lost", [0, 1])
 def test_the_survivor_of_a_crash_explains_how_to_recover(pair: Pair, lost: int) -> None:
     killed, left = pair[lost], pair[1 - lost]

@@ -517,6 +517,7 @@ def test_messages_published_before_store_denies_access_are_kept(
             assert "lost_tail" not in read(node, "quick").text
 
 
+@pytest.mark.long
 @pytest.mark.needs("minio")
 def test_tier_recovers_after_store_outage(start: Start, minio_place: StorePlace) -> None:
     host, port = minio_place.host.split(":")

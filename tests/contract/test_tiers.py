@@ -315,6 +315,7 @@ def counts(node: NodeProcess, topic: str) -> set[int]:
     }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_orderly", [True, False])
 def test_expired_messages_are_not_counted_after_restart(start: Start, is_orderly: bool) -> None:
     node = start()

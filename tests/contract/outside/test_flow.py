@@ -116,6 +116,7 @@ def test_ten_thousand_unread_responses_use_bounded_memory(
         assert first is not None and first.status in (200, 201, 404)
 
 
+@pytest.mark.long
 def test_large_unread_responses_share_one_budget(node: RunningNode, topic: str) -> None:
     before = node.rss_bytes
     large = get(f"/v1/topics/{topic}/messages?max_bytes={FETCH_BYTES_MAX}&limit=10000")

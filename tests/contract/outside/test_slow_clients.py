@@ -11,6 +11,8 @@ import time
 from itertools import islice
 from urllib.request import urlopen
 
+import pytest
+
 from sprawl.limits import BODY_IDLE_TIMEOUT_S, HEAD_TIMEOUT_S, WRITE_BUFFER_BYTES_MAX
 from tests.contract.outside.conftest import StartNode
 from tests.contract.outside.running_node import RunningNode
@@ -73,6 +75,7 @@ def publish_s(wire: Wire) -> float:
     return time.perf_counter() - started
 
 
+@pytest.mark.long
 def test_slow_clients_time_out_without_affecting_others(start_node: StartNode) -> None:
     needed = CLIENTS + 200
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)

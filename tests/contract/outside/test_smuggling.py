@@ -289,6 +289,7 @@ def test_half_closed_client_gets_responses_then_eof(node: RunningNode, path: str
         assert wire.rest().count(b"HTTP/1.1 200 OK\r\n") == 3
 
 
+@pytest.mark.long
 def test_request_timeout_returns_408_and_closes(node: RunningNode) -> None:
     """The cases run concurrently to share the 10 s timeout (15 s for a stalled body)."""
     head = b"POST /v1/topics/smuggled/messages HTTP/1.1\r\nHost: node\r\n"

@@ -249,6 +249,7 @@ async def test_retry_after_applies_to_the_whole_origin() -> None:
             assert sorted(receiver.texts) == ["1", "1", "2"]
 
 
+@pytest.mark.long
 async def test_subscriptions_share_one_probe() -> None:
     with Receiver(lambda _: answer(500)) as receiver:
         async with _harness() as harness:
