@@ -17,7 +17,7 @@ from sprawl.backup.archive import LOG_FILE, OBJECTS_PREFIX, Manifest
 from sprawl.backup.progress import Progress
 from sprawl.backup.session import BackupSession
 from sprawl.clock import Clock, rfc3339
-from sprawl.errors import LogDamaged, SprawlError, Unavailable
+from sprawl.errors import LogDamaged, NotFound, SprawlError, Unavailable
 from sprawl.log.backup_protocol import PrunedRange, Started
 from sprawl.log.catalogue import Catalogue
 from sprawl.log.checkpoint import low_states
@@ -59,7 +59,7 @@ def create_backup(
     for _ in range(_ATTEMPTS - 1):
         try:
             return attempt()
-        except Unavailable as error:
+        except (Unavailable, NotFound) as error:  # NotFound: the session expired.
             progress.start(f"Retrying in {_RETRY_DELAY_S} s: {error.detail}")
             time.sleep(_RETRY_DELAY_S)
     return attempt()

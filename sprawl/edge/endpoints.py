@@ -407,7 +407,13 @@ def _v1() -> Iterator[Endpoint]:
         request=BackupRequest,
         responses={200: str},
         response_types=("application/vnd.msgpack",),
-        errors=("invalid_member", "operation_in_progress", "not_available", "unavailable"),
+        errors=(
+            "invalid_member",
+            "not_found",
+            "operation_in_progress",
+            "not_available",
+            "unavailable",
+        ),
         guard="local",
     )
     yield Endpoint(

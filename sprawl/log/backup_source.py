@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from sprawl.errors import Conflict, InvalidRequest, NotAvailable, SprawlError, Unavailable
+from sprawl.errors import Conflict, InvalidRequest, NotAvailable, NotFound, SprawlError, Unavailable
 from sprawl.limits import SNAPSHOT_HOLD_S, SNAPSHOT_PAGE_BYTES
 from sprawl.log.backup_protocol import BackupRequest, Origin, PrunedRange, Started
 from sprawl.log.pool import Run
@@ -92,10 +92,10 @@ class BackupSource:
     async def advance(self, request: BackupRequest) -> object:
         """Run one step of the current backup and return the response body for that step.
 
-        Raises Unavailable if the backup must restart.
+        Raises NotFound for an unknown session, and Unavailable if the backup must restart.
         """
         if not self.is_active or request.session != self._session:
-            raise Unavailable("the backup session has expired or does not exist", retry_after_s=1)
+            raise NotFound("the backup session has expired or does not exist")
         if request.step == "entries":
             return await self._snapshots.entries(_READER, request.database, request.after)
         if request.step == "seal":

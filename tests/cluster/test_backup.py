@@ -143,7 +143,7 @@ def test_one_backup_runs_at_a_time(source, tmp_path):
         assert step(source, {"step": "abort", "session": "first"}).status_code == 200
     assert "another backup" in second.stderr
     assert not (tmp_path / "second").exists()
-    assert step(source, {"step": "entries", "session": "first"}).status_code == 503
+    assert step(source, {"step": "entries", "session": "first"}).status_code == 404
 
 
 def test_the_endpoint_rejects_proxied_and_malformed_requests(source):

@@ -2,6 +2,7 @@
 
 import json
 import shutil
+import uuid
 
 import httpx
 import pytest
@@ -166,6 +167,15 @@ def test_every_node_of_a_restored_cluster_rejects_the_cursor(nodes):
         assert_diverged(node, stale, NEW)
         assert read_from(node, valid) == NEW
     restart(cluster)
-    for number, node in enumerate(cluster):
-        assert_subscription_rejects(node, f"disk-{number}", stale, valid)
-        assert_binary_stream_ends(node, stale)
+
+    def check(node):
+        try:
+            assert_subscription_rejects(node, f"disk-{uuid.uuid4()}", stale, valid)
+            assert_binary_stream_ends(node, stale)
+        except httpx.TransportError:
+            # The node that stopped first may need a snapshot, and restarts itself to install it.
+            return False
+        return True
+
+    for node in cluster:
+        until(lambda node=node: check(node))
