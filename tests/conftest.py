@@ -10,6 +10,7 @@ A test whose ``needs`` are missing is skipped and listed in the summary. ``SPRAW
 comma-separated list of names, makes it fail instead.
 """
 
+import contextlib
 import functools
 import gc
 import os
@@ -80,10 +81,9 @@ def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", f"needs(*names): requires these of: {', '.join(FINDERS)}")
     config.addinivalue_line("markers", "long: runs in make test-long, not in make test")
     if "PYTEST_XDIST_WORKER" not in os.environ:
-        existing = shared_memory.list_tables()
-        config.add_cleanup(
-            lambda: shared_memory.remove_unused(shared_memory.list_tables() - existing)
-        )
+        stack = contextlib.ExitStack()
+        stack.enter_context(shared_memory.cleanup())
+        config.add_cleanup(stack.close)
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:

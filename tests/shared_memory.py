@@ -1,14 +1,28 @@
-"""Remove the LMDB reader tables that killed test nodes leave in shared memory.
+"""Remove the files that killed test nodes leave in shared memory.
 
-A node removes a stale table at its next start, but most test nodes never start again.
+A node removes a stale LMDB reader table at its next start, but most test nodes never start again.
 """
 
 import contextlib
 import fcntl
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
+import psutil
+
 from sprawl.log.readers import MEMORY
+
+
+@contextlib.contextmanager
+def cleanup() -> Iterator[None]:
+    """On exit, delete the unused reader tables and libfaketime files that appeared meanwhile."""
+    existing = set(MEMORY.glob("*"))
+    yield
+    remove_unused(list_tables() - existing)
+    for path in set(MEMORY.glob("*faketime_s?m_*")) - existing:
+        if not psutil.pid_exists(int(path.name.rpartition("_")[2])):
+            with contextlib.suppress(PermissionError, FileNotFoundError):
+                path.unlink()
 
 
 def list_tables() -> set[Path]:
