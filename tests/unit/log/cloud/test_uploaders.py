@@ -70,6 +70,16 @@ async def pair(worker: Worker, place: StorePlace, tmp_path: Path) -> AsyncIterat
             await own.stop()
 
 
+async def until_healthy_peers(side, expected: list[str]) -> None:
+    """Poll from a disconnected node. A bucket check begun before the fault can still succeed."""
+    async with asyncio.timeout(60):
+        while True:
+            assert await side.cloud.check_store()
+            if await side.cloud.outage._poll_peers() == expected:
+                return
+            await asyncio.sleep(0.05)
+
+
 async def _keep_time(sides: Pair) -> None:
     """Advance the clocks so that failed steps are retried."""
     while True:
@@ -212,8 +222,7 @@ async def test_only_a_disconnected_node_prefers_connected_peers(
         dataclasses.replace(place, bucket="another"),
         timeout_s=30,
     )
-    assert await other.cloud.check_store()
-    assert await other.cloud.outage._poll_peers() == [ONE]
+    await until_healthy_peers(other, [ONE])
     (history,) = objects(place, "history")
     history.unlink()
     # The peer has not noticed the missing marker yet.
@@ -232,10 +241,9 @@ async def test_disconnected_coordinator_ignores_upload_errors_of_peers(
     monkeypatch.setattr(
         peer.cloud.expediter, "handle_request", AsyncMock(return_value="recording manifests: away")
     )
-    assert await requester.cloud.check_store()
-    assert await requester.cloud.outage._poll_peers() == ([TWO] if is_coordinator else [])
+    await until_healthy_peers(requester, [TWO] if is_coordinator else [])
     requester.cloud.outage._healthy.nodes = frozenset({peer.node.node_id})
-    assert await requester.cloud.outage._poll_peers() == [peer.node.node_id]
+    await until_healthy_peers(requester, [peer.node.node_id])
 
 
 async def test_failed_commit_for_a_peer_reveals_the_coordinators_outage(
