@@ -1,0 +1,58 @@
+"""The identity of a caller, and the interface that derives it from a credential."""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Protocol
+
+
+@dataclass(frozen=True, slots=True)
+class Quotas:
+    """Limits for one principal on each node. Zero means unlimited."""
+
+    requests_per_s: int = 0
+    publish_bytes_per_s: int = 0
+    connections: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class Principal:
+    """An authenticated caller and its rights. Principals with the same name share their quota usage."""
+
+    name: str
+    admin: bool = False
+    publish: tuple[str, ...] = ()
+    """Patterns of the topics that it may publish to."""
+    read: tuple[str, ...] = ()
+    """Patterns of the topics that it may read, directly or through a subscription."""
+    subscriptions: tuple[str, ...] = ()
+    """If not empty, the only subscription and group names that it may use. `*` matches any characters."""
+    monitor: bool = False
+    """Whether it may see metrics and the state of the cluster."""
+    quotas: Quotas = Quotas()
+    expires_at_s: float | None = None
+    """Unix time at which the credential expires."""
+
+
+class Authenticator(Protocol):
+    """Maps credentials to principals.
+
+    The methods run on the event loop and must not block. They return None for an unknown, revoked or expired
+    credential. Callers cache a principal until it expires or a change is reported, and then authenticate the same
+    credential again. Requests in progress end unless the result is an equal principal.
+    """
+
+    def authenticate_token(self, token: str) -> Principal | None:
+        """Authenticate a bearer token or JWT."""
+
+    def authenticate_certificate(self, name: str) -> Principal | None:
+        """Authenticate the name in a client certificate that TLS has already verified."""
+
+    def authenticate_ticket(self, ticket: str, *, redeemed: bool = False) -> Principal | None:
+        """Authenticate a browser ticket.
+
+        `redeemed` rechecks the ticket of a stream that is already open: the ticket's own short lifetime no longer
+        applies, but the revocation and expiry of the credential that issued it do.
+        """
+
+    def on_change(self, callback: Callable[[], None]) -> None:
+        """Register a callback to run on the event loop whenever earlier results may have become outdated."""
