@@ -1,28 +1,22 @@
 """Handlers for ``/subscribe`` and ``/unsubscribe``, and the legacy delivery log line."""
 
 import logging
-from contextlib import suppress
-from dataclasses import replace
 from typing import Final
 
 from starlette.responses import Response
 
-from sprawl.broker.group_offsets import await_replicated, clamp_offsets
-from sprawl.broker.legacy_subscriptions import IDLE_EXPIRY_S, Delivery
+from sprawl.broker.legacy_subscriptions import Delivery
+from sprawl.broker.temporary_subscriptions import TemporarySubscriptions
 from sprawl.broker.topic_name import check_topic_name, is_pattern
-from sprawl.delivery.config import check_name, read_config
-from sprawl.delivery.groups import is_shared, subscription_of
-from sprawl.delivery.live import not_leader_error
+from sprawl.delivery.config import check_name
+from sprawl.delivery.groups import subscription_of
 from sprawl.edge.call import Call
 from sprawl.edge.first_use import reroute_on_first_use
 from sprawl.edge.formats import json_response
 from sprawl.edge.legacy.bodies import invalid_body, missing, parse_fields, text_field
 from sprawl.edge.legacy.groups import check_group_name
-from sprawl.errors import InvalidRequest, NotAllowed, NotFound
+from sprawl.errors import InvalidRequest
 from sprawl.limits import SUBSCRIPTION_TOPICS_MAX
-
-_DEFAULTS: Final = {"ack": "auto", "max_attempts": 0, "idle_expiry_s": IDLE_EXPIRY_S}
-"""Settings of a new legacy subscription: acknowledged on send, and deleted when idle."""
 
 _log: Final = logging.getLogger("sprawl.subscribe")
 
@@ -30,9 +24,7 @@ _log: Final = logging.getLogger("sprawl.subscribe")
 async def subscribe(call: Call) -> Response:
     """Create a subscription, or add topics to the one with the given id.
 
-    A new subscription acknowledges messages when they are sent and expires after an idle hour. An
-    existing one keeps its settings. Requests with a ``group_id`` and no ``id`` share one
-    subscription, which starts at the group's committed offsets.
+    Requests with a ``group_id`` and no ``id`` share one subscription.
     """
     fields = parse_fields(call.body)
     subscription_id, group = text_field(fields, "id"), text_field(fields, "group_id")
@@ -48,33 +40,14 @@ async def subscribe(call: Call) -> Response:
             await call.context.make_topic(topic)
     if (response := await reroute_on_first_use(call)) is not None:
         return response
-    delivery = call.context.delivery
-    if subscription_id:
-        delivery.check_here(subscription_id)
-    subscription = call.context.subscriptions.subscribe(topics, subscription_id or _new_id(call))
-    name = subscription.subscription_id
-    if group:
-        known_already = delivery.table.get(name).config.topics if name in delivery else ()
-        new_topics = set(topics) - set(known_already)
-        await await_replicated(call.engine, call.context.groups.committed_in(group, new_topics))
-    known_topics: tuple[str, ...] = ()
-    if name in delivery:
-        known = delivery.table.get(name).config
-        known_topics = known.topics
-        config = replace(known, topics=tuple(dict.fromkeys((*known.topics, *topics))))
-    else:
-        config = read_config(name, {"topics": tuple(dict.fromkeys(topics)), **_DEFAULTS})
-    new_topics = set(config.topics) - set(known_topics)
-    committed = call.context.groups.committed_in(group, new_topics) if group else ()
-    delivery.put(name, config, replaces=True, offsets=clamp_offsets(call.engine, committed))
-    call.context.pushing.follow(name)
+    name, subscribed = await _operations(call).subscribe(topics, subscription_id, group)
     await call.wait_durable()
     return json_response(
         {
             "id": name,
             "node_id": call.view.node_id,
             "status": "subscribed",
-            "topics": list(config.topics),
+            "topics": list(subscribed),
             "pull": f"/v1/subscriptions/{name}:pull",
         }
     )
@@ -108,33 +81,16 @@ def log_delivery(delivery: Delivery, shows_payload: bool) -> None:
 
 
 async def _unsubscribe(call: Call, subscription_id: str) -> Response:
-    delivery = call.context.delivery
-    delivery.check_here(subscription_id)
-    if subscription_id in delivery and is_shared(subscription_id):
-        # Other group members may still use it. It expires when idle.
-        pass
-    elif subscription_id in delivery:
-        if not delivery.table.get(subscription_id).config.idle_expiry_s:
-            raise NotAllowed(
-                f"subscription {subscription_id!r} is permanent; delete it with "
-                f"DELETE /v1/subscriptions/{subscription_id}"
-            )
-        delivery.delete(subscription_id)
-        # The logging state is in memory, so it is missing after a restart.
-        with suppress(NotFound):
-            call.context.subscriptions.unsubscribe(subscription_id)
-    else:
-        call.context.subscriptions.unsubscribe(subscription_id)
+    _operations(call).unsubscribe(subscription_id)
     await call.wait_durable()
     return json_response({"id": subscription_id, "status": "unsubscribed"})
 
 
-def _new_id(call: Call) -> str:
-    """Generate a subscription id that hashes to a slot led by this node, the coordinator."""
-    delivery = call.context.delivery
-    if not delivery.table.slots:
-        raise not_leader_error()
-    return next(filter(delivery.serves, iter(call.context.subscriptions.new_id, None)))
+def _operations(call: Call) -> TemporarySubscriptions:
+    context = call.context
+    return TemporarySubscriptions(
+        context.engine, context.delivery, context.subscriptions, context.groups, context.pushing
+    )
 
 
 def _needs_remote_creation(call: Call, topic: str) -> bool:

@@ -1,0 +1,85 @@
+"""Create and delete subscriptions that acknowledge on send and expire after an idle hour."""
+
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from typing import Final
+
+from sprawl.broker.engine import Engine
+from sprawl.broker.group_offsets import await_replicated, clamp_offsets
+from sprawl.broker.legacy_subscriptions import IDLE_EXPIRY_S
+from sprawl.broker.legacy_subscriptions import Subscriptions as LoggedSubscriptions
+from sprawl.delivery.config import read_config
+from sprawl.delivery.groups import Groups, is_shared
+from sprawl.delivery.live import not_leader_error
+from sprawl.delivery.push.manager import PushManager
+from sprawl.delivery.subscriptions import Subscriptions
+from sprawl.errors import NotAllowed, NotFound
+
+_DEFAULTS: Final = {"ack": "auto", "max_attempts": 0, "idle_expiry_s": IDLE_EXPIRY_S}
+
+
+@dataclass(frozen=True, slots=True)
+class TemporarySubscriptions:
+    """The subscribe and unsubscribe operations. The caller waits for durability."""
+
+    engine: Engine
+    delivery: Subscriptions
+    logged: LoggedSubscriptions
+    groups: Groups
+    pushing: PushManager
+
+    async def subscribe(
+        self, topics: list[str], name: str | None, group: str | None
+    ) -> tuple[str, tuple[str, ...]]:
+        """Create a subscription or add topics to it, and return its name and all its topics.
+
+        An existing subscription keeps its settings. If ``group`` is given, new topics start at that
+        consumer group's committed offsets.
+        """
+        if name:
+            self.delivery.check_here(name)
+        name = self.logged.subscribe(topics, name or self._new_name()).subscription_id
+        if group:
+            added = set(topics) - set(self._topics_of(name))
+            await await_replicated(self.engine, self.groups.committed_in(group, added))
+        # Another request may have changed the subscription during the wait.
+        existing = self._topics_of(name)
+        merged = tuple(dict.fromkeys((*existing, *topics)))
+        if name in self.delivery:
+            config = replace(self.delivery.table.get(name).config, topics=merged)
+        else:
+            config = read_config(name, {"topics": merged, **_DEFAULTS})
+        added = set(config.topics) - set(existing)
+        committed = self.groups.committed_in(group, added) if group else ()
+        self.delivery.put(
+            name, config, replaces=True, offsets=clamp_offsets(self.engine, committed)
+        )
+        self.pushing.follow(name)
+        return name, config.topics
+
+    def unsubscribe(self, name: str) -> None:
+        """Delete a temporary subscription. One shared by a consumer group is left to expire."""
+        self.delivery.check_here(name)
+        if name not in self.delivery:
+            self.logged.unsubscribe(name)
+            return
+        if is_shared(name):
+            return
+        if not self.delivery.table.get(name).config.idle_expiry_s:
+            raise NotAllowed(
+                f"subscription {name!r} is permanent; delete it with "
+                f"DELETE /v1/subscriptions/{name}"
+            )
+        self.delivery.delete(name)
+        # The logging state is in memory, so it is missing after a restart.
+        with suppress(NotFound):
+            self.logged.unsubscribe(name)
+
+    def _topics_of(self, name: str) -> tuple[str, ...]:
+        return self.delivery.table.get(name).config.topics if name in self.delivery else ()
+
+    def _new_name(self) -> str:
+        """Generate a subscription name that hashes to a slot led by this node."""
+        if not self.delivery.table.slots:
+            raise not_leader_error()
+        return next(filter(self.delivery.serves, iter(self.logged.new_id, None)))
