@@ -1,0 +1,164 @@
+"""The ``/v1`` endpoints for nodes, the cluster and storage tiers."""
+
+from collections.abc import Iterator
+
+from sprawl.edge import openapi
+from sprawl.edge.endpoint import Endpoint, Parameter
+from sprawl.edge.schemas import responses
+from sprawl.edge.schemas.fields import JsonObject
+from sprawl.edge.v1 import backup, cluster
+from sprawl.edge.v1 import node as v1_node
+from sprawl.edge.v1 import tiers as v1_tiers
+from sprawl.log.backup_protocol import BackupRequest
+
+
+def endpoints() -> Iterator[Endpoint]:
+    """Yield this module's rows of the endpoint table."""
+    yield Endpoint(
+        method="GET",
+        path="/v1/node",
+        name="get_node",
+        summary="Show this node's state.",
+        handler=v1_node.get,
+        responses={200: responses.Node},
+    )
+    yield Endpoint(
+        method="POST",
+        path="/v1/node/clock:accept",
+        name="accept_clock",
+        summary="Adopt the wall clock as node time unconditionally. Local clients only.",
+        handler=v1_node.accept_clock,
+        responses={200: responses.Clock},
+        errors=("forbidden",),
+        guard="local",
+    )
+    yield Endpoint(
+        method="GET",
+        path="/v1/cluster",
+        name="get_cluster",
+        summary="List the cluster members known to this node.",
+        handler=cluster.get,
+        parameters=(
+            Parameter(
+                "load",
+                bool,
+                "Include each member's load, or null if it does not respond.",
+            ),
+        ),
+        responses={200: responses.Cluster},
+    )
+    yield Endpoint(
+        method="GET",
+        path="/v1/slots",
+        name="get_slots",
+        summary="List the leader and replicas of each slot.",
+        handler=cluster.slots,
+        parameters=(
+            Parameter(
+                "load",
+                bool,
+                "Include the load of the busiest slots, in messages per second.",
+            ),
+        ),
+        responses={200: responses.Slots},
+    )
+    yield Endpoint(
+        method="POST",
+        path="/v1/cluster:rebalance",
+        name="rebalance",
+        summary="Transfer leadership of busy slots to less loaded nodes. Local clients only.",
+        handler=cluster.rebalance,
+        parameters=(Parameter("dry_run", bool, "Show the first step without applying it."),),
+        responses={200: responses.Rebalance},
+        errors=("forbidden", "invalid_parameter", "no_leader"),
+        guard="local",
+    )
+    yield Endpoint(
+        method="POST",
+        path="/v1/cluster:upgrade",
+        name="finish_upgrade",
+        summary="Finalize an upgrade, which prevents a downgrade. Local clients only.",
+        handler=cluster.upgrade,
+        responses={200: responses.Upgrade},
+        errors=("forbidden", "older_version", "last_replica", "no_leader"),
+        guard="local",
+    )
+    yield Endpoint(
+        method="POST",
+        path="/v1/cluster/members/{id}:remove",
+        name="remove_member",
+        summary="Remove a member permanently. Local clients only.",
+        handler=cluster.remove,
+        parameters=(
+            Parameter(
+                "force",
+                bool,
+                "Remove the permanently lost peer of a two-node cluster and continue alone.",
+            ),
+        ),
+        responses={200: responses.MemberMarked},
+        errors=(
+            "invalid_parameter",
+            "member_not_found",
+            "last_replica",
+            "cannot_force",
+            "no_majority",
+            "unavailable",
+            "publish_timeout",
+        ),
+        guard="local",
+    )
+    yield Endpoint(
+        method="POST",
+        path="/v1/cluster/members/{id}:drain",
+        name="drain_member",
+        summary="Transfer leadership away from a member until it restarts. Local clients only.",
+        handler=cluster.drain,
+        responses={200: responses.MemberMarked},
+        errors=("member_not_found", "last_replica", "unavailable", "publish_timeout"),
+        guard="local",
+    )
+    yield Endpoint(
+        method="POST",
+        path="/v1/node/backup",
+        name="run_backup_step",
+        summary="Run one step of `sprawlctl backup create`. Local clients only.",
+        handler=backup.run_step,
+        request=BackupRequest,
+        responses={200: str},
+        response_types=("application/vnd.msgpack",),
+        errors=(
+            "invalid_member",
+            "not_found",
+            "operation_in_progress",
+            "not_available",
+            "unavailable",
+        ),
+        guard="local",
+    )
+    yield Endpoint(
+        method="GET",
+        path="/v1/tiers",
+        name="get_tiers",
+        summary="Show the usage and state of each enabled tier.",
+        handler=v1_tiers.get,
+        responses={200: responses.Tiers},
+    )
+    yield Endpoint(
+        method="POST",
+        path="/v1/tiers/cloud:fork",
+        name="fork_cloud_tier",
+        summary="Start copying a fenced cloud tier to a new prefix. Local clients only.",
+        handler=v1_tiers.fork,
+        responses={200: responses.ForkStarted},
+        errors=("invalid_parameter", "not_available", "unavailable"),
+        guard="local",
+    )
+    yield Endpoint(
+        method="GET",
+        path="/openapi.json",
+        name="get_openapi",
+        summary="Get the OpenAPI document.",
+        handler=openapi.get,
+        responses={200: JsonObject},
+    )

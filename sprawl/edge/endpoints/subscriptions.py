@@ -1,0 +1,156 @@
+"""The ``/v1`` endpoints for subscriptions."""
+
+from collections.abc import Iterator
+
+from sprawl.edge.endpoint import Endpoint, Parameter
+from sprawl.edge.endpoints.shared import PAGE, integer
+from sprawl.edge.schemas import requests, responses
+from sprawl.edge.v1 import subscriptions as v1_subscriptions
+from sprawl.limits import (
+    LEASE_S_MAX,
+    PULL_MESSAGES_MAX,
+    READ_BYTES_MAX,
+)
+
+
+def endpoints() -> Iterator[Endpoint]:
+    """Yield this module's rows of the endpoint table."""
+    one = "/v1/subscriptions/{name}"
+    yield Endpoint(
+        method="GET",
+        path="/v1/subscriptions",
+        name="list_subscriptions",
+        summary="List subscriptions, ordered by name.",
+        handler=v1_subscriptions.page,
+        parameters=(Parameter("prefix", str, "Return only names with this prefix."), *PAGE),
+        responses={200: responses.SubscriptionPage},
+        errors=("invalid_parameter",),
+    )
+    yield Endpoint(
+        method="PUT",
+        path=one,
+        name="put_subscription",
+        summary="Create a subscription. The request is idempotent.",
+        parameters=(Parameter("replace", bool, "Update the subscription if it exists."),),
+        handler=v1_subscriptions.put,
+        request=requests.SubscriptionConfig,
+        responses={200: responses.Subscription, 201: responses.Subscription},
+        errors=(
+            "bad_json",
+            "invalid_member",
+            "missing_member",
+            "invalid_parameter",
+            "invalid_topic",
+            "invalid_cursor",
+            "cursor_diverged",
+            "offset_out_of_range",
+            "subscription_conflict",
+            "too_many_requests",
+            "unsupported_media_type",
+            "not_available",
+        ),
+    )
+    yield Endpoint(
+        method="GET",
+        path=one,
+        name="get_subscription",
+        summary="Show a subscription and its backlog.",
+        handler=v1_subscriptions.get,
+        responses={200: responses.Subscription},
+        errors=("subscription_not_found",),
+    )
+    yield Endpoint(
+        method="DELETE",
+        path=one,
+        name="delete_subscription",
+        summary="Delete a subscription. Local clients only.",
+        handler=v1_subscriptions.delete,
+        responses={204: None},
+        errors=("subscription_not_found", "forbidden"),
+        guard="local",
+    )
+    yield Endpoint(
+        method="POST",
+        path=f"{one}:pull",
+        name="pull",
+        summary="Lease messages, after acknowledging any in `ack_ids`.",
+        handler=v1_subscriptions.pull,
+        request=requests.Pull,
+        responses={200: responses.Deliveries},
+        errors=(
+            "bad_json",
+            "invalid_member",
+            "subscription_not_found",
+            "subscription_conflict",
+            "unavailable",
+        ),
+    )
+    yield Endpoint(
+        method="GET",
+        path=f"{one}:pull",
+        name="stream_subscription",
+        summary="Stream messages as server-sent events, as NDJSON or over a WebSocket.",
+        handler=v1_subscriptions.stream,
+        parameters=(
+            Parameter("max", integer(1, PULL_MESSAGES_MAX), "Maximum unacknowledged messages."),
+            Parameter("max_bytes", integer(1, READ_BYTES_MAX), "Maximum unacknowledged bytes."),
+            Parameter("lease_s", integer(1, LEASE_S_MAX), "Lease in seconds; also `5m`."),
+        ),
+        responses={200: responses.Deliveries},
+        response_types=("text/event-stream", "application/x-ndjson"),
+        errors=(
+            "subscription_not_found",
+            "subscription_conflict",
+            "not_acceptable",
+            "invalid_parameter",
+        ),
+    )
+    yield Endpoint(
+        method="POST",
+        path=f"{one}:seek",
+        name="seek",
+        summary="Move to an offset, time or cursor, cancelling leases in the affected partitions.",
+        handler=v1_subscriptions.seek,
+        request=requests.Seek,
+        responses={200: responses.Subscription},
+        errors=(
+            "bad_json",
+            "invalid_member",
+            "missing_member",
+            "invalid_parameter",
+            "invalid_cursor",
+            "cursor_diverged",
+            "offset_out_of_range",
+            "subscription_not_found",
+        ),
+    )
+    for verb, summary, handler in (
+        ("pause", "Pause delivery.", v1_subscriptions.pause),
+        ("resume", "Resume delivery.", v1_subscriptions.resume),
+    ):
+        yield Endpoint(
+            method="POST",
+            path=f"{one}:{verb}",
+            name=verb,
+            summary=summary,
+            handler=handler,
+            request=requests.Nothing,
+            responses={200: responses.Subscription},
+            errors=("bad_json", "invalid_member", "subscription_not_found"),
+        )
+    for verb, summary, handler in (
+        ("ack", "Acknowledge messages.", v1_subscriptions.ack),
+        ("nack", "Request redelivery of messages.", v1_subscriptions.nack),
+        ("extend", "Extend the leases of messages.", v1_subscriptions.extend),
+        ("term", "Send messages to the dead-letter topic.", v1_subscriptions.term),
+    ):
+        yield Endpoint(
+            method="POST",
+            path=f"{one}:{verb}",
+            name=verb,
+            summary=summary,
+            handler=handler,
+            request=requests.ACK_REQUESTS[verb],
+            responses={200: responses.Verdicts},
+            errors=("bad_json", "invalid_member", "missing_member", "subscription_not_found"),
+        )

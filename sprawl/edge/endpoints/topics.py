@@ -1,0 +1,246 @@
+"""The ``/v1`` endpoints for topics and messages."""
+
+from collections.abc import Iterator
+from typing import Annotated, Final, Literal
+
+from msgspec import Meta
+
+from sprawl.edge.endpoint import Endpoint, Parameter
+from sprawl.edge.endpoints.shared import PAGE, PARTITION, PUBLISH_ERRORS, integer
+from sprawl.edge.schemas import requests, responses
+from sprawl.edge.schemas.fields import Binary
+from sprawl.edge.v1 import messages, topics
+from sprawl.limits import (
+    PARTITIONS_MAX,
+    READ_BYTES_MAX,
+    READ_LIMIT_MAX,
+    READ_WAIT_S_MAX,
+)
+
+_READ: Final = (
+    Parameter(
+        "from",
+        str,
+        "`earliest` (default), `latest`, `offset:N`, `time:RFC3339`, `time:2026-01-31`, `-10m`, `cursor:C`.",
+    ),
+    PARTITION,
+    Parameter("limit", integer(1, READ_LIMIT_MAX), "Maximum number of messages to return."),
+    Parameter("max_bytes", integer(1, READ_BYTES_MAX), "Maximum total size of the messages."),
+    Parameter(
+        "wait",
+        Annotated[float, Meta(ge=0, le=READ_WAIT_S_MAX)],
+        "Seconds to wait; also `500ms` or `2m`.",
+    ),
+    Parameter("key", str, "Return only messages with this key."),
+    Parameter("value", Literal["json"], "Return JSON payloads in a `json` field."),
+    Parameter(
+        "read",
+        Literal["leader", "follower"],
+        "`follower` allows any in-sync replica to respond. It may lag slightly.",
+    ),
+    Parameter(
+        "cursors",
+        bool,
+        "NDJSON and WebSocket: send a cursor after each group of messages.",
+    ),
+    Parameter("last_event_id", str, "Same as the `Last-Event-ID` header."),
+    Parameter("Last-Event-ID", str, "Cursor to resume from, in any format.", "header"),
+)
+
+_PUBLISH: Final = (
+    Parameter("atomic", bool, "Store the whole batch in one partition, or none of it."),
+    Parameter("partition", integer(0, PARTITIONS_MAX - 1), "Same as `Sprawl-Partition`."),
+    Parameter("durability", str, "Same as `Sprawl-Durability`."),
+    Parameter("Sprawl-Key", str, "Message key, for partitioning and ordering.", "header"),
+    Parameter(
+        "Sprawl-TTL", integer(0, 3_162_240_000), "TTL in seconds; also `15m` or `7d`.", "header"
+    ),
+    Parameter("Sprawl-Partition", integer(0, PARTITIONS_MAX - 1), "Target partition.", "header"),
+    Parameter(
+        "Sprawl-Durability",
+        str,
+        "Durability to reach before responding: `memory`, `disk`, `quorum` or `quorum-disk`.",
+        "header",
+    ),
+    Parameter(
+        "Idempotency-Key",
+        str,
+        "A retry with the same key returns the same receipt, unless partitions were added.",
+        "header",
+    ),
+    Parameter("If-Match", str, "Append only directly after this offset.", "header"),
+    Parameter("If-None-Match", str, "`*`: append only to an empty partition.", "header"),
+    Parameter("Producer-Id", integer(0, (1 << 63) - 1), "Id of an idempotent producer.", "header"),
+    Parameter(
+        "Producer-Epoch", integer(0, 32_767), "Producer epoch. Older epochs are fenced.", "header"
+    ),
+    Parameter(
+        "Producer-Seq",
+        integer(0, (1 << 31) - 1),
+        "Producer sequence number of this message.",
+        "header",
+    ),
+    Parameter("traceparent", str, "W3C trace context, kept with the message.", "header"),
+    Parameter("Prefer", str, "`respond-async`: do not wait for durability.", "header"),
+)
+
+_READ_TYPES: Final = (
+    "application/json",
+    "application/x-ndjson",
+    "text/event-stream",
+    "application/x-sprawl-batch",
+)
+
+_PUBLISH_TYPES: Final = (
+    "application/octet-stream",
+    "application/vnd.sprawl.messages+json",
+    "application/x-ndjson",
+    "application/x-sprawl-batch",
+)
+
+
+def endpoints() -> Iterator[Endpoint]:
+    """Yield this module's rows of the endpoint table."""
+    topic, stream = "/v1/topics/{topic}", "/v1/topics/{topic}/messages"
+    yield Endpoint(
+        method="GET",
+        path="/v1/topics",
+        name="list_topics",
+        summary="List topics in creation order.",
+        handler=topics.page,
+        parameters=(
+            Parameter("prefix", str, "Return only names with this prefix."),
+            Parameter("deleted", bool, "List deleted topics instead."),
+            *PAGE,
+        ),
+        responses={200: responses.TopicPage},
+        errors=("invalid_parameter",),
+    )
+    yield Endpoint(
+        method="POST",
+        path=f"{topic}:undelete",
+        name="undelete_topic",
+        summary="Restore a deleted topic during its grace period. Local clients only.",
+        handler=topics.undelete,
+        parameters=(
+            Parameter("topic_id", str, "The topic to restore; by default the last one deleted."),
+            Parameter(
+                "rename",
+                bool,
+                "If the name is in use, restore as `NAME~restored-ID`.",
+            ),
+        ),
+        responses={200: responses.Topic},
+        errors=(
+            "invalid_topic",
+            "invalid_parameter",
+            "topic_not_found",
+            "topic_conflict",
+            "forbidden",
+        ),
+        guard="local",
+    )
+    yield Endpoint(
+        method="PUT",
+        path=topic,
+        name="put_topic",
+        summary=(
+            "Create or update a topic. `replicas` is a minimum: every topic has three, or one per "
+            "storage node in a smaller cluster. The response lists them."
+        ),
+        handler=topics.put,
+        request=requests.TopicConfig,
+        responses={200: responses.Topic, 201: responses.Topic},
+        errors=(
+            "bad_json",
+            "invalid_member",
+            "invalid_topic",
+            "topic_conflict",
+            "unsupported_media_type",
+            "durability_unavailable",
+            "too_many_requests",
+            "not_available",
+            "unavailable",
+        ),
+    )
+    yield Endpoint(
+        method="GET",
+        path=topic,
+        name="get_topic",
+        summary="Show a topic and its partitions.",
+        handler=topics.get,
+        responses={200: responses.Topic},
+        errors=("invalid_topic", "topic_not_found"),
+    )
+    yield Endpoint(
+        method="DELETE",
+        path=topic,
+        name="delete_topic",
+        summary="Delete a topic. Local clients only.",
+        handler=topics.delete,
+        responses={204: None},
+        errors=("invalid_topic", "topic_not_found", "forbidden"),
+        guard="local",
+    )
+    yield Endpoint(
+        method="POST",
+        path=stream,
+        name="publish",
+        summary="Publish one message (raw), or a batch (JSON, NDJSON, RecordBatch v2).",
+        implementation="native",
+        parameters=_PUBLISH,
+        request=Binary,
+        request_types=_PUBLISH_TYPES,
+        responses={200: responses.Results, 201: responses.Receipt},
+        response_types=("application/json", "application/x-ndjson"),
+        errors=(*PUBLISH_ERRORS, "sequence_gap", "sequence_too_old", "producer_fenced"),
+    )
+    yield Endpoint(
+        method="GET",
+        path=stream,
+        name="read",
+        summary="Read messages as a page, as an event stream or over a WebSocket. Lost offsets"
+        " are reported as `gaps` in a JSON page, `Sprawl-Gap: partition;from-to;reason, …` with"
+        " batches, and a `gap` in a stream.",
+        implementation="native",
+        parameters=_READ,
+        responses={200: responses.Messages},
+        response_types=_READ_TYPES,
+        errors=(
+            "invalid_parameter",
+            "invalid_cursor",
+            "cursor_diverged",
+            "invalid_topic",
+            "too_many_partitions",
+            "topic_not_found",
+            "offset_expired",
+            "offset_out_of_range",
+            "busy",
+        ),
+    )
+    yield Endpoint(
+        method="HEAD",
+        path=stream,
+        name="check_read",
+        summary="Check whether a read would succeed.",
+        handler=messages.head,
+        parameters=_READ,
+        responses={200: None},
+        errors=("invalid_parameter", "topic_not_found", "offset_expired"),
+    )
+    yield Endpoint(
+        method="GET",
+        path="/v1/messages/{id}",
+        name="get_message",
+        summary="Get a message from any tier by id. A publisher's id returns the newest match.",
+        handler=messages.get,
+        parameters=(
+            Parameter(
+                "value",
+                Literal["text", "base64", "json"],
+                "Encoding of the payload.",
+            ),
+        ),
+        responses={200: responses.Message},
+        errors=("message_not_found", "message_expired"),
+    )
