@@ -2,7 +2,6 @@
 
 import sys
 from collections.abc import Sequence
-from typing import Final
 
 import click
 
@@ -12,6 +11,7 @@ from sprawl.cli.ctl.arguments import normalize_arguments
 from sprawl.cli.ctl.backup import backup
 from sprawl.cli.ctl.bench import bench
 from sprawl.cli.ctl.cluster import cluster, slots
+from sprawl.cli.ctl.commands import RootGroup, resolve
 from sprawl.cli.ctl.completion import completion
 from sprawl.cli.ctl.diagnose import diagnose
 from sprawl.cli.ctl.dlq import dlq
@@ -31,23 +31,9 @@ from sprawl.cli.ctl.top import top
 from sprawl.cli.ctl.topic import topic
 from sprawl.errors import SprawlError
 
-LATER: Final = ("context",)
-"""Reserved command names that are not implemented."""
-
-
-class _Root(click.Group):
-    """The root command group, which reports reserved commands as unavailable."""
-
-    def resolve_command(
-        self, ctx: click.Context, args: list[str]
-    ) -> tuple[str | None, click.Command | None, list[str]]:
-        if args and args[0] in LATER:
-            raise click.UsageError(f'command "{args[0]}" is not in this version', ctx)
-        return super().resolve_command(ctx, args)
-
 
 @click.group(
-    cls=_Root,
+    cls=RootGroup,
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
     epilog="Options may appear before or after the command.",
 )
@@ -58,26 +44,19 @@ def root() -> None:
     """Publish and consume messages, and manage Sprawl clusters."""
 
 
-@root.command("help")
+@click.command("help")
 @click.argument("path", nargs=-1)
-@click.pass_context
-def help_(ctx: click.Context, path: tuple[str, ...]) -> None:
+def help_(path: tuple[str, ...]) -> None:
     """Show help for a command."""
-    assert ctx.parent is not None
-    context, command = ctx.parent, ctx.parent.command
-    for word in path:
-        found = command.get_command(context, word) if isinstance(command, click.Group) else None
-        if found is None:
-            raise click.UsageError(f'unknown command "{" ".join(path)}"')
-        context, command = click.Context(found, info_name=word, parent=context), found
-    click.echo(command.get_help(context))
+    click.echo(resolve(root, path).get_help())
 
 
-for _command in (
-    publish, subscribe, selftest, diagnose, completion,
-    pub, sub, pull, topic, subscription, message, dlq, tier, backup, cluster, slots, top, node, health, doctor, bench, ai,
-):  # fmt: skip
-    root.add_command(_command)
+root.add_section("Messages", pub, sub, pull, message)
+root.add_section("Topics and queues", topic, subscription, dlq)
+root.add_section("Cluster and storage", cluster, node, slots, tier, backup)
+root.add_section("Monitoring", health, top, doctor, ai, bench)
+root.add_section("Legacy API", publish, subscribe, selftest, diagnose)
+root.add_section("Help", help_, completion)
 
 
 def main(argv: Sequence[str] | None = None) -> int:

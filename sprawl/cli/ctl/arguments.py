@@ -1,7 +1,7 @@
 """Normalize legacy option syntax for click.
 
 ``-t=x`` becomes ``-t x``, ``--wait=false`` becomes ``--no-wait``, and options that precede the
-command are moved after it. Arguments after ``--`` are unchanged. Unknown arguments are kept so that
+command are moved after it. Arguments after ``--`` are unchanged. Unknown options are kept so that
 click reports them.
 """
 
@@ -9,6 +9,7 @@ from collections.abc import Iterator, Sequence
 
 import click
 
+from sprawl.cli.ctl.commands import resolve
 from sprawl.text import BOOLEANS
 
 
@@ -24,40 +25,46 @@ def _options(command: click.Command) -> Iterator[click.Option]:
     return (parameter for parameter in command.params if isinstance(parameter, click.Option))
 
 
-def _valued_names(root: click.Group) -> set[str]:
-    """Return the names of all options, in any command, that take a value."""
-    return {
-        name
-        for command in _leaves(root)
-        for option in _options(command)
-        if not option.is_flag and not option.count
-        for name in option.opts
-    }
+def _takes_value(root: click.Group) -> dict[str, bool]:
+    """Map the name of every option to whether it takes a value in any command."""
+    found: dict[str, bool] = {}
+    for command in _leaves(root):
+        for option in _options(command):
+            for name in (*option.opts, *option.secondary_opts):
+                found[name] = found.get(name, False) or not (option.is_flag or option.count)
+    return found
 
 
 def normalize_arguments(root: click.Group, arguments: Sequence[str]) -> list[str]:
-    """Return ``arguments`` with the command path first and its options in click syntax."""
-    valued = _valued_names(root)
+    """Return ``arguments`` with the command path first and its options in click syntax.
+
+    Raises UsageError for an unknown command.
+    """
+    takes_value = _takes_value(root)
     left = list(arguments)
     path: list[str] = []
     early: list[str] = []
-    group: click.Command = root
-    while left and isinstance(group, click.Group):
+    # Options that no command declares: --help, --version and mistakes.
+    undeclared: list[str] = []
+    command: click.Command = root
+    while left and left[0] != "--" and isinstance(command, click.Group):
         word = left.pop(0)
-        if word == "--":
-            left.insert(0, word)
-            break
         if word.startswith("-") and word != "-":
             early.append(word)
-            if word in valued and left:
+            if takes_value.get(word) and left:
                 early.append(left.pop(0))
-        elif word in group.commands:
-            path.append(word)
-            group = group.commands[word]
+            elif word.partition("=")[0] not in takes_value and word[:2] not in takes_value:
+                undeclared.append(word)
+        elif undeclared and word not in command.commands:
+            # The word may be the value of a misspelled option, so report the option.
+            return [*path, *undeclared]
         else:
-            left.insert(0, word)
-            break
-    return [*path, *_normalize_options(group, early + left)]
+            path.append(word)
+            command = resolve(root, path).command
+    if isinstance(command, click.Group) and not command.invoke_without_command and not left:
+        # The command is missing. Show the group's help instead of rejecting a valid option.
+        return [*path, *undeclared]
+    return [*path, *_normalize_options(command, early + left)]
 
 
 def _normalize_options(command: click.Command, arguments: Sequence[str]) -> Iterator[str]:

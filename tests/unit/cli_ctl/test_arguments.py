@@ -24,7 +24,6 @@ from sprawl.cli.ctl.arguments import normalize_arguments
         ("publish -m=-1", "publish -m -1"),
         ("publish -- -t=x", "publish -- -t=x"),
         ("--help", "--help"),
-        ("nope -t=x", "nope -t=x"),
     ],
 )
 def test_arguments_are_normalized(typed: str, read: str) -> None:
