@@ -77,10 +77,6 @@ class Ownership:
         note_slots: Callable[[bool], Awaitable[None]],
         changed: Callable[[str], None],
     ) -> None:
-        self.older: Callable[[], Sequence[str]] = tuple
-        """Returns the members too old to serve subscriptions in their own slots."""
-        self.older_than_parts: Callable[[], Sequence[str]] = tuple
-        """Returns the members too old to serve sharded subscriptions."""
         self._note_slots: Final = note_slots
         # Whether the per-slot and the sharded format have been persisted.
         self._noted = records.in_slots, records.is_sharded
@@ -174,10 +170,9 @@ class Ownership:
         """
         if not self._is_unused():
             return self._is_closed
-        is_sharded = not self.older_than_parts()
-        await self._note_alone(is_sharded=is_sharded)
+        await self._note_alone()
         if self._is_unused():
-            self._close(is_sharded=is_sharded and not self.older_than_parts())
+            self._close()
         return self._led is not None
 
     async def finish(self) -> bool:
@@ -189,23 +184,20 @@ class Ownership:
         if self.is_sharded:
             return False
         self._check_able()
-        await self._note_alone(is_sharded=True)
+        await self._note_alone()
         if not self.is_sharded and not self._is_closed:
             self._check_able()
             if self.in_slots:
                 self._write_sharded_marker()
             else:
-                self._close(is_sharded=True)
+                self._close()
         return True
 
     def _is_unused(self) -> bool:
         has_all = not self.in_slots and len(self._delivery.table.slots) == SLOTS_COUNT
-        return has_all and not self._delivery and self._groups.is_empty and not self.older()
+        return has_all and not self._delivery and self._groups.is_empty
 
     def _check_able(self) -> None:
-        if older := self.older() or self.older_than_parts():
-            detail = f"node {', '.join(older)} has an older version: start it with this one first"
-            raise Conflict(detail, code="older_version")
         if self.in_slots:
             if COORDINATOR_SLOT not in self._delivery.table.slots:
                 raise not_leader_error()
@@ -216,14 +208,13 @@ class Ownership:
         if len(self._delivery.table.slots) < SLOTS_COUNT:
             raise not_leader_error()
 
-    async def _note_alone(self, *, is_sharded: bool) -> None:
+    async def _note_alone(self) -> None:
         """Persist the upgraded log format if the log is unreplicated.
 
-        Replicas wait for the upgrade marker to commit. ``is_sharded`` selects the format in which
-        partition leaders track subscription progress.
+        Replicas wait for the upgrade marker to commit.
         """
         if self._led is None:
-            await self._note(is_sharded=is_sharded)
+            await self._note(is_sharded=True)
 
     async def _note(self, *, is_sharded: bool) -> None:
         if self._noted < (True, is_sharded):
@@ -234,19 +225,17 @@ class Ownership:
         self._records.write_sharded_marker()
         self._records.is_sharded = self._records.is_sharded or self._led is None
 
-    def _close(self, *, is_sharded: bool) -> None:
-        """Write the marker that moves subscriptions from the coordinator to their own slots.
+    def _close(self) -> None:
+        """Write the markers that move subscriptions to their own slots and shard their progress.
 
-        On a replicated log, serving stops until it is committed. ``is_sharded`` also moves progress
-        tracking to the partition leaders.
+        On a replicated log, serving stops until they are committed.
         """
         self._delivery.keyring.renew_keys()
         self._is_closed = self._led is not None
         if self._is_closed:
             self._reconcile_slots()
         self._records.write_slotted_marker()
-        if is_sharded:
-            self._write_sharded_marker()
+        self._write_sharded_marker()
         self._records.in_slots = not self._is_closed
         self._publish_slots()
 

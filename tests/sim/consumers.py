@@ -53,10 +53,9 @@ class Consumers:
         self.ledger: Final = Ledger(world)
         # A quarter of the runs start with subscriptions on the coordinator, and a quarter with each
         # in the slot of its name.
-        self.older_than_parts = self._rng.choice(((), ("an older one",)))
-        """The members that all nodes believe to be too old for sharded subscriptions."""
-        self.older = self._rng.choice(((), self.older_than_parts))
-        """The members that they believe to be too old for subscriptions in slots."""
+        is_legacy = self._rng.choice((False, True))
+        legacy_layout = self._rng.choice(("slots", "coordinator"))
+        self.initial_layout = legacy_layout if is_legacy else "sharded"
         self._is_sparse: Final = self._rng.random() < 0.5
         self._is_draining = False
         self._is_over = False
@@ -96,7 +95,7 @@ class Consumers:
             )
             account = self.ledger.accounts[name] = Account(name, [config])
             world.later(rng.uniform(0, 15 if number else 3), Owner(world, self, account).make)
-        if self.older_than_parts:
+        if self.initial_layout != "sharded":
             world.later(rng.uniform(5, 20), self._upgrade)
         Waits(world, self.ledger).look()
 
@@ -142,7 +141,7 @@ class Consumers:
             await at.settled()
             return True
 
-        self.older = self.older_than_parts = ()
+        self.initial_layout = "sharded"
         self.request(None, finish, lambda is_done: None if is_done else self.again(self._upgrade))
 
     # --- Consumers. ---

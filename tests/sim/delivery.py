@@ -19,11 +19,11 @@ from sprawl.delivery import ack_keys, ownership, subscriptions
 from sprawl.delivery.groups import Groups
 from sprawl.delivery.legacy_records import load_standalone
 from sprawl.delivery.live import LiveSubscription, not_leader_error
-from sprawl.delivery.ownership import Ownership
 from sprawl.delivery.records import Records, slot_of_subscription
 from sprawl.errors import NotFound, Timeout, Unavailable
 from sprawl.log.reads import Want
 from sprawl.model import COORDINATOR_SLOT
+from tests.legacy_layouts import LegacyOwnership
 from tests.sim import slots
 from tests.sim.calls import Calls
 from tests.sim.loop import Loop
@@ -71,7 +71,7 @@ class Delivery:
             self, engine, found, records, now_ns=host.node_ns, slots=served
         )
         self.all.edge = self
-        self.ownership: Final = Ownership(
+        self.ownership: Final = LegacyOwnership(
             engine,
             records,
             self.all,
@@ -80,8 +80,7 @@ class Delivery:
             note_slots=lambda _: self._wait_for_disk(),
             changed=lambda _: None,
         )
-        self.ownership.older = lambda: consumers.older
-        self.ownership.older_than_parts = lambda: consumers.older_than_parts
+        self.ownership.initial_layout = lambda: consumers.initial_layout
         self.calls: Final = Calls(host, self._loop, self._spawn)
         self._leaders: Final = SubscriptionRpc(
             host.name, cast("Links", self.calls), lambda _, work: self._spawn(work)

@@ -38,13 +38,10 @@ MemberState = Literal["active", "draining"]
 
 
 # Feature levels, in order: follow slots without being their replica; support durability level
-# `quorum`; serve subscriptions from their slots; read pruned data from peers and shard
-# subscriptions. Levels 4 and 5 are unused. Level 6 is never the level of the cluster.
+# `quorum`; read pruned data from peers. Levels 4 to 6 are unused.
 FEATURE_STORAGE_NODES: Final = 2
 FEATURE_QUORUM: Final = 3
-FEATURE_SUBSCRIPTIONS: Final = 6
 FEATURE_PRUNING: Final = 7
-FEATURE_SHARDS: Final = 7
 
 
 class Member(Struct, frozen=True, array_like=True):

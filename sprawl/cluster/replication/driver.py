@@ -17,9 +17,7 @@ from sprawl.cluster.control import ClusterState
 from sprawl.cluster.control.commands import (
     FEATURE_PRUNING,
     FEATURE_QUORUM,
-    FEATURE_SHARDS,
     FEATURE_STORAGE_NODES,
-    FEATURE_SUBSCRIPTIONS,
     Command,
     Join,
     SetFeatureLevel,
@@ -82,11 +80,6 @@ _RENEW_AGAIN_S: Final = 300.0
 
 class OwnershipManager(Protocol):
     """Moves the ownership of subscriptions along with slot leadership."""
-
-    older: Callable[[], Sequence[str]]
-    """Returns the members too old to serve subscriptions from their slots."""
-    older_than_parts: Callable[[], Sequence[str]]
-    """Returns the members too old to serve sharded subscriptions."""
 
     def connect(self, leaders: SubscriptionRpc) -> Callable[[bytes], Awaitable[bytes]]:
         """Set the RPC client for other slot leaders, and return the handler for their requests."""
@@ -312,8 +305,6 @@ class Replication:
         self._renew_at_s = 0.0
         # The last reason logged for each subject.
         self._warned: dict[str, str] = {}
-        log.ownership.older = partial(self._older, FEATURE_SUBSCRIPTIONS)
-        log.ownership.older_than_parts = partial(self._older, FEATURE_SHARDS)
         self._leaders.serve(log.ownership.connect(self._leaders))
         links.on_message(Channel.REPLICATION, self._receive)
         links.on_message(Channel.ACKS, self._receive)
@@ -404,11 +395,6 @@ class Replication:
                 self._suspend_retention()
             self._update_redundancy()
             self._changed()
-
-    def _older(self, level: int) -> list[str]:
-        """Return the ids of the members whose version does not support feature level ``level``."""
-        members = self._state.members.values()
-        return sorted(one.node_id for one in members if one.feature_level < level)
 
     def _suspend_retention(self) -> None:
         """Suspend retention, because subscriptions unknown to this node may need old messages."""

@@ -83,7 +83,7 @@ class ShardedLog(SharedLog):
         self.tasks: list[asyncio.Task[None]] = []
         self.handlers: list[asyncio.Task[bytes]] = []
         self.hosts = {name: Host(node, self) for name, node in self.nodes.items()}
-        self.nodes["a"].ownership.older_than_parts = lambda: () if is_sharded else ("c",)
+        self.nodes["a"].ownership.initial_layout = lambda: "sharded" if is_sharded else "slots"
 
     async def start(self) -> None:
         """Start all nodes and wait until they serve their slots."""

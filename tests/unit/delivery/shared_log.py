@@ -10,11 +10,11 @@ from sprawl._native import Engine, Replicas, SlotTable, encode_batch, slot_of
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.config import SubscriptionConfig
 from sprawl.delivery.groups import Groups
-from sprawl.delivery.ownership import Ownership
 from sprawl.delivery.records import Records
 from sprawl.delivery.subscriptions import Subscriptions
 from sprawl.limits import SLOTS_COUNT
 from sprawl.node.replica_storage import replay
+from tests.legacy_layouts import LegacyOwnership
 
 NAMES: Final = ("a", "b", "c")
 START_NS: Final = 1_700_000_000 * SECOND_NS
@@ -50,7 +50,7 @@ class Node:
         self.all = Subscriptions(self.engine, {}, records, now_ns=lambda: log.now_ns, slots=())
         self.all.table.attach(self)
         self.groups = Groups({}, records, self.engine, now_ns=lambda: log.now_ns)
-        self.ownership = Ownership(
+        self.ownership = LegacyOwnership(
             self.engine,
             records,
             self.all,

@@ -11,7 +11,7 @@ from sprawl.delivery.config import PushConfig, SubscriptionConfig
 from sprawl.delivery.groups import slot_of_group
 from sprawl.delivery.records import by_slot, slot_of_subscription
 from sprawl.delivery.registry import Registry, SubscriptionInfo
-from sprawl.errors import Conflict, NotFound, Unavailable
+from sprawl.errors import NotFound, Unavailable
 from tests.unit.delivery.shared_log import Node, SharedLog
 
 WORK: Final = slot_of_subscription("work")
@@ -397,15 +397,6 @@ async def test_legacy_layout_is_kept_until_the_upgrade_finishes() -> None:
     own, _ = by_slot(dict(successor.replicas.unsealed_subscriptions() or ()))
     assert not own
     assert not any(node.is_noted for node in log.nodes.values())
-
-
-async def test_old_member_blocks_the_new_layout() -> None:
-    coordinator = SharedLog({}, in_slots=False).nodes["a"]
-    coordinator.ownership.older = lambda: ["c"]
-    assert not await coordinator.ownership.begin_if_unused()
-    with pytest.raises(Conflict, match="node c has an older version"):
-        await coordinator.ownership.finish()
-    assert not coordinator.is_noted
 
 
 async def test_upgrade_migrates_subscriptions_without_dropping_holds() -> None:

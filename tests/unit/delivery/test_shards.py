@@ -24,7 +24,7 @@ from sprawl.delivery.records import (
 )
 from sprawl.delivery.shard_rpc import Acknowledge, Address, NextChunk, Poll, Pull, Seek, encode
 from sprawl.delivery.subscriptions import Subscriptions
-from sprawl.errors import Conflict, LinkBroken, Timeout, Unavailable
+from sprawl.errors import LinkBroken, Timeout, Unavailable
 from sprawl.limits import OFFSET_WAIT_S, SHARD_LEADER_WAIT_S, UNKNOWN_TOPIC_GRACE_S
 from sprawl.log.checkpoint import stale_progress
 from sprawl.model import SHARDED_MARKER_KEY, slot_bits, slots_of
@@ -826,14 +826,11 @@ async def test_hold_uses_progress_that_arrived_with_its_topic(log: ShardedLog) -
 # Upgrades and single-node restore
 
 
-async def test_old_member_prevents_sharding(start: Start) -> None:
+async def test_legacy_layout_stays_unsharded_until_upgraded(start: Start) -> None:
     log = await start(is_sharded=False)
     await filled(log, "b1")
     await log.ack(*await log.pull())
-    with pytest.raises(Conflict) as refusal:
-        await log.owner.ownership.finish()
     await log.settle()
-    assert refusal.value.code == "older_version"
     assert revisions(log) == {WORK: [0]}
     assert SHARDED_MARKER_KEY not in log.found()
     assert not log.requests
@@ -841,7 +838,6 @@ async def test_old_member_prevents_sharding(start: Start) -> None:
 
 
 async def finish(log: ShardedLog) -> None:
-    log.owner.ownership.older_than_parts = tuple
     assert await log.done(log.owner.ownership.finish())
 
 
