@@ -206,6 +206,7 @@ impl Engine {
                 bytes_max,
                 messages_max,
                 wait_until_ns,
+                warnings: sprawl_core::edge::Warnings::default(),
             })
         });
         Ok(Reader::new(Arc::clone(&self.state), made.map_err(to_py)?))

@@ -9,6 +9,7 @@ use super::proxy::upstream::Upstream;
 use super::publish_options::PublishOptions;
 use super::reader::Reader;
 use super::request::Request;
+use super::warnings::Warnings;
 use crate::http::chunked::Decoder;
 use crate::http::head;
 use crate::http::response;
@@ -34,6 +35,8 @@ pub struct PendingRead {
     pub messages_max: u64,
     /// The long-poll deadline, in node time.
     pub wait_until_ns: i64,
+    /// Warnings to include in the response.
+    pub warnings: Warnings,
 }
 
 impl PendingRead {

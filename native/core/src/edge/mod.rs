@@ -44,6 +44,7 @@ mod stats;
 mod subscription_routing;
 pub mod time;
 mod upstream_events;
+mod warnings;
 
 pub use connection::{Connection, PendingRead, RequestPhase, Step};
 pub use exchange::Exchange;
@@ -53,3 +54,4 @@ pub use read::Progress;
 pub use request::Request;
 pub use state::Edge;
 pub use stats::Stats;
+pub use warnings::Warnings;

@@ -7,6 +7,7 @@ use super::publish_options::{invalid, level, not_available, PublishOptions};
 use super::route::{is_media_type, BATCH, MESSAGES_JSON, NDJSON};
 use super::state::Edge;
 use super::time::parse_whole_seconds;
+use super::warnings::Warnings;
 use crate::batch::{self, BatchError, Verified};
 use crate::http::known::{is_cloud_event_attribute, record_header_name};
 use crate::http::response::{self, write_number};
@@ -535,6 +536,7 @@ impl Edge {
             prefer.is_some_and(|v| v.split(|b| *b == b',').any(|p| p.trim_ascii() == b"respond-async"));
         let durability = self.durability(receipt.topic, requested, is_async);
         self.begin(exchange, if is_async { 202 } else { 200 }, "application/json", out);
+        Warnings::for_legacy_publish(exchange.head, &legacy.ignored_fields).write(out);
         if receipt.duplicate {
             out.extend_from_slice(b"Sprawl-Duplicate: true\r\n");
         }

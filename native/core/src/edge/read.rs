@@ -8,6 +8,7 @@ use super::fetch::{self, Fetch};
 use super::reader::{Pulled, Reader};
 use super::route::{wanted_form, BATCH, NDJSON};
 use super::state::Edge;
+use super::warnings::Warnings;
 use crate::http::response::{self, ErrorContext};
 use crate::http::Known;
 use crate::limits::{READ_SCAN_S_MAX, UNSENT_BYTES_MAX};
@@ -74,7 +75,16 @@ impl Edge {
         reader.reports_gaps = !streams;
         let connection = head.connection();
         let is_chunked = head.minor_version == 1;
-        Ok(PendingRead { reader, streams, is_chunked, connection, bytes_max, messages_max, wait_until_ns })
+        Ok(PendingRead {
+            reader,
+            streams,
+            is_chunked,
+            connection,
+            bytes_max,
+            messages_max,
+            wait_until_ns,
+            warnings: Warnings::for_read(head),
+        })
     }
 
     /// Rejects a page read while the budget for unread response bytes is exhausted.
@@ -97,6 +107,7 @@ impl Edge {
         };
         let connection = if waiting.is_chunked { waiting.connection } else { response::Connection::Close };
         response::begin(out, 200, self.clock.date(exchange.now_ns), content_type, connection);
+        waiting.warnings.write(out);
         out.extend_from_slice(b"Cache-Control: no-store\r\n");
         out.extend_from_slice(response::NO_PROXY_BUFFERING);
         response::header(out, "Sprawl-Cursor", waiting.reader.cursor().as_bytes());
@@ -146,6 +157,7 @@ impl Edge {
         let up_to_date = if pulled.more { "false" } else { "true" };
         let content_type = if is_json { "application/json" } else { BATCH };
         response::begin(out, 200, self.clock.date(now_ns), content_type, waiting.connection);
+        waiting.warnings.write(out);
         let gaps = waiting.reader.take_gaps();
         if is_json {
             body.push(b']');

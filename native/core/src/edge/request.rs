@@ -60,7 +60,8 @@ fn is_fast_path_header(name: &[u8], value: &[u8]) -> bool {
         b"origin" | b"sec-fetch-site" => false,
         b"content-type" => value == b"application/json",
         b"accept" => value == b"*/*" || value == b"application/json",
-        _ => true,
+        // The slow path warns that these are ignored.
+        _ => !(name.starts_with(b"sprawl") || name.starts_with(b"x-sprawl")),
     }
 }
 

@@ -7,6 +7,7 @@ use super::exchange::Exchange;
 use super::proxy::replica_selection::ReplicaSelector;
 use super::stats::Stats;
 use super::time::Clock;
+use super::warnings::Warnings;
 use crate::credit::Credit;
 use crate::http::response::{self, ErrorContext};
 use crate::limits::{BUFFERED_BYTES_MAX, FORWARDED_BYTES_MAX, HELD_RESPONSES_BYTES_MAX, UNSENT_BYTES_MAX};
@@ -109,6 +110,10 @@ impl Edge {
     ) {
         let date = self.clock.date(exchange.now_ns);
         response::begin(out, status, date, content_type, exchange.head.connection());
+        // A legacy publish writes its own warnings, which also cover its body.
+        if !exchange.is_legacy {
+            Warnings::for_publish(exchange.head).write(out);
+        }
     }
 
     pub(super) fn reject(&mut self, exchange: &Exchange<'_>, problem: &Problem, out: &mut Vec<u8>) {

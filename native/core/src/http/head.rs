@@ -7,7 +7,9 @@
 
 use std::mem::MaybeUninit;
 
-use super::known::{is_cloud_event_attribute, is_underscore_alias, record_header_name, Known};
+use super::known::{
+    has_sprawl_prefix, is_cloud_event_attribute, is_underscore_alias, record_header_name, Known,
+};
 use super::response::Connection;
 use super::{hex_value, HttpError};
 use crate::limits::{HEADERS_COUNT_MAX, HEAD_BYTES_MAX, REQUEST_LINE_BYTES_MAX};
@@ -110,6 +112,8 @@ pub struct Head<'a> {
     pub upgrade_websocket: bool,
     /// Whether any `Sprawl-Header-*` or `ce-*` header is present.
     pub has_record_headers: bool,
+    /// Whether any other `Sprawl-*` header is not a [`Known`] one.
+    pub has_unknown_sprawl_headers: bool,
     /// Number of header fields.
     pub headers_count: usize,
     bytes: &'a [u8],
@@ -234,6 +238,7 @@ pub fn parse(bytes: &[u8]) -> Result<Option<Head<'_>>, HttpError> {
             && minor_version == 1
             && method == Method::Get,
         has_record_headers: fields.has_record_headers,
+        has_unknown_sprawl_headers: fields.has_unknown_sprawl_headers,
         headers_count: fields.count,
         bytes: window,
         fields_at: request_line + 2,
@@ -279,6 +284,7 @@ struct Fields<'a> {
     wants_websocket: bool,
     expects_continue: bool,
     has_record_headers: bool,
+    has_unknown_sprawl_headers: bool,
 }
 
 impl<'a> Fields<'a> {
@@ -295,6 +301,7 @@ impl<'a> Fields<'a> {
             wants_websocket: false,
             expects_continue: false,
             has_record_headers: false,
+            has_unknown_sprawl_headers: false,
         }
     }
 
@@ -326,7 +333,7 @@ impl<'a> Fields<'a> {
                         "a standard or Sprawl header name has \"_\" in place of \"-\"",
                     ));
                 }
-                None => {}
+                None => self.has_unknown_sprawl_headers |= has_sprawl_prefix(header.name),
             }
         }
         if line_end(window, at)? != window.len() {

@@ -174,6 +174,14 @@ pub fn record_header_name(name: &str) -> Option<&str> {
     (prefix.eq_ignore_ascii_case(PREFIX) && !rest.is_empty()).then_some(rest)
 }
 
+/// Returns true if a header name starts with `Sprawl` or `X-Sprawl`, in any case.
+#[must_use]
+pub fn has_sprawl_prefix(name: &str) -> bool {
+    ["sprawl", "x-sprawl"]
+        .iter()
+        .any(|prefix| name.get(..prefix.len()).is_some_and(|start| start.eq_ignore_ascii_case(prefix)))
+}
+
 /// Returns true if replacing `_` by `-` would turn an unknown name into one that has a meaning here.
 ///
 /// Some gateways treat the two characters alike, so `Content_Length` is ambiguous. Ignoring `Sprawl_Key`

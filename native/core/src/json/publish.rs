@@ -80,7 +80,12 @@ pub struct LegacyPublish<'a> {
     pub headers: RecordHeaders<'a>,
     /// The requested durability level, not yet validated.
     pub durability: Option<Cow<'a, str>>,
+    /// The names of the first fields that have no effect.
+    pub ignored_fields: Vec<String>,
 }
+
+/// The number of ignored inputs that a response reports.
+pub const IGNORED_FIELDS_MAX: usize = 8;
 
 /// Parses one message: an NDJSON line or an element of `messages`.
 ///
@@ -624,6 +629,7 @@ struct LegacyFields<'a> {
     ttl: Scalar<'a>,
     key: Scalar<'a>,
     durability: Scalar<'a>,
+    ignored: Vec<String>,
     headers: Result<RecordHeaders<'a>, Problem>,
 }
 
@@ -641,7 +647,12 @@ impl<'a> Members<'a> for LegacyFields<'a> {
                 self.headers = members.next_value_seed(HeadersSeed { strict: false })?;
                 return Ok(());
             }
-            _ => return members.next_value::<IgnoredAny>().map(|_| ()),
+            _ => {
+                if self.ignored.len() < IGNORED_FIELDS_MAX {
+                    self.ignored.push(name.to_owned());
+                }
+                return members.next_value::<IgnoredAny>().map(|_| ());
+            }
         };
         *member = members.next_value()?;
         Ok(())
@@ -659,12 +670,13 @@ impl<'a> LegacyFields<'a> {
             ttl: absent(),
             key: absent(),
             durability: absent(),
+            ignored: Vec::new(),
             headers: Ok(RecordHeaders::new()),
         }
     }
 
     /// Validates in the legacy API's order: types, then required fields, then limits.
-    fn finish(self) -> Result<LegacyPublish<'a>, Problem> {
+    fn finish(mut self) -> Result<LegacyPublish<'a>, Problem> {
         let topic = legacy_text("topic", self.topic)?;
         let payload = legacy_text("payload", self.payload)?;
         let message = legacy_text("message", self.message)?;
@@ -674,6 +686,9 @@ impl<'a> LegacyFields<'a> {
         let topic = topic.ok_or_else(|| {
             Problem::new(Code::MissingField, "Missing required field: topic").at(pointer("topic"))
         })?;
+        if payload.is_some() && message.is_some() && payload != message {
+            self.ignored.push("message".to_owned());
+        }
         let name = if payload.is_none() && message.is_some() { "message" } else { "payload" };
         let payload =
             payload.or(message).ok_or_else(|| invalid("payload", "message payload cannot be empty"))?;
@@ -686,6 +701,7 @@ impl<'a> LegacyFields<'a> {
             key: bounded("key", key, 0, KEY_BYTES_MAX)?,
             headers: self.headers?,
             durability,
+            ignored_fields: self.ignored,
         })
     }
 }
