@@ -98,6 +98,7 @@ _RECORDS: Final = (
     # Raised by the client library when there is no usable response.
     Record("connection_failed", 0, True, "Connection failed"),
     Record("connection_lost", 0, True, "Connection lost", "unknown"),
+    Record("tls_failed", 0, False, "TLS handshake failed"),
     Record("timeout", 0, True, "Timed out", "unknown"),
     Record("bad_answer", 0, False, "Answer not understood", "unknown"),
     Record("queue_full", 0, True, "Producer queue full"),
@@ -436,6 +437,7 @@ _BY_STATUS: Final[Mapping[int, type[SprawlError]]] = {
 _BY_CODE: Final[Mapping[str, type[SprawlError]]] = {
     "connection_failed": ConnectionFailed,
     "connection_lost": ConnectionFailed,
+    "tls_failed": ConnectionFailed,
     "timeout": Timeout,
     "bad_answer": BadAnswer,
     "queue_full": QueueFull,

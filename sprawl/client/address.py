@@ -2,9 +2,10 @@
 
 import ssl
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from urllib.parse import urlsplit
 
+from sprawl.client.credentials import Credentials, resolve_credentials
 from sprawl.errors import InvalidRequest
 
 
@@ -18,6 +19,8 @@ class Address:
         port: TCP port.
         prefix: Path prepended to every route, such as ``/name`` behind a proxy.
         tls: TLS context for ``https``, otherwise None.
+        token: Bearer token sent with every request, or empty.
+        server_name: Name to verify the certificate against, if it is not ``host``.
     """
 
     url: str
@@ -25,6 +28,8 @@ class Address:
     port: int
     prefix: str
     tls: ssl.SSLContext | None
+    token: str = field(default="", repr=False)
+    server_name: str | None = None
 
     @property
     def authority(self) -> str:
@@ -33,7 +38,7 @@ class Address:
         return f"{host}:{self.port}"
 
 
-def parse(url: str) -> Address:
+def parse(url: str, credentials: Credentials | None = None) -> Address:
     """Parse a URL, assuming ``http`` if it has no scheme. Raise ``InvalidRequest`` if invalid."""
     text = url.strip()
     if "://" not in text:
@@ -50,7 +55,9 @@ def parse(url: str) -> Address:
             f'invalid node URL "{url}": expected http://host:port or https://host:port',
             code="invalid_parameter",
         )
-    tls = ssl.create_default_context() if parts.scheme == "https" else None
+    credentials = credentials or resolve_credentials()
+    credentials.reject_downgrade([text])
+    tls = credentials.tls_context() if parts.scheme == "https" else None
     path = parts.path.rstrip("/")
     default = 443 if tls else 80
     return Address(
@@ -59,13 +66,19 @@ def parse(url: str) -> Address:
         port=default if port is None else port,
         prefix=path,
         tls=tls,
+        token=credentials.token,
     )
 
 
-def parse_all(urls: str | Iterable[str]) -> tuple[Address, ...]:
+def parse_all(
+    urls: str | Iterable[str], credentials: Credentials | None = None
+) -> tuple[Address, ...]:
     """Parse one or more URLs or comma-separated lists, dropping duplicates."""
     texts = [urls] if isinstance(urls, str) else list(urls)
     names = [part.strip() for text in texts for part in text.split(",") if part.strip()]
     if not names:
         raise InvalidRequest("at least one node URL is required", code="invalid_parameter")
-    return tuple({address.url: address for address in map(parse, names)}.values())
+    credentials = credentials or resolve_credentials()
+    addresses = {address.url: address for address in (parse(name, credentials) for name in names)}
+    credentials.reject_downgrade(list(addresses))
+    return tuple(addresses.values())

@@ -13,6 +13,7 @@ from typing import Final
 
 from sprawl.client import bounds, forking
 from sprawl.client.address import Address, parse_all
+from sprawl.client.credentials import Credentials
 from sprawl.client.http import Request, Response
 from sprawl.client.leaders import Leaders
 from sprawl.client.loop_state import LoopState
@@ -32,11 +33,12 @@ class Caller:
         retry: Retry,
         answer_timeout_s: float,
         rng: random.Random,
+        credentials: Credentials | None = None,
     ) -> None:
         self.retry = retry
         self.rng: Final = rng
         self.answer_timeout_s: Final = answer_timeout_s
-        self.addresses: Final[tuple[Address, ...]] = parse_all(urls)
+        self.addresses: Final[tuple[Address, ...]] = parse_all(urls, credentials)
         self.is_closing = False
         self.is_closed = False
         self._states: dict[asyncio.AbstractEventLoop, LoopState] = {}
@@ -91,6 +93,12 @@ class Caller:
             pool.drop_idle()
             self.state.leaders.leave()
 
+    def can_retry(self, error: SprawlError, tls_failed: set[Address]) -> bool:
+        """Return whether to try again. A TLS failure is final once every node has had one."""
+        if error.code == "tls_failed":
+            return not tls_failed.issuperset(self.addresses)
+        return error.retryable
+
     async def call(
         self,
         request: Request,
@@ -129,6 +137,7 @@ class Caller:
         deadline_s = loop.time() + retry.timeout_s
         tries = failovers = 0
         is_unknown = False
+        tls_failed: set[Address] = set()
         while True:
             try:
                 pool, to = to or self.pool, None
@@ -153,7 +162,13 @@ class Caller:
                 if failovers % len(self.addresses) == 0:
                     tries += 1
                     wait_s = retry.wait_s(tries, error, self.rng)
-                if self.is_closed or not error.retryable or tries >= retry.tries_max:
+                if error.code == "tls_failed":
+                    tls_failed.add(pool.address)
+                if (
+                    self.is_closed
+                    or not self.can_retry(error, tls_failed)
+                    or tries >= retry.tries_max
+                ):
                     raise
                 if loop.time() + wait_s >= deadline_s:
                     raise

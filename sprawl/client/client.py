@@ -3,6 +3,7 @@
 import asyncio
 import random
 from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import asdict
 from functools import partial
 from types import TracebackType
 from typing import Self, Unpack
@@ -13,6 +14,7 @@ from sprawl._hot.collect import Delivery
 from sprawl.client import bounds
 from sprawl.client.address import Address
 from sprawl.client.caller import Caller
+from sprawl.client.credentials import FilePath, resolve_credentials
 from sprawl.client.http import Request
 from sprawl.client.message import Outgoing, Receipt
 from sprawl.client.partitions import Partitions
@@ -42,26 +44,36 @@ class Client:
 
     Args:
         urls: One URL, a comma-separated list or an iterable. Later URLs are used for failover.
+        token: Bearer token or JWT, sent with every request.
+        ca_file: PEM file of the CAs to trust for ``https``, instead of the system's.
+        cert_file: PEM file of a client certificate.
+        key_file: PEM file of its private key, unless ``cert_file`` contains it.
         timeout_s: Deadline of a call, including retries.
         tries_max: Maximum attempts per call. Each attempt may try every URL.
         answer_timeout_s: Time to wait for a single response.
         rng: Source of backoff jitter.
 
     Raises:
-        InvalidRequest: A URL is invalid.
+        InvalidRequest: A URL, the token or a certificate file is invalid.
     """
 
     def __init__(
         self,
         urls: str | Iterable[str] = "http://localhost:8080",
         *,
+        token: str | None = None,
+        ca_file: FilePath | None = None,
+        cert_file: FilePath | None = None,
+        key_file: FilePath | None = None,
         timeout_s: float = bounds.CALL_TIMEOUT_S,
         tries_max: int = bounds.TRIES_MAX,
         answer_timeout_s: float = bounds.ANSWER_TIMEOUT_S,
         rng: random.Random | None = None,
     ) -> None:
+        self._credentials = resolve_credentials(token, ca_file, cert_file, key_file)
         self._caller = Caller(
             urls,
+            credentials=self._credentials,
             retry=Retry(tries_max=tries_max, timeout_s=timeout_s),
             answer_timeout_s=answer_timeout_s,
             rng=rng or random.SystemRandom(),
@@ -73,6 +85,7 @@ class Client:
         """Pickle the settings only, so that a client can be passed to another process."""
         create = partial(
             type(self),
+            **asdict(self._credentials),
             timeout_s=self._caller.retry.timeout_s,
             tries_max=self._caller.retry.tries_max,
             answer_timeout_s=self._caller.answer_timeout_s,

@@ -16,6 +16,7 @@ import httptools
 
 from sprawl.client import bounds, forking
 from sprawl.client.address import Address
+from sprawl.client.tls_errors import connect_failure, tls_failure
 from sprawl.errors import BadAnswer, ConnectionFailed, InvalidRequest
 
 
@@ -32,6 +33,8 @@ class Request:
         """Serialize the request. Raise ``InvalidRequest`` for a header that HTTP cannot carry."""
         lines = [f"{self.method} {address.prefix}{self.target} HTTP/1.1"]
         lines.append(f"Host: {address.authority}")
+        if address.token:
+            lines.append(f"Authorization: Bearer {address.token}")
         lines += [f"{name}: {value}" for name, value in self.headers]
         if self.body or self.method in {"POST", "PUT"}:
             lines.append(f"Content-Length: {len(self.body)}")
@@ -84,6 +87,7 @@ class Connection(asyncio.Protocol):
         self._writable.set()
         self._is_flush_due = False
         self._is_reusable = True
+        self._tls_failure: ConnectionFailed | None = None
 
     def reset_after_fork(self) -> None:
         """Release the child's copy of the socket, so the node notices when the parent closes it."""
@@ -134,7 +138,7 @@ class Connection(asyncio.Protocol):
         self._fail_pending(self._lost_error("closed"))
 
     def _lost_error(self, reason: str) -> ConnectionFailed:
-        return ConnectionFailed(
+        return self._tls_failure or ConnectionFailed(
             f"connection to {self.address.url} lost: {reason}", code="connection_lost"
         )
 
@@ -155,6 +159,8 @@ class Connection(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Fail the pending requests."""
+        # In TLS 1.3, a client certificate is rejected after the client has finished its handshake.
+        self._tls_failure = tls_failure(self.address.url, exc)
         self._fail_pending(self._lost_error(str(exc) if exc else "the node closed it"))
 
     def pause_writing(self) -> None:
@@ -233,13 +239,17 @@ async def connect(address: Address) -> Connection:
         async with asyncio.timeout(bounds.CONNECT_TIMEOUT_S):
             with forking.delay_fork():  # Name resolution is not fork-safe.
                 _, connection = await loop.create_connection(
-                    lambda: Connection(address), address.host, address.port, ssl=address.tls
+                    lambda: Connection(address),
+                    address.host,
+                    address.port,
+                    ssl=address.tls,
+                    server_hostname=address.server_name,
                 )
     except TimeoutError as error:
         raise ConnectionFailed(
             f"no connection to {address.url} within {bounds.CONNECT_TIMEOUT_S:g} s"
         ) from error
     except OSError as error:
-        raise ConnectionFailed(f"no connection to {address.url}: {error}") from error
+        raise connect_failure(address.url, error) from error
     forking.register(connection)
     return connection

@@ -7,12 +7,13 @@ to another cluster.
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from typing import Final
 
 import msgspec
 
 from sprawl.client import bounds
-from sprawl.client.address import Address, parse
+from sprawl.client.address import Address
 from sprawl.client.http import Connection, Request, Response
 from sprawl.client.pool import Pool
 from sprawl.client.routing import slot_of
@@ -23,6 +24,7 @@ class _Member(msgspec.Struct, frozen=True):
     node_id: str
     address: str
     http_port: int
+    url: str = ""
 
 
 class _Cluster(msgspec.Struct, frozen=True):
@@ -133,10 +135,14 @@ class Leaders:
 
     async def _fetch_leaders(self) -> None:
         configured = self._address()
-        if configured.tls is not None or configured.prefix:
-            # Do not bypass a TLS terminator or reverse proxy.
+        if configured.prefix:
+            # Do not bypass a reverse proxy.
             return
         cluster = _CLUSTER.decode((await self._request(_GET_CLUSTER)).body)
+        if any(m.url.startswith("https:") != bool(configured.tls) for m in cluster.members):
+            # Do not bypass a proxy that terminates or adds TLS.
+            self._clear()
+            return
         if len(cluster.members) == 1:
             self._clear()
         if len(cluster.members) == 1 or cluster.epoch == self._epoch:
@@ -144,7 +150,7 @@ class Leaders:
         slots = _SLOTS.decode((await self._request(Request("GET", "/v1/slots"))).body)
         leading = {row.leader for row in slots.slots}
         pools = {
-            member.node_id: await self._connect(member, cluster.cluster_id)
+            member.node_id: await self._connect(member, configured, cluster.cluster_id)
             for member in cluster.members
             if member.node_id in leading
         }
@@ -156,13 +162,24 @@ class Leaders:
         # Retry unreachable leaders on the next refresh.
         self._epoch = 0 if None in pools.values() else slots.epoch
 
-    async def _connect(self, member: _Member, cluster_id: str) -> Pool | None:
+    async def _connect(self, member: _Member, configured: Address, cluster_id: str) -> Pool | None:
         """Return a member's pool, or None if it is unreachable or in another cluster."""
-        host = f"[{member.address}]" if ":" in member.address else member.address
-        address = parse(f"http://{host}:{member.http_port}")
-        pool = self._pools.setdefault((address, cluster_id), _LeaderPool(address, cluster_id))
-        try:
-            pool.give_back(await pool.lend())
-        except SprawlError:
-            return None
-        return pool
+        for address in _addresses_of(member, configured):
+            pool = self._pools.setdefault((address, cluster_id), _LeaderPool(address, cluster_id))
+            try:
+                pool.give_back(await pool.lend())
+            except SprawlError as error:
+                if error.code != "tls_failed":
+                    break
+            else:
+                return pool
+        return None
+
+
+def _addresses_of(member: _Member, configured: Address) -> list[Address]:
+    """Return the ways to reach a member with the configured scheme and credentials."""
+    scheme = "https" if configured.tls else "http"
+    address = replace(configured, host=member.address, port=member.http_port)
+    address = replace(address, url=f"{scheme}://{address.authority}")
+    # Nodes often share one certificate for the name that clients are configured with.
+    return [address, replace(address, server_name=configured.host)] if address.tls else [address]

@@ -28,6 +28,7 @@ from urllib.parse import quote
 import msgspec
 
 from sprawl.client import bounds
+from sprawl.client.address import Address
 from sprawl.client.batch import Part, Placed
 from sprawl.client.caller import Caller
 from sprawl.client.codec import IDEMPOTENCY_KEY, encode_batch
@@ -109,6 +110,7 @@ class PartitionSender:
         self._producer_id = 0
         self._epoch = 0
         self._failures = 0
+        self._tls_failed: set[Address] = set()
         self._reset_sequence()
 
     @property
@@ -163,6 +165,8 @@ class PartitionSender:
             self.fail(error)
         elif pool is not None and is_hop_error(error):
             self._caller.leave(pool)
+            if error.code == "tls_failed":
+                self._tls_failed.add(pool.address)
         return error
 
     async def _send_all(self, pool: Pool, connection: Connection) -> None:
@@ -181,6 +185,7 @@ class PartitionSender:
                 window = 1
                 continue
             self._failures = 0
+            self._tls_failed.clear()
             if placed.is_duplicate and head.needs_individual_receipts:
                 await self._drain()
                 self._split_head(1, Timeout("no response to a pipelined batch"))
@@ -224,7 +229,7 @@ class PartitionSender:
         is_safe = error.code == "sequence_gap" or not head.is_unknown
         if error.outcome == "unknown":
             self._mark_in_flight_unknown()
-        if error.retryable or error.outcome == "unknown":
+        if error.retryable or error.outcome == "unknown" or error.code == "tls_failed":
             raise error
         await self._drain()
         if is_sequence_error and is_safe:
@@ -300,7 +305,7 @@ class PartitionSender:
         """Fail batches that cannot be retried, then back off unless another node is untried."""
         self._failures += 1
         now_s = asyncio.get_running_loop().time()
-        is_final = not error.retryable
+        is_final = not self._caller.can_retry(error, self._tls_failed)
         if now_s - self._queue[0].since_s > bounds.PRODUCER_TIMEOUT_S:
             is_final = True
         if is_final:

@@ -120,6 +120,8 @@ class Pool:
                     opened = await self.open()
                     opened.idle_since_s = now_s
                     self._shared.append(opened)
+                    if not opened.is_open:
+                        return opened  # Sending reports why it was closed.
 
     def _drop_stale(self, now_s: float) -> None:
         if all(_is_fresh(connection, now_s) for connection in self._shared):

@@ -12,6 +12,7 @@ from typing import Any, Self, Unpack
 from sprawl.client import bounds
 from sprawl.client.background import BackgroundLoop
 from sprawl.client.client import Client as AsyncClient
+from sprawl.client.credentials import FilePath
 from sprawl.client.message import Message, Outgoing, Receipt
 from sprawl.client.producer import OnFull
 from sprawl.client.producer import Producer as AsyncProducer
@@ -48,24 +49,39 @@ class Client:
 
     Args:
         urls: One URL, a comma-separated list or an iterable. Later URLs are used for failover.
+        token: Bearer token or JWT, sent with every request.
+        ca_file: PEM file of the CAs to trust for ``https``, instead of the system's.
+        cert_file: PEM file of a client certificate.
+        key_file: PEM file of its private key, unless ``cert_file`` contains it.
         timeout_s: Deadline of a call, including retries.
         tries_max: Maximum attempts per call. Each attempt may try every URL.
         answer_timeout_s: Time to wait for a single response.
 
     Raises:
-        InvalidRequest: A URL is invalid.
+        InvalidRequest: A URL, the token or a certificate file is invalid.
     """
 
     def __init__(
         self,
         urls: str | Iterable[str] = "http://localhost:8080",
         *,
+        token: str | None = None,
+        ca_file: FilePath | None = None,
+        cert_file: FilePath | None = None,
+        key_file: FilePath | None = None,
         timeout_s: float = bounds.CALL_TIMEOUT_S,
         tries_max: int = bounds.TRIES_MAX,
         answer_timeout_s: float = bounds.ANSWER_TIMEOUT_S,
     ) -> None:
         self._client = AsyncClient(
-            urls, timeout_s=timeout_s, tries_max=tries_max, answer_timeout_s=answer_timeout_s
+            urls,
+            token=token,
+            ca_file=ca_file,
+            cert_file=cert_file,
+            key_file=key_file,
+            timeout_s=timeout_s,
+            tries_max=tries_max,
+            answer_timeout_s=answer_timeout_s,
         )
         self._loop = BackgroundLoop(self._client)
 

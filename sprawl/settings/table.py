@@ -501,6 +501,10 @@ IGNORED: Final[Mapping[str, str]] = MappingProxyType(
 FOREIGN: Final = frozenset(
     {
         "SPRAWL_URL",
+        "SPRAWL_TOKEN",
+        "SPRAWL_CA_FILE",
+        "SPRAWL_CERT_FILE",
+        "SPRAWL_KEY_FILE",
         "SPRAWL_REQUIRE",
         "SPRAWL_ANNOTATE",
         "SPRAWL_BUILD_PROFILE",

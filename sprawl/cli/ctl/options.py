@@ -4,11 +4,13 @@ import os
 import re
 import sys
 from collections.abc import Callable, Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, Final, TypeVar, cast
 
 import click
 
+from sprawl.cli.ctl.credentials import credential_options
 from sprawl.client.address import parse_all
+from sprawl.client.credentials import Credentials
 from sprawl.errors import SprawlError
 from sprawl.text import clean_value
 from sprawl.units import parse_bytes, parse_seconds
@@ -111,6 +113,10 @@ class Nodes(click.ParamType[tuple[str, ...]]):
 
     name = "urls"
 
+    def split_envvar_value(self, rv: str) -> Sequence[str]:
+        """Return the whole list as one value, or nothing if the variable is blank."""
+        return [text] if (text := clean_value(rv)) else []
+
     def convert(
         self, value: Any, param: click.Parameter | None, ctx: click.Context | None
     ) -> tuple[str, ...]:
@@ -118,7 +124,7 @@ class Nodes(click.ParamType[tuple[str, ...]]):
         if isinstance(value, tuple):
             return value
         try:
-            return tuple(address.url for address in parse_all(value))
+            return tuple(address.url for address in parse_all(value, Credentials()))
         except SprawlError as error:
             self.fail(error.detail, param, ctx)
 
@@ -150,15 +156,16 @@ def _merged(
 
 
 def nodes_option(command: _Command) -> _Command:
-    """Add ``-n, --nodes``, passed to the command as a tuple of URLs."""
+    """Add ``-n, --nodes``, passed to the command as a tuple of URLs, and the credential options."""
     return click.option(
         "-n",
         "--nodes",
         type=Nodes(),
         multiple=True,
         callback=_merged,
-        help=f"Node URLs, comma-separated or repeated.  [default: {DEFAULT_NODE}]",
-    )(command)
+        envvar="SPRAWL_URL",
+        help=f"Node URLs, comma-separated or repeated. Also SPRAWL_URL.  [default: {DEFAULT_NODE}]",
+    )(cast("_Command", credential_options(command)))
 
 
 def output_option(command: _Command) -> _Command:

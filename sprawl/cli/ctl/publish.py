@@ -138,7 +138,7 @@ class _Job:
                     f"Error: failed to publish to {pool.address.url}: {error.detail}", self._form
                 )
                 last = error
-                if not _is_retryable(error):
+                if not _is_retryable(error) and error.code != "tls_failed":
                     break
             else:
                 self._published_count += 1
@@ -186,6 +186,8 @@ async def _send_request(pool: Pool, request: Request) -> dict[str, object]:
 
 def _is_retryable(error: SprawlError) -> bool:
     """Return True for connection errors, timeouts (408, 504), 429 and 503."""
+    if error.code == "tls_failed":
+        return False
     return isinstance(error, ConnectionFailed | Timeout) or error.status in {429, 503}
 
 

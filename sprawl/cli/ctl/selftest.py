@@ -130,7 +130,8 @@ class _Tests:
         """Check that the client fails over from a server that drops every request."""
         async with _AbortingServer() as dead:
             for url in self._nodes:
-                async with Client([dead, url]) as client:
+                scheme = url.partition(":")[0]
+                async with Client([f"{scheme}://{dead}", url]) as client:
                     payload = f"failure {self._mark}"
                     receipt = await client.publish(self._topic, payload)
                     await self._read_back(client, {payload: receipt})
@@ -181,12 +182,12 @@ def _describe_failure(failures: BaseExceptionGroup[Exception]) -> str:
 
 
 class _AbortingServer:
-    """Context manager yielding the URL of a server that aborts every request."""
+    """Context manager yielding the host and port of a server that aborts every request."""
 
     async def __aenter__(self) -> str:
         self._server = await asyncio.start_server(self._abort, "127.0.0.1", 0)
         host, port = self._server.sockets[0].getsockname()[:2]
-        return f"http://{host}:{port}"
+        return f"{host}:{port}"
 
     async def __aexit__(self, *_raised: object) -> None:
         self._server.close()

@@ -1,0 +1,42 @@
+"""Recognize TLS failures that a retry cannot fix."""
+
+import ssl
+
+from sprawl.client.pem import describe
+from sprawl.errors import ConnectionFailed
+
+# OpenSSL's X509_V_ERR codes for a chain that does not lead to a trusted CA.
+_UNTRUSTED = frozenset({2, 7, 18, 19, 20, 21})
+
+
+def tls_failure(url: str, error: BaseException | None) -> ConnectionFailed | None:
+    """Return ``tls_failed`` for a rejected handshake, or None for any other error."""
+    if not isinstance(error, ssl.SSLError):
+        return None
+    reason = getattr(error, "reason", None) or ""
+    if isinstance(error, ssl.SSLCertVerificationError):
+        detail = f"cannot verify the certificate of {url}: {error.verify_message}"
+        if error.verify_code in _UNTRUSTED:
+            detail += "; pass the cluster's CA certificate as ca_file (sprawlctl: --ca-file)"
+    elif reason.endswith("CERTIFICATE_REQUIRED"):
+        detail = f"{url} requires a client certificate"
+    elif "ALERT" in reason and any(
+        w in reason for w in ("CERTIFICATE", "UNKNOWN_CA", "DECRYPT_ERROR")
+    ):
+        detail = f"{url} rejected the client certificate: {describe(error)}"
+    elif reason.endswith(("HANDSHAKE_FAILURE", "PROTOCOL_VERSION", "UNSUPPORTED_PROTOCOL")):
+        detail = f"TLS handshake with {url} failed: {describe(error)}"
+    else:
+        return None
+    return ConnectionFailed(detail, code="tls_failed")
+
+
+def connect_failure(url: str, error: OSError) -> ConnectionFailed:
+    """Return the exception for a connection that could not be opened."""
+    if getattr(error, "reason", None) in {"WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE"}:
+        return ConnectionFailed(
+            f"{url} did not respond with TLS; check the port and the node's -tlsCert setting",
+            code="tls_failed",
+        )
+    reason = str(error) or "the node closed it"
+    return tls_failure(url, error) or ConnectionFailed(f"no connection to {url}: {reason}")
