@@ -1,0 +1,73 @@
+"""Write audit records to the ``sprawl.audit`` logger, which ignores the node's log level.
+
+Changes are never dropped. Denials are rate-limited, because anyone can cause them.
+"""
+
+import asyncio
+import logging
+from collections import Counter
+from collections.abc import Mapping
+from typing import Final
+
+LOGGER: Final = "sprawl.audit"
+DENIAL_WINDOW_S: Final = 10.0
+DENIALS_PER_CLIENT_MAX: Final = 10
+DENIALS_MAX: Final = 200
+
+_log: Final = logging.getLogger(LOGGER)
+
+
+def record(action: str, outcome: str, fields: Mapping[str, object]) -> None:
+    """Write one record. ``fields`` must not contain secrets."""
+    _log.info("audit", extra={"action": action, "outcome": outcome, **fields})
+
+
+def record_denial(
+    *, user: str | None, address: str, method: str, path: str, status: int, reason: str
+) -> None:
+    """Record a rejected request, without its query string. Call this on the event loop."""
+    if _denials.admit((user, address, status)):
+        fields = request_fields(user, address, method, path) | {"status": status, "reason": reason}
+        record("access", "denied", fields)
+
+
+def request_fields(user: str | None, address: str, method: str, path: str) -> dict[str, object]:
+    """Return the fields that identify a request. ``-`` stands for an unknown user or address."""
+    return {
+        "user": user or "-",
+        "address": address or "-",
+        "method": method,
+        "path": path.partition("?")[0],
+    }
+
+
+class _DenialLimiter:
+    """Bounds denials per client and in total, and reports the excess at the end of each window."""
+
+    def __init__(self) -> None:
+        self._counts = Counter[object]()
+        self._admitted = 0
+        self._suppressed = 0
+        self._loop: asyncio.AbstractEventLoop | None = None
+
+    def admit(self, client: object) -> bool:
+        if (loop := asyncio.get_running_loop()) is not self._loop:
+            self._end_window()
+            self._loop = loop
+            loop.call_later(DENIAL_WINDOW_S, self._end_window)
+        if self._admitted >= DENIALS_MAX or self._counts[client] >= DENIALS_PER_CLIENT_MAX:
+            self._suppressed += 1
+            return False
+        self._counts[client] += 1
+        self._admitted += 1
+        return True
+
+    def _end_window(self) -> None:
+        if self._suppressed:
+            record("access", "denied", {"suppressed": self._suppressed})
+        self._counts.clear()
+        self._admitted = self._suppressed = 0
+        self._loop = None
+
+
+_denials: Final = _DenialLimiter()

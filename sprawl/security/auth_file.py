@@ -1,0 +1,135 @@
+"""Read and edit an auth file. All functions block.
+
+An edit keeps comments and replaces the file atomically. Concurrent edits are serialized by a lock
+on the file's directory, because replacing the file would discard a lock on the file itself.
+"""
+
+import fcntl
+import os
+import secrets
+import tempfile
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+from typing import Final
+
+from sprawl.errors import Conflict, InvalidRequest, NotFound, SettingsError
+from sprawl.limits import MIB
+from sprawl.portable import fsync
+from sprawl.security.principal import Principal
+from sprawl.security.rules import TOKEN_PREFIX, Rule, check_rule, hash_token, parse_rules
+from sprawl.text import decode_file
+
+FILE_BYTES_MAX: Final = 4 * MIB
+
+_HEADER: Final = """\
+# Sprawl access rules, one per line. Running nodes reload this file.
+#   token NAME OPTION... sha256=HASH
+#   certificate NAME OPTION...
+#   jwt CLAIM=VALUE OPTION...
+# Options: admin, monitor, publish=PATTERNS, read=PATTERNS, subscription=NAMES, expires=TIME,
+#   request-rate=N, publish-rate=BYTES, connections=N
+"""
+
+
+def read_text(path: Path) -> str:
+    """Read the file, following symbolic links anew on each call. Raises SettingsError."""
+    try:
+        with path.open("rb") as file:
+            data = file.read(FILE_BYTES_MAX + 1)
+    except OSError as error:
+        raise SettingsError(f"cannot read auth file {path}: {error.strerror}") from error
+    if len(data) > FILE_BYTES_MAX:
+        raise SettingsError(f"auth file {path} exceeds {FILE_BYTES_MAX} bytes")
+    try:
+        # Bytes in another encoding are harmless in comments. The parser rejects them elsewhere.
+        return decode_file(data, "surrogateescape")
+    except UnicodeDecodeError as error:
+        raise SettingsError(f"auth file {path} is not valid text; save it as UTF-8") from error
+
+
+def parse_text(path: Path, text: str) -> dict[int, Rule]:
+    """Return the rules by line number. Raises SettingsError that names the file and line."""
+    try:
+        return parse_rules(text)
+    except ValueError as error:
+        raise SettingsError(f"invalid auth file {path}, {error}") from None
+
+
+def read_rules(path: Path) -> list[Rule]:
+    """Read and parse the file. Raises SettingsError."""
+    return list(parse_text(path, read_text(path)).values())
+
+
+def create_token(path: Path, principal: Principal) -> str:
+    """Generate a token for ``principal``, store its hash and return it. Creates a missing file."""
+    token = TOKEN_PREFIX + secrets.token_urlsafe(32)
+    rule = Rule("token", principal, hash_token(token))
+    try:
+        check_rule(rule)
+    except ValueError as error:
+        raise InvalidRequest(str(error), code="invalid_parameter") from None
+    with _locked(path) as target:
+        text = read_text(path) if target.exists() else ""
+        if _find_token(path, text, rule.name):
+            raise Conflict(
+                f"token {rule.name!r} already exists in {path}; revoke it or choose another name"
+            )
+        _save(target, f"{(text or _HEADER).rstrip()}\n{rule.line()}\n")
+    return token
+
+
+def revoke_token(path: Path, name: str) -> None:
+    """Remove a token's line. Raises NotFound if there is none."""
+    with _locked(path) as target:
+        text = read_text(path)
+        number = _find_token(path, text, name)
+        if number is None:
+            raise NotFound(f"{path} has no token named {name!r}")
+        lines = text.split("\n")
+        del lines[number - 1]
+        _save(target, "\n".join(lines))
+
+
+def replace_private(path: Path, data: bytes) -> None:
+    """Atomically replace ``path`` with a file of mode 0600 and the same owner. Raises OSError."""
+    descriptor, name = tempfile.mkstemp(dir=path.parent, prefix=f".{path.name}.")
+    try:
+        with os.fdopen(descriptor, "wb") as file:
+            # After an edit with sudo, the node's user must still be able to read the file.
+            with suppress(FileNotFoundError):
+                if (previous := path.stat()).st_uid != os.geteuid():
+                    os.fchown(descriptor, previous.st_uid, previous.st_gid)
+            file.write(data)
+            file.flush()
+            fsync(descriptor)
+        Path(name).replace(path)
+    finally:
+        Path(name).unlink(missing_ok=True)
+
+
+def _find_token(path: Path, text: str, name: str) -> int | None:
+    rules = parse_text(path, text).items()
+    return next((line for line, rule in rules if (rule.kind, rule.name) == ("token", name)), None)
+
+
+def _save(path: Path, text: str) -> None:
+    data = text.encode("utf-8", "surrogateescape")
+    if len(data) > FILE_BYTES_MAX:
+        raise SettingsError(f"auth file {path} would exceed {FILE_BYTES_MAX} bytes")
+    replace_private(path, data)
+
+
+@contextmanager
+def _locked(path: Path) -> Iterator[Path]:
+    """Lock the directory of the file that ``path`` resolves to, and sync it after the edit."""
+    target = Path(os.path.realpath(path))
+    try:
+        with ExitStack() as stack:
+            directory = os.open(target.parent, os.O_RDONLY | os.O_DIRECTORY)
+            stack.callback(os.close, directory)
+            fcntl.flock(directory, fcntl.LOCK_EX)
+            yield target
+            fsync(directory)
+    except OSError as error:
+        raise SettingsError(f"cannot write auth file {path}: {error.strerror}") from error

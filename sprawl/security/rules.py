@@ -1,0 +1,210 @@
+"""Parse and format the rules of an auth file.
+
+Each line is ``KIND NAME OPTION...``; see ``docs/authentication.md``. Errors name the line but never
+quote a token or its hash.
+"""
+
+import hashlib
+import re
+import shlex
+from collections.abc import Iterable, Iterator
+from dataclasses import asdict, dataclass
+from datetime import UTC, datetime
+from typing import Final
+
+from sprawl.clock import SECOND_NS, rfc3339
+from sprawl.limits import TOPIC_BYTES_MAX
+from sprawl.security.principal import Principal, Quotas
+from sprawl.text import BOOLEANS, BYTE_ORDER_MARK
+from sprawl.units import parse_bytes, parse_integer
+
+KINDS: Final = ("token", "certificate", "jwt")
+TOKEN_PREFIX: Final = "sprawl_"  # noqa: S105 # lets secret scanners recognize tokens
+SUBJECT: Final = "{sub}"
+"""The placeholder for the JWT's subject in the patterns of a ``jwt`` rule."""
+NO_SUBSCRIPTIONS: Final = ("!",)
+"""A subscription list that matches no valid name. An empty list would allow all of them."""
+QUOTA_MAX: Final = 2**32 - 1
+NAME_CHARS_MAX: Final = 255
+
+_LISTS: Final = ("publish", "read", "subscription")
+_FLAGS: Final = ("admin", "monitor")
+_QUOTAS: Final = {
+    "request-rate": "requests_per_s",
+    "publish-rate": "publish_bytes_per_s",
+    "connections": "connections",
+}
+_OPTIONS: Final = (*_FLAGS, *_LISTS, *_QUOTAS, "expires", "sha256")
+_TOKEN_NAME: Final = re.compile(r"\w[\w.@+-]*")
+_TOPIC_PATTERN: Final = re.compile(r"(?:(?:[\w~-]+|\*)\.)*(?:[\w~-]+|\*|>)", re.ASCII)
+_SUBSCRIPTION_PATTERN: Final = re.compile(r"[\w~.*-]+", re.ASCII)
+_SECRET: Final = re.compile(r"[A-Za-z0-9_-]{40,}")
+# A quoted string, a comment, or a separator with the spaces around it.
+_SYNTAX: Final = re.compile(r"""("[^"]*"|'[^']*')|(?<!\S)#.*|\s*([=,])\s*(?![\s#])|\s+""")
+
+
+@dataclass(frozen=True, slots=True)
+class Rule:
+    """The rights of one token, certificate name or JWT claim. Only a token has a ``sha256``."""
+
+    kind: str
+    principal: Principal
+    sha256: str = ""
+
+    @property
+    def name(self) -> str:
+        return self.principal.name
+
+    def options(self) -> Iterator[str]:
+        """Yield the options as they are written in the file, except for the hash."""
+        principal = self.principal
+        yield from (flag for flag in _FLAGS if getattr(principal, flag))
+        lists = (principal.publish, principal.read, principal.subscriptions)
+        for option, patterns in zip(_LISTS, lists, strict=True):
+            if patterns:
+                yield f"{option}={','.join(patterns)}"
+        quotas = asdict(principal.quotas)
+        yield from (f"{option}={quotas[key]}" for option, key in _QUOTAS.items() if quotas[key])
+        if principal.expires_at_s is not None:
+            yield f"expires={rfc3339(int(principal.expires_at_s) * SECOND_NS)}"
+
+    def line(self) -> str:
+        """Format the rule. The hash comes last, so a truncated line cannot lose a restriction."""
+        digest = [f"sha256={self.sha256}"] if self.sha256 else []
+        return " ".join([self.kind, shlex.quote(self.name), *self.options(), *digest])
+
+
+def hash_token(token: str) -> str:
+    """Return the stored form of a token. Tokens are random, so a slow hash would add nothing."""
+    return hashlib.sha256(token.encode("utf-8", "replace")).hexdigest()
+
+
+def rules_digest(rules: Iterable[Rule], *settings: str) -> str:
+    """Return a short digest that ignores comments, spacing and the order of rules."""
+    return hash_token("\n".join([*sorted(rule.line() for rule in rules), *settings]))[:16]
+
+
+def parse_rules(text: str) -> dict[int, Rule]:
+    """Return the rules by line number. Raises ValueError that names the first invalid line."""
+    rules: dict[int, Rule] = {}
+    names: dict[tuple[str, str], int] = {}
+    hashes: dict[str, int] = {}
+    for number, line in enumerate(text.split("\n"), 1):
+        try:
+            if not (words := _split(line)):
+                continue
+            rule = rules[number] = _parse_rule(words)
+            if (first := names.setdefault((rule.kind, rule.name), number)) != number:
+                raise ValueError(f"{rule.kind} {rule.name!r} is already defined on line {first}")
+            if rule.sha256 and (first := hashes.setdefault(rule.sha256, number)) != number:
+                raise ValueError(f"the token on line {first} has the same sha256")
+        except ValueError as error:
+            raise ValueError(f"line {number}: {_SECRET.sub('***', str(error))[:300]}") from None
+    return rules
+
+
+def check_rule(rule: Rule) -> None:
+    """Raise ValueError if the rule's name or one of its patterns is invalid."""
+    if not (0 < len(rule.name) <= NAME_CHARS_MAX and rule.name.isprintable()):
+        raise ValueError(f"a name must have 1 to {NAME_CHARS_MAX} printable characters")
+    if rule.kind == "token" and not _TOKEN_NAME.fullmatch(rule.name):
+        raise ValueError(f"token name {rule.name!r} may contain only letters, digits and _.@+-")
+    if rule.kind == "jwt" and not all(rule.name.partition("=")):
+        raise ValueError(f"expected CLAIM=VALUE after jwt, not {rule.name!r}")
+    subject = "sub" if rule.kind == "jwt" else SUBJECT
+    for pattern in (*rule.principal.publish, *rule.principal.read):
+        if not is_topic_pattern(pattern.replace(SUBJECT, subject)):
+            raise ValueError(
+                f"{pattern!r} is not a topic or pattern such as orders, orders.* or orders.>"
+            )
+    for pattern in rule.principal.subscriptions:
+        if not _SUBSCRIPTION_PATTERN.fullmatch(pattern.replace(SUBJECT, subject)):
+            raise ValueError(f"{pattern!r} is not a subscription name or pattern such as billing-*")
+
+
+def is_topic_pattern(text: str) -> bool:
+    """Return True for a valid topic name or pattern."""
+    return len(text) <= TOPIC_BYTES_MAX and _TOPIC_PATTERN.fullmatch(text) is not None
+
+
+def parse_time(text: str) -> int:
+    """Parse an ISO 8601 date or time, by default in UTC, as Unix time."""
+    try:
+        time = datetime.fromisoformat(text.upper())
+        return int(time.replace(tzinfo=time.tzinfo or UTC).astimezone(UTC).timestamp())
+    except (ValueError, OverflowError):
+        raise ValueError(
+            f"{text!r} is not a date or time such as 2030-01-31 or 2030-01-31T12:00:00Z"
+        ) from None
+
+
+def _split(line: str) -> list[str]:
+    """Split a line into words, allowing quotes, a comment, and spaces around ``=`` and ``,``."""
+    line = _SYNTAX.sub(lambda match: match[1] or match[2] or " ", line.lstrip(BYTE_ORDER_MARK))
+    return shlex.split(line) if "'" in line or '"' in line else line.split()
+
+
+def _parse_rule(words: list[str]) -> Rule:
+    kind = words[0].lower()
+    if kind not in KINDS or len(words) < 2:
+        raise ValueError("expected token NAME, certificate NAME or jwt CLAIM=VALUE")
+    options = _parse_options(words[2:])
+    sha256 = options.get("sha256", "").lower()
+    if kind == "token" and not re.fullmatch("[0-9a-f]{64}", sha256):
+        raise ValueError("a token needs sha256= with 64 hex digits; use sprawlctl token create")
+    if kind != "token" and sha256:
+        raise ValueError("sha256 applies only to tokens")
+    publish, read, subscriptions = (
+        tuple(sorted({item.strip() for item in options[name].split(",")}))
+        if name in options
+        else ()
+        for name in _LISTS
+    )
+    quotas = {key: _parse_quota(name, options.get(name, "0")) for name, key in _QUOTAS.items()}
+    principal = Principal(
+        name=words[1],
+        admin=_parse_flag("admin", options),
+        monitor=_parse_flag("monitor", options),
+        publish=publish,
+        read=read,
+        subscriptions=subscriptions,
+        quotas=Quotas(**quotas),
+        expires_at_s=parse_time(options["expires"]) if "expires" in options else None,
+    )
+    rule = Rule(kind, principal, sha256)
+    check_rule(rule)
+    return rule
+
+
+def _parse_options(words: list[str]) -> dict[str, str]:
+    options: dict[str, str] = {}
+    for word in words:
+        written, equals, value = word.partition("=")
+        name = written.lower().replace("_", "-").removeprefix("--")
+        if name not in _OPTIONS:
+            raise ValueError(f"unknown option {written!r}; use {', '.join(_OPTIONS)}")
+        if name in _FLAGS and not equals:
+            value = "true"
+        if not value:
+            raise ValueError(f"{name} needs a value, as in {name}=VALUE")
+        if name in options and name not in _LISTS:
+            raise ValueError(f"{name} is given twice")
+        options[name] = f"{options[name]},{value}" if name in options else value
+    return options
+
+
+def _parse_flag(name: str, options: dict[str, str]) -> bool:
+    text = options.get(name, "false")
+    if text.lower() not in BOOLEANS:
+        raise ValueError(f"{name} must be true or false, not {text!r}")
+    return BOOLEANS[text.lower()]
+
+
+def _parse_quota(name: str, text: str) -> int:
+    try:
+        value = (parse_bytes if name == "publish-rate" else parse_integer)(text.removesuffix("/s"))
+    except ValueError as error:
+        raise ValueError(f"{name} {text!r} {error}") from None
+    if not 0 <= value <= QUOTA_MAX:
+        raise ValueError(f"{name} {text!r} is not between 0 and {QUOTA_MAX}")
+    return value
