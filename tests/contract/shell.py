@@ -42,7 +42,7 @@ _FENCE = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 _CURL = re.compile(r"\bcurl\b|verify-tiering")
 _COMMENT = re.compile(r"(^|\s)#.*$")
 _CTL_WITHOUT_NODE = re.compile(
-    r"\bsprawlctl(?=\s)(?!\s+tier\s+(?:verify|restore|query)\b)(?!.*\s-n\s)"
+    r"\bsprawlctl(?=\s)(?!\s+(?:tier|backup)\s+(?:verify|restore|query)\b)(?!.*\s-n\s)"
 )
 
 
