@@ -27,7 +27,7 @@ from bench.failover import FAILOVER_TIMEOUT_S, Node, send_request, slots, until
 from bench.scale_out import copies as replica_counts
 from bench.scale_out import is_replicated
 from sprawl._native import slot_of
-from sprawl.cluster.history_placement import shares_of
+from sprawl.cluster.history_placement import retained_slots_by_node
 from sprawl.limits import PRUNE_CHECK_S, PRUNE_RETRY_S
 from sprawl.log.store import DATA_NAME
 
@@ -131,7 +131,7 @@ def sizes(nodes: Sequence[Node]) -> tuple[float, float]:
 
 def retained_topics(name: str, nodes: Sequence[Node]) -> set[str]:
     """Return the topics that node ``name`` retains in a cluster of ``nodes``."""
-    bits = shares_of(frozenset(node.name for node in nodes))[name]
+    bits = retained_slots_by_node(frozenset(node.name for node in nodes))[name]
     return {topic for topic in TOPICS if bits >> slot_of(topic, 0) & 1}
 
 

@@ -76,15 +76,15 @@ def slot_bits(slots: Slots) -> bytes:
     return slots.to_bytes(SLOTS_COUNT // 8, "little")
 
 
-class Share(NamedTuple):
+class RetainedSlots(NamedTuple):
     """The slots whose full history a storage node retains, as of a slot table epoch.
 
-    ``slots`` is a bitmap. ``may_shed`` allows the node to prune the data of all other slots.
+    ``slots`` is a bitmap. ``may_prune`` allows the node to prune the data of all other slots.
     """
 
     table_epoch: int
     slots: int
-    may_shed: bool
+    may_prune: bool
 
 
 class Absence(IntEnum):

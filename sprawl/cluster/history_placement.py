@@ -26,7 +26,7 @@ from sprawl.limits import (
     SNAPSHOT_TIMEOUT_S,
 )
 from sprawl.log.pruning.remote_fetch import Asked, Envelopes
-from sprawl.model import ALL_SLOTS, Absence, Share, Slots, slot_bits, slots_of
+from sprawl.model import ALL_SLOTS, Absence, RetainedSlots, Slots, slot_bits, slots_of
 
 T = TypeVar("T")
 
@@ -38,7 +38,7 @@ class PrunedLog(Protocol):
     """The local log, as needed to report and serve retained history."""
 
     @property
-    def shed_slots(self) -> Slots:
+    def pruned_slots(self) -> Slots:
         """A bitmap of the slots whose old data may have been pruned, since peers retain it."""
 
     def kept_ends(self) -> Mapping[int, int]:
@@ -97,12 +97,12 @@ _decoder: Final = msgspec.msgpack.Decoder(_Request)
 
 
 @lru_cache(maxsize=2)
-def shares_of(holders: frozenset[str]) -> Mapping[str, Slots]:
+def retained_slots_by_node(storage_nodes: frozenset[str]) -> Mapping[str, Slots]:
     """Map each storage node to a bitmap of the slots whose full history it must retain."""
-    replica_sets = ring_replicas(tuple(sorted(holders)))
+    replica_sets = ring_replicas(tuple(sorted(storage_nodes)))
     return {
         name: slots_of(slot for slot, named in enumerate(replica_sets) if name in named)
-        for name in holders
+        for name in storage_nodes
     }
 
 
@@ -157,11 +157,11 @@ class HistoryPlacement:
         self._has_booted: Final = has_booted
         self._is_sound: Final = is_sound
         # Cached for the table epoch and feature level in ``_seen``.
-        self._share: Share | None = None
+        self._share: RetainedSlots | None = None
         self._seen = 0, 0
 
     @property
-    def share(self) -> Share | None:
+    def share(self) -> RetainedSlots | None:
         """The slots that this node must retain; None if unknown or not a storage node.
 
         The object stays the same until the slot table or the feature level changes.
@@ -171,13 +171,15 @@ class HistoryPlacement:
         state = self._state()
         if (seen := (state.table_epoch, state.feature_level)) != self._seen:
             self._seen, self._share = seen, None
-            if self._me in (holders := state.storage_nodes):
-                is_many = len(holders) > REPLICAS_WANTED_COUNT
-                may_shed = is_many and state.feature_level >= FEATURE_PRUNING
-                self._share = Share(state.table_epoch, shares_of(holders)[self._me], may_shed)
+            if self._me in (storage_nodes := state.storage_nodes):
+                is_many = len(storage_nodes) > REPLICAS_WANTED_COUNT
+                may_prune = is_many and state.feature_level >= FEATURE_PRUNING
+                self._share = RetainedSlots(
+                    state.table_epoch, retained_slots_by_node(storage_nodes)[self._me], may_prune
+                )
         return self._share
 
-    async def prunable_sequences(self, share: Share) -> Mapping[int, int]:
+    async def prunable_sequences(self, share: RetainedSlots) -> Mapping[int, int]:
         """Return, per slot, the sequence below which three peers confirm having all entries.
 
         This node may prune below it. ``share`` has the slots that this node must retain itself,
@@ -186,7 +188,7 @@ class HistoryPlacement:
         state = self._state()
         if state.table_epoch != share.table_epoch:
             return {}
-        shares = shares_of(state.storage_nodes)
+        shares = retained_slots_by_node(state.storage_nodes)
         confirmed: dict[int, list[int]] = {}
         for node_id, status in (
             await self._fetch_statuses(state.storage_nodes - {self._me})
@@ -243,7 +245,7 @@ class HistoryPlacement:
         ends = _pruned_ends(statuses)
         if node_id == self._me:
             # A corrupt log still has most of its data, but a lost log has none.
-            wanted = 0 if self._log is None else ALL_SLOTS & ~self._log.shed_slots
+            wanted = 0 if self._log is None else ALL_SLOTS & ~self._log.pruned_slots
             ours = {} if self._log is None else self._log.kept_ends()
             ends = {slot: min(end, ours.get(slot, 0)) for slot, end in ends.items()}
         lacking = _lacking(wanted, statuses, ends)
@@ -261,7 +263,7 @@ class HistoryPlacement:
         state = self._state()
         if not self._has_booted():
             raise Unavailable("the cluster's members are not known yet", retry_after_s=1)
-        shares = shares_of(state.storage_nodes)
+        shares = retained_slots_by_node(state.storage_nodes)
         return {name: shares.get(name, 0) for name in state.members if name != self._me}
 
     async def batches(self, node_id: str, asked: Asked) -> Sequence[bytes | Absence]:
@@ -321,7 +323,7 @@ class HistoryPlacement:
             return _Status(0, is_sound=False, pruned=b"", ends={})
         ends = dict(self._log.kept_ends())
         return _Status(
-            share.table_epoch, is_sound=True, pruned=slot_bits(self._log.shed_slots), ends=ends
+            share.table_epoch, is_sound=True, pruned=slot_bits(self._log.pruned_slots), ends=ends
         )
 
     async def _fetch_statuses(self, node_ids: Iterable[str]) -> dict[str, _Status]:

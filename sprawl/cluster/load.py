@@ -49,7 +49,7 @@ class Load(Struct, frozen=True, array_like=True):
         is_in_sync: The node has all committed data of its slots and keeps serving.
         is_stuck: The node must not lead: its disk hangs, its log is about to be replaced, or its
             clock is wrong.
-        lacks_store: The node gives up its slots because only its peers can use the object store.
+        is_store_unreachable: The node gives up its slots because only its peers can use the object store.
     """
 
     uptime_s: Figure
@@ -69,7 +69,7 @@ class Load(Struct, frozen=True, array_like=True):
     is_in_sync: bool = False
     round_trip_s: Figure = 0.0
     is_stuck: bool = False
-    lacks_store: bool = False
+    is_store_unreachable: bool = False
 
 
 _decoder: Final = msgspec.msgpack.Decoder(Load)

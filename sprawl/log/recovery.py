@@ -61,7 +61,7 @@ FLAWED_STATE: Final = b"flawed"
 FORGOTTEN_STATE: Final = b"forgotten"
 """State key: a memory-only replica lost entries that counted towards a quorum."""
 
-DOUBTED_STATE: Final = b"doubted"
+UNVERIFIED_STATE: Final = b"doubted"
 """State key: a replica crashed and may lack unsynced entries until it has caught up."""
 
 LOST_REPLICA: Final = b"2"

@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 
 from sprawl.log.catalogue import CLUSTER_STATE, HISTORY_STATE
-from sprawl.log.recovery import DOUBTED_STATE, FORGOTTEN_STATE, LOST_REPLICA, SHARED_REPLICA
+from sprawl.log.recovery import FORGOTTEN_STATE, LOST_REPLICA, SHARED_REPLICA, UNVERIFIED_STATE
 from sprawl.log.store import REPLICA_STATE, LogStore
 
 
@@ -14,8 +14,8 @@ class ReplicaStatus:
         is_replica: Other nodes also store slots of this log.
         is_lost: The log was corrupt and was replaced by an empty one that awaits a snapshot.
         is_shared: Other nodes have every acknowledged write.
-        has_forgotten: The log was memory-only and lost entries that counted towards a quorum.
-        is_doubted: Either ``has_forgotten``, or the node crashed and may lack unsynced entries.
+        has_lost_log: The log was memory-only and lost entries that counted towards a quorum.
+        may_lack_entries: Either ``has_lost_log``, or the node crashed and may lack unsynced entries.
     """
 
     def __init__(
@@ -29,8 +29,8 @@ class ReplicaStatus:
         self.is_replica = replica is not None
         self.is_lost = replica == LOST_REPLICA
         self.is_shared = replica == SHARED_REPLICA
-        self.has_forgotten = store.state_get(FORGOTTEN_STATE) is not None
-        self.is_doubted = self.has_forgotten or store.state_get(DOUBTED_STATE) is not None
+        self.has_lost_log = store.state_get(FORGOTTEN_STATE) is not None
+        self.may_lack_entries = self.has_lost_log or store.state_get(UNVERIFIED_STATE) is not None
         self._put_states = put_states
         self._has_cloud = has_cloud
 
@@ -57,8 +57,8 @@ class ReplicaStatus:
 
         All earlier appends have been written when this returns.
         """
-        await self._put_states({}, (FORGOTTEN_STATE, DOUBTED_STATE))
-        self.has_forgotten = self.is_doubted = False
+        await self._put_states({}, (FORGOTTEN_STATE, UNVERIFIED_STATE))
+        self.has_lost_log = self.may_lack_entries = False
 
     async def forget_history(self) -> None:
         """Delete the id that marks this log's cloud objects. For use when the cloud tier is off.

@@ -21,10 +21,10 @@ from sprawl.log.checkpoint import (
 from sprawl.log.journal import Journal
 from sprawl.log.pruning.state import PrunedWindows
 from sprawl.log.recovery import (
-    DOUBTED_STATE,
     FORGOTTEN_STATE,
     LOST_REPLICA,
     SHARED_REPLICA,
+    UNVERIFIED_STATE,
     find_log,
     restore,
     restore_dedup,
@@ -115,8 +115,8 @@ def open_tier(
             data = _log_bytes(store, found.end_lsn, found.open_lsn)
             # A volatile log acknowledges after writing, and writes survive a process crash.
             if not (found.was_clean or is_volatile):
-                store.state_put({DOUBTED_STATE: b"1"})
-            doubts = (store.state_get(state) for state in (FORGOTTEN_STATE, DOUBTED_STATE))
+                store.state_put({UNVERIFIED_STATE: b"1"})
+            doubts = (store.state_get(state) for state in (FORGOTTEN_STATE, UNVERIFIED_STATE))
             replay(engine, data, began_ns, not any(doubts))
         # Purge deleted topics after everything that refers to them is loaded, and before serving.
         while engine.sweep(began_ns):

@@ -87,14 +87,14 @@ class ReplicaStorage:
         return self._disk.replica.is_lost
 
     @property
-    def has_forgotten(self) -> bool:
+    def has_lost_log(self) -> bool:
         """Whether the log was kept only in memory and has lost entries that it acknowledged."""
-        return self._disk.replica.has_forgotten
+        return self._disk.replica.has_lost_log
 
     @property
-    def is_doubted(self) -> bool:
+    def may_lack_entries(self) -> bool:
         """Whether the log may have lost entries that it acknowledged."""
-        return self._disk.replica.is_doubted
+        return self._disk.replica.may_lack_entries
 
     @property
     def is_shared(self) -> bool:
@@ -107,14 +107,14 @@ class ReplicaStorage:
         return self._disk.corruption.own_count > 0
 
     @property
-    def shed_slots(self) -> Slots:
+    def pruned_slots(self) -> Slots:
         """A bitmap of the slots whose old data may have been pruned here and left to peers."""
         return self._disk.pruned.slots
 
     def kept_ends(self) -> dict[int, int]:
         """Return, per slot, the sequence below which all entries are committed and fsynced."""
-        stands = self.replicas.positions()
-        return {slot: min(synced, committed) for slot, *_, synced, committed in stands}
+        positions = self.replicas.positions()
+        return {slot: min(synced, committed) for slot, *_, synced, committed in positions}
 
     async def serve_entries(self, slot: int, first: int, end: int) -> Envelopes | Absence:
         """Read a slot's log entries in ``[first, end)`` for a leader that has pruned them.
@@ -125,12 +125,12 @@ class ReplicaStorage:
         is_behind = any(synced <= first for *_, synced, _ in self.replicas.positions([slot]))
         return await self._disk.lookups.serve_stream(slot, first, end, is_behind=is_behind)
 
-    async def shed(self, placement: "HistoryPlacement") -> None:
+    async def prune(self, placement: "HistoryPlacement") -> None:
         """Delete old local data that enough other nodes retain, until cancelled.
 
         ``placement`` says which nodes retain each slot. Reads of pruned data are fetched from them.
         """
-        self._disk.remote_fetcher.peer_slots = self._disk.pruner.holders = placement
+        self._disk.remote_fetcher.peer_slots = self._disk.pruner.placement = placement
         self._disk.backups.catch_up = placement.catch_up
         await self._disk.pruner.run()
 

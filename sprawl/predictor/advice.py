@@ -36,7 +36,7 @@ class Advice(Struct, frozen=True, kw_only=True):
     resource: str
     current: float
     predicted: float
-    verdict: Action
+    action: Action
     confidence: float
     made_ns: int
     reason: str
@@ -46,7 +46,7 @@ class Advice(Struct, frozen=True, kw_only=True):
 class _ResourceState:
     """Hysteresis state. ``shift`` moves each threshold outward by a fraction of their gap."""
 
-    verdict: Action = "maintain"
+    action: Action = "maintain"
     shift: float = 0.0
     withdrawn_ns: deque[int] = field(default_factory=lambda: deque(maxlen=_OSCILLATIONS))
 
@@ -86,7 +86,7 @@ class Advisor:
             oscillation_count=self.oscillation_count,
             thresholds=thresholds,
             advice={
-                name: _SIGNS[advice.verdict]
+                name: _SIGNS[advice.action]
                 for name, advice in self.latest.items()
                 if abs(now_ns - advice.made_ns) < _FRESH_NS
             },
@@ -107,24 +107,24 @@ class Advisor:
         state, (up, down) = self._states[resource], self.bounds(forecast.resource)
         confidence = forecast.model_info.confidence
         confidence_min = self._thresholds.number("min_confidence_threshold")
-        verdict = self._choose_action(state.verdict, predicted, up, down)
+        action = self._choose_action(state.action, predicted, up, down)
         reason = f"forecast peak for the next hour is between {down:g} and {up:g}"
-        if verdict == "scale_up":
+        if action == "scale_up":
             reason = f"forecast peak for the next hour is {predicted:g} (threshold {up:g})"
-        elif verdict == "scale_down":
+        elif action == "scale_down":
             reason = f"forecast peak for the next hour is only {predicted:g} (threshold {down:g})"
-        if verdict == state.verdict != "maintain":
+        if action == state.action != "maintain":
             confidence_min *= 1 - self._hysteresis
         if confidence < confidence_min:
             # A withdrawal caused by low confidence does not count as an oscillation.
-            state.verdict = verdict = "maintain"
+            state.action = action = "maintain"
             reason = f"confidence {confidence:g} is below {confidence_min:g}"
-        self._record(state, verdict, now_ns)
+        self._record(state, action, now_ns)
         return Advice(
             resource=resource,
             current=current,
             predicted=predicted,
-            verdict=verdict,
+            action=action,
             confidence=confidence,
             made_ns=now_ns,
             reason=reason,
@@ -142,16 +142,16 @@ class Advisor:
             return "scale_down"
         return "maintain"
 
-    def _record(self, state: _ResourceState, verdict: Action, now_ns: int) -> None:
+    def _record(self, state: _ResourceState, action: Action, now_ns: int) -> None:
         values = self._thresholds.values
-        if verdict not in {state.verdict, "maintain"}:
+        if action not in {state.action, "maintain"}:
             self.given_count += 1
-        elif verdict != state.verdict:
+        elif action != state.action:
             self._record_withdrawal(state, now_ns)
         elif state.shift and values["enable_dynamic_adjustment"]:
             state.shift *= 1 - self._thresholds.number("learning_rate") / 60
             state.shift = state.shift if state.shift > 0.001 else 0.0
-        state.verdict = verdict
+        state.action = action
 
     def _record_withdrawal(self, state: _ResourceState, now_ns: int) -> None:
         """Record that a scaling recommendation reverted to ``maintain``.

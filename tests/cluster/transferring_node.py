@@ -24,7 +24,7 @@ class _RandomTransfers(driver.Replication):
         draw = random.Random()
         while True:
             await asyncio.sleep(draw.uniform(*_EVERY_S))
-            if self.may_spread:
+            if self.may_balance:
                 first = draw.randrange(1, SLOTS_COUNT)
                 self.move(
                     range(first, SLOTS_COUNT), draw.choice(sorted(self._replicator.storage_nodes))
@@ -39,7 +39,7 @@ class _Spread(driver.Replication):
         await super().run()
 
     async def _spread(self) -> None:
-        while not self.may_spread:
+        while not self.may_balance:
             await asyncio.sleep(0.1)
         names = sorted(self._replicator.storage_nodes)
         for first, name in enumerate(names):

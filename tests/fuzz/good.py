@@ -171,8 +171,8 @@ def _parts() -> dict[str, Mapping[str, bytes]]:
         ),
     }
     return {
-        "part_question": _named(questions, (shard_rpc.encode((address, one)) for one in questions)),
-        "part_answer": {name: shard_rpc.encode(one) for name, one in answers.items()},
+        "shard_request": _named(questions, (shard_rpc.encode((address, one)) for one in questions)),
+        "shard_response": {name: shard_rpc.encode(one) for name, one in answers.items()},
     }
 
 
@@ -190,22 +190,22 @@ def _others() -> dict[str, Mapping[str, bytes]]:
     records = [(1, client), (2, b"GET / HTTP/1.1\r\n\r\n"), (3, b"\0\1\0\0"), (4, bytes(8))]
     stream = b"".join(struct.pack("<B3xII", kind, 1, len(data)) + data for kind, data in records)
     return {
-        "load": {"stuck-2": load.encode_load(structs.replace(stuck, lacks_store=True))},
+        "load": {"stuck-2": load.encode_load(structs.replace(stuck, is_store_unreachable=True))},
         "rates": {"busy": encode_rates(Rates(12.5, 40.0, 900.0, 3.0, stuck.slots))},
-        "question": {
+        "join_request": {
             "was-a-member-2": join_protocol.encode(question),
             "replaces": join_protocol.encode(structs.replace(question, replaces=7)),
         },
-        "answer": {
+        "join_response": {
             "known-2": join_protocol.encode(answer),
             "may-resync": join_protocol.encode(structs.replace(answer, may_resync=True)),
         },
-        "stands": {
+        "positions": {
             "two": encode_positions(
                 [LogPosition(7, 3, 2, 9), LogPosition(8, 3, 0, 0, may_have_lost=True)]
             )
         },
-        "gifts": {"two": encode_transfer("node-b", [(7, 3), (4_095, 9)])},
+        "transfer": {"two": encode_transfer("node-b", [(7, 3), (4_095, 9)])},
         "copy": {
             "begin": msgspec.msgpack.encode([1]),
             "entries": msgspec.msgpack.encode([2, "log", b"\0" * 8]),
@@ -230,7 +230,7 @@ def _others() -> dict[str, Mapping[str, bytes]]:
             "batches": msgspec.msgpack.encode([2, [[9, 0, [0, 7]], [1 << 63, 3, [1 << 40]]]]),
             "stream": msgspec.msgpack.encode([3, 7, 1, 9]),
         },
-        "lent": {
+        "remote_fetch": {
             "word": msgspec.msgpack.encode([1, True, b"\x01" + bytes(511), {0: 3, 7: 9}]),
             "batches": msgspec.msgpack.encode([b"envelope", 2]),
             "stream": msgspec.msgpack.encode([b"envelopes", 5]),

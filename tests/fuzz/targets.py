@@ -58,7 +58,7 @@ from sprawl.limits import (
 )
 from sprawl.log.cloud.permits import Permits
 from sprawl.log.pruning.remote_fetch import Asked, Envelopes
-from sprawl.model import Absence, Share
+from sprawl.model import Absence, RetainedSlots
 from sprawl.security import KeyRing
 from tests.unit.cluster.control.test_golden import COMMANDS, MEMBER
 
@@ -346,7 +346,7 @@ def cloud(data: bytes) -> bool:
 class _Shed:
     """Fake log that serves remote fetches of pruned data."""
 
-    shed_slots = 0
+    pruned_slots = 0
 
     def kept_ends(self) -> Mapping[int, int]:
         return {7: 1}
@@ -391,10 +391,10 @@ class _Answering:
         return self._data
 
 
-def lent(data: bytes) -> bool:
+def remote_batches(data: bytes) -> bool:
     """Fuzz the responses to pruning status and remote fetch requests."""
     asking = _shares(_Answering(data))
-    _ends(asking.prunable_sequences(Share(1, 0, may_shed=True)))
+    _ends(asking.prunable_sequences(RetainedSlots(1, 0, may_prune=True)))
     is_word = bool(_ends(asking._fetch_statuses(["node-b"])))
     questions = (asking.batches("node-b", [(9, 0, [0, 7])]), asking.stream("node-b", 7, 1, 9))
     taken = [_is_read(lambda _: _ends(one), LinkBroken, data) for one in questions]  # noqa: B023 # called within the iteration
@@ -451,15 +451,15 @@ TARGETS: Final[Mapping[str, Callable[[bytes], bool]]] = {
     "snapshot": snapshot,
     "load": lambda data: _is_read(decode_load, LinkBroken, data),
     "rates": lambda data: decode_rates(data) is not None,
-    "question": lambda data: _is_read(join_protocol.decode_request, LinkBroken, data),
-    "answer": lambda data: _is_read(join_protocol.decode_response, LinkBroken, data),
-    "stands": lambda data: _is_read(decode_positions, ValueError, data),
-    "gifts": lambda data: _is_read(decode_transfer, ValueError, data),
+    "join_request": lambda data: _is_read(join_protocol.decode_request, LinkBroken, data),
+    "join_response": lambda data: _is_read(join_protocol.decode_response, LinkBroken, data),
+    "positions": lambda data: _is_read(decode_positions, ValueError, data),
+    "transfer": lambda data: _is_read(decode_transfer, ValueError, data),
     "copy": copy,
     "cloud": cloud,
     "shares": shares,
-    "lent": lent,
+    "remote_fetch": remote_batches,
     "forward": forward,
-    "part_question": lambda data: _is_read(shard_rpc.decode_request, LinkBroken, data),
-    "part_answer": lambda data: _is_read(shard_rpc.decode_response, LinkBroken, data),
+    "shard_request": lambda data: _is_read(shard_rpc.decode_request, LinkBroken, data),
+    "shard_response": lambda data: _is_read(shard_rpc.decode_response, LinkBroken, data),
 }

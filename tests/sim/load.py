@@ -36,7 +36,7 @@ def balance(coordinator: "Host", slots: Sequence[int]) -> None:
 def _move(coordinator: "Host", own: Rates) -> None:
     """Run one automatic or manual rebalancing step."""
     world, table = coordinator.world, coordinator.state.table
-    if table is None or not coordinator.replicator.leadership.may_spread:
+    if table is None or not coordinator.replicator.leadership.may_balance:
         return
     reports = world.nodes[coordinator.name].swim.reports(world.now_ns)
     loads = {name: rates for name, body in reports.items() if (rates := decode_rates(body))}

@@ -392,7 +392,7 @@ class World(Net):
     def move(self) -> None:
         """Make the coordinator move some slots, directly or through the balancer, if it may."""
         coordinator = self.coordinator()
-        if coordinator is not None and coordinator.replicator.leadership.may_spread:
+        if coordinator is not None and coordinator.replicator.leadership.may_balance:
             topics = self.rng.sample(_topics(), self.rng.randint(2, TOPICS_COUNT))
             moved = [slot for _, slot in topics]
             if self.consumers is not None:

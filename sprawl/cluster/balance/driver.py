@@ -21,7 +21,7 @@ class LeaderMover(Protocol):
     """Moves slot leadership. Implemented by ``sprawl.cluster.replication.Replication``."""
 
     @property
-    def may_spread(self) -> bool:
+    def may_balance(self) -> bool:
         """Whether this node is the coordinator and may distribute leadership across nodes."""
 
     def move(self, slots: Collection[int], to: str) -> None:
@@ -54,7 +54,7 @@ class Balancing:
     def step(self) -> None:
         """Execute the next rebalancing step, if one is due."""
         table = self._table()
-        if table is not None and self._mover.may_spread:
+        if table is not None and self._mover.may_balance:
             self._move(self._balancer.next_step(self._loads(), table, self._clock.monotonic_ns()))
         else:
             self._balancer.pause()
@@ -62,7 +62,7 @@ class Balancing:
     def rebalance(self, *, is_dry: bool) -> Plan:
         """Return the first step of a manual rebalance, and start it unless ``is_dry``."""
         loads, table = self._loads(), self._table()
-        if table is None or not self._mover.may_spread:
+        if table is None or not self._mover.may_balance:
             return Plan(
                 "one node has to lead all slots now: there are fewer than three storage nodes, "
                 "one is receiving a snapshot, or two cannot connect to each other"

@@ -281,14 +281,14 @@ class Connection(asyncio.Protocol):
         """The number of heartbeats since the peer's last pong."""
         return 0 if self._link is None else self._link.missed_heartbeats
 
-    def heartbeat(self, *, in_doubt: bool) -> None:
+    def heartbeat(self, *, is_leaderless: bool) -> None:
         """Ping the peer, or close the connection if it has been silent for too long.
 
-        ``in_doubt``, which is set while no Raft leader is known, shortens that timeout.
+        ``is_leaderless``, which is set while no Raft leader is known, shortens that timeout.
         """
         if self._link is None or self.stage is Stage.CLOSED:
             return
-        if self._link.heartbeat(in_doubt=in_doubt):
+        if self._link.heartbeat(is_leaderless=is_leaderless):
             self._flush()
         else:
             self.close(ConnectionFailed("the peer does not respond to heartbeats", code=_LOST))

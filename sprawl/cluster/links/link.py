@@ -147,10 +147,10 @@ class Link:
         queue = self._urgent if self._urgent.bytes or not allow_bulk else self._bulk
         return self._sealer.seal(queue.take()) if queue.bytes else b""
 
-    def heartbeat(self, *, in_doubt: bool) -> bool:
+    def heartbeat(self, *, is_leaderless: bool) -> bool:
         """Queue a ping, and return False if the peer has been silent for too long.
 
-        Call this at a fixed interval. ``in_doubt``, which is set while no Raft leader is known,
+        Call this at a fixed interval. ``is_leaderless``, which is set while no Raft leader is known,
         shortens the timeout.
         """
         self._missed_heartbeats += 1
@@ -160,9 +160,9 @@ class Link:
             self._silent_heartbeats = 0
             return True
         self._silent_heartbeats += 1
-        in_doubt |= self._is_suspected
+        is_leaderless |= self._is_suspected
         return self._silent_heartbeats < (
-            LINK_SUSPECT_HEARTBEATS_MAX if in_doubt else LINK_SILENT_HEARTBEATS_MAX
+            LINK_SUSPECT_HEARTBEATS_MAX if is_leaderless else LINK_SILENT_HEARTBEATS_MAX
         )
 
     def suspect(self) -> None:

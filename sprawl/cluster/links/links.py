@@ -92,7 +92,7 @@ class Links:
     ) -> None:
         self.traffic_bytes = 0
         # Set while this node may be partitioned; silent peers then time out sooner.
-        self.in_doubt = False
+        self.is_leaderless = False
         self._identity = identity
         self._certificates: Final = certificates
         self._keys = ring.derive(PURPOSE)
@@ -202,7 +202,7 @@ class Links:
         for node_id in self._peers.keys() - self._links.keys():
             self._peers[node_id].missed_heartbeats += 1
         for connection in (*self._links.values(), *self._pending):
-            connection.heartbeat(in_doubt=self.in_doubt)
+            connection.heartbeat(is_leaderless=self.is_leaderless)
         if (unresponsive := self.unresponsive) != self._unresponsive:
             self._unresponsive = unresponsive
             self._on_unresponsive()

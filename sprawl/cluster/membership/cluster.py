@@ -174,7 +174,7 @@ class Cluster:
             load=load,
             reports=lambda: peers.gossip.reports() if peers.gossip else {},
             is_log_stuck=lambda: self._replication is not None and self._replication.is_stuck,
-            lacks_store=lambda: log is not None and bool(log.bucket_failover_nodes),
+            is_store_unreachable=lambda: log is not None and bool(log.bucket_failover_nodes),
             now_ns=now_ns,
         )
         self._tiering: Final = TieringRpc(
@@ -421,7 +421,7 @@ class Cluster:
         if self._replication is not None:
             self._spawn("cluster.replicate", self._replication.run())
         if self._log is not None:
-            self._spawn("cluster.prune", self._log.shed(self._placement))
+            self._spawn("cluster.prune", self._log.prune(self._placement))
         if self._balancing is not None:
             self._spawn("cluster.balance", self._balancing.run())
         if self._pending_replicas:

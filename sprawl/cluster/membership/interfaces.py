@@ -44,7 +44,7 @@ class Listener(Protocol):
 class Log(ReplicatedLog, PrunedLog, Protocol):
     """The local log, as replication and pruning use it."""
 
-    async def shed(self, placement: HistoryPlacement, /) -> None:
+    async def prune(self, placement: HistoryPlacement, /) -> None:
         """Prune history that other nodes retain, and read it remotely. Run until cancelled."""
 
 

@@ -31,7 +31,7 @@ class PeerMonitor:
     Args:
         reports: Returns each peer's latest gossip report.
         is_log_stuck: Returns True if the local log accepts no writes.
-        lacks_store: Returns True if peers can use the object store and this node cannot.
+        is_store_unreachable: Returns True if peers can use the object store and this node cannot.
         now_ns: Returns node time.
     """
 
@@ -42,7 +42,7 @@ class PeerMonitor:
         load: Callable[[], Load],
         reports: Callable[[], Mapping[str, bytes]],
         is_log_stuck: Callable[[], bool],
-        lacks_store: Callable[[], bool],
+        is_store_unreachable: Callable[[], bool],
         now_ns: Callable[[], int],
     ) -> None:
         self.stuck: frozenset[str] = frozenset()
@@ -54,7 +54,7 @@ class PeerMonitor:
         self._available = frozenset({node_id})
         self._load: Final = load
         self._is_log_stuck: Final = is_log_stuck
-        self._lacks_store: Final = lacks_store
+        self._is_store_unreachable: Final = is_store_unreachable
         self._now_ns: Final = now_ns
         self._throttle: Final = LogThrottle()
         # True if this node's clock is far from that of most peers.
@@ -63,7 +63,9 @@ class PeerMonitor:
     def local_load(self) -> Load:
         """Return the load that this node reports to its peers."""
         is_stuck = self._is_log_stuck() or self._is_clock_wrong
-        return structs.replace(self._load(), is_stuck=is_stuck, lacks_store=self._lacks_store())
+        return structs.replace(
+            self._load(), is_stuck=is_stuck, is_store_unreachable=self._is_store_unreachable()
+        )
 
     async def poll(self, links: Links) -> dict[str, Load]:
         """Return the load of this node and of each connected peer that responds within a second."""
@@ -114,7 +116,9 @@ class PeerMonitor:
         # A leader with a wrong clock would impose its time on every replica.
         far_count = sum(abs(load.clock_ahead_s) > CLOCK_STEP_S_MAX for load in others.values())
         self._is_clock_wrong = len(others) > 1 and 2 * far_count > len(others)
-        self._available = frozenset(name for name, load in loads.items() if not load.lacks_store)
+        self._available = frozenset(
+            name for name, load in loads.items() if not load.is_store_unreachable
+        )
         before = self.stuck
         self.stuck = before.difference(loads).union(
             node_id for node_id, load in loads.items() if load.is_stuck

@@ -83,9 +83,9 @@ def _missing_copy(state: ClusterState, linked: Collection[str]) -> str | None:
     """
     if state.voters != {state.node_id}:
         return None
-    holders = state.storage_nodes
-    gone = holders - state.voters - {*linked}
-    if len(holders) != 2 or not gone:
+    storage_nodes = state.storage_nodes
+    gone = storage_nodes - state.voters - {*linked}
+    if len(storage_nodes) != 2 or not gone:
         return None
     (node_id,) = gone
     return (

@@ -48,7 +48,7 @@ class QuorumGate:
     def update(self, state: ClusterState) -> None:
         """Re-evaluate the quorum now, or after the grace period if an election has just begun."""
         before, self._leader_id = self._leader_id, state.leader_id
-        self._links.in_doubt = state.leader_id is None
+        self._links.is_leaderless = state.leader_id is None
         if state.leader_id not in (None, state.node_id):
             self._is_transferring = False
         may_elect = state.leader_id is None and not self._is_isolated()

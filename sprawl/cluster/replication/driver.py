@@ -146,11 +146,11 @@ class ReplicatedLog(Protocol):
         """Whether the log is never fsynced."""
 
     @property
-    def has_forgotten(self) -> bool:
+    def has_lost_log(self) -> bool:
         """Whether a log that is never fsynced has lost entries that this node acknowledged."""
 
     @property
-    def is_doubted(self) -> bool:
+    def may_lack_entries(self) -> bool:
         """Whether acknowledged entries may be missing, after a crash or a lost volatile log."""
 
     async def record_refetched(self) -> None:
@@ -337,10 +337,10 @@ class Replication:
 
     async def _maintain(self) -> None:
         """Repair the local log if necessary, and recruit storage nodes."""
-        if self._held.is_doubted and self._replicator.has_recovered:
-            has_forgotten = self._held.has_forgotten
+        if self._held.may_lack_entries and self._replicator.has_recovered:
+            has_lost_log = self._held.has_lost_log
             await self._held.record_refetched()
-            if has_forgotten:
+            if has_lost_log:
                 _log.info("Recovered the lost in-memory log, as far as other replicas had it")
         await self._repair()
         await self._invite()
@@ -438,9 +438,9 @@ class Replication:
         return frozenset(member.node_id for member in members if member.state == "draining")
 
     @property
-    def may_spread(self) -> bool:
+    def may_balance(self) -> bool:
         """Whether this node is the coordinator and may distribute leadership across nodes."""
-        return self._replicator.leadership.may_spread
+        return self._replicator.leadership.may_balance
 
     def move(self, slots: Collection[int], to: str) -> None:
         """On the coordinator, request that node ``to`` lead ``slots``, without waiting for it."""
@@ -663,10 +663,10 @@ class Replication:
         state = self._state
         known = [state.members[node_id] for node_id in eligible if node_id in state.members]
         is_new = any(start_of(member.boot_count) == 1 for member in known)
-        may_shed = (
+        may_prune = (
             is_new or state.feature_level < FEATURE_STORAGE_NODES
         ) and not self._held.is_volatile
-        return FEATURE_PRUNING if may_shed else FEATURE_STORAGE_NODES
+        return FEATURE_PRUNING if may_prune else FEATURE_STORAGE_NODES
 
     def _begin_quorum(self) -> None:
         """Enable durability level ``quorum`` for the cluster once a client requests it."""

@@ -52,7 +52,7 @@ class Leadership:
         self._reported_unreachable: frozenset[str] | None = None
 
     @property
-    def may_spread(self) -> bool:
+    def may_balance(self) -> bool:
         """Whether this node is the coordinator and may distribute leadership across nodes."""
         is_ready = self._served.is_coordinator and self._context.assignments.is_fully_replicated
         return is_ready and not self._consolidation_ticks

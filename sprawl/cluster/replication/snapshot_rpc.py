@@ -25,28 +25,28 @@ Call = Callable[[bytes], Awaitable[bytes]]
 
 
 class SnapshotSource(Protocol):
-    """The log that is being copied. ``who`` is the id of the receiving node."""
+    """The log that is being copied. ``receiver`` is the id of the receiving node."""
 
-    async def begin(self, who: str) -> int:
-        """Start a snapshot for node ``who``, and keep the log from deletion while space allows.
+    async def begin(self, receiver: str) -> int:
+        """Start a snapshot for node ``receiver``, and keep the log from deletion while space allows.
 
         Return the log position up to which the subscription checkpoint is valid.
         """
 
-    async def entries(self, who: str, database: Database, after: bytes) -> Entries:
-        """Return the next key-value pairs of an LMDB database in the snapshot for node ``who``.
+    async def entries(self, receiver: str, database: Database, after: bytes) -> Entries:
+        """Return the next key-value pairs of an LMDB database in the snapshot for node ``receiver``.
 
         They follow the key ``after``. An empty result marks the end.
         """
 
-    async def seal(self, who: str, carry: Callable[[], bool]) -> int:
-        """Fix and return the log position at which the snapshot for node ``who`` ends.
+    async def seal(self, receiver: str, carry: Callable[[], bool]) -> int:
+        """Fix and return the log position at which the snapshot for node ``receiver`` ends.
 
         ``carry`` appends the uncommitted entries again after it, or returns False if it cannot.
         """
 
-    async def end(self, who: str) -> Mapping[bytes, bytes]:
-        """Finish the snapshot for node ``who``, and return the records of the log's clock state."""
+    async def end(self, receiver: str) -> Mapping[bytes, bytes]:
+        """Finish the snapshot for node ``receiver``, and return the records of the log's clock state."""
 
 
 class SnapshotSink(Protocol):
@@ -76,9 +76,9 @@ class _Request(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
 
 
 async def handle_request(
-    source: SnapshotSource, who: str, body: bytes, carry: Callable[[], bool] = lambda: False
+    source: SnapshotSource, receiver: str, body: bytes, carry: Callable[[], bool] = lambda: False
 ) -> bytes:
-    """Serve one snapshot request from node ``who``. Raise LinkBroken if it is invalid.
+    """Serve one snapshot request from node ``receiver``. Raise LinkBroken if it is invalid.
 
     When the snapshot's end is fixed, ``carry`` appends the uncommitted entries again after it, or
     returns False if it cannot.
@@ -88,14 +88,14 @@ async def handle_request(
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
         raise LinkBroken(f"invalid snapshot request: {error}") from error
     if request.kind == _BEGIN:
-        return msgspec.msgpack.encode(await source.begin(who))
+        return msgspec.msgpack.encode(await source.begin(receiver))
     if request.kind == _ENTRIES:
-        entries = await source.entries(who, request.database, request.after)
+        entries = await source.entries(receiver, request.database, request.after)
         return msgspec.msgpack.encode(entries)
     if request.kind == _SEAL:
-        return msgspec.msgpack.encode(await source.seal(who, carry))
+        return msgspec.msgpack.encode(await source.seal(receiver, carry))
     if request.kind == _END:
-        return msgspec.msgpack.encode(await source.end(who))
+        return msgspec.msgpack.encode(await source.end(receiver))
     raise LinkBroken(f"unknown snapshot request type {request.kind}")
 
 

@@ -128,7 +128,7 @@ async def recommendations(call: Call) -> Response:
             "resource": found.resource,
             "current_value": _rounded(found.current),
             "predicted_value": _rounded(found.predicted),
-            "recommendation": found.verdict,
+            "recommendation": found.action,
             "confidence": found.confidence,
             "timestamp": rfc3339(found.made_ns),
             "reason": found.reason,

@@ -63,7 +63,7 @@ class BucketBinding:
         self.is_waiting = disk.is_replica and not catalogue.cluster_id()
         """Whether the log is replicated and has not started to use a bucket."""
 
-    async def require_agreement(self) -> None:
+    async def require_consensus(self) -> None:
         """Run one round of the protocol by which all replicas agree on one bucket.
 
         On return, this node has committed to that bucket and may call ``activate``. Raises

@@ -190,7 +190,7 @@ class BucketSession:
         """Wait until all replicas have agreed on one bucket. The tier is degraded until then."""
         while self._binding.is_waiting:
             try:
-                await self._binding.require_agreement()
+                await self._binding.require_consensus()
                 await self._activate_binding()
             except SprawlError as error:
                 self._health.fail(error.detail)

@@ -31,7 +31,7 @@ from sprawl.log.pruning.state import (
 )
 from sprawl.log.store import FORMAT, LogStore
 from sprawl.log.windows import Window, Windows, newest_sequences
-from sprawl.model import Share, Slots, slots_of
+from sprawl.model import RetainedSlots, Slots, slots_of
 
 _log: Final = logging.getLogger("sprawl.log")
 
@@ -40,10 +40,10 @@ class Placement(Protocol):
     """The placement of old data; see ``sprawl.cluster.history_placement.HistoryPlacement``."""
 
     @property
-    def share(self) -> Share | None:
+    def share(self) -> RetainedSlots | None:
         """The slots that this node retains, or None if unknown or it is not a storage node."""
 
-    async def prunable_sequences(self, share: Share) -> Mapping[int, int]:
+    async def prunable_sequences(self, share: RetainedSlots) -> Mapping[int, int]:
         """Ask peers how much they store of the slots that this node need not retain.
 
         ``share`` lists the slots that it must retain. Return, for the others, the sequence below
@@ -71,7 +71,7 @@ class Pruner:
     """Removes (prunes) old batches that peers retain, and backfills those this node must retain.
 
     A sealed log window is pruned once it is evicted from memory (ends at or below ``tail_lsn()``)
-    and either is ``age_s`` old or the disk is low on space. The cluster sets ``holders`` and starts
+    and either is ``age_s`` old or the disk is low on space. The cluster sets ``placement`` and starts
     ``run``.
     """
 
@@ -90,7 +90,7 @@ class Pruner:
         now_ns: Callable[[], int],
         age_s: float,
     ) -> None:
-        self.holders: Placement | None = None
+        self.placement: Placement | None = None
         self._store = store
         self._windows = windows
         self._pruned = pruned
@@ -112,7 +112,7 @@ class Pruner:
     @property
     def lacking(self) -> Slots:
         """A bitmap of the slots that this node must retain but has not fully backfilled."""
-        share = self.holders.share if self.holders is not None and self._pruned else None
+        share = self.placement.share if self.placement is not None and self._pruned else None
         return 0 if share is None else self._pruned.slots & share.slots
 
     async def run(self) -> None:
@@ -124,19 +124,19 @@ class Pruner:
     async def round(self) -> None:
         """Prune and backfill each sealed log window once. A later round retries failures."""
         await self._forget_gone()
-        holders = self.holders
-        share = None if holders is None else holders.share
-        if holders is None or share is None or not (share.may_shed or self._pruned):
+        placement = self.placement
+        share = None if placement is None else placement.share
+        if placement is None or share is None or not (share.may_prune or self._pruned):
             return
         # One confirmation serves the whole round, because all its windows were sealed earlier.
         confirmations: list[Mapping[int, int]] = []
 
         async def get_confirmed() -> Mapping[int, int]:
-            confirmations[:] = confirmations or [await holders.prunable_sequences(share)]
+            confirmations[:] = confirmations or [await placement.prunable_sequences(share)]
             return confirmations[0]
 
         for window in self._windows.all:
-            if holders.share is not share:
+            if placement.share is not share:
                 return
             if self._now_ns() < self._retry_at_ns.get(window.first_lsn, 0) or self._is_pinned():
                 continue
@@ -175,7 +175,7 @@ class Pruner:
     async def _prune_and_backfill(
         self,
         window: Window,
-        share: Share,
+        share: RetainedSlots,
         get_confirmed: Callable[[], Awaitable[Mapping[int, int]]],
     ) -> None:
         """Make a log window match ``share``, the slots that this node must retain.
@@ -184,19 +184,19 @@ class Pruner:
         sequence below which three peers have every entry.
         """
         try:
-            if share.may_shed and self._is_due(window, share):
+            if share.may_prune and self._is_due(window, share):
                 await self._prune(window, share, get_confirmed)
         except SprawlError:
             await self._backfill_retained(window, share)
             raise
         await self._backfill_retained(window, share)
 
-    async def _backfill_retained(self, window: Window, share: Share) -> None:
+    async def _backfill_retained(self, window: Window, share: RetainedSlots) -> None:
         if self._pruned.of(window).slots & share.slots and self._maintenance.state != "refusing":
             async with self._lock:
                 await self._backfill(window, share.slots)
 
-    def _is_due(self, window: Window, share: Share) -> bool:
+    def _is_due(self, window: Window, share: RetainedSlots) -> bool:
         if (
             self._pruned_to.get(window.first_lsn) == share.slots
             or window.end_lsn > self._tail_lsn()
@@ -207,7 +207,7 @@ class Pruner:
     async def _prune(
         self,
         window: Window,
-        share: Share,
+        share: RetainedSlots,
         get_confirmed: Callable[[], Awaitable[Mapping[int, int]]],
     ) -> None:
         """Remove a log window's batches outside ``share``, the slots this node must retain.
@@ -232,7 +232,7 @@ class Pruner:
             if not record.slots & ~self._pruned.of(window).slots:
                 self._pruned_to[window.first_lsn] = share.slots
 
-    async def _drop(self, window: Window, share: Share, prunable: Slots) -> None:
+    async def _drop(self, window: Window, share: RetainedSlots, prunable: Slots) -> None:
         """Rewrite a window without the batches of the slots in ``prunable``.
 
         Raises Unavailable if ``share`` is no longer this node's assignment of slots to retain.
@@ -241,8 +241,8 @@ class Pruner:
         await self._lookup(partial(self._windows.verify_window_index, window))
         steps = await self._lookup(partial(steps_of, self._store, window))
         async with self._rewriting(window):
-            assert self.holders is not None, "placement must be set before pruning"
-            if self.holders.share is not share:
+            assert self.placement is not None, "placement must be set before pruning"
+            if self.placement.share is not share:
                 raise _Transient("the slot table has changed", retry_after_s=1)
             before = self._pruned.of(window)
             # Mark before awaiting, so that this node never confirms these slots under a newer
@@ -292,9 +292,13 @@ class Pruner:
             raise Unavailable(f"{pending.bit_count()} slots lack batches: {why}", retry_after_s=1)
 
     async def _rewrite(
-        self, window: Window, step: tuple[int, int], shed: Slots, fills: Sequence[tuple[int, bytes]]
+        self,
+        window: Window,
+        step: tuple[int, int],
+        to_prune: Slots,
+        fills: Sequence[tuple[int, bytes]],
     ) -> None:
-        """Rewrite the log range ``step``, removing the slots ``shed`` and restoring ``fills``.
+        """Rewrite the log range ``step``, removing the slots ``to_prune`` and restoring ``fills``.
 
         ``fills`` are (position, entry bytes) pairs. Unless space is low, this then pauses for as
         long as it took, to leave the disk to publishes.
@@ -302,7 +306,7 @@ class Pruner:
         loop = asyncio.get_running_loop()
         began_s = loop.time()
         async with self._rewriting(window):
-            planned = await self._lookup(partial(plan_step, self._store, step, shed, fills))
+            planned = await self._lookup(partial(plan_step, self._store, step, to_prune, fills))
             if planned is None:
                 return
             rewrite, more_bytes = planned

@@ -20,10 +20,10 @@ from sprawl.log.checkpoint import subscriptions_state
 from sprawl.log.filesystem import sync_folder
 from sprawl.log.journal import JOURNAL_NAME, make_journal
 from sprawl.log.recovery import (
-    DOUBTED_STATE,
     FORGOTTEN_STATE,
     LOST_REPLICA,
     SHARED_REPLICA,
+    UNVERIFIED_STATE,
     damaged_ranges,
     find_log,
 )
@@ -36,7 +36,7 @@ _OLD_NAME: Final = "log.old"
 _DAMAGED_NAME: Final = "log.damaged"
 _KEEPS_NAME: Final = "keeps"
 # State records that describe the sender itself and are not copied.
-_OWN_STATES: Final = frozenset({START_STATE, REPLICA_STATE, FORGOTTEN_STATE, DOUBTED_STATE})
+_OWN_STATES: Final = frozenset({START_STATE, REPLICA_STATE, FORGOTTEN_STATE, UNVERIFIED_STATE})
 
 
 class LogCopy:

@@ -10,13 +10,17 @@ import pytest
 
 from sprawl.cluster.control import ClusterState
 from sprawl.cluster.control.commands import FEATURE_STORAGE_NODES
-from sprawl.cluster.history_placement import HistoryPlacement, is_history_request, shares_of
+from sprawl.cluster.history_placement import (
+    HistoryPlacement,
+    is_history_request,
+    retained_slots_by_node,
+)
 from sprawl.errors import LinkBroken, Unavailable
 from sprawl.limits import REMOTE_FETCH_BATCHES_MAX, SLOTS_COUNT
 from sprawl.model import ALL_SLOTS, Slots
 from tests.unit.log.holders import NAMES, state_of
 
-SHARES = shares_of(frozenset(NAMES))
+SHARES = retained_slots_by_node(frozenset(NAMES))
 # A slot that neither ``a`` nor ``b`` has to retain.
 SLOT = next(slot for slot in range(SLOTS_COUNT) if not (SHARES["a"] | SHARES["b"]) >> slot & 1)
 
@@ -27,7 +31,7 @@ class Node:
 
     state: ClusterState
     others: Mapping[str, "Node"]
-    shed_slots: Slots = 0
+    pruned_slots: Slots = 0
     ends: dict[int, int] = field(default_factory=lambda: {SLOT: 9})
     has_booted: bool = True
     is_sound: bool = True
@@ -69,7 +73,7 @@ def five(monkeypatch: pytest.MonkeyPatch) -> dict[str, Node]:
 
 @pytest.mark.parametrize("count", range(1, 6))
 def test_each_slot_is_retained_by_three_evenly_loaded_nodes(count: int) -> None:
-    shares = shares_of(frozenset(NAMES[:count])).values()
+    shares = retained_slots_by_node(frozenset(NAMES[:count])).values()
     wanted = min(count, 3)
     assert {sum(one >> slot & 1 for one in shares) for slot in range(SLOTS_COUNT)} == {wanted}
     assert max(one.bit_count() for one in shares) <= 1.15 * SLOTS_COUNT * wanted / count
@@ -104,7 +108,7 @@ async def test_confirmation_is_the_lowest_end_of_the_three_assigned_nodes(
 @pytest.mark.parametrize(
     "change",
     [
-        {"shed_slots": 1 << SLOT},
+        {"pruned_slots": 1 << SLOT},
         {"is_sound": False},
         {"has_booted": False},
         {"ends": {}},
@@ -132,7 +136,7 @@ async def test_node_has_the_last_copy_if_the_other_two_are_unreachable(
     five: dict[str, Node],
 ) -> None:
     for name, node in five.items():
-        node.shed_slots = ALL_SLOTS & ~SHARES[name]
+        node.pruned_slots = ALL_SLOTS & ~SHARES[name]
     for silent in (*combinations("bde", 1), *combinations("bde", 2)):
         for name, node in five.items():
             node.is_silent = name in silent
@@ -152,7 +156,7 @@ async def test_removal_is_not_blocked_before_pruning_is_enabled(five: dict[str, 
 @pytest.mark.parametrize("asker", "ac")
 async def test_lagging_node_does_not_count_as_a_copy(five: dict[str, Node], asker: str) -> None:
     """It has pruned nothing, but still needs data that the others have pruned."""
-    five["a"].shed_slots = five["b"].shed_slots = 1 << SLOT
+    five["a"].pruned_slots = five["b"].pruned_slots = 1 << SLOT
     five["d"].is_silent = True
     five["e"].ends = {SLOT: 8}
     assert await five[asker].shares.count_sole_copies("c") == 1
@@ -163,7 +167,7 @@ async def test_lagging_node_does_not_count_as_a_copy(five: dict[str, Node], aske
 async def test_briefly_lagging_node_counts_as_a_copy(
     five: dict[str, Node], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    five["a"].shed_slots = five["b"].shed_slots = 1 << SLOT
+    five["a"].pruned_slots = five["b"].pruned_slots = 1 << SLOT
     five["d"].is_silent = True
     for name, first in (("a", 9), ("b", 9), ("e", 8)):
         ends = iter(range(first, 99))

@@ -19,7 +19,7 @@ import pytest
 from sprawl._native import Replicas, SlotTable, slot_of
 from sprawl.cluster.control import ClusterState
 from sprawl.cluster.control.commands import FEATURE_PRUNING, Member
-from sprawl.cluster.history_placement import HistoryPlacement, shares_of
+from sprawl.cluster.history_placement import HistoryPlacement, retained_slots_by_node
 from sprawl.cluster.links import Channel, Links
 from sprawl.errors import Unavailable
 from sprawl.limits import SLOTS_COUNT
@@ -45,7 +45,7 @@ _LED: Final = [(slot, 1) for slot in range(SLOTS_COUNT)]
 
 def retaining_nodes(topic: str, holders: Iterable[str] = NAMES) -> list[str]:
     """Return the nodes that retain a topic."""
-    shares = shares_of(frozenset(holders))
+    shares = retained_slots_by_node(frozenset(holders))
     return sorted(name for name, slots in shares.items() if slots >> slot_of(topic, 0) & 1)
 
 
@@ -97,7 +97,7 @@ class StorageNode(House):
     is_sound = True
 
     @property
-    def shed_slots(self) -> Slots:
+    def pruned_slots(self) -> Slots:
         return self.tier.pruned.slots
 
     @property
@@ -202,7 +202,7 @@ class StorageCluster:
         # Each node is the only replica of its own appends.
         holder.replicas.lead(_LED, [], holder.now_ns)
         holder.state = last.state if last else state_of(name, NAMES, self.epoch)
-        holder.shares = holder.tier.remote_fetcher.peer_slots = holder.tier.pruner.holders = (
+        holder.shares = holder.tier.remote_fetcher.peer_slots = holder.tier.pruner.placement = (
             HistoryPlacement(
                 name,
                 cast(Links, _Links(self, name)),

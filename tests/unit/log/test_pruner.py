@@ -186,7 +186,7 @@ async def test_pruning_needs_three_confirmations_under_the_same_slot_table(
     await a.round()
     gone = [topic for topic in PRUNED if doubted not in retaining_nodes(topic)]
     assert gone
-    assert a.shed_slots == slots_of(slot_of(topic, 0) for topic in gone)
+    assert a.pruned_slots == slots_of(slot_of(topic, 0) for topic in gone)
     assert len(a.stored()) == COUNT * (len(TOPICS) - len(gone))
 
 
@@ -223,7 +223,7 @@ async def test_recent_data_is_pruned_only_when_space_is_low(
     assert not a.tier.pruned
     monkeypatch.setattr(LogMaintenance, "state", "warning")
     await a.round()
-    assert a.shed_slots == PRUNED_SLOTS
+    assert a.pruned_slots == PRUNED_SLOTS
 
 
 async def test_nearly_full_disk_is_not_backfilled(
@@ -273,7 +273,7 @@ async def test_three_copies_remain_under_delayed_membership_changes(
     known, fewest = dict.fromkeys(NAMES, 0), set[int]()
 
     @cache
-    def shares_of(names: frozenset[str]) -> dict[str, int]:
+    def retained_slots_by_node(names: frozenset[str]) -> dict[str, int]:
         named = {slot_of(topic, 0): rng.sample(sorted(names), 3) for topic in TOPICS}
         return {name: slots_of(slot for slot in named if name in named[slot]) for name in names}
 
@@ -288,7 +288,9 @@ async def test_three_copies_remain_under_delayed_membership_changes(
         if rng.random() < 0.02:
             holders.silent = set(rng.sample(NAMES, rng.randrange(2)))
 
-    monkeypatch.setattr("sprawl.cluster.history_placement.shares_of", shares_of)
+    monkeypatch.setattr(
+        "sprawl.cluster.history_placement.retained_slots_by_node", retained_slots_by_node
+    )
     holders.before = stir
     for step in range(30):
         if step % 3 == 0:
@@ -424,7 +426,7 @@ async def test_index_is_rebuilt_if_slots_are_marked_but_no_bytes_are_pruned(
     a = holders["a"]
     monkeypatch.setattr("sprawl.log.pruning.pruner.plan_step", lambda *_: None)
     await a.round()
-    assert a.shed_slots == PRUNED_SLOTS
+    assert a.pruned_slots == PRUNED_SLOTS
     overwrite(a, "index", *next(a.tier.store.index_iter(bytes(8) + b"\1")), -1)
     await a.tier.scrubber.round(1e12)
     assert (a.tier.scrubber.rebuilt_count, a.tier.corruption.count) == (1, 0)

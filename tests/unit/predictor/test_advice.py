@@ -36,7 +36,7 @@ def actions(advisor: Advisor, peaks: list[float], start: int = 0) -> list[str]:
     found = []
     for minute, peak in enumerate(peaks, start):
         advisor.update({"cpu": forecast(peak)}, {"cpu": 50.0}, minute * MINUTE_NS)
-        found.append(advisor.latest["cpu"].verdict)
+        found.append(advisor.latest["cpu"].action)
     return found
 
 
@@ -76,7 +76,7 @@ def test_low_confidence_suppresses_advice() -> None:
     subject = advisor()
     subject.update({"cpu": forecast(99, 0.69)}, {"cpu": 98.0}, 0)
     found = subject.latest["cpu"]
-    assert (found.verdict, found.reason) == ("maintain", "confidence 0.69 is below 0.7")
+    assert (found.action, found.reason) == ("maintain", "confidence 0.69 is below 0.7")
     assert (found.current, found.predicted) == (98.0, 99)
 
 
@@ -84,7 +84,7 @@ def test_borderline_confidence_does_not_flip_advice_or_move_thresholds() -> None
     subject, found = advisor(), []
     for minute, confidence in enumerate([0.71, 0.69, 0.71, 0.64, 0.62, 0.69] * 4):
         subject.update({"cpu": forecast(99, confidence)}, {"cpu": 98.0}, minute * MINUTE_NS)
-        found.append(subject.latest["cpu"].verdict)
+        found.append(subject.latest["cpu"].action)
     assert found == [*["scale_up"] * 4, "maintain", "maintain"] * 4
     assert (subject.given_count, subject.oscillation_count) == (4, 0)
     assert subject.bounds("cpu") == (80, 20)
@@ -94,7 +94,7 @@ def test_network_thresholds_are_relative_to_capacity() -> None:
     subject = advisor(max_network_mb=10.0)
     assert subject.bounds("network") == (8_000_000, 2_000_000)
     subject.update({"network": forecast(8e6, resource="network")}, {"network": 1.0}, 0)
-    assert subject.latest["network"].verdict == "scale_up"
+    assert subject.latest["network"].action == "scale_up"
 
 
 def test_oscillation_widens_thresholds_temporarily() -> None:

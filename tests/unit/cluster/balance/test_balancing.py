@@ -20,8 +20,8 @@ from tests.unit.cluster.balance.load_world import World
 class FakeMover:
     """Records the requested leadership transfers."""
 
-    def __init__(self, may_spread: bool) -> None:
-        self.may_spread = may_spread
+    def __init__(self, may_balance: bool) -> None:
+        self.may_balance = may_balance
         self.moved: list[tuple[Collection[int], str]] = []
 
     def move(self, slots: Collection[int], to: str) -> None:
@@ -35,7 +35,7 @@ def _balancing(mover: FakeMover, work: float) -> Balancing:
 
 
 def test_manual_rebalance_returns_its_plan_and_executes_it_unless_dry() -> None:
-    mover = FakeMover(may_spread=True)
+    mover = FakeMover(may_balance=True)
     balancing = _balancing(mover, 3)
     balancing.step()
     plan = balancing.rebalance(is_dry=True)
@@ -47,7 +47,7 @@ def test_manual_rebalance_returns_its_plan_and_executes_it_unless_dry() -> None:
 
 
 def test_nothing_moves_while_leadership_is_consolidated() -> None:
-    mover = FakeMover(may_spread=False)
+    mover = FakeMover(may_balance=False)
     balancing = _balancing(mover, 10_000)
     balancing.step()
     plan = balancing.rebalance(is_dry=False)

@@ -241,7 +241,7 @@ def test_keys_rotate_at_the_record_limit() -> None:
 def test_idle_peer_responds_to_heartbeats() -> None:
     one, two = links()
     for _ in range(5 * LINK_SILENT_HEARTBEATS_MAX):
-        assert one.heartbeat(in_doubt=False)
+        assert one.heartbeat(is_leaderless=False)
         carry(one, two)
         carry(two, one)
 
@@ -252,7 +252,7 @@ def test_peer_that_sends_but_cannot_receive_misses_heartbeats() -> None:
     for count in range(1, 5):
         send(two, (Channel.RAFT, b"I lead"))
         carry(two, one)
-        assert one.heartbeat(in_doubt=False)
+        assert one.heartbeat(is_leaderless=False)
         assert one.missed_heartbeats == count
     carry(one, two)
     carry(two, one)
@@ -261,30 +261,30 @@ def test_peer_that_sends_but_cannot_receive_misses_heartbeats() -> None:
 
 def test_silent_peer_times_out() -> None:
     one, _ = links()
-    results = [one.heartbeat(in_doubt=False) for _ in range(LINK_SILENT_HEARTBEATS_MAX + 1)]
+    results = [one.heartbeat(is_leaderless=False) for _ in range(LINK_SILENT_HEARTBEATS_MAX + 1)]
     assert results == [True] * LINK_SILENT_HEARTBEATS_MAX + [False]
 
 
 def test_silent_peer_times_out_sooner_during_a_suspected_partition() -> None:
     one, _ = links()
-    results = [one.heartbeat(in_doubt=True) for _ in range(LINK_SUSPECT_HEARTBEATS_MAX + 1)]
+    results = [one.heartbeat(is_leaderless=True) for _ in range(LINK_SUSPECT_HEARTBEATS_MAX + 1)]
     assert results == [True] * LINK_SUSPECT_HEARTBEATS_MAX + [False]
 
 
 def test_suspected_peer_times_out_after_two_heartbeats() -> None:
     one, two = links()
     one.suspect()
-    assert [one.heartbeat(in_doubt=False), one.heartbeat(in_doubt=False)] == [True, False]
+    assert [one.heartbeat(is_leaderless=False), one.heartbeat(is_leaderless=False)] == [True, False]
     one.suspect()
     carry(one, two)
     carry(two, one)
-    assert all(one.heartbeat(in_doubt=False) for _ in range(LINK_SILENT_HEARTBEATS_MAX))
+    assert all(one.heartbeat(is_leaderless=False) for _ in range(LINK_SILENT_HEARTBEATS_MAX))
 
 
 def test_one_response_clears_repeated_suspicion() -> None:
     one, two = links()
     for _ in range(LINK_SILENT_HEARTBEATS_MAX):
         one.suspect()
-        assert one.heartbeat(in_doubt=False)
+        assert one.heartbeat(is_leaderless=False)
         carry(one, two)
         carry(two, one)

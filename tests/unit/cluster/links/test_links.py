@@ -367,7 +367,7 @@ async def test_missed_heartbeats_keep_counting_after_the_link_closes(
         one.links.connect("two", address)
         await until(lambda: one.links.node_ids and two.links.node_ids)
         relay.clear()
-        one.links.in_doubt = True
+        one.links.is_leaderless = True
         for _ in range(LINK_UNACKED_HEARTBEATS_MAX):
             one.links.heartbeat()
         assert ("down", "two") in one.events, "in doubt a link ends before its peer is unresponsive"

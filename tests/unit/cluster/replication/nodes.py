@@ -382,7 +382,7 @@ class World:
                 self.end_copy(name)
             case 7:
                 slots = {slot_of(topic, 0) for topic in rng.sample(TOPICS, rng.randint(1, 3))}
-                if self.nodes[name].replicator.leadership.may_spread:
+                if self.nodes[name].replicator.leadership.may_balance:
                     self.nodes[name].replicator.leadership.move(slots, rng.choice(NAMES))
         self.check()
 

@@ -42,8 +42,8 @@ def replication_of(node: Node, **members: object) -> Replication:
         engine=engine,
         replicas=Replicas(engine),
         is_lost=False,
-        has_forgotten=False,
-        is_doubted=False,
+        has_lost_log=False,
+        may_lack_entries=False,
         bucket_failover_nodes=frozenset(),
         is_volatile=False,
         snapshot_source=None,
@@ -236,7 +236,7 @@ async def test_feature_level_rises_for_a_fourth_storage_node() -> None:
 
     try:
         learn(1)
-        await until(lambda: replication.may_spread and "d" in coordinator.links.node_ids)
+        await until(lambda: replication.may_balance and "d" in coordinator.links.node_ids)
         # A proposal from the first call would be visible after the second.
         for _ in range(2):
             await replication._invite()
@@ -271,7 +271,7 @@ async def test_quorum_level_is_enabled_on_first_use() -> None:
 
     try:
         learn(1)
-        await until(lambda: replication.may_spread)
+        await until(lambda: replication.may_balance)
         replication._begin_quorum()
         with pytest.raises(Unavailable, match="level quorum"):
             put_topic(engine, "t", {"durability": "quorum"})

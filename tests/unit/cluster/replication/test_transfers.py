@@ -58,13 +58,13 @@ def test_coordinator_spreads_and_consolidates_leadership(world: World) -> None:
         world.turn()
     # Node c received slots from both b and the coordinator.
     assert leads(world) == {"a": 1_096, "b": 1_000, "c": 2_000}
-    assert coordinator.leadership.may_spread
+    assert coordinator.leadership.may_balance
     coordinator.leadership.consolidate()
     for _ in range(40):
         world.turn()
     assert leads(world) == {"a": 4_096, "b": 0, "c": 0}
     assert coordinator.context.assignments.has_single_leader
-    assert not coordinator.leadership.may_spread
+    assert not coordinator.leadership.may_balance
 
 
 def test_transfer_to_an_unresponsive_node_is_aborted(world: World) -> None:

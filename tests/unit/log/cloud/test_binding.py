@@ -88,7 +88,7 @@ async def replica(remote: RemoteStore, worker: Worker, tmp_path: Path) -> AsyncI
 
 async def test_binding_survives_a_restart_and_stays_inactive(replica: Replica) -> None:
     with pytest.raises(Unavailable, match="waiting for"):
-        await replica.cloud.binding.require_agreement()
+        await replica.cloud.binding.require_consensus()
     await replica.start()
     assert (replica.cloud.admission.claim, replica.cloud.binding.is_waiting) == (CLAIM, True)
     assert await replica.cloud.check_store()
@@ -137,7 +137,7 @@ async def test_binding_rejects_a_prefix_with_foreign_objects(
     await remote.delete(cluster_prefix(CLUSTER) + HISTORY_KEY)
     replica.members.other = BucketStatus()
     with pytest.raises(Unavailable, match="objects of another log"):
-        await replica.cloud.binding.require_agreement()
+        await replica.cloud.binding.require_consensus()
     assert len(await remote.page("", limit=2)) == 1
 
 
@@ -148,7 +148,7 @@ async def test_unbound_node_gives_up_its_history_id_on_rebootstrap(
     await _held(replica.house, replica.cloud if has_cloud else None).inherit()
     await replica.start()
     with pytest.raises(Unavailable, match="not in this cluster"):
-        await replica.cloud.binding.require_agreement()
+        await replica.cloud.binding.require_consensus()
     assert replica.cloud.admission.claim == ""
 
 
