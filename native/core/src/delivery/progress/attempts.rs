@@ -1,0 +1,274 @@
+//! Starts and ends delivery attempts: leases, acks, nacks, timeouts and dead records.
+
+use super::{Attempts, Cause, Open, Policy, Progress, Saved, Stale, Status, Timeout, RESTORED_CONSUMER};
+use crate::limits::SUBSCRIPTION_IN_FLIGHT_MAX;
+
+impl Progress {
+    /// Leases a ready record to a consumer and returns its updated attempt counts.
+    pub fn deliver(&mut self, offset: u64, until_ns: i64, consumer: u32) -> Attempts {
+        assert!(self.ready.remove(&offset), "record {offset} is ready");
+        let open = self.open.get_mut(&offset).expect("a ready record is open");
+        open.attempts.delivered = open.attempts.delivered.saturating_add(1);
+        open.status = Status::InFlight { until_ns, consumer };
+        self.due_ns = self.due_ns.min(until_ns);
+        open.attempts
+    }
+
+    /// Stores the encoded size of a record that was just delivered.
+    pub fn set_size(&mut self, offset: u64, size: usize) {
+        self.record_delivery(offset, size, 0);
+    }
+
+    /// Like [`Progress::set_size`], and also stores the position of the delivery among all deliveries of the subscription.
+    pub(crate) fn record_delivery(&mut self, offset: u64, size: usize, sequence: u64) {
+        let open = self.open.get_mut(&offset).expect("a delivered record is open");
+        open.size = u32::try_from(size).unwrap_or(u32::MAX);
+        (open.sequence, open.is_in_order) = (sequence, true);
+    }
+
+    /// Sets when the TTL of a record ends. No retry delay lasts longer, so an expired record does not block its key.
+    pub(crate) fn set_expiry(&mut self, offset: u64, expiry_ns: i64) {
+        let Some(open) = self.find(offset) else { return };
+        open.expiry_ns = expiry_ns;
+        if matches!(open.status, Status::Waiting { until_ns } if until_ns > expiry_ns) {
+            self.set_status(offset, Status::Waiting { until_ns: expiry_ns });
+        }
+    }
+
+    /// Returns when the last lease ends, including leases from before a restart; 0 if there is none.
+    #[must_use]
+    pub fn leased_until_ns(&self) -> i64 {
+        let ends = self.listed().into_iter().filter_map(|(_, known)| known.leased_until_ns());
+        ends.map(|until_ns| if until_ns == 0 { self.resumed.leased_until_ns } else { until_ns })
+            .max()
+            .unwrap_or(0)
+    }
+
+    /// Returns the consumer id of each released lease, without draining them.
+    pub fn released(&self) -> impl Iterator<Item = u32> + '_ {
+        self.released.iter().map(|(consumer, _)| *consumer)
+    }
+
+    /// Drains the released leases as (consumer id, size in bytes).
+    pub fn take_released(&mut self) -> impl Iterator<Item = (u32, u32)> + '_ {
+        self.released.drain(..)
+    }
+
+    /// Settles all records leased to a consumer and returns their number.
+    pub fn ack_all(&mut self, of: u32) -> usize {
+        let is_its = |open: &Open| matches!(open.status, Status::InFlight { consumer, .. } if consumer == of);
+        let offsets: Vec<u64> =
+            self.open.iter().filter(|(_, open)| is_its(open)).map(|(at, _)| *at).collect();
+        for offset in &offsets {
+            self.settle(*offset);
+        }
+        offsets.len()
+    }
+
+    /// Returns a record's attempt counts, or `Stale` unless this attempt is in flight.
+    fn in_flight(&mut self, offset: u64, attempt: u16) -> Result<&mut Attempts, Stale> {
+        let is_leased = if offset < self.next {
+            self.find(offset).is_some_and(|open| matches!(open.status, Status::InFlight { .. }))
+        } else {
+            self.resumed.listed.get(&offset).is_some_and(|known| known.lease_end_ns().is_some())
+        };
+        is_leased.then(|| self.attempts(offset)).filter(|attempts| attempts.delivered == attempt).ok_or(Stale)
+    }
+
+    /// Returns the attempt counts of an open record, which may still be awaiting replay.
+    pub(super) fn attempts(&mut self, offset: u64) -> &mut Attempts {
+        if offset < self.next {
+            return &mut self.find(offset).expect("it is open").attempts;
+        }
+        match self.resumed.listed.get_mut(&offset) {
+            Some(Saved::Open { attempts, .. }) => attempts,
+            _ => unreachable!("record {offset} is listed as open"),
+        }
+    }
+
+    /// Acknowledges an in-flight record, or one leased until `until_ns` before a restart.
+    ///
+    /// # Errors
+    /// `Stale` if the attempt has ended.
+    pub fn ack(&mut self, offset: u64, attempt: u16, until_ns: i64, now_ns: i64) -> Result<(), Stale> {
+        if offset < self.next {
+            self.in_flight(offset, attempt)?;
+            self.settle(offset);
+            return Ok(());
+        }
+        let (is_open, until_ns) = match self.resumed.listed.get(&offset) {
+            // Its lease may have been extended since the ack id was made.
+            Some(Saved::Open { attempts, is_in_flight: true, .. }) if attempts.delivered == attempt => {
+                (true, until_ns.max(self.resumed.leased_until_ns))
+            }
+            // Delivered after the state was persisted.
+            Some(Saved::Open { attempts, .. }) => (attempts.delivered < attempt, until_ns),
+            Some(Saved::Dead(..) | Saved::Settled) => (false, until_ns),
+            None => {
+                let has_room = self.resumed.listed.len() < SUBSCRIPTION_IN_FLIGHT_MAX;
+                (offset >= self.resumed.end && has_room, until_ns)
+            }
+        };
+        if !is_open || until_ns <= now_ns {
+            return Err(Stale);
+        }
+        self.resumed.listed.insert(offset, Saved::Settled);
+        Ok(())
+    }
+
+    /// Fails an attempt. Redelivery follows after `delay_ns`, or on the retry schedule if `None`.
+    ///
+    /// # Errors
+    /// `Stale` if the attempt has ended.
+    pub fn nack(
+        &mut self,
+        policy: &Policy,
+        offset: u64,
+        attempt: u16,
+        delay_ns: Option<i64>,
+        now_ns: i64,
+    ) -> Result<(), Stale> {
+        let count = self.in_flight(offset, attempt)?.count();
+        let step = usize::from(count).min(policy.retry_ns.len());
+        let scheduled_ns = step.checked_sub(1).map_or(0, |step| policy.retry_ns[step]);
+        self.fail(policy, offset, now_ns.saturating_add(delay_ns.unwrap_or(scheduled_ns)), now_ns);
+        Ok(())
+    }
+
+    /// Schedules redelivery after `delay_ns` without counting the attempt.
+    ///
+    /// # Errors
+    /// `Stale` if the attempt has ended.
+    pub fn defer(
+        &mut self,
+        policy: &Policy,
+        offset: u64,
+        attempt: u16,
+        delay_ns: i64,
+        now_ns: i64,
+    ) -> Result<(), Stale> {
+        let attempts = self.in_flight(offset, attempt)?;
+        attempts.untried = attempts.untried.saturating_add(1).min(attempts.delivered);
+        self.fail(policy, offset, now_ns.saturating_add(delay_ns), now_ns);
+        Ok(())
+    }
+
+    /// Sets the expiry of a record's lease.
+    ///
+    /// # Errors
+    /// `Stale` if the attempt has ended.
+    pub fn extend(&mut self, offset: u64, attempt: u16, until_ns: i64) -> Result<(), Stale> {
+        self.in_flight(offset, attempt)?;
+        if offset >= self.next {
+            self.set_status(offset, Status::InFlight { until_ns, consumer: RESTORED_CONSUMER });
+            self.resumed.leased_until_ns = self.resumed.leased_until_ns.max(until_ns);
+        } else if let Some(Open { status: Status::InFlight { until_ns: ends_ns, .. }, .. }) =
+            self.find(offset)
+        {
+            *ends_ns = until_ns;
+        }
+        self.due_ns = self.due_ns.min(until_ns);
+        Ok(())
+    }
+
+    /// Marks an in-flight record for dead-lettering.
+    ///
+    /// # Errors
+    /// `Stale` if the attempt has ended.
+    pub fn terminate(&mut self, offset: u64, attempt: u16) -> Result<(), Stale> {
+        self.in_flight(offset, attempt)?;
+        self.set_status(offset, Status::Dead(Cause::Terminated));
+        Ok(())
+    }
+
+    fn fail(&mut self, policy: &Policy, offset: u64, until_ns: i64, now_ns: i64) {
+        let until_ns = self.find(offset).map_or(until_ns, |open| until_ns.min(open.expiry_ns));
+        let status = if self.attempts(offset).are_used_up(policy) {
+            Status::Dead(Cause::Attempts)
+        } else if until_ns <= now_ns {
+            Status::Ready
+        } else {
+            Status::Waiting { until_ns }
+        };
+        self.set_status(offset, status);
+    }
+
+    /// Returns a lower bound for the next lease or retry deadline; [`i64::MAX`] if none.
+    #[must_use]
+    pub fn due_ns(&self) -> i64 {
+        self.due_ns
+    }
+
+    /// Ends overdue leases and retry delays. Returns the number of expired leases.
+    pub fn expire(&mut self, policy: &Policy, now_ns: i64) -> usize {
+        if now_ns < self.due_ns {
+            return 0;
+        }
+        let mut over = Vec::new();
+        self.timeouts.clear();
+        self.due_ns = i64::MAX;
+        for (offset, open) in self.open.iter().chain(self.held.range(..self.keyed_from)) {
+            match open.status {
+                Status::InFlight { until_ns, .. } | Status::Waiting { until_ns } if until_ns > now_ns => {
+                    self.due_ns = self.due_ns.min(until_ns);
+                }
+                Status::InFlight { .. } => {
+                    over.push((*offset, true));
+                    self.timeouts.push(Timeout { offset: *offset, sequence: open.sequence });
+                }
+                Status::Waiting { .. } => over.push((*offset, false)),
+                _ => {}
+            }
+        }
+        let mut due_ns = self.due_ns;
+        for (offset, until_ns) in self.leases_ahead() {
+            if until_ns > now_ns {
+                due_ns = due_ns.min(until_ns);
+            } else {
+                over.push((offset, true));
+            }
+        }
+        self.due_ns = due_ns;
+        for (offset, is_lease) in &over {
+            if *is_lease {
+                self.fail(policy, *offset, now_ns, now_ns);
+            } else {
+                self.set_status(*offset, Status::Ready);
+            }
+        }
+        over.iter().filter(|(_, is_lease)| *is_lease).count()
+    }
+
+    /// Returns `true` if any record is waiting to be dead-lettered.
+    #[must_use]
+    pub fn has_dead(&self) -> bool {
+        self.dead_count > 0 || !self.resumed.listed.is_empty() && self.dead().next().is_some()
+    }
+
+    /// Returns the offset, attempt count and cause of each record waiting to be dead-lettered.
+    pub fn dead(&self) -> impl Iterator<Item = (u64, u16, Cause)> + '_ {
+        let dead = self.open.iter().filter_map(|(offset, open)| match open.status {
+            Status::Dead(cause) => Some((*offset, open.attempts.count(), cause)),
+            _ => None,
+        });
+        // Include restored records, which are not replayed until the first pull.
+        let ahead = self.resumed.listed.range(self.next..).filter_map(|(offset, known)| match known {
+            Saved::Dead(attempts, cause) => Some((*offset, attempts.count(), *cause)),
+            _ => None,
+        });
+        dead.take(self.dead_count).chain(ahead)
+    }
+
+    /// Settles a dead record. Returns `false` and does nothing if it is no longer dead.
+    pub fn settle_dead(&mut self, offset: u64) -> bool {
+        if matches!(self.resumed.listed.get(&offset), Some(Saved::Dead(..))) {
+            self.resumed.listed.insert(offset, Saved::Settled);
+            return true;
+        }
+        let is_dead = self.open.get(&offset).is_some_and(|open| matches!(open.status, Status::Dead(_)));
+        if is_dead {
+            self.settle(offset);
+        }
+        is_dead
+    }
+}

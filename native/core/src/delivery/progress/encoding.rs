@@ -1,0 +1,194 @@
+//! Encodes and decodes progress records. See `docs/design/formats.md`.
+
+use super::{Attempts, Cause, Policy, Progress, Resumed, Saved, Status, Totals};
+use crate::delivery::{leases, leb};
+use crate::limits::SUBSCRIPTION_IN_FLIGHT_MAX;
+use std::collections::BTreeMap;
+
+/// Format version of a progress record.
+const VERSION: u32 = 2;
+/// Encoded record states. Open records use values from `OPEN` upwards.
+const SETTLED: u64 = 0;
+const TERMINATED: u64 = 1;
+const OPEN: u64 = 2;
+
+impl Saved {
+    /// Returns the integer that represents this state in the encoding.
+    fn code(self) -> u64 {
+        match self {
+            Self::Settled => SETTLED,
+            Self::Dead(_, Cause::Terminated) => TERMINATED,
+            Self::Dead(attempts, Cause::Attempts) => Self::new(attempts, Status::Ready).code(),
+            Self::Open { attempts, is_in_flight, .. } => {
+                let (delivered, untried) = (u64::from(attempts.delivered), u64::from(attempts.untried));
+                OPEN + (untried << 17 | delivered << 1 | u64::from(is_in_flight))
+            }
+        }
+    }
+
+    fn of(code: u64) -> Option<Self> {
+        match code {
+            SETTLED => Some(Self::Settled),
+            TERMINATED => Some(Self::Dead(Attempts::default(), Cause::Terminated)),
+            code => {
+                let open = code - OPEN;
+                let attempts =
+                    Attempts { delivered: (open >> 1) as u16, untried: u16::try_from(open >> 17).ok()? };
+                let is_in_flight = open & 1 == 1;
+                (attempts.untried <= attempts.delivered).then_some(Self::Open {
+                    attempts,
+                    is_in_flight,
+                    until_ns: 0,
+                })
+            }
+        }
+    }
+}
+
+impl Progress {
+    /// Serializes the state for [`Progress::decode`].
+    #[must_use]
+    pub fn encode(&self, policy: &Policy) -> Vec<u8> {
+        self.write(policy, &self.listed())
+    }
+
+    /// Serializes the state and, if needed, the lease record for [`Progress::inherit`].
+    #[must_use]
+    pub fn encode_with_leases(&self, policy: &Policy) -> (Vec<u8>, Option<Vec<u8>>) {
+        let listed = self.listed();
+        let state = self.write(policy, &listed);
+        let ends = listed.iter().filter_map(|(offset, known)| Some((*offset, known.leased_until_ns()?)));
+        let leases = leases::encode(&state, self.last_lease_ns(&listed), ends);
+        (state, leases)
+    }
+
+    /// Returns the latest lease expiry.
+    fn last_lease_ns(&self, listed: &[(u64, Saved)]) -> i64 {
+        listed
+            .iter()
+            .filter_map(|(_, known)| known.leased_until_ns())
+            .fold(self.resumed.leased_until_ns, i64::max)
+    }
+
+    /// Returns the records that the persisted state must list, in offset order.
+    pub(super) fn listed(&self) -> Vec<(u64, Saved)> {
+        let open = self.open.iter().chain(self.held.range(..self.keyed_from));
+        let mut listed: Vec<_> =
+            open.map(|(offset, open)| (*offset, Saved::new(open.attempts, open.status))).collect();
+        let has_settled = self.free_count > 0 || !self.out_of_order.is_empty();
+        if self.early_count > 0 || has_settled || !self.resumed.listed.is_empty() {
+            listed.extend(self.resumed.listed.iter().map(|(offset, known)| (*offset, *known)));
+            let settled = self.settled_before_overflows().chain(self.out_of_order.keys().copied());
+            listed.extend(settled.map(|offset| (offset, Saved::Settled)));
+            listed.sort_unstable_by_key(|(offset, _)| *offset);
+            // A settled record may come from more than one of these sources.
+            listed.dedup_by_key(|(offset, _)| *offset);
+        }
+        listed
+    }
+
+    fn write(&self, policy: &Policy, listed: &[(u64, Saved)]) -> Vec<u8> {
+        let end = self.next.max(self.resumed.end);
+        // Without key order, records are settled in any order and all open ones are listed.
+        let keyed_from = if policy.by_key { self.keyed_from } else { self.keyed_from.max(self.next) };
+        let mut out = (self.seeks << 8 | VERSION).to_le_bytes().to_vec();
+        out.extend_from_slice(&(listed.len() as u32).to_le_bytes());
+        out.extend_from_slice(&end.to_le_bytes());
+        out.extend_from_slice(&keyed_from.to_le_bytes());
+        out.extend_from_slice(&self.since_ns.to_le_bytes());
+        out.extend_from_slice(&self.last_lease_ns(listed).to_le_bytes());
+        for count in [self.totals.dead, self.totals.lost, self.totals.dropped] {
+            leb::write(&mut out, count);
+        }
+        write_runs(&mut out, listed.iter().map(|(offset, known)| (*offset, known.code())));
+        let waiting = listed.iter().map(|(offset, known)| (*offset, known.waits_until_ns() as u64));
+        write_runs(&mut out, waiting.filter(|(_, until_ns)| *until_ns != 0));
+        out
+    }
+
+    /// Parses the output of [`Progress::encode`]; `None` if it is corrupt or of an unknown version.
+    #[must_use]
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let (head, rest) = bytes.split_first_chunk()?;
+        let (count, rest) = rest.split_first_chunk()?;
+        let (end, rest) = rest.split_first_chunk()?;
+        let (keyed_from, rest) = rest.split_first_chunk()?;
+        let (since_ns, rest) = rest.split_first_chunk()?;
+        let (leased_until_ns, mut rest) = rest.split_first_chunk()?;
+        let (count, end) = (u32::from_le_bytes(*count), u64::from_le_bytes(*end));
+        let head = u32::from_le_bytes(*head);
+        if head & 0xff != VERSION || count as usize > 4 * SUBSCRIPTION_IN_FLIGHT_MAX {
+            return None;
+        }
+        let mut totals = Totals::default();
+        for total in [&mut totals.dead, &mut totals.lost, &mut totals.dropped] {
+            *total = leb::read(&mut rest)?;
+        }
+        let mut listed = BTreeMap::new();
+        while listed.len() < count as usize {
+            let (first, last, code) = read_run(&mut rest, &listed, count as usize)?;
+            let known = Saved::of(code)?;
+            if known != Saved::Settled && last >= end {
+                return None;
+            }
+            listed.extend((first..=last).map(|offset| (offset, known)));
+        }
+        let mut waiting = BTreeMap::new();
+        while !rest.is_empty() {
+            let (first, last, until) = read_run(&mut rest, &waiting, listed.len())?;
+            waiting.extend((first..=last).map(|offset| (offset, i64::try_from(until).unwrap_or(i64::MAX))));
+        }
+        for (offset, at_ns) in waiting {
+            match listed.get_mut(&offset)? {
+                Saved::Open { is_in_flight: false, until_ns, .. } => *until_ns = at_ns,
+                _ => return None,
+            }
+        }
+        let next = listed.keys().next().copied().unwrap_or(end).min(end);
+        let leased_until_ns = i64::from_le_bytes(*leased_until_ns);
+        let resumed = Resumed { end, listed, leased_until_ns, ..Resumed::default() };
+        let keyed_from = u64::from_le_bytes(*keyed_from);
+        let (since_ns, seeks) = (i64::from_le_bytes(*since_ns), head >> 8);
+        Some(Self { keyed_from, resumed, since_ns, seeks, totals, ..Self::new(next) })
+    }
+
+    /// Like [`Progress::decode`], but leases stay valid. `leases` is the lease record, or empty.
+    #[must_use]
+    pub fn inherit(bytes: &[u8], leases: &[u8]) -> Option<Self> {
+        let mut progress = Self::decode(bytes)?;
+        let ends = leases::Ends::decode(bytes, progress.resumed.leased_until_ns, leases);
+        for (offset, known) in &mut progress.resumed.listed {
+            if let Saved::Open { is_in_flight: true, until_ns, .. } = known {
+                *until_ns = ends.of(*offset);
+            }
+        }
+        progress.due_ns = progress.leases_ahead().map(|(_, until_ns)| until_ns).min().unwrap_or(i64::MAX);
+        Some(progress)
+    }
+}
+
+/// Run-length encodes (offset, value) pairs sorted by offset. Adjacent records usually share a
+/// state.
+fn write_runs(out: &mut Vec<u8>, numbers: impl Iterator<Item = (u64, u64)>) {
+    let numbers: Vec<_> = numbers.collect();
+    let mut last = 0;
+    for run in numbers.chunk_by(|one, next| next.0 == one.0 + 1 && next.1 == one.1) {
+        let (first, number) = run[0];
+        leb::write(out, first - last);
+        leb::write(out, number);
+        leb::write(out, run.len() as u64 - 1);
+        last = first + run.len() as u64 - 1;
+    }
+}
+
+/// Consumes one run as (first offset, last offset, value). Returns `None` if it is corrupt,
+/// overlaps `known`, or would grow `known` beyond `count_max`.
+fn read_run<T>(rest: &mut &[u8], known: &BTreeMap<u64, T>, count_max: usize) -> Option<(u64, u64, u64)> {
+    let before = known.last_key_value().map(|(before, _)| *before);
+    let first = before.unwrap_or(0).checked_add(leb::read(rest)?)?;
+    let number = leb::read(rest)?;
+    let more = leb::read(rest)?;
+    let last = first.checked_add(more)?;
+    let is_new = before.is_none_or(|before| before < first);
+    (is_new && known.len() as u64 + more < count_max as u64).then_some((first, last, number))
+}

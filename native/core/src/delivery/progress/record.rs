@@ -1,0 +1,97 @@
+//! The in-memory state of one open record.
+
+use super::Policy;
+
+/// Why a record is dead-lettered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cause {
+    /// It reached the maximum number of attempts.
+    Attempts,
+    /// A consumer terminated it.
+    Terminated,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Status {
+    /// Deliverable now.
+    Ready,
+    /// Leased to a consumer.
+    InFlight { until_ns: i64, consumer: u32 },
+    /// Waiting for its retry delay to end.
+    Waiting { until_ns: i64 },
+    /// Waits for older records of its key in other partitions.
+    Fenced,
+    /// Waits to make its last attempt in isolation.
+    Suspect,
+    /// Waiting to be copied to the dead-letter topic.
+    Dead(Cause),
+}
+
+impl Status {
+    /// Returns when the status times out; [`i64::MAX`] if never.
+    pub(super) fn until_ns(self) -> i64 {
+        match self {
+            Self::InFlight { until_ns, .. } | Self::Waiting { until_ns } => until_ns,
+            Self::Ready | Self::Fenced | Self::Suspect | Self::Dead(_) => i64::MAX,
+        }
+    }
+}
+
+/// Delivery counts of a record.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Attempts {
+    /// Total deliveries. The latest ack id carries this number.
+    pub delivered: u16,
+    /// Deliveries that do not count as attempts, for example because they were deferred.
+    pub untried: u16,
+}
+
+impl Attempts {
+    /// Returns the number of attempts that count towards the limit.
+    #[must_use]
+    pub fn count(self) -> u16 {
+        self.delivered - self.untried
+    }
+
+    pub(super) fn are_used_up(self, policy: &Policy) -> bool {
+        policy.attempts_max != 0 && self.count() >= policy.attempts_max
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Open {
+    /// Key hash; 0 if the record has no key.
+    pub key: u64,
+    /// Offset of the next open record with the same key; 0 if none.
+    pub later: u64,
+    pub attempts: Attempts,
+    /// Encoded size of the last delivery.
+    pub size: u32,
+    pub status: Status,
+    pub append_ns: i64,
+    /// When its TTL ends; [`i64::MAX`] if it has none or this is not known yet.
+    pub expiry_ns: i64,
+    /// Position of its last delivery among all deliveries of the subscription.
+    pub sequence: u64,
+    /// Whether it no longer has to wait for other partitions.
+    pub is_in_order: bool,
+    /// Whether it already got its last attempt back after a timeout.
+    pub is_refunded: bool,
+}
+
+impl Open {
+    pub(super) fn new(key: u64, attempts: Attempts, status: Status, append_ns: i64) -> Self {
+        Self {
+            key,
+            later: 0,
+            attempts,
+            size: 0,
+            status,
+            append_ns,
+            expiry_ns: i64::MAX,
+            sequence: 0,
+            is_in_order: false,
+            is_refunded: false,
+        }
+    }
+}

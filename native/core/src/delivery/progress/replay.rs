@@ -1,0 +1,157 @@
+//! Restored state, which is matched against the log to find the keys of the open records.
+
+use super::{Attempts, Cause, Progress, Status};
+use std::collections::{BTreeMap, HashMap};
+
+/// The persisted state of one record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Saved {
+    Open {
+        attempts: Attempts,
+        is_in_flight: bool,
+        /// End of the retry delay or lease in Unix nanoseconds; 0 if deliverable now.
+        until_ns: i64,
+    },
+    /// A record that ran out of attempts is encoded as open, and is marked dead again on replay.
+    Dead(Attempts, Cause),
+    /// Listed only because later records with the same key may be open.
+    Settled,
+}
+
+impl Saved {
+    pub(super) fn new(attempts: Attempts, status: Status) -> Self {
+        let (is_in_flight, until_ns) = match status {
+            Status::Dead(cause) => return Self::Dead(attempts, cause),
+            Status::InFlight { until_ns, .. } => (true, until_ns),
+            Status::Waiting { until_ns } => (false, until_ns),
+            Status::Ready | Status::Fenced | Status::Suspect => (false, 0),
+        };
+        Self::Open { attempts, is_in_flight, until_ns }
+    }
+
+    /// Returns the end of the retry delay; 0 if there is none.
+    pub(super) fn waits_until_ns(self) -> i64 {
+        match self {
+            Self::Open { is_in_flight: false, until_ns, .. } => until_ns,
+            _ => 0,
+        }
+    }
+
+    /// Returns the lease expiry if the record was in flight; `Some(0)` if the lease was not
+    /// inherited.
+    pub(super) fn leased_until_ns(self) -> Option<i64> {
+        match self {
+            Self::Open { is_in_flight: true, until_ns, .. } => Some(until_ns),
+            _ => None,
+        }
+    }
+
+    /// Returns the lease expiry if the record still has a lease.
+    pub(super) fn lease_end_ns(self) -> Option<i64> {
+        self.leased_until_ns().filter(|until_ns| *until_ns != 0)
+    }
+}
+
+/// Restored state, kept until the log has been replayed up to `end`.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Resumed {
+    /// An unlisted record below this offset is settled, unless key order applies and an earlier
+    /// record of its key is listed.
+    pub end: u64,
+    pub listed: BTreeMap<u64, Saved>,
+    /// Keys of the listed records replayed so far, each with its newest settled offset.
+    pub keys: HashMap<u64, Option<u64>>,
+    /// Whether a listed record disappeared before replay, so any later record may have been held by
+    /// it.
+    pub has_unknown_keys: bool,
+    /// Expiry of the last outstanding lease.
+    pub leased_until_ns: i64,
+}
+
+impl Resumed {
+    /// Returns the restored state of the next scanned record; `None` if the record is new.
+    pub(super) fn replay(&mut self, offset: u64, key: u64, keyed_from: u64) -> Option<Saved> {
+        let listed = self.listed.get(&offset).copied();
+        if offset >= self.end {
+            self.listed.remove(&offset);
+            return listed;
+        }
+        match listed {
+            Some(Saved::Settled) => {
+                if key != 0 {
+                    self.keys.entry(key).or_default();
+                    self.settle(offset, key);
+                }
+                Some(Saved::Settled)
+            }
+            Some(open) => {
+                self.listed.remove(&offset);
+                if key != 0 {
+                    self.keys.entry(key).or_default();
+                }
+                Some(open)
+            }
+            None if key != 0
+                && offset >= keyed_from
+                && (self.has_unknown_keys || self.keys.contains_key(&key)) =>
+            {
+                Some(Saved::Open { attempts: Attempts::default(), is_in_flight: false, until_ns: 0 })
+            }
+            None => Some(Saved::Settled),
+        }
+    }
+
+    /// Notes that `[from, to)` is unreadable. The keys of listed records in it are unknown, so all
+    /// later keyed records are treated as open unless listed as settled. The entries stay listed so
+    /// that the next restore does the same.
+    pub(super) fn mark_unreadable(&mut self, from: u64, to: u64) {
+        self.has_unknown_keys |= from < self.end && self.listed.range(from..to).next().is_some();
+    }
+
+    /// Lists a record settled during replay, so that the next restore knows that only later records
+    /// of its key may be open.
+    pub(super) fn settle(&mut self, offset: u64, key: u64) {
+        if let Some(newest) = self.keys.get_mut(&key).filter(|newest| **newest < Some(offset)) {
+            if let Some(before) = newest.replace(offset) {
+                self.listed.remove(&before);
+            }
+            self.listed.insert(offset, Saved::Settled);
+        }
+    }
+}
+
+impl Progress {
+    /// Returns the numbers of restored leases on replayed and on not yet replayed records.
+    #[must_use]
+    pub fn inherited_counts(&self) -> (usize, usize) {
+        (self.inherited_count, self.leases_ahead().count())
+    }
+
+    /// Returns the offset and expiry of each restored lease that has not been replayed.
+    pub(super) fn leases_ahead(&self) -> impl Iterator<Item = (u64, i64)> + '_ {
+        let listed = self.resumed.listed.range(self.next..);
+        listed.filter_map(|(offset, known)| Some((*offset, known.lease_end_ns()?)))
+    }
+
+    /// Returns `true` if a restored record is still leased or dead. Expiry must not free its key yet.
+    pub(crate) fn outlives_ttl(&self, offset: u64) -> bool {
+        let known = self.resumed.listed.get(&offset);
+        known.is_some_and(|known| known.lease_end_ns().is_some() || matches!(known, Saved::Dead(..)))
+    }
+
+    /// Returns `true` if the restored state covers no record at or above `offset`.
+    #[must_use]
+    pub fn is_new_from(&self, offset: u64) -> bool {
+        self.resumed.end <= offset && self.resumed.listed.range(offset..).next().is_none()
+    }
+
+    /// Clamps freshly decoded state to the partition's `end`, so that later appends count as new.
+    #[must_use]
+    pub fn up_to(mut self, end: u64) -> Self {
+        self.resumed.listed.split_off(&end);
+        self.resumed.end = self.resumed.end.min(end);
+        self.keyed_from = self.keyed_from.min(end);
+        self.next = self.next.min(end);
+        self
+    }
+}
