@@ -50,6 +50,7 @@ class Load(Struct, frozen=True, array_like=True):
         is_stuck: The node must not lead: its disk hangs, its log is about to be replaced, or its
             clock is wrong.
         is_store_unreachable: The node gives up its slots because only its peers can use the object store.
+        rules_digest: Identifies the access rules in use. Empty without authentication.
     """
 
     uptime_s: Figure
@@ -70,6 +71,7 @@ class Load(Struct, frozen=True, array_like=True):
     round_trip_s: Figure = 0.0
     is_stuck: bool = False
     is_store_unreachable: bool = False
+    rules_digest: str = ""
 
 
 _decoder: Final = msgspec.msgpack.Decoder(Load)

@@ -19,14 +19,16 @@ from starlette.routing import Route, Router
 from starlette.types import Receive, Scope, Send
 
 from sprawl.edge.asgi import BODY
+from sprawl.edge.audit import is_audited, run_audited
 from sprawl.edge.call import Call, Context
 from sprawl.edge.endpoint import Endpoint
 from sprawl.edge.endpoints import ENDPOINTS
 from sprawl.edge.openapi import document
 from sprawl.edge.origin import SAFE_METHODS, check_local, check_origin
 from sprawl.edge.problems import ErrorFormat, error_response
-from sprawl.errors import InternalError, InvalidRequest, NotFound, SprawlError, TooLarge
+from sprawl.errors import InternalError, InvalidRequest, NotAllowed, NotFound, SprawlError, TooLarge
 from sprawl.limits import COLD_BODY_BYTES_MAX, KNOWN_PATHS_MAX
+from sprawl.security.audit import record_denial
 
 _log: Final = logging.getLogger("sprawl.edge")
 _KNOWN_PATH_LENGTH_MAX: Final = 256
@@ -94,6 +96,8 @@ class Application:
             endpoint = _endpoint_for(methods, request.method)
             error_format = endpoint.error_format
             call = await _read(endpoint, request, self._context, request_id)
+            if is_audited(endpoint):
+                return await run_audited(endpoint, call)
             assert endpoint.handler is not None
             response = endpoint.handler(call)
             return response if isinstance(response, Response) else await response
@@ -101,6 +105,15 @@ class Application:
             error: SprawlError = rejected.error
             return self._reject(error, error_format, request, request_id, allow=rejected.allow)
         except SprawlError as raised:
+            if isinstance(raised, NotAllowed):
+                record_denial(
+                    user=None,
+                    address=request.client.host if request.client else "",
+                    method=request.method,
+                    path=request.scope["path"],
+                    status=raised.status,
+                    reason=raised.detail,
+                )
             return self._reject(raised, error_format, request, request_id)
         except Exception:  # noqa: BLE001 - any unexpected error is logged and becomes a 500
             _log.exception(

@@ -23,6 +23,7 @@ from sprawl.edge.peers import Peers, Upgrade
 from sprawl.metrics.cloud import cloud_counters, cloud_gauges
 from sprawl.metrics.disk import disk_counters, disk_gauges
 from sprawl.predictor.predictor import Predictor
+from sprawl.security.authenticator import RuleAuthenticator
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,6 +55,7 @@ class Context:
     peers: Peers | None = None
     upgrade: Upgrade | None = None
     predictor: Predictor | None = None
+    authenticator: RuleAuthenticator | None = None
     # Opens a loopback connection.
     connect: Callable[[], Connection] | None = None
     # Creates a topic on the node that leads its slot.

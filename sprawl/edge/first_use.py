@@ -15,6 +15,10 @@ _TRIES_COUNT: Final = 2
 _UNAVAILABLE: Final = 503
 
 
+class RelayedResponse(Response):
+    """The response of the node that handled and audited a rerouted request."""
+
+
 async def reroute_on_first_use(call: Call) -> Response | None:
     """Move subscription handling from the coordinator to slot leaders, and resend the request.
 
@@ -32,4 +36,4 @@ async def reroute_on_first_use(call: Call) -> Response | None:
         if response.status != _UNAVAILABLE:
             break
     headers = {name: response.headers[name] for name in response.headers.keys() & _RELAYED_HEADERS}
-    return Response(response.body, response.status, headers)
+    return RelayedResponse(response.body, response.status, headers)

@@ -47,6 +47,7 @@ from sprawl.limits import (
 )
 from sprawl.predictor.predictor import Predictor
 from sprawl.security import LocalAddresses
+from sprawl.security.authenticator import RuleAuthenticator
 
 TICK_S: Final = 0.1
 """Interval of the periodic tick, which is the resolution of timeouts and heartbeats."""
@@ -82,6 +83,7 @@ class EdgeServer:
         peers: Peers | None = None,
         upgrade: Upgrade | None = None,
         predictor: Predictor | None = None,
+        authenticator: RuleAuthenticator | None = None,
     ) -> None:
         self._engine = engine
         self._view = view
@@ -98,6 +100,7 @@ class EdgeServer:
         self._peers = peers
         self._upgrade = upgrade
         self._predictor = predictor
+        self._authenticator = authenticator
         self._health_caps = ConnectionCaps(HEALTH_CONNECTIONS_MAX, HEALTH_CONNECTIONS_MAX)
         self._reserve = Reserve(lambda: bytes(status_of(view).body), view.now_ns)
         self._ports: list[_Port] = []
@@ -210,6 +213,7 @@ class EdgeServer:
             upgrade=self._upgrade,
             connect=self._connect,
             predictor=self._predictor,
+            authenticator=self._authenticator,
             make_topic=self._make_topic,
         )
         number = self._view.health_port if is_health_port else self._view.http_port

@@ -26,12 +26,14 @@ from sprawl.cluster.load import Load
 from sprawl.cluster.rates import Rates
 from sprawl.errors import Conflict, NotFound, StartError, Unavailable
 from sprawl.metrics.registry import SystemSample, counter
+from sprawl.node.authentication import Authentication
 from sprawl.node.directory import Directory
 from sprawl.node.node_clock import NodeClock
 from sprawl.node.object_store import object_store
 from sprawl.node.peers import accepted_secrets, cluster_certificates, cluster_secrets
 from sprawl.node.tasks import Tasks
 from sprawl.node.view import LiveView
+from sprawl.security.authenticator import RuleAuthenticator
 from sprawl.settings import Settings
 from sprawl.settings.table import TABLE
 
@@ -142,6 +144,7 @@ class Components(Struct, frozen=True):
     clock: NodeClock | None = None
     new_cluster: NewCluster | None = None
     is_alone: bool = True
+    authentication: Authentication | None = None
 
 
 Build = Callable[[Settings, LiveView, Tasks, Directory], Components]
@@ -208,12 +211,19 @@ def build_components(
     time = NodeTime()
     clock = NodeClock(time, view.clock, tasks)
     view.follow(clock)
+    authentication = authenticator = None
+    if settings.auth_file:
+        authentication = Authentication(
+            settings, directory.path, view.clock, lambda: lazy_cluster.ticket_keys
+        )
+        authenticator = authentication.authenticator
     new_edge = partial(
         EdgeServer,
         view=view,
         spawn=tasks.start,
         new_listener=partial(Listener, time=time),
         caps=caps,
+        authenticator=authenticator,
     )
     new_pushing = partial(
         PushManager,
@@ -241,7 +251,16 @@ def build_components(
         predictor = _predictor(settings, view, tasks, directory, engine)
         slots = None if predictor is None else predictor.slots
         lazy_cluster = _LazyCluster(
-            settings, view, tasks, directory, engine, describe_records, delivery, caps, slots
+            settings,
+            view,
+            tasks,
+            directory,
+            engine,
+            describe_records,
+            delivery,
+            caps,
+            authenticator,
+            slots,
         )
         edge = new_edge(
             engine,
@@ -259,6 +278,7 @@ def build_components(
             clock=clock,
             new_cluster=lazy_cluster.new,
             is_alone=lazy_cluster.is_alone,
+            authentication=authentication,
         )
 
     from sprawl.delivery.legacy_records import load_standalone
@@ -350,6 +370,7 @@ def build_components(
         describe_records,
         delivery,
         caps,
+        authenticator,
         None if predictor is None else predictor.slots,
         storage,
         cloud,
@@ -382,6 +403,7 @@ def build_components(
         clock,
         lazy_cluster.new,
         lazy_cluster.is_alone,
+        authentication,
     )
 
 
@@ -398,6 +420,7 @@ class _LazyCluster:
         records: Callable[[], str],
         delivery: "Subscriptions",
         caps: "ConnectionCaps",
+        authenticator: RuleAuthenticator | None,
         forecasts: "SlotForecasts | None",
         storage: "ReplicaStorage | None" = None,
         cloud: "CloudTier | None" = None,
@@ -411,6 +434,7 @@ class _LazyCluster:
         self._engine = engine
         self._records = records
         self._caps = caps
+        self._authenticator = authenticator
         self._secrets = cluster_secrets(settings)
         self._certificates = cluster_certificates(settings)
         self._listener: Listening | None = None
@@ -528,6 +552,11 @@ class _LazyCluster:
         return self._cluster.tiering
 
     @property
+    def ticket_keys(self) -> Sequence[bytes]:
+        """The keys for browser tickets that all members share."""
+        return () if self._cluster is None else self._cluster.shared_keys(b"tickets")
+
+    @property
     def missing_quorum(self) -> str | None:
         """Why publishes are rejected for lack of a quorum, or None."""
         return None if self._cluster is None else self._cluster.missing_quorum
@@ -567,6 +596,7 @@ class _LazyCluster:
             appended_bytes_per_s=rates.appended_bytes_per_s,
             delivered_per_s=rates.delivered_per_s,
             is_in_sync=self._engine.is_in_sync and self._view.state == "ready",
+            rules_digest="" if self._authenticator is None else self._authenticator.digest,
         )
 
     async def evict_memory(self) -> None:

@@ -18,6 +18,8 @@ from sprawl.clock import SystemClock
 from sprawl.log.filesystem import file_system_warning
 from sprawl.model import node_id_of
 from sprawl.node import logs
+from sprawl.node.audit_file import open_audit_file
+from sprawl.node.authentication import check_authentication
 from sprawl.node.directory import Directory, inspect_directory, open_directory
 from sprawl.node.heap import use_single_arena
 from sprawl.node.object_store import object_store
@@ -37,6 +39,7 @@ def launch(loaded: Loaded, reload: Callable[[], Loaded]) -> int:
     if settings.has_cloud:
         # Validate the settings before any side effect.
         object_store(settings)
+    check_authentication(settings)
     use_single_arena()
     clock = SystemClock()
     logs.configure(
@@ -72,6 +75,8 @@ async def _run_node(loaded: Loaded, clock: SystemClock, reload: Callable[[], Loa
             await asyncio.to_thread(preload_components)
             await store_check.wait()
         directory = stack.enter_context(_open_directory(settings))
+        if settings.audit_file:
+            stack.enter_context(open_audit_file(settings.audit_file, clock))
         place = file_system_warning(directory.path) if settings.has_disk else ""
         warnings = (
             *ports.warnings,

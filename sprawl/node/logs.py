@@ -1,12 +1,13 @@
 """Structured text or JSON logging to stderr. Pass fields with ``extra``.
 
 Control characters and bidirectional marks are escaped. Long values and lines are visibly truncated.
-Each event is limited to ``LOG_LINES_PER_EVENT_S_MAX`` lines per second. A failure to write never
-stops the node.
+Each event is limited to ``LOG_LINES_PER_EVENT_S_MAX`` lines per second, except for audit records. A
+failure to write never stops the node.
 """
 
 import logging
 import os
+import re
 import sys
 import traceback
 from collections.abc import Callable, Mapping
@@ -20,6 +21,7 @@ from sprawl.limits import (
     LOG_LINES_PER_EVENT_S_MAX,
     LOG_VALUE_CHARS_MAX,
 )
+from sprawl.security import audit
 
 ROOT: Final = "sprawl"
 LEVELS: Final[Mapping[str, int]] = {
@@ -58,6 +60,8 @@ class RateLimitFilter:
 
     def filter(self, record: logging.LogRecord) -> bool:
         """Return whether to emit the record, adding the previous second's suppressed count."""
+        if record.name == audit.LOGGER:
+            return True
         second = self._clock.monotonic_ns() // SECOND_NS
         state = self._state(f"{record.name}:{record.msg}", second)
         if state[0] != second:
@@ -146,6 +150,7 @@ def configure(*, log_format: str, level: str, clock: Clock, stream: TextIO | Non
     root.handlers[:] = [handler]
     root.setLevel(max(LEVELS[level], logging.WARNING))
     logging.getLogger(ROOT).setLevel(LEVELS[level])
+    logging.getLogger(audit.LOGGER).setLevel(logging.INFO)
 
 
 def _time(clock: Clock) -> str:
@@ -185,7 +190,7 @@ def _value_text(value: object) -> str:
     text = _sanitize(value)
     if text and not any(c in ' "=' for c in text):
         return text
-    return '"' + text.replace('"', '\\"') + '"'
+    return '"' + re.sub(r'(\\+)(?="|$)', r"\1\1", text).replace('"', '\\"') + '"'
 
 
 def _sanitize(value: object) -> str:

@@ -109,6 +109,8 @@ class Node:
             lambda: len(self.tasks),
         )
         shorten_gil_interval()
+        if components.authentication is not None:
+            await components.authentication.start(self.tasks)
         await components.edge.start(self._ports.http, self._ports.health)
         self._announce_ports()
         self.tasks.start("node.sample-load", self._sample_load(view.load, components.predictor))

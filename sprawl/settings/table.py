@@ -294,7 +294,23 @@ class Settings:
         reloadable=True,
     )
 
+    # Authentication.
+    auth_file: str = _option(
+        "", "path", "file of tokens and access rules; turns authentication on", "SPRAWL_AUTH_FILE"
+    )
+    jwt_issuer: str = _option("", "text", "accept JWTs with this iss claim", "SPRAWL_JWT_ISSUER")
+    jwt_audience: str = _option("", "text", "aud claim that JWTs must have", "SPRAWL_JWT_AUDIENCE")
+    jwt_jwks: str = _option(
+        "",
+        "path",
+        "URL or file of the issuer's keys (default: OpenID Connect discovery)",
+        "SPRAWL_JWT_JWKS",
+    )
+
     # Logs.
+    audit_file: str = _option(
+        "", "path", "also append audit records to this file, as JSON lines", "SPRAWL_AUDIT_FILE"
+    )
     log_level: str = _option(
         "info",
         "choice",

@@ -27,6 +27,7 @@ from sprawl.cli.ctl.sub import sub
 from sprawl.cli.ctl.subscribe import subscribe
 from sprawl.cli.ctl.subscription import subscription
 from sprawl.cli.ctl.tier import tier
+from sprawl.cli.ctl.token import token
 from sprawl.cli.ctl.top import top
 from sprawl.cli.ctl.topic import topic
 from sprawl.errors import SprawlError
@@ -55,6 +56,7 @@ root.add_section("Messages", pub, sub, pull, message)
 root.add_section("Topics and queues", topic, subscription, dlq)
 root.add_section("Cluster and storage", cluster, node, slots, tier, backup)
 root.add_section("Monitoring", health, top, doctor, ai, bench)
+root.add_section("Security", token)
 root.add_section("Legacy API", publish, subscribe, selftest, diagnose)
 root.add_section("Help", help_, completion)
 

@@ -8,6 +8,7 @@ from sprawl.cli.ctl import exits
 from sprawl.cli.ctl import output as out
 from sprawl.cli.ctl.options import nodes_option, output_option
 from sprawl.cli.ctl.responses import query_nodes, read
+from sprawl.cli.ctl.rules_check import compare_rules
 from sprawl.cli.ctl.run import run
 from sprawl.client import Client
 from sprawl.errors import BadAnswer, SprawlError
@@ -85,12 +86,14 @@ def health(nodes: tuple[str, ...], output: str) -> None:
 @nodes_option
 @output_option
 def doctor(nodes: tuple[str, ...], output: str) -> None:
-    """Check the essential endpoints of each node."""
+    """Check the essential endpoints of each node, and that all members have the same rules."""
     checks = {"health": "/health", "node": "/v1/node", "topics": "/v1/topics", "store": "/store"}
-    run(_run_checks(nodes, checks, output))
+    run(_run_checks(nodes, checks, output, with_rules=True))
 
 
-async def _run_checks(nodes: tuple[str, ...], checks: Mapping[str, str], output: str) -> int:
+async def _run_checks(
+    nodes: tuple[str, ...], checks: Mapping[str, str], output: str, *, with_rules: bool = False
+) -> int:
     rows: list[dict[str, object]] = []
     status = exits.OK
     for url in nodes:
@@ -106,5 +109,13 @@ async def _run_checks(nodes: tuple[str, ...], checks: Mapping[str, str], output:
                     reported = response.get("status", "ok") if isinstance(response, dict) else "ok"
                     row |= {"status": reported, "detail": ""}
                 rows.append(row)
+            if with_rules and rows[-1]["status"] != "failed":
+                row = {"node": url, "check": "rules"}
+                try:
+                    if summary := await compare_rules(client):
+                        rows.append(row | {"status": "ok", "detail": summary})
+                except SprawlError as error:
+                    rows.append(row | {"status": "failed", "detail": error.detail})
+                    status = status or exits.status_of(error)
     out.rows(rows, output)
     return status

@@ -301,6 +301,11 @@ class Cluster:
         if self._peers.gossip is not None:
             self._peers.gossip.set_keys(ring)
 
+    def shared_keys(self, purpose: bytes) -> list[bytes]:
+        """Derive keys from the cluster secrets and Raft's signing keys. The first one signs."""
+        stored = reversed(self._raft.state.keys)
+        return [key for each in stored for key in self._ring.derive(purpose, each.secret)]
+
     def report(self, rates: Rates) -> None:
         """Record this node's message rates for leader balancing. Storage nodes gossip them."""
         self._monitor.own_rates = rates

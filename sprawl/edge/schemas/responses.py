@@ -235,6 +235,7 @@ class MemberLoad(TypedDict):
     appended_bytes_per_s: float
     delivered_per_s: float
     round_trip_s: float
+    rules_digest: str
 
 
 class Member(TypedDict):

@@ -1,0 +1,133 @@
+"""Record the requests that change or delete state in the audit log.
+
+The node that runs the handler writes the record, so a forwarded request is recorded once. Every
+route with an unsafe method is audited unless it is listed in ``UNAUDITED``.
+"""
+
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from functools import cache
+from typing import Any, Final
+from urllib.parse import urlsplit
+
+import orjson
+from msgspec import inspect
+from starlette.responses import Response
+
+from sprawl.edge.call import Call
+from sprawl.edge.endpoint import Endpoint
+from sprawl.edge.first_use import RelayedResponse
+from sprawl.edge.origin import SAFE_METHODS
+from sprawl.edge.validation import parse
+from sprawl.errors import InvalidRequest, NotAllowed, SprawlError
+from sprawl.security import audit
+from sprawl.settings.kinds import camel
+
+UNAUDITED: Final = frozenset(
+    {
+        *("publish", "original_publish", "pull", "ack", "nack", "extend", "term"),
+        *("post_ai_predictions", "post_ai_anomalies", "create_ticket"),
+    }
+)
+"""Message traffic, and POST routes that change nothing."""
+
+# Free-form fields, which may hold credentials or message contents.
+_REDACTED: Final = frozenset({"headers", "metadata", "payload", "session"})
+
+
+def is_audited(endpoint: Endpoint) -> bool:
+    """Return True if requests to the endpoint must go through ``run_audited``."""
+    return endpoint.method not in SAFE_METHODS and endpoint.name not in UNAUDITED
+
+
+async def run_audited(endpoint: Endpoint, call: Call) -> Response:
+    """Run the handler and record its outcome, even if the client disconnects first."""
+    assert endpoint.handler is not None
+    try:
+        result = endpoint.handler(call)
+        response = result if isinstance(result, Response) else await result
+    except SprawlError as error:
+        # Denials have their own records, and a misrouted request is retried on its leader.
+        if not isinstance(error, NotAllowed) and error.code != "no_leader":
+            outcome = "unknown" if error.outcome == "unknown" else "failed"
+            _record(endpoint, call, outcome, status=error.status, reason=error.code)
+        raise
+    except BaseException:
+        _record(endpoint, call, "unknown", reason="interrupted")
+        raise
+    if not isinstance(response, RelayedResponse):
+        status = response.status_code
+        _record(endpoint, call, "ok" if status < 400 else "failed", status=status)
+    return response
+
+
+def _record(endpoint: Endpoint, call: Call, outcome: str, **result: object) -> None:
+    body = _known_fields(endpoint, call.body)
+    if _is_routine(endpoint, body):
+        return
+    fields = audit.request_fields(None, call.peer, call.method, call.url_path)
+    fields |= result | {"node": call.view.node_id, "request_id": call.request_id}
+    for parameter in endpoint.parameters:
+        if parameter.where == "query" and parameter.name in call.query:
+            fields[f"query.{parameter.name}"] = call.query[parameter.name]
+    # A rejected body may have a secret in the wrong field.
+    if outcome != "failed":
+        fields.update(_flatten("body", body, descend=not endpoint.is_legacy))
+    audit.record(endpoint.name, outcome, fields)
+
+
+def _is_routine(endpoint: Endpoint, body: Mapping[str, object]) -> bool:
+    """Return True for a consumer's offset commit (not a reset), or a later step of a backup."""
+    if endpoint.name in {"original_commit", "original_put_offset"}:
+        return body.get("generation") is not None
+    return endpoint.name == "run_backup_step" and body.get("step", "begin") != "begin"
+
+
+def _known_fields(endpoint: Endpoint, body: bytes) -> dict[str, object]:
+    """Return the body's fields, without the unknown ones that the legacy API ignores."""
+    with suppress(InvalidRequest):
+        if isinstance(document := parse(body), dict):
+            known = _field_names(endpoint.request)
+            return {name: value for name, value in document.items() if name in known}
+    return {}
+
+
+@cache
+def _field_names(model: Any) -> set[str]:
+    """Return a request type's field names, also in the camel case that thresholds accept."""
+    fields = getattr(inspect.type_info(model), "fields", ())
+    return {name for field in fields for name in (field.encode_name, camel(field.encode_name))}
+
+
+def _flatten(
+    prefix: str, fields: Mapping[str, object], *, descend: bool
+) -> Iterator[tuple[str, object]]:
+    """Yield one log field per value, so that truncating a long value cannot hide another."""
+    for name, value in fields.items():
+        key = f"{prefix}.{name}"
+        if name in _REDACTED:
+            yield key, "***"
+        elif name == "url":
+            yield key, _origin(str(value))
+        elif isinstance(value, dict) and descend:
+            yield from _flatten(key, value, descend=False)
+        elif isinstance(value, str | int | float):
+            yield key, value
+        else:
+            yield key, _json(value)
+
+
+def _json(value: object) -> str:
+    try:
+        return orjson.dumps(value).decode()
+    except orjson.JSONEncodeError:
+        return "(nested too deeply)"
+
+
+def _origin(url: str) -> str:
+    """Drop the parts of a webhook URL that often hold a secret."""
+    try:
+        parts = urlsplit(url)
+    except ValueError:
+        return "***"
+    return f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}"

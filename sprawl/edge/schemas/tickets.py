@@ -1,0 +1,25 @@
+"""The request and response bodies of ``/v1/tickets``."""
+
+from typing import Annotated, TypedDict
+
+from msgspec import UNSET, Meta, Struct, UnsetType
+
+from sprawl.edge.schemas.fields import Time
+from sprawl.limits import SUBSCRIPTION_TOPICS_MAX, TOPIC_BYTES_MAX
+
+_Name = Annotated[str, Meta(max_length=TOPIC_BYTES_MAX)]
+
+
+class TicketRequest(Struct, forbid_unknown_fields=True):
+    """The scope of a ticket. `topics` is required, and must cover the topics of `subscription`."""
+
+    topics: Annotated[list[_Name], Meta(max_length=SUBSCRIPTION_TOPICS_MAX)] | UnsetType = UNSET
+    subscription: _Name = ""
+    ttl_s: Annotated[int, Meta(ge=1, le=3600)] = 60
+
+
+class IssuedTicket(TypedDict):
+    """A value for the `ticket` query parameter, which can open streams until `expires`."""
+
+    ticket: str
+    expires: Time

@@ -1,0 +1,126 @@
+"""Build a node's authenticator from its settings, and keep its rules and keys current."""
+
+import asyncio
+import logging
+import os
+from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from sprawl.clock import Clock
+from sprawl.errors import SettingsError
+from sprawl.node.tasks import Tasks
+from sprawl.security.auth_file import parse_text, read_rules, read_text
+from sprawl.security.authenticator import RuleAuthenticator
+from sprawl.security.rules import Rule, hash_token
+from sprawl.settings import Settings
+from sprawl.settings.kinds import invalid_setting
+
+if TYPE_CHECKING:
+    from sprawl.security.jwt_verifier import JwtVerifier
+
+_POLL_S: Final = 0.5
+_FIRST_FETCH_WAIT_S: Final = 3.0
+
+_log: Final = logging.getLogger("sprawl.auth")
+
+
+def check_authentication(settings: Settings) -> None:
+    """Raise SettingsError if the auth file or the JWT settings are unusable."""
+    if settings.auth_file:
+        read_rules(Path(settings.auth_file))
+    if not (settings.jwt_issuer or settings.jwt_audience or settings.jwt_jwks):
+        return
+    if not (settings.jwt_issuer and settings.jwt_audience and settings.auth_file):
+        raise SettingsError(
+            "JWT authentication needs -jwtIssuer, -jwtAudience, and an -authFile with rules such "
+            "as: jwt groups=billing read=orders"
+        )
+    from sprawl.security.jwks import parse_keys
+    from sprawl.security.jwks_source import check_url, read_document
+
+    try:
+        if settings.jwt_jwks and "://" not in settings.jwt_jwks:
+            parse_keys(read_document(settings.jwt_jwks))
+        else:
+            check_url(settings.jwt_jwks or settings.jwt_issuer)
+    except (OSError, ValueError) as error:
+        source = "-jwtJwks" if settings.jwt_jwks else "-jwtIssuer without -jwtJwks"
+        raise invalid_setting(source, str(error)) from None
+
+
+class Authentication:
+    """Owns a node's ``authenticator`` and its background tasks.
+
+    ``cluster_keys`` returns the ticket keys that all members share, or none on a standalone node.
+    """
+
+    def __init__(
+        self,
+        settings: Settings,
+        directory: Path,
+        clock: Clock,
+        cluster_keys: Callable[[], Sequence[bytes]],
+    ) -> None:
+        self._path = Path(settings.auth_file)
+        self._text = read_text(self._path)
+        self._jwts = _jwt_verifier(settings, directory, clock) if settings.jwt_issuer else None
+        local_key = os.urandom(32)
+        self.authenticator: Final = RuleAuthenticator(
+            (), clock, lambda: (*cluster_keys(), local_key), self._jwts
+        )
+        self._use_rules(parse_text(self._path, self._text).values())
+
+    async def start(self, tasks: Tasks) -> None:
+        """Start the background tasks, and wait briefly for the first JWT keys."""
+        tasks.start("auth.reload", self._watch_file())
+        if self._jwts is None:
+            return
+        key_set = self._jwts.key_set
+        tasks.start("auth.jwks", key_set.run(self.authenticator.notify_change))
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_FIRST_FETCH_WAIT_S):
+                await key_set.first_fetch_done.wait()
+
+    async def _watch_file(self) -> None:
+        """Poll the contents, because timestamps and file watches miss swapped symbolic links."""
+        last_error = ""
+        while True:
+            await asyncio.sleep(_POLL_S)
+            try:
+                await self._reload()
+                last_error = ""
+            except SettingsError as error:
+                if error.detail != last_error:
+                    _log.error("%s; keeping the previous rules", error)
+                last_error = error.detail
+
+    async def _reload(self) -> None:
+        if await asyncio.to_thread(read_text, self._path) == self._text:
+            return
+        # An editor that saves in place truncates the file first, so let it finish.
+        await asyncio.sleep(_POLL_S)
+        self._text = await asyncio.to_thread(read_text, self._path)
+        self._use_rules((await asyncio.to_thread(parse_text, self._path, self._text)).values())
+
+    def _use_rules(self, rules: Collection[Rule]) -> None:
+        self.authenticator.use_rules(rules)
+        _log.info("loaded %d access rules from %s", len(rules), self._path)
+        if not rules:
+            _log.warning("no client can authenticate; add a token with sprawlctl token create")
+        if self._jwts is None and any(rule.kind == "jwt" for rule in rules):
+            _log.warning("the jwt rules have no effect without -jwtIssuer and -jwtAudience")
+
+
+def _jwt_verifier(settings: Settings, directory: Path, clock: Clock) -> "JwtVerifier":
+    from sprawl.security.jwks import KeySet
+    from sprawl.security.jwks_source import fetch_jwks
+    from sprawl.security.jwt_verifier import JwtVerifier
+
+    issuer, location = settings.jwt_issuer, settings.jwt_jwks
+    # Keys saved from one source must not be trusted after the settings name another.
+    cache = directory / f"jwks-{hash_token(f'{issuer} {location}')[:16]}.json"
+    key_set = KeySet(partial(fetch_jwks, issuer, location), cache)
+    return JwtVerifier(issuer, settings.jwt_audience, key_set, clock)

@@ -1,0 +1,159 @@
+"""Authenticate tokens, JWTs, client certificates and tickets against the rules of an auth file."""
+
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING, Final
+
+from sprawl.clock import SECOND_NS, Clock
+from sprawl.errors import InvalidRequest, NotAllowed
+from sprawl.security.claims import matches, merge_rights
+from sprawl.security.principal import Principal
+from sprawl.security.rules import NO_SUBSCRIPTIONS, Rule, hash_token, rules_digest
+from sprawl.security.tickets import Identity, Ticket, sign_ticket, verify_ticket
+
+if TYPE_CHECKING:
+    from sprawl.security.jwt_verifier import JwtVerifier
+
+TICKET_CHARS_MAX: Final = 4096
+"""Half of the request line limit, which leaves space for the path and a cursor."""
+
+_CERTIFICATE: Final = "cert:"
+
+
+class RuleAuthenticator:
+    """Implements ``principal.Authenticator`` and issues tickets.
+
+    ``ticket_keys`` returns the keys that verify tickets, starting with the one that signs them.
+    ``digest`` is equal on nodes with the same rules, JWT issuer and audience.
+    """
+
+    def __init__(
+        self,
+        rules: Collection[Rule],
+        clock: Clock,
+        ticket_keys: Callable[[], Sequence[bytes]],
+        jwts: "JwtVerifier | None" = None,
+    ) -> None:
+        self._clock = clock
+        self._ticket_keys = ticket_keys
+        self._jwts = jwts
+        self._callbacks: list[Callable[[], None]] = []
+        self.digest = ""
+        self.use_rules(rules)
+
+    def use_rules(self, rules: Collection[Rule]) -> None:
+        """Replace all rules."""
+        self._rules = {(rule.kind, rule.name): rule for rule in rules}
+        self._tokens = {rule.sha256: rule for rule in rules if rule.kind == "token"}
+        self._conditions = [rule.name for rule in rules if rule.kind == "jwt"]
+        issuer = () if self._jwts is None else (self._jwts.issuer, self._jwts.audience)
+        self.digest = rules_digest(rules, *issuer)
+        self.notify_change()
+
+    def on_change(self, callback: Callable[[], None]) -> None:
+        """Register a callback for changes to the rules or the JWT keys."""
+        self._callbacks.append(callback)
+
+    def notify_change(self) -> None:
+        """Report that earlier results may be outdated."""
+        for callback in self._callbacks:
+            callback()
+
+    def authenticate_token(self, token: str) -> Principal | None:
+        """Authenticate a bearer token or JWT."""
+        identity = self._identify(token)
+        return None if identity is None else self._resolve(identity)
+
+    def authenticate_certificate(self, name: str) -> Principal | None:
+        """Authenticate the name in a verified client certificate."""
+        return self._resolve(Identity("certificate", name))
+
+    def authenticate_ticket(self, ticket: str, *, redeemed: bool = False) -> Principal | None:
+        """Authenticate a ticket. If it is ``redeemed``, only its issuer must still be valid."""
+        verified = verify_ticket(ticket, self._ticket_keys())
+        if verified is None or (not redeemed and self._has_passed(verified.expires_at_s)):
+            return None
+        issuer = self._resolve(verified.issuer)
+        if issuer is None or not _may_issue(issuer, verified):
+            return None
+        return Principal(
+            name=issuer.name,
+            read=verified.topics,
+            subscriptions=(verified.subscription,) if verified.subscription else NO_SUBSCRIPTIONS,
+            quotas=issuer.quotas,
+            expires_at_s=issuer.expires_at_s,
+        )
+
+    def issue_ticket(
+        self, caller: Principal, token: str, topics: Sequence[str], subscription: str, ttl_s: float
+    ) -> tuple[str, float]:
+        """Return a ticket and its expiry. Raises NotAllowed if it exceeds the caller's rights.
+
+        ``token`` is the caller's bearer token, unless a certificate identified the caller.
+        """
+        identity = (
+            Identity("certificate", caller.name.removeprefix(_CERTIFICATE))
+            if caller.name.startswith(_CERTIFICATE)
+            else self._identify(token)
+        )
+        if identity is None or self._resolve(identity) != caller:
+            raise NotAllowed("the credential is no longer valid", code="unauthenticated")
+        expires_at_s = self._clock.now_ns() / SECOND_NS + ttl_s
+        expires_at_s = min(expires_at_s, caller.expires_at_s or expires_at_s)
+        ticket = Ticket(identity, tuple(topics), subscription, expires_at_s)
+        if not _may_issue(caller, ticket):
+            raise NotAllowed("a ticket cannot grant more than the caller itself may read")
+        text = sign_ticket(ticket, self._ticket_keys()[0])
+        if len(text) > TICKET_CHARS_MAX:
+            raise InvalidRequest(
+                f"the ticket would exceed {TICKET_CHARS_MAX} characters; list fewer topics",
+                code="invalid_member",
+                location="/topics",
+            )
+        return text, expires_at_s
+
+    def _identify(self, token: str) -> Identity | None:
+        if rule := self._tokens.get(hash_token(token)):
+            return Identity("token", rule.name, _fingerprint(rule))
+        if self._jwts is None or token.count(".") != 2 or not (jwt := self._jwts.verify(token)):
+            return None
+        conditions = tuple(each for each in self._conditions if matches(each, jwt.claims))
+        return Identity("jwt", jwt.subject, jwt.key.fingerprint, conditions, jwt.expires_at_s)
+
+    def _resolve(self, identity: Identity) -> Principal | None:
+        """Return the current rights of a credential, or None if it is revoked or expired."""
+        if identity.kind == "jwt":
+            return self._resolve_jwt(identity)
+        rule = self._active_rule(identity.kind, identity.name)
+        if rule is None:
+            return None
+        if rule.kind == "certificate":
+            return replace(rule.principal, name=_CERTIFICATE + rule.name)
+        return rule.principal if identity.fingerprint == _fingerprint(rule) else None
+
+    def _resolve_jwt(self, identity: Identity) -> Principal | None:
+        if self._has_passed(identity.expires_at_s):
+            return None
+        if self._jwts is None or not self._jwts.has_key(identity.fingerprint):
+            return None
+        rules = (self._active_rule("jwt", condition) for condition in identity.conditions)
+        rights = [rule.principal for rule in rules if rule is not None]
+        return merge_rights(identity.name, identity.expires_at_s, rights)
+
+    def _active_rule(self, kind: str, name: str) -> Rule | None:
+        rule = self._rules.get((kind, name))
+        return None if rule is None or self._has_passed(rule.principal.expires_at_s) else rule
+
+    def _has_passed(self, time_s: float | None) -> bool:
+        return time_s is not None and self._clock.now_ns() / SECOND_NS >= time_s
+
+
+def _fingerprint(rule: Rule) -> str:
+    """Distinguish a token from a later one with the same name."""
+    return hash_token(rule.sha256)[:16]
+
+
+def _may_issue(issuer: Principal, ticket: Ticket) -> bool:
+    return all(issuer.admin or topic in issuer.read for topic in ticket.topics) and (
+        not ticket.subscription or not issuer.subscriptions
+    )

@@ -1,0 +1,57 @@
+"""Sign and verify browser tickets.
+
+A ticket refers to the credential that issued it instead of carrying rights, so each use is checked
+against the current rules. It contains no secret.
+"""
+
+import hmac
+from base64 import urlsafe_b64decode, urlsafe_b64encode
+from collections.abc import Iterable
+
+import msgspec
+from msgspec import Struct
+
+
+class Identity(Struct, frozen=True, array_like=True):
+    """A reference to a verified credential.
+
+    Attributes:
+        kind: ``token``, ``certificate`` or ``jwt``.
+        name: The name of the token or certificate, or the subject of the JWT.
+        fingerprint: Identifies the token itself, or the key that signed the JWT.
+        conditions: The names of the ``jwt`` rules that the JWT matched.
+        expires_at_s: The expiry of the JWT.
+    """
+
+    kind: str
+    name: str
+    fingerprint: str = ""
+    conditions: tuple[str, ...] = ()
+    expires_at_s: int = 0
+
+
+class Ticket(Struct, frozen=True, array_like=True):
+    """Permission to read ``topics``, also through ``subscription`` if that is not empty."""
+
+    issuer: Identity
+    topics: tuple[str, ...]
+    subscription: str
+    expires_at_s: float
+
+
+def sign_ticket(ticket: Ticket, key: bytes) -> str:
+    """Encode a ticket as text that needs no escaping in a URL."""
+    body = urlsafe_b64encode(msgspec.msgpack.encode(ticket)).rstrip(b"=")
+    return (body + b"." + _signature(body, key)).decode()
+
+
+def verify_ticket(text: str, keys: Iterable[bytes]) -> Ticket | None:
+    """Decode a ticket that one of ``keys`` has signed. Its expiry is not checked."""
+    body, _, signature = text.encode("ascii", "replace").partition(b".")
+    if not any(hmac.compare_digest(signature, _signature(body, key)) for key in keys):
+        return None
+    return msgspec.msgpack.decode(urlsafe_b64decode(body + b"=="), type=Ticket)
+
+
+def _signature(body: bytes, key: bytes) -> bytes:
+    return urlsafe_b64encode(hmac.digest(key, body, "sha256")).rstrip(b"=")
