@@ -22,7 +22,23 @@ pub fn key_hash(key: &[u8]) -> u128 {
     xxh3_128(key)
 }
 
+/// Magic bytes and version of an end-to-end encrypted value (`docs/encryption.md`).
+const ENCRYPTED_PREFIX: &[u8] = b"\xffSPRAWLE\x01";
+/// Size of one recipient's key id and wrapped data key.
+const RECIPIENT_LEN: usize = 88;
+/// Combined size of the nonce and the authentication tag.
+const NONCE_AND_TAG_LEN: usize = 28;
+
+/// Returns the plaintext length if `value` is end-to-end encrypted.
+fn plaintext_len(value: &[u8]) -> Option<usize> {
+    let (&recipients, rest) = value.strip_prefix(ENCRYPTED_PREFIX)?.split_first()?;
+    rest.len().checked_sub(usize::from(recipients) * RECIPIENT_LEN + NONCE_AND_TAG_LEN)
+}
+
 /// Hashes the fields that must match in a retry: key, content type, value, and headers in order.
+///
+/// A publisher that repeats an encrypted message produces different ciphertext, so only the
+/// plaintext length of such a value is hashed.
 pub fn content_hash<'a>(
     key: Option<&[u8]>,
     content_type: Option<&[u8]>,
@@ -34,8 +50,13 @@ pub fn content_hash<'a>(
         hash.update(&(part.len() as u64).to_le_bytes());
         hash.update(part);
     };
-    for part in [key, content_type, value] {
-        take(part.unwrap_or_default());
+    take(key.unwrap_or_default());
+    take(content_type.unwrap_or_default());
+    if let Some(len) = value.and_then(plaintext_len) {
+        take(ENCRYPTED_PREFIX);
+        take(&(len as u64).to_le_bytes());
+    } else {
+        take(value.unwrap_or_default());
     }
     for (name, value) in headers {
         take(name);
