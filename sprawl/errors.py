@@ -103,6 +103,7 @@ _RECORDS: Final = (
     Record("bad_answer", 0, False, "Answer not understood", "unknown"),
     Record("queue_full", 0, True, "Producer queue full"),
     Record("closed", 0, False, "Closed"),
+    Record("decryption_failed", 0, False, "Decryption failed"),
     # Startup and fatal errors, printed on the command line.
     Record("invalid_setting", 0, False, "Invalid setting"),
     Record("unknown_setting", 0, False, "Unknown setting"),
@@ -391,6 +392,12 @@ class Closed(SprawlError):
     default_code = "closed"
 
 
+class DecryptionFailed(SprawlError):
+    """No private key matches a message, or the message is altered or not encrypted."""
+
+    default_code = "decryption_failed"
+
+
 class SettingsError(SprawlError):
     """A flag, environment variable or config file field is invalid (exit status 2)."""
 
@@ -442,6 +449,7 @@ _BY_CODE: Final[Mapping[str, type[SprawlError]]] = {
     "bad_answer": BadAnswer,
     "queue_full": QueueFull,
     "closed": Closed,
+    "decryption_failed": DecryptionFailed,
     "invalid_setting": SettingsError,
     "unknown_setting": SettingsError,
     "port_in_use": StartError,

@@ -11,6 +11,7 @@ A request passes through ``client`` (public API), ``caller`` (retries and failov
 
 from sprawl._hot.collect import Delivery
 from sprawl.client.client import Client
+from sprawl.client.encryption import Encryption
 from sprawl.client.lease import LeasedMessage
 from sprawl.client.message import Message, Outgoing, Receipt
 from sprawl.client.producer import Producer
@@ -21,6 +22,7 @@ from sprawl.errors import SprawlError
 __all__ = [
     "Client",
     "Delivery",
+    "Encryption",
     "LeasedMessage",
     "Message",
     "Outgoing",

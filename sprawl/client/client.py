@@ -15,6 +15,7 @@ from sprawl.client import bounds
 from sprawl.client.address import Address
 from sprawl.client.caller import Caller
 from sprawl.client.credentials import FilePath, resolve_credentials
+from sprawl.client.encryption import Encryption, is_publish_path
 from sprawl.client.http import Request
 from sprawl.client.message import Outgoing, Receipt
 from sprawl.client.partitions import Partitions
@@ -48,6 +49,7 @@ class Client:
         ca_file: PEM file of the CAs to trust for ``https``, instead of the system's.
         cert_file: PEM file of a client certificate.
         key_file: PEM file of its private key, unless ``cert_file`` contains it.
+        encryption: Keys with which to encrypt and decrypt all payloads end to end.
         timeout_s: Deadline of a call, including retries.
         tries_max: Maximum attempts per call. Each attempt may try every URL.
         answer_timeout_s: Time to wait for a single response.
@@ -65,6 +67,7 @@ class Client:
         ca_file: FilePath | None = None,
         cert_file: FilePath | None = None,
         key_file: FilePath | None = None,
+        encryption: Encryption | None = None,
         timeout_s: float = bounds.CALL_TIMEOUT_S,
         tries_max: int = bounds.TRIES_MAX,
         answer_timeout_s: float = bounds.ANSWER_TIMEOUT_S,
@@ -78,6 +81,7 @@ class Client:
             answer_timeout_s=answer_timeout_s,
             rng=rng or random.SystemRandom(),
         )
+        self._encryption = encryption
         self._partitions = Partitions(self._caller)
         self._batchers: dict[tuple[asyncio.AbstractEventLoop, str | None], Producer] = {}
 
@@ -86,6 +90,7 @@ class Client:
         create = partial(
             type(self),
             **asdict(self._credentials),
+            encryption=self._encryption,
             timeout_s=self._caller.retry.timeout_s,
             tries_max=self._caller.retry.tries_max,
             answer_timeout_s=self._caller.answer_timeout_s,
@@ -154,6 +159,9 @@ class Client:
             ttl_s=ttl_s,
             idempotency_key=idempotency_key or self._caller.state.next_idempotency_key(),
         )
+        if self._encryption is not None:
+            envelope = self._encryption.encrypt(outgoing.data, outgoing.key)
+            outgoing = msgspec.structs.replace(outgoing, data=envelope)
         if partition is not None or fits_headers(outgoing):
             return await self._publish(topic, outgoing, durability, partition, if_match)
         # The message is sent as a record batch, so the client has to choose the partition.
@@ -236,7 +244,11 @@ class Client:
                 if other[0].is_closed():
                     self._batchers.pop(other, None)
             self._batchers[key] = Producer(
-                self._caller, self._partitions, durability=durability, logs_failures=False
+                self._caller,
+                self._partitions,
+                durability=durability,
+                logs_failures=False,
+                encryption=self._encryption,
             )
         return self._batchers[key]
 
@@ -275,6 +287,7 @@ class Client:
             on_full=on_full,
             durability=durability,
             compression=compression,
+            encryption=self._encryption,
         )
 
     def read(
@@ -317,6 +330,7 @@ class Client:
             key=key,
             headers=headers,
             on_gap=on_gap,
+            encryption=self._encryption,
         )
 
     def subscription(
@@ -342,7 +356,14 @@ class Client:
         Raises:
             InvalidRequest: ``prefetch`` is out of range, or options are given without ``topics``.
         """
-        return Subscription(self._caller, name, topics=topics, prefetch=prefetch, options=options)
+        return Subscription(
+            self._caller,
+            name,
+            topics=topics,
+            prefetch=prefetch,
+            options=options,
+            encryption=self._encryption,
+        )
 
     def subscriptions(self) -> Subscriptions:
         """Return the subscription administration API."""
@@ -385,6 +406,10 @@ class Client:
         Raises:
             SprawlError: The request failed or the response is not JSON.
         """
+        if self._encryption is not None and is_publish_path(path):
+            raise InvalidRequest(
+                "post() does not encrypt messages; use publish()", code="invalid_parameter"
+            )
         request = Request("POST", path)
         if body is not None:
             headers = (("Content-Type", "application/json"),)

@@ -19,11 +19,13 @@ from sprawl.limits import REASON_LENGTH_MAX
 class Lease:
     """A consumer's exclusive claim on one message. Times use the event loop's clock.
 
-    ``is_lost`` is set when a node reports that the lease has expired.
+    ``is_lost`` is set when a node reports that the lease has expired. ``is_confidential`` is set
+    for a message that was end-to-end encrypted.
     """
 
     __slots__ = (
-        "__weakref__", "_acks", "ack_id", "is_lost", "is_settled", "since_s", "until_s",
+        "__weakref__", "_acks", "ack_id", "is_confidential", "is_lost", "is_settled", "since_s",
+        "until_s",
     )  # fmt: skip
 
     def __init__(
@@ -35,6 +37,7 @@ class Lease:
         self.until_s = until_s
         self.is_settled = is_settled
         self.is_lost = False
+        self.is_confidential = False
 
     @property
     def is_foreign(self) -> bool:
@@ -44,6 +47,10 @@ class Lease:
     def is_kept(self, now_s: float) -> bool:
         """Return whether the lease should still be extended."""
         return not self.is_settled and now_s - self.since_s < bounds.HOLD_S_MAX
+
+    def reason_for(self, error: Exception) -> str:
+        """Format a nack reason. Exception text can quote the payload, so omit it if confidential."""
+        return type(error).__name__ if self.is_confidential else reason_of(error)
 
     def renew(self, ack_id: str, until_s: float) -> None:
         """Adopt the ack id of a redelivery of the same message."""
@@ -190,6 +197,6 @@ class LeasedMessage(Message, frozen=True, gc=False, kw_only=True):
         if error is None:
             await self.ack()
         elif isinstance(error, Exception):
-            await self.nack(reason=reason_of(error))
+            await self.nack(reason=self.lease.reason_for(error))
         else:
             self.nack(0)  # Cancelled or interrupted: release it without waiting.

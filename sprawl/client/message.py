@@ -6,9 +6,12 @@ Timestamps are integer milliseconds since the Unix epoch.
 import base64
 from collections.abc import Mapping
 from datetime import UTC, datetime
-from typing import Any
+from typing import Any, Final
 
 import msgspec
+
+ENVELOPE_MAGIC: Final = b"\xffSPRAWLE"
+"""The start of every end-to-end encrypted payload. No UTF-8 text starts with it."""
 
 
 class Receipt(msgspec.Struct, frozen=True, gc=False):

@@ -20,6 +20,7 @@ from sprawl.client.batch import Batch
 from sprawl.client.caller import Caller
 from sprawl.client.codec import CODECS, headers_of
 from sprawl.client.dispatcher import Dispatcher
+from sprawl.client.encryption import Encryption
 from sprawl.client.exit_flush import UNFLUSHED, InlineExecutor
 from sprawl.client.partitions import Partitions
 from sprawl.client.validation import check_payload, metadata_size, to_bytes
@@ -56,6 +57,7 @@ class Producer(Collector[Batch]):
         durability: str | None = None,
         compression: str = "none",
         logs_failures: bool = True,
+        encryption: Encryption | None = None,
     ) -> None:
         if not 1 <= max_batch_bytes <= (limit := limits.BATCH_BYTES_MAX // 2):
             raise _invalid(f"max_batch_bytes must be between 1 and {limit}, not {max_batch_bytes}")
@@ -65,11 +67,13 @@ class Producer(Collector[Batch]):
             raise _invalid(f'compression must be one of {", ".join(CODECS)}, not "{compression}"')
         if on_full not in {"block", "raise", "drop"}:
             raise _invalid(f'on_full must be one of block, raise, drop, not "{on_full}"')
+        self._encryptor = None if encryption is None else encryption.encryptor()
+        envelope_bytes = 0 if self._encryptor is None else self._encryptor.overhead_bytes
         super().__init__(
             room=max_in_flight,
             batch_bytes_max=max_batch_bytes,
             batch_records_max=limits.BATCH_RECORDS_MAX,
-            record_overhead_bytes=bounds.RECORD_OVERHEAD_BYTES,
+            record_overhead_bytes=bounds.RECORD_OVERHEAD_BYTES + envelope_bytes,
         )
         self.dropped_count = 0
         self._caller = caller
@@ -346,6 +350,14 @@ class Producer(Collector[Batch]):
         batch = self.open.pop(topic)
         if batch.records:  # Empty if its only message failed validation.
             self._sealed[batch] = None
+            if self._encryptor is not None:
+                try:
+                    # Encrypt once per batch. Retries resend the same envelopes.
+                    batch.records = self._encryptor.encrypt_records(batch.records)
+                except BaseException as error:
+                    # Otherwise a flush would wait for this batch forever.
+                    batch.fail(Closed(f"encrypting the batch failed: {error!r}"))
+                    raise
             self._dispatcher.submit(batch)
         elif not self.open and not self._sealed:
             UNFLUSHED.discard(self)

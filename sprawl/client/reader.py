@@ -20,6 +20,8 @@ import msgspec
 from sprawl.client import bounds, forking
 from sprawl.client.caller import Caller
 from sprawl.client.codec import cursor_decode, decode_batches, topic_id_text
+from sprawl.client.decrypting import EncryptedPage
+from sprawl.client.encryption import Encryption
 from sprawl.client.gap import first_offsets, gaps_of, moved, parted, places_of
 from sprawl.client.http import Request, Response
 from sprawl.client.message import Gap, Message, page_of
@@ -53,6 +55,9 @@ class Reader:
     ``LogDamaged`` for lost messages, and ``NotFound`` when the topic is deleted or recreated. The
     first two carry the position after the gap in ``members["cursor"]``.
 
+    With encryption, iteration raises ``DecryptionFailed`` in place of a message that cannot be
+    decrypted. ``cursor`` stays before that message, and iterating again continues after it.
+
     Attributes:
         gaps_count: Number of gaps skipped.
     """
@@ -70,6 +75,7 @@ class Reader:
         key: str | None,
         headers: Mapping[str, str] | None,
         on_gap: OnGap,
+        encryption: Encryption | None = None,
     ) -> None:
         self.gaps_count = 0
         self._caller = caller
@@ -98,6 +104,7 @@ class Reader:
         self._is_deleted = False
         # The synchronous reader pops from other threads, which is safe on a deque.
         self._page: deque[Message] = deque()
+        self._encrypted = None if encryption is None else EncryptedPage(encryption)
         self._error: SprawlError | None = None
         self._cursor = from_[7:] if from_.startswith("cursor:") else ""
         self._fetching: asyncio.Task[_Page] | None = None
@@ -109,7 +116,9 @@ class Reader:
 
         To resume on any node, pass ``from_=f"cursor:{cursor}"`` to ``Client.read``.
         """
-        left = self._page.copy()
+        # Copy in this order, because the loop's thread may be moving messages into the page.
+        encrypted = () if self._encrypted is None else self._encrypted.messages.copy()
+        left = [*self._page.copy(), *encrypted]
         if not left:
             return self._cursor
         return moved(self._cursor, first_offsets(left))
@@ -129,9 +138,12 @@ class Reader:
             False if the read has ended.
         """
         while not self._page:
-            if self._is_ended:
+            if self._encrypted is not None and self._encrypted.messages:
+                self._encrypted.decrypt_into(self._page)
+            elif self._is_ended:
                 return False
-            await self._load_page()
+            else:
+                await self._load_page()
         return True
 
     def taken(self) -> Message | None:
@@ -200,7 +212,11 @@ class Reader:
             return
         page = task.result()
         messages = page.messages[: self._remaining]
-        self._page, self._cursor = deque(messages), page.cursor
+        if self._encrypted is None:
+            self._page = deque(messages)
+        else:
+            self._encrypted.messages.extend(messages)
+        self._cursor = page.cursor
         if self._remaining is not None:
             self._remaining -= len(messages)
         is_at_end = page.is_up_to_date and not self._is_following

@@ -18,8 +18,10 @@ import msgspec
 from sprawl.client import bounds
 from sprawl.client.ack_batcher import AckBatcher, Effect
 from sprawl.client.caller import Caller
+from sprawl.client.decrypting import decrypt_or_nack
+from sprawl.client.encryption import Encryption
 from sprawl.client.http import Request
-from sprawl.client.lease import Lease, LeasedMessage, reason_of
+from sprawl.client.lease import Lease, LeasedMessage
 from sprawl.client.message import Wire, members_of
 from sprawl.client.subscriptions import SubscriptionOptions, Subscriptions, path_of
 from sprawl.errors import BadAnswer, Closed, InvalidRequest
@@ -48,6 +50,8 @@ class Subscription:
     Attributes:
         name: Subscription name.
         gaps_count: Number of offset ranges that were removed before they were settled.
+        undecryptable_count: Number of deliveries that were logged and nacked, instead of being
+            returned, because they could not be decrypted.
     """
 
     def __init__(
@@ -58,6 +62,7 @@ class Subscription:
         topics: Sequence[str] | None,
         prefetch: int,
         options: SubscriptionOptions,
+        encryption: Encryption | None = None,
     ) -> None:
         if not 0 <= prefetch <= bounds.PAGE_MESSAGES_MAX:
             raise InvalidRequest(
@@ -69,8 +74,12 @@ class Subscription:
                 f"{', '.join(options)} can only be set together with topics",
                 code="invalid_parameter",
             )
+        if encryption is not None:
+            encryption.check_consumer(options.get("ack", "explicit"))
         self.name: Final = name
         self.gaps_count = 0
+        self.undecryptable_count = 0
+        self._encryption = encryption
         self._caller = caller
         self._topics = topics
         self._options = options
@@ -101,6 +110,8 @@ class Subscription:
             config = (await admin.get(self.name)).config
         else:
             config = (await admin.put(self.name, topics=self._topics, **self._options)).config
+        if self._encryption is not None:
+            self._encryption.check_consumer(config.ack)
         self._lease_s = config.lease_s
         # Responses omit the topic name when the subscription has only one.
         self._topic = config.topics[0]
@@ -128,8 +139,8 @@ class Subscription:
             await self.drain()
             # The remaining leases belong to messages that the application has received.
             received = list(self._leases.values())
-            if isinstance(error, Exception):
-                await self._release(received, reason=reason_of(error))
+            if received and isinstance(error, Exception):
+                await self._release(received, reason=received[0].reason_for(error))
             else:
                 await self._release(received, delay_s=0)
         finally:
@@ -244,13 +255,18 @@ class Subscription:
         try:
             page = _PAGE.decode(response.body)
             self.gaps_count += len(page.gaps)
-            return [
+            messages = [
                 LeasedMessage(**members_of(wire, self._topic), attempt=wire.attempt, lease=lease)
                 for wire in page.messages
                 if (lease := self._track_lease(wire)) is not None
             ]
         except (msgspec.DecodeError, ValueError) as error:
             raise BadAnswer(f"invalid pull response for {self.name}: {error}") from error
+        if self._encryption is None:
+            return messages
+        decrypted = decrypt_or_nack(self._encryption, self.name, messages)
+        self.undecryptable_count += len(messages) - len(decrypted)
+        return decrypted
 
     # Lease management.
 

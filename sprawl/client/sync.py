@@ -13,6 +13,7 @@ from sprawl.client import bounds
 from sprawl.client.background import BackgroundLoop
 from sprawl.client.client import Client as AsyncClient
 from sprawl.client.credentials import FilePath
+from sprawl.client.encryption import Encryption
 from sprawl.client.message import Message, Outgoing, Receipt
 from sprawl.client.producer import OnFull
 from sprawl.client.producer import Producer as AsyncProducer
@@ -29,6 +30,7 @@ from sprawl.errors import Closed, SprawlError
 __all__ = [
     "Client",
     "Delivery",
+    "Encryption",
     "LeasedMessage",
     "Message",
     "Outgoing",
@@ -53,6 +55,7 @@ class Client:
         ca_file: PEM file of the CAs to trust for ``https``, instead of the system's.
         cert_file: PEM file of a client certificate.
         key_file: PEM file of its private key, unless ``cert_file`` contains it.
+        encryption: Keys with which to encrypt and decrypt all payloads end to end.
         timeout_s: Deadline of a call, including retries.
         tries_max: Maximum attempts per call. Each attempt may try every URL.
         answer_timeout_s: Time to wait for a single response.
@@ -69,6 +72,7 @@ class Client:
         ca_file: FilePath | None = None,
         cert_file: FilePath | None = None,
         key_file: FilePath | None = None,
+        encryption: Encryption | None = None,
         timeout_s: float = bounds.CALL_TIMEOUT_S,
         tries_max: int = bounds.TRIES_MAX,
         answer_timeout_s: float = bounds.ANSWER_TIMEOUT_S,
@@ -79,6 +83,7 @@ class Client:
             ca_file=ca_file,
             cert_file=cert_file,
             key_file=key_file,
+            encryption=encryption,
             timeout_s=timeout_s,
             tries_max=tries_max,
             answer_timeout_s=answer_timeout_s,

@@ -131,6 +131,11 @@ class Subscription:
         """Number of offset ranges that were removed before they were settled."""
         return self._subscription.gaps_count
 
+    @property
+    def undecryptable_count(self) -> int:
+        """Number of deliveries that were nacked because they could not be decrypted."""
+        return self._subscription.undecryptable_count
+
     def fetch(self, count: int, wait_s: float = bounds.FOLLOW_WAIT_S) -> list[LeasedMessage]:
         """Pull messages without prefetching.
 

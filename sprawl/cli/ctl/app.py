@@ -15,6 +15,7 @@ from sprawl.cli.ctl.commands import RootGroup, resolve
 from sprawl.cli.ctl.completion import completion
 from sprawl.cli.ctl.diagnose import diagnose
 from sprawl.cli.ctl.dlq import dlq
+from sprawl.cli.ctl.key import key
 from sprawl.cli.ctl.message import message
 from sprawl.cli.ctl.node import doctor, health, node
 from sprawl.cli.ctl.output import print_stderr
@@ -56,7 +57,7 @@ root.add_section("Messages", pub, sub, pull, message)
 root.add_section("Topics and queues", topic, subscription, dlq)
 root.add_section("Cluster and storage", cluster, node, slots, tier, backup)
 root.add_section("Monitoring", health, top, doctor, ai, bench)
-root.add_section("Security", token)
+root.add_section("Security", token, key)
 root.add_section("Legacy API", publish, subscribe, selftest, diagnose)
 root.add_section("Help", help_, completion)
 

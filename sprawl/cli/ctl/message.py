@@ -6,10 +6,11 @@ import click
 import msgspec
 
 from sprawl.cli.ctl import output as out
+from sprawl.cli.ctl.encryption import MessageDecoder, decrypt_options
 from sprawl.cli.ctl.options import nodes_option, output_option
 from sprawl.cli.ctl.run import run
 from sprawl.cli.ctl.sub import message_row, show
-from sprawl.client import Client, Message
+from sprawl.client import Client, Encryption, Message
 from sprawl.client import message as wire
 from sprawl.errors import BadAnswer
 
@@ -22,17 +23,22 @@ def message() -> None:
 @message.command("get")
 @click.argument("name", metavar="ID")
 @nodes_option
+@decrypt_options
 @output_option
-def get(name: str, nodes: tuple[str, ...], output: str) -> None:
+def get(name: str, nodes: tuple[str, ...], encryption: Encryption | None, output: str) -> None:
     """Show the message with the given ID."""
 
-    async def work() -> None:
+    async def work() -> int:
+        decoder = MessageDecoder(encryption)
         async with Client(nodes) as client:
-            found = await fetch_message(client, name)
+            found = decoder.decode(await fetch_message(client, name))
+        if not isinstance(found, Message):
+            return decoder.status
         if output == "raw":
             show(found, output)
         else:
             out.record(message_row(found), output)
+        return 0
 
     run(work())
 

@@ -6,10 +6,11 @@ import sys
 import click
 
 from sprawl.cli.ctl import output as out
+from sprawl.cli.ctl.encryption import encrypt_option
 from sprawl.cli.ctl.options import WholeSeconds, nodes_option, output_option
 from sprawl.cli.ctl.pub_lines import LinePublisher, receipt_row
 from sprawl.cli.ctl.run import run
-from sprawl.client import Client, Outgoing
+from sprawl.client import Client, Encryption, Outgoing
 from sprawl.errors import TooLarge
 from sprawl.limits import PAYLOAD_BYTES_MAX
 
@@ -45,6 +46,7 @@ from sprawl.limits import PAYLOAD_BYTES_MAX
 )
 @click.option("--partition", type=click.IntRange(0), default=None, help="Target partition.")
 @click.option("--lines", is_flag=True, help="Publish each line of stdin as it arrives.")
+@encrypt_option
 @output_option
 def pub(
     topic: str,
@@ -59,6 +61,7 @@ def pub(
     if_match: int | None,
     partition: int | None,
     lines: bool,
+    encryption: Encryption | None,
     output: str,
 ) -> None:
     """Publish PAYLOAD (or stdin, when it is - or missing) to TOPIC."""
@@ -72,7 +75,7 @@ def pub(
         raise click.UsageError("--lines takes no payload, --id, --if-match or --partition")
 
     async def publish_one(data: bytes) -> int:
-        async with Client(nodes) as client:
+        async with Client(nodes, encryption=encryption) as client:
             receipt = await client.publish(
                 topic,
                 data,
@@ -92,7 +95,7 @@ def pub(
         template = Outgoing(
             data=b"", key=raw_key, headers=fields, content_type=content_type, ttl_s=ttl
         )
-        async with Client(nodes) as client:
+        async with Client(nodes, encryption=encryption) as client:
             producer = client.producer(durability=durability)
             return await LinePublisher(producer, topic, template, output).run(sys.stdin.fileno())
 

@@ -5,14 +5,17 @@ it is stored once.
 """
 
 import asyncio
+import os
 import uuid
 from collections.abc import Sequence
 from typing import Final
+from urllib.parse import quote
 
 import click
 import msgspec
 
 from sprawl.cli.ctl import exits, output
+from sprawl.cli.ctl.encryption import encrypt_option
 from sprawl.cli.ctl.options import (
     Duration,
     WholeSeconds,
@@ -22,6 +25,7 @@ from sprawl.cli.ctl.options import (
 )
 from sprawl.cli.ctl.run import run
 from sprawl.client.address import parse
+from sprawl.client.encryption import Encryption
 from sprawl.client.http import Request
 from sprawl.client.pool import Pool
 from sprawl.client.problem import error_of
@@ -48,6 +52,7 @@ _WORST_FIRST: Final = (exits.NOT_ALLOWED, exits.NOT_FOUND, exits.TIMED_OUT, exit
 @click.option("-i", "--interval", type=Duration(), default=0.0, help="Delay between messages.")
 @click.option("-w", "--wait/--no-wait", default=True, help="Wait until the message is stored.")
 @click.option("--ttl", type=WholeSeconds(), default=None, help="Time to live, such as 90s or 7d.")
+@encrypt_option
 @output_option
 def publish(
     nodes: tuple[str, ...],
@@ -58,13 +63,24 @@ def publish(
     interval: float,
     wait: bool,
     ttl: int | None,
+    encryption: Encryption | None,
     output: str,
 ) -> None:
     """Publish messages to a topic, round robin over the nodes."""
     body: dict[str, object] = {"topic": topic}
     if ttl is not None:
         body["ttl"] = ttl
-    job = _Job(nodes, body, payload, count, parallel, interval, wait=wait, output_form=output)
+    job = _Job(
+        nodes,
+        body,
+        payload,
+        count,
+        parallel,
+        interval,
+        wait=wait,
+        output_form=output,
+        encryption=encryption,
+    )
     run(job.run())
 
 
@@ -80,17 +96,16 @@ class _Job:
         *,
         wait: bool,
         output_form: str,
+        encryption: Encryption | None,
     ) -> None:
         self._nodes = nodes
         self._body = body
+        self._encryption = encryption
         self._payload = payload
         self._count = count
         self._parallel = parallel
         self._interval_s = interval_s
-        headers = [("Content-Type", "application/json")]
-        if not wait:
-            headers.append(("Prefer", "respond-async"))
-        self._headers = tuple(headers)
+        self._headers = () if wait else (("Prefer", "respond-async"),)
         self._form = output_form
         self._responses: list[dict[str, object]] = []
         self._published_count = 0
@@ -127,8 +142,7 @@ class _Job:
         payload = self._payload
         if self._count * self._parallel > 1:
             payload += f"-{index}"
-        body = msgspec.json.encode(self._body | {"payload": payload, "id": str(uuid.uuid4())})
-        request = Request("POST", "/publish", self._headers, body)
+        request = self._request(payload, str(uuid.uuid4()))
         for turn in range(len(self._pools)):
             pool = self._pools[(index + turn) % len(self._pools)]
             try:
@@ -146,6 +160,20 @@ class _Job:
                 return
         self._failures_count += 1
         self._statuses.add(exits.status_of(last))
+
+    def _request(self, payload: str, message_id: str) -> Request:
+        if self._encryption is None:
+            headers = [("Content-Type", "application/json"), *self._headers]
+            body = msgspec.json.encode(self._body | {"payload": payload, "id": message_id})
+            return Request("POST", "/publish", tuple(headers), body)
+        # The legacy route accepts only text, and an envelope is binary.
+        headers = [("Idempotency-Key", message_id), *self._headers]
+        if ttl := self._body.get("ttl"):
+            headers.append(("Sprawl-TTL", str(ttl)))
+        target = f"/v1/topics/{quote(str(self._body['topic']), safe='')}/messages"
+        return Request(
+            "POST", target, tuple(headers), self._encryption.encrypt(os.fsencode(payload))
+        )
 
     def _show(self, response: dict[str, object]) -> None:
         if self._form == "table":

@@ -6,9 +6,10 @@ import sys
 import click
 
 from sprawl.cli.ctl import output
+from sprawl.cli.ctl.encryption import MessageDecoder, decrypt_options
 from sprawl.cli.ctl.options import Range, nodes_option, output_option
 from sprawl.cli.ctl.run import run
-from sprawl.client import Client, LeasedMessage, Message
+from sprawl.client import Client, Encryption, LeasedMessage, Message
 from sprawl.errors import Expired, LogDamaged
 
 
@@ -34,6 +35,7 @@ from sprawl.errors import Expired, LogDamaged
     "recreated. By default the command reports these and exits with an error.",
 )
 @click.option("--show-cursor", is_flag=True, help="Write the cursor to stderr at the end.")
+@decrypt_options
 @output_option
 def sub(
     topic: str,
@@ -45,6 +47,7 @@ def sub(
     key: str | None,
     skip_gaps: bool,
     show_cursor: bool,
+    encryption: Encryption | None,
     output: str,
 ) -> None:
     """Read and print messages from TOPIC.
@@ -53,6 +56,7 @@ def sub(
     """
 
     async def work() -> int:
+        decoder = MessageDecoder(encryption)
         async with Client(nodes) as client:
             reader = client.read(
                 topic,
@@ -66,14 +70,15 @@ def sub(
             printer = Printer(output)
             try:
                 async for message in reader:
-                    printer.show(message)
+                    if isinstance(decoded := decoder.decode(message), Message):
+                        printer.show(decoded)
             except (Expired, LogDamaged) as error:
                 raise type(error)(f"{error.detail}, or with --skip-gaps") from error
             finally:
                 printer.end()
                 if show_cursor:
                     click.echo(f"cursor:{reader.cursor}", err=True)
-        return 0
+        return decoder.status
 
     run(work())
 

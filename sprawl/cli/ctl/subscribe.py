@@ -13,10 +13,11 @@ from typing import Final
 import click
 
 from sprawl.cli.ctl import exits, output
+from sprawl.cli.ctl.encryption import MessageDecoder, decrypt_options
 from sprawl.cli.ctl.options import nodes_option, output_option, topic_option
 from sprawl.cli.ctl.run import run
 from sprawl.cli.ctl.sub import show
-from sprawl.client import Client, Message, Reader
+from sprawl.client import Client, Encryption, Message, Reader
 from sprawl.errors import BadAnswer, NotFound, SprawlError
 
 _POLL_S: Final = 0.5
@@ -33,17 +34,30 @@ _UNSUBSCRIBE_S: Final = 2
 @click.option(
     "--id", "name", default=None, help="Subscription name. A named subscription is kept on exit."
 )
+@decrypt_options
 @output_option
 def subscribe(
-    nodes: tuple[str, ...], topic: str, follow: bool | None, name: str | None, output: str
+    nodes: tuple[str, ...],
+    topic: str,
+    follow: bool | None,
+    name: str | None,
+    encryption: Encryption | None,
+    output: str,
 ) -> None:
     """Subscribe to a topic on each node and print its messages."""
     is_following = sys.stdout.isatty() if follow is None else follow
-    run(_subscribe(nodes, topic, name, output, is_following=is_following))
+    decoder = MessageDecoder(encryption)
+    run(_subscribe(nodes, topic, name, output, decoder, is_following=is_following))
 
 
 async def _subscribe(
-    nodes: Sequence[str], topic: str, name: str | None, form: str, *, is_following: bool
+    nodes: Sequence[str],
+    topic: str,
+    name: str | None,
+    form: str,
+    decoder: MessageDecoder,
+    *,
+    is_following: bool,
 ) -> int:
     clients = [Client(url) for url in nodes]
     made: list[tuple[Client, str]] = []
@@ -62,7 +76,7 @@ async def _subscribe(
                     continue
                 output.status_line(f"Subscribed to {topic} on {url} (ID: {made[-1][1]})", form)
                 if is_following:
-                    group.create_task(_follow(client, topic, reader, seen, form))
+                    group.create_task(_follow(client, topic, reader, seen, form, decoder))
     finally:
         try:
             if is_following and name is None:
@@ -94,7 +108,12 @@ async def _open_reader(client: Client, topic: str) -> Reader | None:
 
 
 async def _follow(
-    client: Client, topic: str, reader: Reader | None, seen: "_Seen", form: str
+    client: Client,
+    topic: str,
+    reader: Reader | None,
+    seen: "_Seen",
+    form: str,
+    decoder: MessageDecoder,
 ) -> None:
     """Print messages until cancelled. A topic created later is read from its first message."""
     while reader is None:
@@ -106,8 +125,8 @@ async def _follow(
         except NotFound:
             continue
     async for message in reader:
-        if seen.is_new(message):
-            show(message, form)
+        if seen.is_new(message) and isinstance(decoded := decoder.decode(message), Message):
+            show(decoded, form)
 
 
 class _Seen:
