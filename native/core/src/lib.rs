@@ -25,6 +25,7 @@ pub mod arena;
 pub mod batch;
 pub mod credit;
 pub mod cursor;
+pub mod delay;
 pub mod delivery;
 pub mod disk;
 pub mod edge;
