@@ -1176,6 +1176,9 @@ class Engine:
     def leads_topic(self, name: str) -> bool:
         """Return whether this node leads all of a topic's partitions, or would create the topic."""
 
+    def topic_purge(self, name: str, offsets: Sequence[int]) -> None:
+        """Remove a topic's messages below ``offsets``, which is indexed by partition."""
+
     def topic_delete(self, name: str, now_ns: int) -> bool:
         """Soft-delete a topic. Return False if it does not exist."""
 
@@ -1480,6 +1483,7 @@ class Subscription:
         drops_oldest: bool,
         headers: Sequence[tuple[str, str]],
         revision: int = 0,
+        redrive_topic: str | None = None,
     ) -> Subscription:
         """Create a subscription positioned at the first record of every matching topic.
 
@@ -1662,6 +1666,17 @@ class Subscription:
 
     def dead(self, count_max: int) -> list[_Dead]:
         """Return up to ``count_max`` records that are waiting to be dead-lettered."""
+
+    def message_state(
+        self, place: tuple[int, int], offset: int, key: bytes | None
+    ) -> tuple[str, int, int, int | None, list[int]] | None:
+        """Return a message's delivery state, or None if its partition is not served here.
+
+        The result is (state, attempts, end of the lease or delay, blocking offset, earlier offsets
+        whose keys are unknown after a restore). The state is ``unread``, ``full`` (unread, and the
+        partition is at its limit), ``ready``, ``leased``, ``retry``, ``held``, ``fenced``,
+        ``suspect``, ``dead`` or ``settled``.
+        """
 
     def settle_dead(self, topic_id: int, partition: int, offset: int) -> None:
         """Settle a record that was dead-lettered or is unreadable. Ignored unless it is dead."""

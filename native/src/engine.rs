@@ -827,6 +827,7 @@ impl Engine {
             discard_old,
             dedup_window_s: member(config, "dedup_window_s", old.dedup_window_s)?,
             message_bytes_max: member(config, "max_message_bytes", old.message_bytes_max)?,
+            purged_below: old.purged_below,
         };
         let now_ns = log.now_ns();
         match log.put_topic(name.as_bytes(), &new, now_ns).map_err(to_py)? {
@@ -929,6 +930,10 @@ impl Engine {
             listed.append(entry)?;
         }
         Ok((listed, None))
+    }
+
+    fn topic_purge(&self, name: &str, offsets: Vec<u64>) -> PyResult<()> {
+        self.lock().edge.log.purge_messages(name.as_bytes(), &offsets).map_err(to_py)
     }
 
     fn topic_delete(&self, name: &str, now_ns: i64) -> PyResult<bool> {

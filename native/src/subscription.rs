@@ -113,6 +113,9 @@ type PySnapshot<'py> = (u16, Place, Bound<'py, PyBytes>, Bound<'py, PyBytes>);
 /// Topic id, partition, offset, attempts, and whether a consumer terminated the record.
 type PyDead = (u64, u16, u64, u16, bool);
 
+/// The fields of a `RecordState`.
+type PyRecordState = (&'static str, u16, i64, Option<u64>, Vec<u64>);
+
 /// The fields of a [`KeyReport`].
 type PyKeyReport = (u64, Vec<u16>, i64, Vec<(i64, u64)>);
 
@@ -262,7 +265,7 @@ fn outcome(done: Result<(), AckError>) -> &'static str {
 #[pymethods]
 impl Subscription {
     #[new]
-    #[pyo3(signature = (engine, id, topics, *, slot, consumers_settle, dead_letter, ack_seal, in_flight_max, by_key, retry_ns, attempts_max, drops_oldest, headers, revision = 0))]
+    #[pyo3(signature = (engine, id, topics, *, slot, consumers_settle, dead_letter, ack_seal, in_flight_max, by_key, retry_ns, attempts_max, drops_oldest, headers, revision = 0, redrive_topic = None))]
     #[allow(clippy::too_many_arguments)] // keyword-only settings
     fn new(
         engine: Py<Engine>,
@@ -279,6 +282,7 @@ impl Subscription {
         drops_oldest: bool,
         headers: Vec<(String, String)>,
         revision: u32,
+        redrive_topic: Option<String>,
     ) -> Self {
         let policy = Policy {
             in_flight_max,
@@ -290,7 +294,8 @@ impl Subscription {
         };
         let headers = headers.into_iter().map(|(name, value)| (name.into_bytes(), value.into_bytes()));
         let filter = Filter { key: None, headers: headers.collect() };
-        let mut subscription = core::Subscription::new(id, topics, dead_letter, policy, filter);
+        let mut subscription = core::Subscription::new(id, topics, dead_letter, policy, filter)
+            .with_redrive_topic(redrive_topic);
         if revision > 0 {
             subscription = subscription.sharded();
         }
@@ -505,7 +510,7 @@ impl Subscription {
 
     #[getter]
     fn awaited(&self) -> Vec<String> {
-        self.lock().subscription.patterns().to_vec()
+        self.lock().subscription.awaited().cloned().collect()
     }
 
     #[getter]
@@ -634,6 +639,11 @@ impl Subscription {
             (dead.topic_id, dead.partition, dead.offset, dead.attempts, dead.cause == Cause::Terminated)
         };
         dead.into_iter().map(tuple).collect()
+    }
+
+    fn message_state(&self, place: Place, offset: u64, key: Option<&[u8]>) -> Option<PyRecordState> {
+        let state = self.lock().subscription.state_of(place, offset, key)?;
+        Some((state.name, state.attempts, state.until_ns, state.blocker, state.unreplayed))
     }
 
     fn settle_dead(&self, topic_id: u64, partition: u16, offset: u64) {

@@ -154,10 +154,24 @@ pub fn original_name(name: &[u8]) -> &[u8] {
     head.strip_suffix(RESTORED_MARK).filter(|_| parse_topic_id(id).is_some()).unwrap_or(name)
 }
 
+/// Returns the slot in the name of a subscription's redrive topic, or `None` for any other topic.
+///
+/// Such a name starts with `~redrive.`, the slot (3 hex digits) and the subscription id (16).
+#[inline]
+pub fn redrive_slot(name: &[u8]) -> Option<u16> {
+    let digits = name.strip_prefix(b"~redrive.")?.first_chunk::<19>()?;
+    let slot = u16::from_str_radix(std::str::from_utf8(&digits[..3]).ok()?, 16).ok()?;
+    digits.iter().all(u8::is_ascii_hexdigit).then_some(slot)
+}
+
 /// The slot of a partition: the top 12 bits of XXH3-64(original name ‖ 0x00 ‖ u32le partition).
+/// Redrive topics are in the slot of their subscription instead.
 #[inline]
 pub fn slot_of(name: &[u8], partition: u32) -> u16 {
     const TAIL_LEN: usize = 5;
+    if let Some(slot) = redrive_slot(name) {
+        return slot;
+    }
     let name = original_name(name);
     let mut tail = [0; TAIL_LEN];
     tail[1..].copy_from_slice(&partition.to_le_bytes());

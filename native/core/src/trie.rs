@@ -13,7 +13,7 @@ use std::hash::BuildHasher;
 
 use hashbrown::{DefaultHashBuilder, HashTable};
 
-use crate::ids::valid_topic;
+use crate::ids::{redrive_slot, valid_topic};
 use crate::limits::{TOPIC_BYTES_MAX, TOPIC_TOKENS_MAX};
 
 const ROOT: u32 = 0;
@@ -46,10 +46,14 @@ pub fn valid_pattern(pattern: &[u8]) -> bool {
     is_valid
 }
 
-/// Whether `pattern` matches `topic`; false when either is outside the grammar.
+/// Whether `pattern` matches `topic`; false when either is outside the grammar. Wildcards never
+/// match a redrive topic.
 pub fn pattern_matches(pattern: &[u8], topic: &[u8]) -> bool {
     if !valid_pattern(pattern) || valid_topic(topic).is_err() {
         return false;
+    }
+    if redrive_slot(topic).is_some() {
+        return pattern == topic;
     }
     let mut tokens = topic.split(|&byte| byte == b'.');
     for wanted in pattern.split(|&byte| byte == b'.') {

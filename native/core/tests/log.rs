@@ -97,6 +97,7 @@ fn config() -> impl Strategy<Value = Config> {
             retention_count: count,
             dedup_window_s,
             message_bytes_max: 60_000,
+            purged_below: Vec::new(),
             ..Config::default()
         })
 }

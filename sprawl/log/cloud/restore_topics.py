@@ -6,13 +6,15 @@ from typing import Final, NamedTuple
 
 from sprawl.errors import ObjectDamaged
 
-# The fixed part of a topic record (docs/design/formats.md): version, partitions, creation and
-# deletion time.
-_HEADER: Final = struct.Struct("<B3xI52xqq")
+# The fixed part of a topic record (docs/design/formats.md): version, flags, partitions, creation
+# and deletion time.
+_HEADER: Final = struct.Struct("<B2xBI52xqq")
 _VERSION: Final = 2
 _DELETED: Final = struct.Struct("<q")
-_TTL_COUNT_BYTES: Final = 2
+_COUNT_BYTES: Final = 2
 _TTL_ENTRY_BYTES: Final = 16
+_HAS_PURGE: Final = 1
+_PURGE_ENTRY_BYTES: Final = 8
 
 
 class Topic(NamedTuple):
@@ -48,13 +50,17 @@ def merge_topics(sources: Iterable[Mapping[bytes, bytes]], now_ns: int) -> dict[
 def _parse(record: bytes) -> Topic:
     if len(record) <= _HEADER.size:
         raise ObjectDamaged("a topic record in the bucket is truncated")
-    version, partitions, created_ns, deleted_ns = _HEADER.unpack_from(record)
+    version, flags, partitions, created_ns, deleted_ns = _HEADER.unpack_from(record)
     if version != _VERSION:
         raise ObjectDamaged(f"topic record version {version} is not supported, expected {_VERSION}")
-    rest = record[_HEADER.size :]
-    count = int.from_bytes(rest[:_TTL_COUNT_BYTES], "little")
-    name = rest[_TTL_COUNT_BYTES + count * _TTL_ENTRY_BYTES :]
+    rest = _skip_list(record[_HEADER.size :], _TTL_ENTRY_BYTES)
+    name = _skip_list(rest, _PURGE_ENTRY_BYTES) if flags & _HAS_PURGE else rest
     return Topic(record, name, partitions, created_ns, is_deleted=deleted_ns != 0)
+
+
+def _skip_list(data: bytes, entry_bytes: int) -> bytes:
+    count = int.from_bytes(data[:_COUNT_BYTES], "little")
+    return data[_COUNT_BYTES + count * entry_bytes :]
 
 
 def _delete(topic: Topic, now_ns: int) -> Topic:

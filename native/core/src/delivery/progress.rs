@@ -14,11 +14,13 @@
 mod attempts;
 mod encoding;
 mod gates;
+mod inspect;
 mod key_order;
 mod record;
 mod replay;
 
 pub(crate) use gates::Timeout;
+pub use inspect::RecordState;
 pub use record::{Attempts, Cause};
 
 use key_order::{Newest, Overflow};

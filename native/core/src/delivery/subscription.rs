@@ -11,9 +11,11 @@ mod assignment;
 mod cold_reads;
 mod growth;
 mod in_flight;
+mod inspect;
 mod isolation;
 mod persistence;
 mod pull;
+mod redrive;
 mod retention;
 mod scan;
 mod seek;
@@ -47,6 +49,7 @@ pub struct Subscription {
     patterns: Vec<String>,
     /// Name of the dead-letter topic. Wildcards never match it, which prevents a delivery loop.
     dead_letter: String,
+    redrive_topic: Option<String>,
     policy: Policy,
     filter: Filter,
     sources: Vec<Source>,
@@ -98,6 +101,7 @@ impl Subscription {
             id,
             patterns,
             dead_letter,
+            redrive_topic: None,
             policy,
             filter,
             sources: Vec::new(),
@@ -138,12 +142,6 @@ impl Subscription {
         source.is_some_and(|source| {
             !log.is_deleted(source.topic, topic_id) && offset >= log.part(source.part).visible
         })
-    }
-
-    /// Returns the subscribed topic names and patterns.
-    #[must_use]
-    pub fn patterns(&self) -> &[String] {
-        &self.patterns
     }
 
     /// Returns the number and total size of a consumer's in-flight messages.

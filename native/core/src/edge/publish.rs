@@ -143,6 +143,9 @@ impl Edge {
         publish: impl FnOnce(&mut Self, u32) -> Result<T, Problem>,
     ) -> Result<T, Problem> {
         self.check_accepting()?;
+        if from.is_some() && crate::ids::redrive_slot(topic.as_bytes()).is_some() {
+            return Err(Problem::new(Code::InvalidTopic, format!("topic {topic} is reserved for redrives")));
+        }
         let before = self.log.topics().known();
         let index = self.log.topic_to_publish(topic.as_bytes(), now_ns)?;
         let stored = self.log.counters().records;

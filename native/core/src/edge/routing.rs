@@ -32,6 +32,22 @@ pub(super) fn is_follower_read(head: &Head<'_>) -> bool {
     head.query.split('&').any(|pair| pair == "read=follower")
 }
 
+/// Strips a suffix such as `:purge` from a path segment.
+fn without_verb(segment: &str) -> &str {
+    segment.split_once(':').map_or(segment, |(name, _)| name)
+}
+
+/// Returns the slot of a topic's partition 0, or of the partition that a GET names in `leader_of`.
+fn slot_of_topic_request(topic: &str, head: &Head<'_>) -> Option<u16> {
+    let first = slot_of_name(topic)?;
+    let number = head.query.split('&').find_map(|pair| pair.strip_prefix("leader_of=")?.parse().ok());
+    Some(
+        number
+            .filter(|_| head.method == Method::Get)
+            .map_or(first, |number| ids::slot_of(topic.as_bytes(), number)),
+    )
+}
+
 pub(super) fn no_leader(detail: &str) -> Problem {
     Problem::new(Code::NoLeader, detail)
 }
@@ -43,9 +59,9 @@ impl Edge {
         let (list, rest) = path.split_once('/').unwrap_or((path, ""));
         let one = || crate::http::query::percent_decode_path(rest.split('/').next()?).ok();
         let slot = match list {
-            "topics" => one().and_then(|one| slot_of_name(one.strip_suffix(":undelete").unwrap_or(&one))),
+            "topics" => one().and_then(|one| slot_of_topic_request(without_verb(&one), head)),
             "messages" => one()
-                .and_then(|one| ids::MessageId::parse(one.as_bytes()).ok())
+                .and_then(|one| ids::MessageId::parse(without_verb(&one).as_bytes()).ok())
                 .map(|id| self.log.slot_of_id(id.topic_id)),
             "cluster:rebalance" | "cluster:upgrade" => None,
             "store" if rest.starts_with("tiers") && head.method == Method::Post => None,
@@ -189,7 +205,7 @@ impl Edge {
     fn missing_message(&self, head: &Head<'_>) -> Option<String> {
         let path = head.path.strip_prefix("/v1").unwrap_or(head.path);
         let id = crate::http::query::percent_decode_path(path.strip_prefix("/messages/")?).ok()?;
-        let wanted = ids::MessageId::parse(id.as_bytes()).ok()?;
+        let wanted = ids::MessageId::parse(without_verb(&id).as_bytes()).ok()?;
         let topic = self.log.topics().find_id(wanted.topic_id)?;
         let part = *self.log.topics().get(topic).parts.as_slice().get(usize::from(wanted.partition))?;
         let ids::Position::Offset(offset) = wanted.position else { return None };

@@ -24,6 +24,7 @@ mod internal_topics;
 pub mod lifetimes;
 pub mod oldest;
 mod parse;
+mod purge;
 mod read;
 mod restore;
 mod retention;

@@ -122,7 +122,7 @@ impl Log {
         self.seal_part(handle);
         let part = self.part(handle);
         match start {
-            Start::Earliest => part.low,
+            Start::Earliest => self.purged_until(handle, part.low).unwrap_or(part.low),
             Start::Latest => self.latest(handle),
             Start::Offset(offset) => offset,
             Start::Time(ns) => self.first_since(handle, ns),

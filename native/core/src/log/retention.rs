@@ -151,6 +151,9 @@ impl Log {
         let Some(config) = topic.config.as_deref().filter(|_| topic.deleted_ns == 0) else {
             return Excess::default();
         };
+        if let Some(excess) = self.purged_excess(handle) {
+            return excess;
+        }
         // The retention settings may be stale while the topic's metadata slot is catching up.
         let end = if self.knows_config(part.topic) { self.held_from(handle).min(part.visible) } else { 0 };
         if end <= part.low {

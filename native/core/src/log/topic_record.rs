@@ -8,6 +8,8 @@ use crate::limits::{TOPIC_LIFETIMES_MAX, TTL_S_MAX};
 pub(super) const TOPIC_KEY_LEN: usize = 8;
 /// Format version.
 const VERSION: u8 = 2;
+/// Flag: purge offsets follow the TTL history.
+const HAS_PURGE: u8 = 1;
 /// Size of the fixed fields, which precede the TTL history.
 const RECORD_LEN: usize = 4 + 4 + 4 + 8 * 8;
 const LIFETIME_LEN: usize = 8 + 8;
@@ -45,7 +47,8 @@ impl TopicRecord {
         };
         let discard = u8::from(config.discard_new) | u8::from(config.discard_old) << 1;
         debug_assert!(self.lifetimes.len() <= TOPIC_LIFETIMES_MAX);
-        let mut out = vec![VERSION, level, discard, 0];
+        let flags = if config.purged_below.is_empty() { 0 } else { HAS_PURGE };
+        let mut out = vec![VERSION, level, discard, flags];
         out.extend_from_slice(&config.partitions.to_le_bytes());
         out.extend_from_slice(&REPLICAS.to_le_bytes());
         for number in [
@@ -66,6 +69,10 @@ impl TopicRecord {
             out.extend_from_slice(&since_ns.to_le_bytes());
             out.extend_from_slice(&ttl_s.to_le_bytes());
         }
+        if flags == HAS_PURGE {
+            out.extend_from_slice(&(config.purged_below.len() as u16).to_le_bytes());
+            out.extend(config.purged_below.iter().flat_map(|offset| offset.to_le_bytes()));
+        }
         out.extend_from_slice(&self.name);
         out
     }
@@ -82,13 +89,15 @@ impl TopicRecord {
     pub fn decode(key: &[u8], value: &[u8]) -> Option<Self> {
         let id = u64::from_be_bytes(key.try_into().ok()?);
         let (bytes, rest) = value.split_first_chunk::<RECORD_LEN>()?;
-        if bytes[0] != VERSION || bytes[2] > 2 || bytes[3] != 0 {
+        if bytes[0] != VERSION || bytes[2] > 2 || bytes[3] > HAS_PURGE {
             return None;
         }
         let (count, rest) = rest.split_first_chunk()?;
-        let (lifetimes, name) =
+        let (lifetimes, rest) =
             rest.split_at_checked(usize::from(u16::from_le_bytes(*count)) * LIFETIME_LEN)?;
         let lifetimes = decode_lifetimes(lifetimes)?;
+        let (purged_below, name) =
+            if bytes[3] == HAS_PURGE { split_offsets(rest)? } else { (Vec::new(), rest) };
         crate::ids::valid_topic(name).ok()?;
         let level = match bytes[1] {
             0 => None,
@@ -111,12 +120,21 @@ impl TopicRecord {
             discard_old: bytes[2] == 2,
             dedup_window_s: long(4),
             message_bytes_max: long(5),
+            purged_below,
         };
         super::topics::check_config(&config).ok()?;
         let signed = |at: usize| i64::from_le_bytes(long(at).to_le_bytes());
         let (created_ns, deleted_ns) = (signed(6), signed(7));
         Some(Self { id, name: name.into(), config, created_ns, deleted_ns, lifetimes })
     }
+}
+
+/// Decodes a list of purge offsets, and returns it with the bytes that follow.
+fn split_offsets(bytes: &[u8]) -> Option<(Vec<u64>, &[u8])> {
+    let (count, rest) = bytes.split_first_chunk()?;
+    let (offsets, rest) = rest.split_at_checked(usize::from(u16::from_le_bytes(*count)) * 8)?;
+    let offsets = offsets.chunks_exact(8).map(|offset| offset.try_into().ok().map(u64::from_le_bytes));
+    Some((offsets.collect::<Option<_>>()?, rest))
 }
 
 /// Decodes a TTL history. Returns `None` if it is too long, unsorted or has an out-of-range TTL.
@@ -143,6 +161,7 @@ mod tests {
             level: Some(Level::Memory),
             ttl_s: 9,
             discard_new: true,
+            purged_below: vec![3, 0, 1 << 40],
             ..Config::default()
         };
         let name = (*b"orders.new").into();

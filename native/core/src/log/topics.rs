@@ -33,6 +33,8 @@ pub struct Config {
     pub dedup_window_s: u64,
     /// Largest payload.
     pub message_bytes_max: u64,
+    /// The offset below which each partition was purged. Empty if the topic was never purged.
+    pub purged_below: Vec<u64>,
 }
 
 impl Default for Config {
@@ -48,6 +50,7 @@ impl Default for Config {
             discard_old: false,
             dedup_window_s: 600,
             message_bytes_max: crate::limits::PAYLOAD_BYTES_MAX as u64,
+            purged_below: Vec::new(),
         }
     }
 }
@@ -60,10 +63,13 @@ impl Config {
         self.discard_new || (has_disk && !self.discard_old)
     }
 
-    /// Returns whether an age, byte or count limit is set.
+    /// Returns whether an age, byte or count limit is set, or messages were purged.
     #[must_use]
     pub fn has_retention(&self) -> bool {
-        self.retention_age_s > 0 || self.retention_bytes > 0 || self.retention_count > 0
+        self.retention_age_s > 0
+            || self.retention_bytes > 0
+            || self.retention_count > 0
+            || !self.purged_below.is_empty()
     }
 }
 

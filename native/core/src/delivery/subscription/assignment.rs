@@ -112,7 +112,7 @@ impl Subscription {
         // Startup does this for every subscription, so look names up instead of scanning all
         // topics.
         let find = |name: &String| log.topics().find(name.as_bytes(), name_hash(name.as_bytes()));
-        let named: Vec<u32> = self.patterns.iter().filter_map(find).collect();
+        let named: Vec<u32> = self.awaited().filter_map(find).collect();
         for &topic in named.iter().chain(log.hidden()).chain(log.topics().restored()) {
             self.add_topic(log, topic);
         }
@@ -145,7 +145,7 @@ impl Subscription {
             let pattern = pattern.as_bytes();
             names.contains(&pattern) || !is_own && names.iter().any(|name| pattern_matches(pattern, name))
         };
-        if !self.patterns.iter().any(matches) {
+        if !self.awaited().any(matches) {
             return self.sources.len();
         }
         if self.all_count() >= 2 * self.known.max(SOURCES_MIN) {

@@ -1,5 +1,6 @@
 //! Serves pulls by visiting the partitions with deliverable records in round-robin order.
 
+use super::redrive::NO_FILTER;
 use super::scan::{widen, Scan};
 use super::source::Unwritten;
 use super::types::{PullRequest, Pulled};
@@ -55,7 +56,14 @@ impl Subscription {
                 self.cancel_trial_in(at);
                 continue;
             }
-            let (floor, low) = (source.progress.floor(), log.part(source.part).low);
+            let (mut floor, low) = (source.progress.floor(), log.part(source.part).low);
+            if let Some(end) = log.purged_until(source.part, floor) {
+                // A purge is deliberate, so it does not count as a loss.
+                source.progress.settle_below(end);
+                floor = source.progress.floor();
+                self.schedule(at, Unwritten::Delivered);
+            }
+            let source = &mut self.sources[at as usize];
             if floor < low {
                 let jumped = log.jumped_offsets(source.part, source.progress.next(), low);
                 let passed = source.progress.settle_below(low);
@@ -74,12 +82,13 @@ impl Subscription {
                 continue;
             }
             let place = (source.topic_id, source.number);
+            let is_redrive = source.is_redrive(log);
             let mut scan = Scan {
                 subscription: self.id,
                 policy: &self.policy,
-                filter: &self.filter,
+                filter: if is_redrive { &NO_FILTER } else { &self.filter },
                 page: self.cold.page(),
-                show_topic: self.patterns.len() > 1 || has_pattern(&self.patterns),
+                show_topic: is_redrive || self.patterns.len() > 1 || has_pattern(&self.patterns),
                 fence_from_ns: self.fences.start_ns(log, source.topic, source.topic_id),
                 sequence: self.counts.delivered,
                 source,

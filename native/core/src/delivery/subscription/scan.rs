@@ -418,7 +418,7 @@ impl Scan<'_> {
             epoch: batch.envelope.epoch,
             until_ms: until_ms as u64,
         };
-        let topic = self.show_topic.then(|| self.log.topics().get(source.topic).name_str());
+        let topic = self.show_topic.then(|| source.topic_name(self.log, record));
         let partition = u32::from(source.number);
         let origin = Origin { topic_id: source.topic_id, topic, partition, json_values: false };
         let (clock, encoded, keys) = (&mut *self.clock, &mut *self.encoded, self.keys);

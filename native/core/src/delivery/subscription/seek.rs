@@ -11,18 +11,22 @@ use crate::problem::{Code, Problem};
 
 impl Subscription {
     /// Moves all partitions to `start`, discarding open records and invalidating their ack ids.
+    /// Redriven messages are not replayed, and only a seek to the end discards them.
     ///
     /// # Errors
     /// `offset_out_of_range` if the offset is past the end of a partition. Nothing is changed.
     pub fn seek(&mut self, log: &mut Log, start: Start) -> Result<(), Problem> {
         for source in &self.sources {
             if let Start::Offset(offset) = start {
-                if !log.is_deleted(source.topic, source.topic_id) {
+                if !log.is_deleted(source.topic, source.topic_id) && !source.is_redrive(log) {
                     source.check_end(log, offset)?;
                 }
             }
         }
         for source in &mut self.sources {
+            if source.is_redrive(log) && !matches!(start, Start::Latest) {
+                continue;
+            }
             let next = log.resolve(source.part, start);
             // Deleted topics were not validated above and may end before the offset.
             let is_deleted = log.is_deleted(source.topic, source.topic_id);

@@ -1,0 +1,88 @@
+//! Reports the delivery state of one record without changing it.
+
+use super::{Attempts, Policy, Progress, Saved, Status};
+
+/// The delivery state of one record.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RecordState {
+    /// The state's name. `Subscription.message_state` in `sprawl/_native.pyi` lists them.
+    pub name: &'static str,
+    /// Attempts made so far.
+    pub attempts: u16,
+    /// End of the lease or delay in Unix nanoseconds; 0 if there is none.
+    pub until_ns: i64,
+    /// Offset of the open record that blocks this one.
+    pub blocker: Option<u64>,
+    /// Earlier restored records whose keys are unknown until a pull replays them. If one has this
+    /// record's key, this record is unsettled and follows it.
+    pub unreplayed: Vec<u64>,
+}
+
+impl RecordState {
+    fn named(name: &'static str) -> Self {
+        Self { name, ..Self::default() }
+    }
+
+    fn open(name: &'static str, attempts: Attempts, until_ns: i64) -> Self {
+        Self { attempts: attempts.count(), until_ns, ..Self::named(name) }
+    }
+
+    fn of_status(status: Status, attempts: Attempts) -> Self {
+        let (name, until_ns) = match status {
+            Status::Ready => ("ready", 0),
+            Status::InFlight { until_ns, .. } => ("leased", until_ns),
+            Status::Waiting { until_ns } => ("retry", until_ns),
+            Status::Fenced => ("fenced", 0),
+            Status::Suspect => ("suspect", 0),
+            Status::Dead(_) => ("dead", 0),
+        };
+        Self::open(name, attempts, until_ns)
+    }
+
+    fn of_saved(saved: Saved) -> Self {
+        match saved {
+            Saved::Settled => Self::named("settled"),
+            Saved::Dead(attempts, _) => Self::open("dead", attempts, 0),
+            Saved::Open { attempts, until_ns: 0, .. } => Self::open("ready", attempts, 0),
+            Saved::Open { attempts, is_in_flight, until_ns } => {
+                Self::open(if is_in_flight { "leased" } else { "retry" }, attempts, until_ns)
+            }
+        }
+    }
+}
+
+impl Progress {
+    /// Returns the state of the record at `offset`. `key` is its key hash, or 0.
+    #[must_use]
+    pub fn state_of(&self, policy: &Policy, offset: u64, key: u64) -> RecordState {
+        if let Some(open) = self.open.get(&offset) {
+            return RecordState::of_status(open.status, open.attempts);
+        }
+        if let Some(saved) = self.resumed.listed.get(&offset).filter(|_| offset >= self.next) {
+            return RecordState::of_saved(*saved);
+        }
+        let is_keyed = policy.by_key && key != 0;
+        let blocker = self.open.range(..offset).find(|(_, open)| is_keyed && open.key == key);
+        let name = match blocker {
+            _ if !self.is_pending(offset, key) => "settled",
+            Some((at, _)) => return RecordState { blocker: Some(*at), ..RecordState::named("held") },
+            None if self.has_room(policy) => "unread",
+            None => "full",
+        };
+        let mut state = RecordState::named(name);
+        if is_keyed && offset >= self.next.max(self.keyed_from) {
+            state.unreplayed.extend(self.resumed.listed.range(self.next..offset).map(|(at, _)| *at));
+        }
+        state
+    }
+
+    /// Returns `true` if a record that is neither open nor listed is known to be unsettled.
+    fn is_pending(&self, offset: u64, key: u64) -> bool {
+        if offset < self.next {
+            let overflow = self.overflows.get(&key);
+            return self.held.contains_key(&offset) || overflow.is_some_and(|rest| offset >= rest.from);
+        }
+        let follows_listed = self.resumed.has_unknown_keys || self.resumed.keys.contains_key(&key);
+        offset >= self.resumed.end || (key != 0 && offset >= self.keyed_from && follows_listed)
+    }
+}

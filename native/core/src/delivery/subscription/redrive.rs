@@ -1,0 +1,42 @@
+//! Connects a subscription to its redrive topic, which holds copies of redriven dead letters.
+//!
+//! The copies bypass the subscription's filter and are delivered under their original topic name.
+//! `sprawl/broker/redrive/` writes them.
+
+use super::source::Source;
+use super::Subscription;
+use crate::batch::RecordRef;
+use crate::edge::reader::Filter;
+use crate::ids::redrive_slot;
+use crate::log::Log;
+
+pub(super) static NO_FILTER: Filter = Filter { key: None, headers: Vec::new() };
+
+impl Subscription {
+    /// Also subscribes to the redrive topic `name`. Must be called before topics are added.
+    #[must_use]
+    pub fn with_redrive_topic(self, name: Option<String>) -> Self {
+        Self { redrive_topic: name, ..self }
+    }
+
+    /// Returns the names and patterns of all topics that the subscription reads.
+    pub fn awaited(&self) -> impl Iterator<Item = &String> {
+        self.patterns.iter().chain(&self.redrive_topic)
+    }
+}
+
+impl Source {
+    pub(super) fn is_redrive(&self, log: &Log) -> bool {
+        redrive_slot(&log.topics().get(self.topic).name).is_some()
+    }
+
+    /// Returns the topic name that consumers see for a record.
+    pub(super) fn topic_name<'a>(&self, log: &'a Log, record: &RecordRef<'a>) -> &'a str {
+        let name = log.topics().get(self.topic).name_str();
+        if !self.is_redrive(log) {
+            return name;
+        }
+        let header = record.headers.into_iter().find(|(name, _)| *name == b"redrive-topic");
+        header.and_then(|(_, value)| std::str::from_utf8(value).ok()).unwrap_or(name)
+    }
+}
