@@ -48,6 +48,7 @@ def publish(shell, payload):
 
 def payloads(shell, port=8080):
     page = httpx.get(f"{shell.url(port)}/v1/topics/orders/messages", timeout=60).json()
+    assert "messages" in page, page
     return [message["payload"] for message in page["messages"]]
 
 
@@ -56,7 +57,8 @@ def test_backup_and_restore(shell):
     *steps, restart = script.splitlines()
     original = wait_ready(shell, start(shell, "sprawl"))
     publish(shell, "saved")
-    run(shell, "\n".join(steps))
+    # The restore must name the peer port, because the test replaces the default one.
+    run(shell, "\n".join(steps) + " --bindPort 7946")
     original.interrupted()
     wait_ready(shell, start(shell, restart))
     assert payloads(shell) == ["saved"]
