@@ -17,6 +17,7 @@ from sprawl.client.credentials import Credentials
 from sprawl.client.http import Request, Response
 from sprawl.client.leaders import Leaders
 from sprawl.client.loop_state import LoopState
+from sprawl.client.node_warnings import NodeWarnings
 from sprawl.client.pool import Pool, is_hop_error
 from sprawl.client.problem import error_of
 from sprawl.client.retry import Retry
@@ -43,6 +44,7 @@ class Caller:
         self.is_closed = False
         self._states: dict[asyncio.AbstractEventLoop, LoopState] = {}
         self._preferred = 0
+        self._warnings = NodeWarnings()
         forking.register(self)
 
     def reset_after_fork(self) -> None:
@@ -175,6 +177,8 @@ class Caller:
                 await asyncio.sleep(wait_s)
             else:
                 response.is_repeat = is_unknown
+                if "sprawl-warning" in response.headers:
+                    self._warnings.report(response.headers["sprawl-warning"])
                 return response
 
     def close(self) -> None:
