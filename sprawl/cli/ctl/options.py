@@ -187,6 +187,17 @@ def topic_option(default: str) -> Callable[[_Command], _Command]:
     )
 
 
+def option_set(*options: Callable[[Any], Any]) -> Callable[[_Command], _Command]:
+    """Combine option decorators, so that several commands can share them."""
+
+    def decorate(command: _Command) -> _Command:
+        for option in reversed(options):
+            command = option(command)
+        return command
+
+    return decorate
+
+
 def yes_options(command: _Command) -> _Command:
     """Add ``--yes`` and ``--dry-run`` to a destructive command."""
     command = click.option("--yes", is_flag=True, help="Skip the confirmation prompt.")(command)

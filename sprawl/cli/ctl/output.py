@@ -4,16 +4,17 @@ JSON preserves field names and types. ``raw`` prints the first field of each row
 only when stdout is a terminal.
 """
 
+import shutil
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeGuard
 
 import click
 import msgspec
 
 if TYPE_CHECKING:
-    from rich.table import Table
+    from rich.console import Group
 
 Row = Mapping[str, object]
 
@@ -65,10 +66,34 @@ def record(row: Row, output: str) -> None:
         line(encoded(row))
     elif output == "raw":
         line(_format_cell(next(iter(row.values()))))
+    elif sys.stdout.isatty():
+        fields = dict(_flatten(row))
+        tables = {name: value for name, value in fields.items() if _is_table(value)}
+        _print_fields({name: value for name, value in fields.items() if name not in tables})
+        for name, table in tables.items():
+            line(f"\n{name}:")
+            _table([dict(_flatten(nested)) for nested in table])
     else:
-        width = max(map(len, row), default=0)
-        for name, value in row.items():
-            line(f"{name:<{width}}  {_format_cell(value)}")
+        _print_fields(row)
+
+
+def _print_fields(row: Row) -> None:
+    width = max(map(len, row), default=0)
+    for name, value in row.items():
+        line(f"{name:<{width}}  {_format_cell(value)}")
+
+
+def _flatten(row: Row, prefix: str = "") -> Iterator[tuple[str, object]]:
+    """Yield the fields of nested objects under dotted names."""
+    for name, value in row.items():
+        if isinstance(value, Mapping) and value:
+            yield from _flatten(value, f"{prefix}{name}.")
+        else:
+            yield escaped(f"{prefix}{name}"), value
+
+
+def _is_table(value: object) -> TypeGuard[list[Row]]:
+    return isinstance(value, list) and bool(value) and all(isinstance(v, Mapping) for v in value)
 
 
 def _format_cell(value: object) -> str:
@@ -91,20 +116,16 @@ def escaped(text: str) -> str:
 
 def _cells(found: Sequence[Row]) -> tuple[list[str], list[list[str]]]:
     """Return the column names and the formatted cells of each row."""
-    names = list(found[0])
+    names = list(dict.fromkeys(name for row in found for name in row))
     return names, [[_format_cell(row.get(name)) for name in names] for row in found]
 
 
-def _rich_table(found: Sequence[Row]) -> "Table":
-    """Build a styled table for a terminal."""
-    from rich.table import Table
-    from rich.text import Text
+def _rich_table(found: Sequence[Row]) -> "Group":
+    """Build a styled table that fits the terminal."""
+    # Imported late, because rich is slow to load.
+    from sprawl.cli.ctl.tables import fit_table
 
-    names, cells = _cells(found)
-    table = Table(*names, box=None, pad_edge=False, header_style="bold")
-    for row in cells:
-        table.add_row(*map(Text, row))
-    return table
+    return fit_table(*_cells(found), shutil.get_terminal_size().columns)
 
 
 def _table(found: Sequence[Row]) -> None:

@@ -1,6 +1,7 @@
 """``sprawlctl subscription``: manage subscriptions."""
 
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from typing import Any
 
 import click
@@ -9,17 +10,22 @@ import msgspec
 from sprawl.cli.ctl import output as out
 from sprawl.cli.ctl.delete import delete_all
 from sprawl.cli.ctl.options import (
-    Choice,
-    Duration,
     Range,
     nodes_option,
     output_option,
     yes_options,
 )
-from sprawl.cli.ctl.pub import header
 from sprawl.cli.ctl.run import run_with
+from sprawl.cli.ctl.subscription_config import (
+    config_options,
+    current_options,
+    describe_resets,
+    given_options,
+    merge_options,
+)
 from sprawl.client import Client
 from sprawl.client.subscriptions import SubscriptionDetails, Subscriptions
+from sprawl.errors import Conflict, NotFound
 
 
 @click.group()
@@ -63,99 +69,70 @@ def show(name: str, nodes: tuple[str, ...], output: str) -> None:
 @subscription.command("create")
 @click.argument("name")
 @click.argument("topics", nargs=-1, required=True)
+@config_options
 @click.option(
-    "--from", "from_", type=Range(), default=None, help="Start position in existing topics."
+    "--replace",
+    is_flag=True,
+    help="Replace an existing configuration. Omitted options are reset; `edit` keeps them.",
 )
-@click.option(
-    "--ack-mode",
-    "ack",
-    type=Choice(["explicit", "auto", "none"]),
-    default=None,
-    help="Acknowledgement mode.",
-)
-@click.option(
-    "--lease",
-    "lease_s",
-    type=Duration(),
-    default=None,
-    help="Time to acknowledge before redelivery.",
-)
-@click.option(
-    "--max-in-flight", type=click.IntRange(1), default=None, help="Maximum unacknowledged messages."
-)
-@click.option(
-    "--retry",
-    type=Duration(),
-    multiple=True,
-    help="Redelivery delay after a nack; repeat for successive attempts.",
-)
-@click.option(
-    "--max-attempts",
-    type=click.IntRange(0),
-    default=None,
-    help="Delivery attempts before dead-lettering.",
-)
-@click.option("--dead-letter", default=None, help="Dead-letter topic.  [default: NAME.dead]")
-@click.option("--order", type=Choice(["key", "none"]), default=None, help="Delivery ordering.")
-@click.option(
-    "--idle-expiry",
-    "idle_expiry_s",
-    type=Duration(),
-    default=None,
-    help="Delete the subscription after this idle time.",
-)
-@click.option(
-    "--on-full",
-    type=Choice(["block", "drop_oldest", "disconnect"]),
-    default=None,
-    help="Policy for slow consumers.",
-)
-@click.option("--hold-retention", is_flag=True, help="Retain messages until they are settled.")
-@click.option(
-    "-H",
-    "--header",
-    "headers",
-    multiple=True,
-    metavar="NAME=VALUE",
-    help="Deliver only messages with this header; repeatable.",
-)
-@click.option("--push", "url", default=None, metavar="URL", help="Push messages to this webhook.")
-@click.option(
-    "--push-secret",
-    default=None,
-    metavar="NAME",
-    help="Name of the node's secret that signs webhook requests.",
-)
-@click.option("--replace", is_flag=True, help="Replace an existing subscription's configuration.")
 @nodes_option
 @output_option
-def create(
-    name: str,
-    topics: tuple[str, ...],
-    nodes: tuple[str, ...],
-    output: str,
-    replace: bool,
-    headers: tuple[str, ...],
-    url: str | None,
-    push_secret: str | None,
-    **given: Any,
-) -> None:
+def create(name: str, nodes: tuple[str, ...], output: str, replace: bool, **given: Any) -> None:
     """Create subscription NAME for TOPICS.
 
     TOPICS may be patterns: * matches one token and > matches the remaining tokens.
     """
-    options = {option: value for option, value in given.items() if value not in {None, ()}}
-    if headers:
-        options["headers"] = dict(header(text) for text in headers)
-    if url is not None:
-        options["push"] = {"url": url} | ({"secret_ref": push_secret} if push_secret else {})
-    elif push_secret is not None:
-        raise click.UsageError("--push-secret needs --push")
-    _show(
-        nodes,
-        output,
-        lambda subscriptions: subscriptions.put(name, topics=topics, replace=replace, **options),
-    )
+    options = merge_options({}, given_options(given))
+
+    async def work(subscriptions: Subscriptions) -> SubscriptionDetails:
+        before = {}
+        if replace:
+            with suppress(NotFound):
+                before = current_options((await subscriptions.get(name)).config)
+        try:
+            details = await subscriptions.put(name, replace=replace, **options)
+        except Conflict as error:
+            error.detail = error.detail.replace("?replace=true", "`subscription edit`")
+            raise
+        if resets := describe_resets(before, current_options(details.config), options):
+            out.print_stderr(
+                f"warning: --replace reset {', '.join(resets)}; "
+                "`subscription edit` keeps omitted options"
+            )
+        return details
+
+    _show(nodes, output, work)
+
+
+@subscription.command("edit")
+@click.argument("name")
+@click.argument("topics", nargs=-1)
+@config_options
+@click.option("--no-filter", is_flag=True, help="Remove the header filter.")
+@click.option("--no-push", is_flag=True, help="Remove the webhook.")
+@nodes_option
+@output_option
+def edit(
+    name: str, nodes: tuple[str, ...], output: str, no_filter: bool, no_push: bool, **given: Any
+) -> None:
+    """Change the given options of a subscription and keep the others.
+
+    TOPICS, --retry and --header each replace the whole list. The subscription keeps its position,
+    and messages in flight are redelivered.
+    """
+    changes = given_options(given)
+    if not (changes or no_filter or no_push):
+        raise click.UsageError("nothing to change; give topics or at least one option")
+
+    async def work(subscriptions: Subscriptions) -> SubscriptionDetails:
+        current = current_options((await subscriptions.get(name)).config)
+        if no_filter:
+            del current["headers"]
+        if no_push:
+            current.pop("push", None)
+        return await subscriptions.put(name, replace=True, **merge_options(current, changes))
+
+    _show(nodes, output, work)
 
 
 @subscription.command("seek")

@@ -12,6 +12,7 @@ from sprawl.cli.ctl.options import (
     Size,
     WholeSeconds,
     nodes_option,
+    option_set,
     output_option,
     yes_options,
 )
@@ -56,53 +57,82 @@ def show(name: str, nodes: tuple[str, ...], output: str) -> None:
     run_with(nodes, work)
 
 
+_config_options = option_set(
+    click.option(
+        "--partitions", type=click.IntRange(1), default=None, help="Number of partitions."
+    ),
+    click.option(
+        "--replicas",
+        type=click.IntRange(1),
+        default=None,
+        help="Ignored: the cluster size decides.",
+    ),
+    click.option(
+        "--retention-age",
+        "retention_age_s",
+        type=WholeSeconds(),
+        default=None,
+        help="Retention limit by age.",
+    ),
+    click.option("--retention-bytes", type=Size(0), default=None, help="Retention limit by size."),
+    click.option(
+        "--retention-count",
+        type=click.IntRange(0),
+        default=None,
+        help="Retention limit by message count.",
+    ),
+    click.option(
+        "--ttl", "ttl_s", type=WholeSeconds(), default=None, help="Default message time to live."
+    ),
+    click.option(
+        "--durability",
+        type=str.lower,
+        metavar="LEVEL",
+        default=None,
+        help="memory, disk, quorum or quorum-disk.",
+    ),
+    click.option(
+        "--discard",
+        type=Choice(["old", "new"]),
+        default=None,
+        help="At a retention limit, drop old messages or reject new ones.",
+    ),
+    click.option(
+        "--dedup-window",
+        "dedup_window_s",
+        type=WholeSeconds(),
+        default=None,
+        help="How long idempotency keys are remembered.",
+    ),
+)
+
+
 @topic.command("create")
 @click.argument("name")
-@click.option("--partitions", type=click.IntRange(1), default=None, help="Number of partitions.")
-@click.option("--replicas", type=click.IntRange(1), default=None, help="Number of replicas.")
-@click.option(
-    "--retention-age",
-    "retention_age_s",
-    type=WholeSeconds(),
-    default=None,
-    help="Retention limit by age.",
-)
-@click.option("--retention-bytes", type=Size(0), default=None, help="Retention limit by size.")
-@click.option(
-    "--retention-count",
-    type=click.IntRange(0),
-    default=None,
-    help="Retention limit by message count.",
-)
-@click.option(
-    "--ttl", "ttl_s", type=WholeSeconds(), default=None, help="Default message time to live."
-)
-@click.option(
-    "--durability",
-    type=str.lower,
-    metavar="LEVEL",
-    default=None,
-    help="memory, disk, quorum or quorum-disk.",
-)
-@click.option(
-    "--discard",
-    type=Choice(["old", "new"]),
-    default=None,
-    help="At a retention limit, drop old messages or reject new ones.",
-)
-@click.option(
-    "--dedup-window",
-    "dedup_window_s",
-    type=WholeSeconds(),
-    default=None,
-    help="How long idempotency keys are remembered.",
-)
+@_config_options
 @nodes_option
 @output_option
 def create(name: str, nodes: tuple[str, ...], output: str, **config: Any) -> None:
     """Create a topic, or update the given options (durations like 7d, sizes like 1GiB)."""
 
     async def work(client: Client) -> None:
+        out.record(msgspec.to_builtins(await client.topics().put(name, **config)), output)
+
+    run_with(nodes, work)
+
+
+@topic.command("edit")
+@click.argument("name")
+@_config_options
+@nodes_option
+@output_option
+def edit(name: str, nodes: tuple[str, ...], output: str, **config: Any) -> None:
+    """Change the given options of an existing topic and keep the others."""
+    if all(value is None for value in config.values()):
+        raise click.UsageError("nothing to change; give at least one option")
+
+    async def work(client: Client) -> None:
+        await client.topics().get(name)  # A misspelled name must not create a topic.
         out.record(msgspec.to_builtins(await client.topics().put(name, **config)), output)
 
     run_with(nodes, work)
