@@ -67,6 +67,17 @@ def _importable(name: str) -> str | None:
     return found.origin if found is not None else None
 
 
+def openapi_python_client() -> str | None:
+    """Location of the Python client generator."""
+    return _importable("openapi_python_client")
+
+
+def openapi_typescript() -> str | None:
+    """The npm packages that ``scripts/typescript.sh`` installed."""
+    modules = _ROOT / "build/typescript/node_modules"
+    return str(modules) if (modules / ".bin/openapi-typescript").exists() and nodejs() else None
+
+
 def selenium() -> str | None:
     """Path of the selenium package."""
     return _importable("selenium")
@@ -340,6 +351,11 @@ FINDERS: dict[str, tuple[Callable[[], str | None], str]] = {
     "java": (java, "no JDK on PATH (Debian: apt install default-jdk-headless)"),
     "nodejs": (nodejs, "no node on PATH (Debian: apt install nodejs)"),
     "chromedriver": (chromedriver, "no chromedriver on PATH (Debian: apt install chromium-driver)"),
+    "openapi-python-client": (
+        openapi_python_client,
+        "no openapi-python-client (pip install -e '.[e2e]')",
+    ),
+    "openapi-typescript": (openapi_typescript, "no openapi-typescript (scripts/typescript.sh)"),
     "selenium": (selenium, "no selenium (pip install -e '.[e2e]')"),
     "schemathesis": (schemathesis, "no schemathesis (pip install -e '.[fuzz]')"),
     "duckdb": (duckdb, "no duckdb with fsspec and pytz (pip install -e '.[sql]')"),
