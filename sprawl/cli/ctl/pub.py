@@ -2,17 +2,30 @@
 
 import os
 import sys
+from collections.abc import Iterable
+from functools import partial
+from typing import Final
 
 import click
 
 from sprawl.cli.ctl import output as out
 from sprawl.cli.ctl.encryption import encrypt_option
 from sprawl.cli.ctl.options import WholeSeconds, nodes_option, output_option
-from sprawl.cli.ctl.pub_lines import LinePublisher, receipt_row
+from sprawl.cli.ctl.pub_lines import LinePublisher, ReceiptPrinter, receipt_row
 from sprawl.cli.ctl.run import run
 from sprawl.client import Client, Encryption, Outgoing
 from sprawl.errors import TooLarge
 from sprawl.limits import PAYLOAD_BYTES_MAX
+
+_OPTIONS_BY_HEADER: Final = {
+    "idempotency-key": "--id",
+    "sprawl-at": "--at",
+    "sprawl-delay": "--delay",
+    "sprawl-durability": "--durability",
+    "sprawl-key": "--key",
+    "sprawl-partition": "--partition",
+    "sprawl-ttl": "--ttl",
+}
 
 
 @click.command()
@@ -25,8 +38,8 @@ from sprawl.limits import PAYLOAD_BYTES_MAX
     "--header",
     "headers",
     multiple=True,
-    metavar="NAME=VALUE",
-    help="Message header; repeatable.",
+    metavar="'NAME: VALUE'",
+    help="Message header, also as NAME=VALUE; repeatable.",
 )
 @click.option("--content-type", default=None, help="Media type of the payload.")
 @click.option("--ttl", type=WholeSeconds(), default=None, help="Time to live, such as 90s or 7d.")
@@ -45,6 +58,7 @@ from sprawl.limits import PAYLOAD_BYTES_MAX
     help="Publish only if this is the last offset.",
 )
 @click.option("--partition", type=click.IntRange(0), default=None, help="Target partition.")
+@click.option("--count", type=click.IntRange(1), default=None, help="Publish this many copies.")
 @click.option("--lines", is_flag=True, help="Publish each line of stdin as it arrives.")
 @encrypt_option
 @output_option
@@ -60,6 +74,7 @@ def pub(
     name: str | None,
     if_match: int | None,
     partition: int | None,
+    count: int | None,
     lines: bool,
     encryption: Encryption | None,
     output: str,
@@ -73,10 +88,14 @@ def pub(
         payload not in {None, "-"} or name or if_match is not None or partition is not None
     ):
         raise click.UsageError("--lines takes no payload, --id, --if-match or --partition")
+    if count is not None and (lines or name or if_match is not None):
+        raise click.UsageError("--count cannot be combined with --lines, --id or --if-match")
+    _warn_about_request_headers(fields)
 
     async def publish_one(data: bytes) -> int:
         async with Client(nodes, encryption=encryption) as client:
-            receipt = await client.publish(
+            publish = partial(
+                client.publish,
                 topic,
                 data,
                 key=raw_key,
@@ -88,7 +107,15 @@ def pub(
                 partition=partition,
                 if_match=if_match,
             )
-        out.record(receipt_row(receipt), output)
+            if count is None:
+                out.record(receipt_row(await publish()), output)
+                return 0
+            printer = ReceiptPrinter(output)
+            try:
+                for _ in range(count):
+                    printer.show([await publish()])
+            finally:
+                printer.end()
         return 0
 
     async def publish_lines() -> int:
@@ -115,9 +142,19 @@ def _read_payload(argument: str | None) -> bytes:
     return data
 
 
+def _warn_about_request_headers(names: Iterable[str]) -> None:
+    """Warn about a ``-H`` that was probably copied from a curl command."""
+    for name in names:
+        if option := _OPTIONS_BY_HEADER.get(name.lower()):
+            out.print_stderr(f"warning: -H {name} only stores a message header; use {option}")
+
+
 def header(text: str) -> tuple[str, str]:
-    """Split ``NAME=VALUE``. Raise UsageError if it is malformed."""
+    """Split ``NAME: VALUE`` or ``NAME=VALUE``. Raise UsageError if it is neither."""
     name, sign, value = text.partition("=")
+    # A name may contain a colon, as in ``app:tenant=7``, but not a colon and a space.
+    if not sign or ": " in name:
+        name, sign, value = map(str.strip, text.partition(": " if ": " in text else ":"))
     if not sign or not name:
-        raise click.UsageError(f'header "{text}" is not NAME=VALUE')
+        raise click.UsageError(f'header "{text}" is not NAME=VALUE or "NAME: VALUE"')
     return name, value

@@ -30,7 +30,7 @@ class LinePublisher:
         self._producer = producer
         self._topic = topic
         self._template = template
-        self._printer = _ReceiptPrinter(form)
+        self._printer = ReceiptPrinter(form)
         self._lines_count = 0
         self._status = exits.OK
         self._is_interrupted = False
@@ -159,7 +159,7 @@ class LinePublisher:
         self._status = exits.FAILED
 
 
-class _ReceiptPrinter:
+class ReceiptPrinter:
     """Prints receipts incrementally, so that endless input needs bounded memory."""
 
     def __init__(self, form: str) -> None:
@@ -168,6 +168,7 @@ class _ReceiptPrinter:
         self._widths: list[int] = []
 
     def show(self, receipts: list[Receipt]) -> None:
+        """Print the next receipts."""
         if not receipts:
             return
         rows = [receipt_row(receipt) for receipt in receipts]
@@ -182,6 +183,7 @@ class _ReceiptPrinter:
         self._has_output = True
 
     def end(self) -> None:
+        """Close the JSON array, if any."""
         if self._form == "json":
             _write("]\n" if self._has_output else "[]\n")
 

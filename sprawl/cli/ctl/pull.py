@@ -21,6 +21,7 @@ from sprawl.errors import DecryptionFailed
 @nodes_option
 @click.option(
     "--limit",
+    "--count",
     type=click.IntRange(1),
     default=10,
     show_default=True,

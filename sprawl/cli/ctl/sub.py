@@ -25,7 +25,9 @@ from sprawl.errors import Expired, LogDamaged
     help="earliest, latest, offset:N, -10m, @2026-01-01T00:00:00Z or cursor:C.",
 )
 @click.option("-e", "--end", is_flag=True, help="Exit at the current end of the topic.")
-@click.option("--limit", type=click.IntRange(1), default=None, help="Maximum messages to read.")
+@click.option(
+    "--limit", "--count", type=click.IntRange(1), default=None, help="Maximum messages to read."
+)
 @click.option("--partition", type=click.IntRange(0), default=None, help="Read only this partition.")
 @click.option("--key", default=None, help="Read only messages with this key.")
 @click.option(
