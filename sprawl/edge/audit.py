@@ -20,8 +20,8 @@ from sprawl.edge.first_use import RelayedResponse
 from sprawl.edge.origin import SAFE_METHODS
 from sprawl.edge.validation import parse
 from sprawl.errors import InvalidRequest, NotAllowed, SprawlError
+from sprawl.predictor.thresholds import ROWS
 from sprawl.security import audit
-from sprawl.settings.kinds import camel
 
 UNAUDITED: Final = frozenset(
     {
@@ -96,7 +96,8 @@ def _known_fields(endpoint: Endpoint, body: bytes) -> dict[str, object]:
 def _field_names(model: Any) -> set[str]:
     """Return a request type's field names, also in the camel case that thresholds accept."""
     fields = getattr(inspect.type_info(model), "fields", ())
-    return {name for field in fields for name in (field.encode_name, camel(field.encode_name))}
+    names = {field.encode_name for field in fields}
+    return names | {ROWS[name].camel for name in names & ROWS.keys()}
 
 
 def _flatten(

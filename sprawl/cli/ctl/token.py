@@ -3,6 +3,8 @@
 import math
 import re
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import asdict
 from pathlib import Path
 from typing import Final
@@ -126,7 +128,8 @@ def create(
         quotas=Quotas(request_rate, publish_rate, connections),
         expires_at_s=expires,
     )
-    out.line(create_token(path, principal))
+    with _warn_if_readers_lose_access(path):
+        out.line(create_token(path, principal))
     if not (admin or monitor or publish or read):
         out.print_stderr(
             "warning: the token has no rights; see --publish, --read, --monitor and --admin"
@@ -146,8 +149,21 @@ def list_(path: Path, output: str) -> None:
 @_file_option
 def revoke(name: str, path: Path) -> None:
     """Remove a token. Nodes reject it and close its streams within 5 seconds."""
-    revoke_token(path, clean_value(name))
+    with _warn_if_readers_lose_access(path):
+        revoke_token(path, clean_value(name))
     out.line(f"revoked token {name}")
+
+
+@contextmanager
+def _warn_if_readers_lose_access(path: Path) -> Iterator[None]:
+    mode = 0
+    with suppress(OSError):
+        mode = path.stat().st_mode
+    yield
+    if mode & 0o044:
+        out.print_stderr(
+            f"warning: {path} now has mode 0600; nodes must run as its owner to see this change"
+        )
 
 
 def _row(rule: Rule, *, is_table: bool) -> out.Row:

@@ -1,0 +1,156 @@
+"""The auth file format, and the ``token`` commands that edit it."""
+
+import json
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from sprawl.cli.ctl.app import main
+from sprawl.errors import SettingsError
+from sprawl.security import auth_file
+from sprawl.security.auth_file import create_token, read_rules, revoke_token
+from sprawl.security.principal import Principal, Quotas
+from sprawl.security.rules import Rule, hash_token, parse_rules, rules_digest
+
+HASH = "ab" * 32
+LINE = f"token shop read=a.>,b publish-rate=1024 expires=2030-01-31 sha256={HASH}"
+RULE = Rule(
+    "token",
+    Principal("shop", read=("a.>", "b"), quotas=Quotas(0, 1024), expires_at_s=1896048000),
+    HASH,
+)
+
+
+@pytest.fixture
+def file(tmp_path):
+    return tmp_path / "auth.conf"
+
+
+@pytest.fixture
+def token(file, capsys):
+    return lambda words: (
+        main(["token", *words.split(), "--file", str(file)]),
+        *capsys.readouterr(),
+    )
+
+
+@pytest.mark.parametrize(
+    "data",
+    [
+        RULE.line().encode(),
+        f"# it's ours\r\n\r\n  {LINE} # don't\r\n".encode("utf-8-sig"),
+        f"{LINE}\r\n".encode("utf-16"),
+        f"# café\n{LINE}".encode("cp1252"),
+        LINE.replace(" ", "\t\xa0").encode(),
+        LINE.replace("=", " = ").replace(",", ", ").encode(),
+        f'TOKEN "shop" Read=b read="a.>" admin=no publish_rate=1KiB/s expires="2030-01-31 01:00+01:00" sha256={HASH.upper()}'.encode(),
+    ],
+)
+def test_equivalent_spellings_give_the_same_rule(file, data):
+    file.write_bytes(data)
+    assert read_rules(file) == [RULE]
+
+
+@pytest.mark.parametrize(
+    ("line", "cause"),
+    [
+        ("user x", "expected token NAME"),
+        ("token x admin", "needs sha256"),
+        (f"token x sprawl_{HASH}", "unknown option"),
+        (f"token x sha256={HASH}", "same sha256"),
+        (LINE, "already defined on line 1"),
+        ("certificate x raed=a", "unknown option 'raed'"),
+        ("certificate x read=a*", "not a topic or pattern"),
+        ("certificate x read={sub}", "not a topic or pattern"),
+        ("certificate x subscription=", "needs a value"),
+        ("certificate x subscription=,", "not a subscription name"),
+        ("certificate x expires=01/02/2030", "not a date"),
+        ("certificate x connections=-1", "not between"),
+        ("certificate x admin=maybe", "true or false"),
+        ("certificate 'x", "quotation"),
+        ("jwt billing admin", "CLAIM=VALUE"),
+    ],
+)
+def test_errors_name_the_line_and_cause_but_no_secret(file, line, cause):
+    file.write_text(f"{LINE}\n\n{line}\n")
+    with pytest.raises(SettingsError, match=f"line 3: .*{cause}") as raised:
+        read_rules(file)
+    assert HASH not in raised.value.detail
+
+
+def test_a_truncated_token_line_is_never_valid():
+    for end in range(1, len(RULE.line())):
+        with pytest.raises(ValueError, match="line 1"):
+            parse_rules(RULE.line()[:end])
+
+
+def test_the_digest_depends_only_on_the_meaning():
+    def digest(text):
+        return rules_digest(parse_rules(text).values())
+
+    assert digest(f"{LINE}\njwt a=b read=x,y") == digest(f"jwt a=b read=y,x\n# note\n{LINE}")
+    assert len({digest(LINE), digest(f"{LINE} admin"), digest(LINE.replace("abab", "cdcd"))}) == 3
+
+
+def test_create_prints_only_the_token_and_stores_its_hash(file, token):
+    quotas = "--request-rate 5 --publish-rate 1KiB --connections 2"
+    status, out, err = token(f"create shop --publish a.>,b --read c --expires 1d {quotas}")
+    (secret,), (rule,) = out.splitlines(), read_rules(file)
+    assert (status, err, file.stat().st_mode & 0o777) == (0, "", 0o600)
+    assert rule.sha256 == hash_token(secret) and secret not in file.read_text()
+    assert rule.principal.quotas == Quotas(5, 1024, 2)
+    assert rule.principal.expires_at_s == pytest.approx(time.time() + 86_400, abs=300)
+    listed = token("list -o json")[1]
+    assert json.loads(listed)[0]["publish"] == ["a.>", "b"]
+    assert rule.sha256 not in listed + token("list")[1]
+
+
+@pytest.mark.parametrize(
+    ("words", "cause"),
+    [
+        ("create shop --admin", "already exists"),
+        ("create cert:x --admin", "may contain only"),
+        ("create x --read a..b", "not a topic"),
+        ("create x --expires 2001-01-01", "in the future"),
+        ("create x --expires soon", "not a duration"),
+        ("revoke x", "no token named"),
+    ],
+)
+def test_a_rejected_command_changes_nothing(file, token, words, cause):
+    file.write_text(LINE)
+    status, out, err = token(words)
+    assert status and not out and cause in err
+    assert file.read_text() == LINE
+
+
+def test_edits_keep_comments_and_symbolic_links(file, token, tmp_path):
+    target, data = tmp_path / "real", b"# caf\xe9\ncertificate x admin # ours\n"
+    target.write_bytes(data)
+    target.chmod(0o640)
+    file.symlink_to(target)
+    assert "now has mode 0600" in token("create x --admin")[2]
+    assert len(read_rules(target)) == 2
+    assert token("revoke x")[0] == 0
+    assert file.is_symlink() and target.read_bytes() == data
+
+
+def test_concurrent_edits_are_all_applied(file):
+    def edit(number):
+        create_token(file, Principal(f"old{number}"))
+        revoke_token(file, f"old{number}")
+        return hash_token(create_token(file, Principal(f"new{number}")))
+
+    with ThreadPoolExecutor(8) as pool:
+        assert set(pool.map(edit, range(16))) == {rule.sha256 for rule in read_rules(file)}
+
+
+def test_a_failed_write_keeps_the_old_file(file, token, monkeypatch):
+    def fail(_):
+        raise OSError(28, "No space left on device")
+
+    file.write_text(LINE)
+    monkeypatch.setattr(auth_file, "fsync", fail)
+    status, out, err = token("create x --admin")
+    assert status and not out and "No space left" in err
+    assert file.read_text() == LINE and list(file.parent.iterdir()) == [file]

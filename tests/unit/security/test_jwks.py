@@ -1,0 +1,104 @@
+"""Fetching an issuer's keys over HTTP."""
+
+import asyncio
+from contextlib import asynccontextmanager
+from functools import partial
+
+import pytest
+from cryptography.hazmat.primitives.asymmetric import rsa
+
+from sprawl.clock import SystemClock
+from sprawl.security.jwks import KeySet, parse_keys
+from sprawl.security.jwks_source import DOCUMENT_BYTES_MAX, fetch_jwks
+from sprawl.security.jwt_verifier import JwtVerifier
+from tests.issuer import Issuer
+
+
+@pytest.fixture
+def issuer():
+    with Issuer().serving() as issuer:
+        yield issuer
+
+
+@asynccontextmanager
+async def verifying(issuer, folder, interval_s_min=0.01, **options):
+    fetch = partial(fetch_jwks, issuer.url, "")
+    key_set = KeySet(fetch, folder / "keys", interval_s_min=interval_s_min, **options)
+    task = asyncio.create_task(key_set.run(lambda: None))
+    try:
+        await until(key_set.first_fetch_done.is_set)
+        yield JwtVerifier(issuer.url, "sprawl", key_set, SystemClock()).verify
+        assert not task.done()
+    finally:
+        task.cancel()
+
+
+async def until(condition):
+    async with asyncio.timeout(60):
+        while not condition():
+            await asyncio.sleep(0.01)
+
+
+async def test_a_new_key_is_fetched_while_known_keys_keep_working(issuer, tmp_path):
+    async with verifying(issuer, tmp_path) as verify:
+        issuer.responsive.clear()
+        issuer.add_key("next")
+        assert verify(issuer.sign("next")) is None
+        await until(lambda: issuer.fetches >= 2)
+        assert verify(issuer.sign())
+        issuer.responsive.set()
+        await until(lambda: verify(issuer.sign("next")))
+
+
+async def test_the_periodic_fetch_drops_withdrawn_keys(issuer, tmp_path):
+    async with verifying(issuer, tmp_path, refresh_s=0.02) as verify:
+        token = issuer.sign()
+        assert verify(token)
+        issuer.add_key("first")
+        await until(lambda: verify(token) is None)
+
+
+async def test_unknown_keys_cause_no_fetch_within_the_interval(issuer, tmp_path, caplog):
+    async with verifying(issuer, tmp_path, interval_s_min=299) as verify:
+        for number in range(30):
+            issuer.add_key(str(number))
+            assert verify(issuer.sign(str(number))) is None
+            await asyncio.sleep(0.005)
+    assert issuer.fetches == caplog.text.count("rejected a JWT") == 1
+
+
+@pytest.mark.parametrize(
+    ("status", "body", "cause"),
+    [
+        (503, b"", "status 503"),
+        (200, b"<html>", "not a JSON object"),
+        (200, b'{"keys":[1,{"kty":[]},{"kty":"RSA"},{"kty":"oct","k":"YQ"}]}', "has no RSA"),
+        pytest.param(200, b" " * (DOCUMENT_BYTES_MAX + 1), "exceeds", id="large"),
+    ],
+)
+async def test_keys_survive_a_restart_during_an_outage(
+    issuer, tmp_path, caplog, status, body, cause
+):
+    async with verifying(issuer, tmp_path):
+        issuer.override = status, body
+    async with verifying(issuer, tmp_path) as verify:
+        await until(lambda: issuer.fetches > 3)
+        token = issuer.sign()
+        assert verify(token)
+        assert caplog.text.count(cause) == 1
+        issuer.add_key("first")
+        issuer.override = None
+        await until(lambda: verify(token) is None)
+
+
+async def test_discovery_requires_the_exact_issuer(issuer):
+    with pytest.raises(ValueError, match="must match it exactly"):
+        await fetch_jwks(f"{issuer.url}/", "")
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+async def test_a_key_file_is_read_without_its_weak_keys(tmp_path, encoding):
+    issuer, file = Issuer(), tmp_path / "jwks.json"
+    issuer.add_key("weak", rsa.generate_private_key(65537, 1024), "RS256")
+    file.write_text(issuer.jwks().decode(), encoding)
+    assert [key.key_id for key in parse_keys(await fetch_jwks("", str(file)))] == ["first"]
