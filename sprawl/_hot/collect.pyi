@@ -60,8 +60,9 @@ class Collector(Generic[_B]):
     def publish_nowait(
         self,
         topic: str,
-        data: bytes | str,
+        data: bytes | str | None = None,
         *,
+        json: object = ...,
         key: bytes | str | None = None,
         headers: Mapping[str, str | bytes] | None = None,
         content_type: str | None = None,

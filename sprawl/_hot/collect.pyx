@@ -2,9 +2,15 @@
 """The per-message fast path of the client's producer.
 
 Work that happens once per batch is left to the subclass in ``sprawl.client.producer``.
+``sprawl/client/pure/collect.py`` must behave identically.
 """
 
 import asyncio
+
+import msgspec
+
+cdef object UNSET = msgspec.UNSET
+
 
 cdef class Collected:
     """A batch's records, their size in bytes, and the number of its parts that are pending."""
@@ -95,8 +101,9 @@ cdef class Collector:
     def publish_nowait(
         self,
         str topic not None,
-        data,
+        data=None,
         *,
+        json=UNSET,
         key=None,
         headers=None,
         content_type=None,
@@ -113,7 +120,9 @@ cdef class Collector:
         cdef Py_ssize_t index
         cdef Delivery delivery
         cdef object extra = None
-        if type(data) is not bytes:
+        if json is not UNSET:
+            data, content_type = self.encode_payload(data, json, content_type)
+        elif type(data) is not bytes:
             data = self.as_bytes(data)
         if key is not None and type(key) is not bytes:
             key = self.as_bytes(key, "key")

@@ -9,7 +9,7 @@ A request passes through ``client`` (public API), ``caller`` (retries and failov
 ``loop_state``, ``forking`` and ``exit_flush`` handle event loop and process lifecycles.
 """
 
-from sprawl._hot.collect import Delivery
+from sprawl.client.backend import Delivery
 from sprawl.client.client import Client
 from sprawl.client.encryption import Encryption
 from sprawl.client.lease import LeasedMessage

@@ -5,14 +5,24 @@ import concurrent.futures
 import threading
 import weakref
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
-from typing import Any, TypeVar
-
-import uvloop
+from typing import Any, Protocol, TypeVar
 
 from sprawl.client import forking
 from sprawl.errors import Closed
 
+try:
+    from uvloop import new_event_loop
+except ModuleNotFoundError:  # sprawl-client does not depend on uvloop, because of its size.
+    from asyncio import new_event_loop  # type: ignore[assignment]
+
 _T = TypeVar("_T")
+
+
+class LoopCaller(Protocol):
+    """Runs coroutines on the event loop of another thread."""
+
+    def call(self, work: Coroutine[Any, Any, _T]) -> _T:
+        """Run ``work`` and return its result."""
 
 
 def _run(loop: asyncio.AbstractEventLoop, _keep_alive: object) -> None:
@@ -37,7 +47,7 @@ class BackgroundLoop:
         forking.register(self)
 
     def _start(self) -> asyncio.AbstractEventLoop:
-        loop = uvloop.new_event_loop()
+        loop = new_event_loop()
         self._thread = threading.Thread(
             target=_run, args=(loop, self._keep_alive), name="sprawl client", daemon=True
         )

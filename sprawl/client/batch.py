@@ -9,7 +9,7 @@ from collections.abc import Callable
 from types import TracebackType
 from typing import Final, NamedTuple
 
-from sprawl._hot.collect import Collected, Delivery
+from sprawl.client.backend import Collected, Delivery
 from sprawl.client.message import Receipt
 from sprawl.errors import SprawlError
 

@@ -65,3 +65,5 @@ ACK_IDS_MAX: Final = 10_000
 HOLD_S_MAX: Final = 3_600.0
 # Time that a closing subscription waits for responses. Remaining leases expire on the server.
 DRAIN_S_MAX: Final = 5.0
+# Time that a stopping worker waits for its handlers. Kubernetes sends SIGKILL after 30 s.
+WORKER_DRAIN_S: Final = 25.0

@@ -9,10 +9,11 @@ from types import TracebackType
 from typing import Self, Unpack
 
 import msgspec
+from msgspec import UNSET
 
-from sprawl._hot.collect import Delivery
 from sprawl.client import bounds
 from sprawl.client.address import Address
+from sprawl.client.backend import Delivery
 from sprawl.client.caller import Caller
 from sprawl.client.credentials import FilePath, resolve_credentials
 from sprawl.client.encryption import Encryption, is_publish_path
@@ -33,7 +34,8 @@ from sprawl.client.routing import partition_of
 from sprawl.client.subscription import Subscription
 from sprawl.client.subscriptions import SubscriptionOptions, Subscriptions
 from sprawl.client.topics import Topics
-from sprawl.client.validation import to_bytes
+from sprawl.client.validation import encode_payload, to_bytes
+from sprawl.client.worker import Handler, Worker
 from sprawl.errors import BadAnswer, InvalidRequest, SprawlError
 
 
@@ -116,8 +118,9 @@ class Client:
     async def publish(
         self,
         topic: str,
-        data: bytes | str,
+        data: bytes | str | None = None,
         *,
+        json: object = UNSET,
         key: bytes | str | None = None,
         headers: Mapping[str, str | bytes] | None = None,
         content_type: str | None = None,
@@ -132,6 +135,7 @@ class Client:
         Args:
             topic: Topic name.
             data: Payload. Text is encoded as UTF-8.
+            json: A value to send as ``application/json``, instead of ``data``.
             key: Partitioning key. Messages with the same key keep their order.
             headers: Application headers.
             content_type: Media type of the payload.
@@ -146,13 +150,14 @@ class Client:
             The message's position and the durability it reached.
 
         Raises:
-            TypeError: The payload, the key or a header is neither bytes nor text.
+            TypeError: An argument has an unsupported type, or both ``data`` and ``json`` are set.
             TooLarge: The message exceeds a size limit.
             PreconditionFailed: ``if_match`` did not match.
             SprawlError: Any other failure. Its ``outcome`` says whether the message may be stored.
         """
+        data, content_type = encode_payload(data, json, content_type)
         outgoing = Outgoing(
-            data=to_bytes(data),
+            data=data,
             key=None if key is None else to_bytes(key, "key"),
             headers=headers,
             content_type=content_type,
@@ -160,7 +165,7 @@ class Client:
             idempotency_key=idempotency_key or self._caller.state.next_idempotency_key(),
         )
         if self._encryption is not None:
-            envelope = self._encryption.encrypt(outgoing.data, outgoing.key)
+            envelope = self._encryption.encrypt(data, outgoing.key)
             outgoing = msgspec.structs.replace(outgoing, data=envelope)
         if partition is not None or fits_headers(outgoing):
             return await self._publish(topic, outgoing, durability, partition, if_match)
@@ -363,6 +368,46 @@ class Client:
             prefetch=prefetch,
             options=options,
             encryption=self._encryption,
+        )
+
+    def worker(
+        self,
+        name: str,
+        handler: Handler,
+        *,
+        topics: Sequence[str] | None = None,
+        concurrency: int = 1,
+        drain_timeout_s: float = bounds.WORKER_DRAIN_S,
+        **options: Unpack[SubscriptionOptions],
+    ) -> Worker:
+        """Create a worker that calls ``handler`` for each message of a subscription.
+
+        A message is acknowledged when the handler returns, and retried on the subscription's
+        ``retry`` schedule when it raises. Its lease is extended in the meantime.
+
+        Args:
+            name: Subscription name.
+            handler: A coroutine function, or a plain function, which runs in a thread.
+            topics: Topics or patterns with which to create the subscription if it does not exist.
+            concurrency: Maximum number of messages that are leased and handled at once.
+            drain_timeout_s: Time that running handlers get to finish when the worker stops.
+            **options: See ``SubscriptionOptions``. ``from_`` defaults to ``earliest``.
+
+        Returns:
+            A worker. Call its ``run`` method.
+
+        Raises:
+            TypeError: ``handler`` is not a function, or an option is unknown.
+            InvalidRequest: An option is invalid, or options are given without ``topics``.
+        """
+        return Worker(
+            self.subscription(name),
+            self.subscriptions(),
+            handler,
+            topics=topics,
+            concurrency=concurrency,
+            drain_timeout_s=drain_timeout_s,
+            options=options,
         )
 
     def subscriptions(self) -> Subscriptions:

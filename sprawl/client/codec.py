@@ -1,4 +1,4 @@
-"""Record header encoding, and the client's only import of the native batch and cursor codecs.
+"""Record header encoding, and the batch and cursor codecs.
 
 Batches use Apache Kafka's RecordBatch v2 format.
 """
@@ -7,12 +7,19 @@ from collections.abc import Mapping
 from typing import Final
 
 from sprawl import limits
-from sprawl._native import (
+from sprawl.client.backend import (
     cursor_decode,
     cursor_encode,
     decode_batches,
     encode_batch,
     topic_id_text,
+)
+from sprawl.client.reserved_headers import (
+    CONTENT_TYPE,
+    CONTENT_TYPE_CODES,
+    IDEMPOTENCY_KEY,
+    RESERVED_MAX,
+    TTL,
 )
 from sprawl.client.validation import to_bytes
 from sprawl.errors import InvalidRequest, TooLarge
@@ -29,23 +36,6 @@ __all__ = [
 
 CODECS: Final[Mapping[str, int]] = {"none": 0, "gzip": 1, "snappy": 2, "lz4": 3, "zstd": 4}
 """Kafka's compression codec numbers, by name."""
-
-TTL: Final = b"\x01"
-IDEMPOTENCY_KEY: Final = b"\x02"
-CONTENT_TYPE: Final = b"\x03"
-_RESERVED_MAX: Final = 0x1F
-
-_CONTENT_TYPES: Final = (
-    "text/plain",
-    "text/plain;charset=utf-8",
-    "application/json",
-    "application/x-www-form-urlencoded",
-    "application/octet-stream",
-    "application/xml",
-    "text/html",
-    "application/cloudevents+json",
-)
-_CODES: Final = {text: bytes([code]) for code, text in enumerate(_CONTENT_TYPES, start=1)}
 
 
 def headers_of(
@@ -109,7 +99,7 @@ def _encode_content_type(text: str) -> bytes:
             f"{limits.CONTENT_TYPE_BYTES_MAX}",
             code="invalid_parameter",
         )
-    return _CODES.get(text) or text.encode()
+    return CONTENT_TYPE_CODES.get(text) or text.encode()
 
 
 def _encode_user_headers(headers: Mapping[str, str | bytes]) -> list[tuple[bytes, bytes]]:
@@ -117,7 +107,7 @@ def _encode_user_headers(headers: Mapping[str, str | bytes]) -> list[tuple[bytes
     for name, value in headers.items():
         _check_type("header name", name, str)
         raw = name.encode()
-        if not raw or (len(raw) == 1 and raw[0] <= _RESERVED_MAX):
+        if not raw or (len(raw) == 1 and raw[0] <= RESERVED_MAX):
             raise InvalidRequest(
                 f"header name {name!r} is empty or reserved", code="invalid_header"
             )

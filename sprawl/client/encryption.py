@@ -164,7 +164,7 @@ def _require_cryptography() -> None:
     except ImportError as error:
         raise ImportError(
             "end-to-end encryption requires cryptography 50 or later; install the `encryption` "
-            "extra: pip install 'sprawl-client[encryption]'"
+            "extra or run: pip install 'cryptography>=50'"
         ) from error
 
 

@@ -48,7 +48,7 @@ class Lease:
         """Return whether the lease should still be extended."""
         return not self.is_settled and now_s - self.since_s < bounds.HOLD_S_MAX
 
-    def reason_for(self, error: Exception) -> str:
+    def reason_for(self, error: BaseException) -> str:
         """Format a nack reason. Exception text can quote the payload, so omit it if confidential."""
         return type(error).__name__ if self.is_confidential else reason_of(error)
 
@@ -97,7 +97,7 @@ class Lease:
             self.is_lost = True
 
 
-def reason_of(error: Exception) -> str:
+def reason_of(error: BaseException) -> str:
     """Format a handler's exception as a nack reason."""
     return _truncate(f"{type(error).__name__}: {error}")
 

@@ -4,6 +4,7 @@ Timestamps are integer milliseconds since the Unix epoch.
 """
 
 import base64
+import json
 from collections.abc import Mapping
 from datetime import UTC, datetime
 from typing import Any, Final
@@ -44,7 +45,8 @@ class Receipt(msgspec.Struct, frozen=True, gc=False):
 class Outgoing(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     """A message with metadata for ``publish_batch``. Fields are as in ``Client.publish``."""
 
-    data: bytes | str
+    data: bytes | str | None = None
+    json: object = msgspec.UNSET
     key: bytes | str | None = None
     headers: Mapping[str, str | bytes] | None = None
     content_type: str | None = None
@@ -103,6 +105,14 @@ class Message(msgspec.Struct, frozen=True, gc=False):
     def text(self) -> str:
         """The payload decoded as UTF-8. Raises ``UnicodeDecodeError`` for other data."""
         return self.data.decode()
+
+    def json(self) -> Any:
+        """Decode the payload as JSON, ignoring a byte order mark.
+
+        Raises:
+            ValueError: The payload is not valid JSON.
+        """
+        return json.loads(self.data)
 
 
 class _Binary(msgspec.Struct, frozen=True):

@@ -13,9 +13,11 @@ from functools import partial
 from types import TracebackType
 from typing import Final, Literal, Self
 
+from msgspec import UNSET
+
 from sprawl import limits
-from sprawl._hot.collect import Collector, Delivery
 from sprawl.client import bounds, forking
+from sprawl.client.backend import IS_NATIVE, Collector, Delivery
 from sprawl.client.batch import Batch
 from sprawl.client.caller import Caller
 from sprawl.client.codec import CODECS, headers_of
@@ -23,7 +25,8 @@ from sprawl.client.dispatcher import Dispatcher
 from sprawl.client.encryption import Encryption
 from sprawl.client.exit_flush import UNFLUSHED, InlineExecutor
 from sprawl.client.partitions import Partitions
-from sprawl.client.validation import check_payload, metadata_size, to_bytes
+from sprawl.client.pure.compression import check_codec
+from sprawl.client.validation import check_payload, encode_payload, metadata_size, to_bytes
 from sprawl.errors import Closed, InvalidRequest, QueueFull, SprawlError
 
 OnFull = Literal["block", "raise", "drop"]
@@ -65,6 +68,8 @@ class Producer(Collector[Batch]):
             raise _invalid(f"max_in_flight must be at least 1, not {max_in_flight}")
         if compression not in CODECS:
             raise _invalid(f'compression must be one of {", ".join(CODECS)}, not "{compression}"')
+        if not IS_NATIVE:
+            check_codec(CODECS[compression])
         if on_full not in {"block", "raise", "drop"}:
             raise _invalid(f'on_full must be one of block, raise, drop, not "{on_full}"')
         self._encryptor = None if encryption is None else encryption.encryptor()
@@ -124,8 +129,9 @@ class Producer(Collector[Batch]):
     async def publish(
         self,
         topic: str,
-        data: bytes | str,
+        data: bytes | str | None = None,
         *,
+        json: object = UNSET,
         key: bytes | str | None = None,
         headers: Mapping[str, str | bytes] | None = None,
         content_type: str | None = None,
@@ -137,6 +143,7 @@ class Producer(Collector[Batch]):
         Args:
             topic: Topic name.
             data: Payload. Text is encoded as UTF-8.
+            json: A value to send as ``application/json``, instead of ``data``.
             key: Partitioning key. Messages with the same key keep their order.
             headers: Application headers.
             content_type: Media type of the payload.
@@ -147,7 +154,7 @@ class Producer(Collector[Batch]):
             A delivery that can be awaited for the receipt.
 
         Raises:
-            TypeError: The payload, the key or a header is neither bytes nor text.
+            TypeError: An argument has an unsupported type, or both ``data`` and ``json`` are set.
             TooLarge: The payload, the key or the headers exceed the limit for all topics.
             InvalidRequest: An argument is invalid.
             QueueFull: ``max_in_flight`` is reached and ``on_full`` is ``"raise"``.
@@ -158,6 +165,7 @@ class Producer(Collector[Batch]):
         return self.publish_nowait(
             topic,
             data,
+            json=json,
             key=key,
             headers=headers,
             content_type=content_type,
@@ -294,9 +302,10 @@ class Producer(Collector[Batch]):
                 self.pending_count,
             )
 
-    # Batching hooks, called by the compiled ``publish_nowait``.
+    # Batching hooks, called by ``Collector.publish_nowait``.
 
     as_bytes = staticmethod(to_bytes)
+    encode_payload = staticmethod(encode_payload)
     extra_of = staticmethod(headers_of)
     checked_bytes = staticmethod(metadata_size)
 

@@ -13,12 +13,12 @@ from urllib.parse import quote
 
 import msgspec
 
-from sprawl._hot.collect import Delivery
+from sprawl.client.backend import Delivery
 from sprawl.client.codec import encode_batch, headers_of
 from sprawl.client.http import Request, Response
 from sprawl.client.message import Outgoing, Receipt, milliseconds
 from sprawl.client.partition_sender import placed_of
-from sprawl.client.validation import check_payload, to_bytes
+from sprawl.client.validation import check_payload, encode_payload, to_bytes
 from sprawl.errors import SprawlError, error_for
 
 _NAME: Final = re.compile(r"[a-z0-9!#$%&'*+.^_`|~-]+")
@@ -145,16 +145,24 @@ def prepare_batch(messages: Iterable[bytes | str | Outgoing]) -> list[Outgoing]:
             f"messages must be a list of messages, not {type(messages).__name__}; "
             "use publish() for a single message"
         )
-    return [
-        _prepare(m) if isinstance(m, Outgoing) else Outgoing(data=to_bytes(m)) for m in messages
-    ]
+    return [_prepare(m) if isinstance(m, Outgoing) else _wrap_payload(m) for m in messages]
+
+
+def _wrap_payload(data: object) -> Outgoing:
+    try:
+        return Outgoing(data=to_bytes(data, "payload"))
+    except TypeError as error:
+        raise TypeError(f"{error}; use Outgoing(json=...) to send a value as JSON") from None
 
 
 def _prepare(message: Outgoing) -> Outgoing:
     with suppress(SprawlError):  # Reported later, as the result of this message alone.
         headers_of(message.headers, message.content_type, message.ttl_s, message.idempotency_key)
     key = None if message.key is None else to_bytes(message.key, "key")
-    return msgspec.structs.replace(message, data=to_bytes(message.data), key=key)
+    data, content_type = encode_payload(message.data, message.json, message.content_type)
+    return msgspec.structs.replace(
+        message, data=data, json=msgspec.UNSET, key=key, content_type=content_type
+    )
 
 
 async def batch_receipts(deliveries: Sequence[Delivery | SprawlError]) -> list[Receipt]:

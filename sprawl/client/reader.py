@@ -26,6 +26,7 @@ from sprawl.client.gap import first_offsets, gaps_of, moved, parted, places_of
 from sprawl.client.http import Request, Response
 from sprawl.client.message import Gap, Message, page_of
 from sprawl.client.partitions import Partitions
+from sprawl.client.pure.compression import MissingCodec
 from sprawl.client.topics import Topics
 from sprawl.errors import BadAnswer, Expired, InvalidRequest, LogDamaged, NotFound, SprawlError
 
@@ -350,9 +351,11 @@ class Reader:
                 return self._decode_json(response)
             if len(places_of(response.headers.get("sprawl-cursor", ""))) == 1:
                 return self._decode_binary(response, from_)
+        except MissingCodec:
+            pass  # The node decompresses the messages of a JSON response.
         except (msgspec.DecodeError, ValueError, KeyError, IndexError) as error:
             raise BadAnswer(f"invalid read response for {self._topic}: {error}") from error
-        # The topic has grown. Record batches do not name their partition, so read again as JSON.
+        # Read again as JSON. A topic that has grown needs it, as batches do not name their partition.
         self._is_binary = False
         self._partitions.invalidate(self._topic)
         return await self._request_page(from_)

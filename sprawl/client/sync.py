@@ -9,6 +9,8 @@ from contextlib import suppress
 from types import TracebackType
 from typing import Any, Self, Unpack
 
+from msgspec import UNSET
+
 from sprawl.client import bounds
 from sprawl.client.background import BackgroundLoop
 from sprawl.client.client import Client as AsyncClient
@@ -25,6 +27,7 @@ from sprawl.client.sync_producer import Delivery, Producer
 from sprawl.client.sync_subscription import LeasedMessage, Subscription, Subscriptions
 from sprawl.client.topics import TopicDetails, TopicSummary
 from sprawl.client.topics import Topics as AsyncTopics
+from sprawl.client.worker import BlockingWorker, Handler
 from sprawl.errors import Closed, SprawlError
 
 __all__ = [
@@ -111,8 +114,9 @@ class Client:
     def publish(
         self,
         topic: str,
-        data: bytes | str,
+        data: bytes | str | None = None,
         *,
+        json: object = UNSET,
         key: bytes | str | None = None,
         headers: Mapping[str, str | bytes] | None = None,
         content_type: str | None = None,
@@ -127,6 +131,7 @@ class Client:
         Args:
             topic: Topic name.
             data: Payload. Text is encoded as UTF-8.
+            json: A value to send as ``application/json``, instead of ``data``.
             key: Partitioning key. Messages with the same key keep their order.
             headers: Application headers.
             content_type: Media type of the payload.
@@ -141,7 +146,7 @@ class Client:
             The message's position and the durability it reached.
 
         Raises:
-            TypeError: The payload, the key or a header is neither bytes nor text.
+            TypeError: An argument has an unsupported type, or both ``data`` and ``json`` are set.
             TooLarge: The message exceeds a size limit.
             PreconditionFailed: ``if_match`` did not match.
             SprawlError: Any other failure. Its ``outcome`` says whether the message may be stored.
@@ -150,6 +155,7 @@ class Client:
             self._client.publish(
                 topic,
                 data,
+                json=json,
                 key=key,
                 headers=headers,
                 content_type=content_type,
@@ -298,6 +304,30 @@ class Client:
             return self._client.subscription(name, topics=topics, prefetch=prefetch, **options)
 
         return Subscription(self._loop, self._loop.call(create()))
+
+    def worker(
+        self,
+        name: str,
+        handler: Handler,
+        *,
+        topics: Sequence[str] | None = None,
+        concurrency: int = 1,
+        drain_timeout_s: float = bounds.WORKER_DRAIN_S,
+        **options: Unpack[SubscriptionOptions],
+    ) -> BlockingWorker:
+        """Create a worker that calls ``handler`` for each message of a subscription.
+
+        See ``sprawl.client.Client.worker`` for the arguments. Call ``run`` on the result.
+        """
+        worker = self._client.worker(
+            name,
+            handler,
+            topics=topics,
+            concurrency=concurrency,
+            drain_timeout_s=drain_timeout_s,
+            **options,
+        )
+        return BlockingWorker(worker)
 
     def subscriptions(self) -> Subscriptions:
         """Return the subscription administration API."""

@@ -12,15 +12,17 @@ from functools import partial
 from types import TracebackType
 from typing import Any, Self
 
-from sprawl._hot.collect import Delivery as AsyncDelivery
+from msgspec import UNSET
+
 from sprawl.client import forking
+from sprawl.client.backend import Delivery as AsyncDelivery
 from sprawl.client.background import BackgroundLoop
 from sprawl.client.codec import headers_of
 from sprawl.client.exit_flush import UNFLUSHED
 from sprawl.client.message import Receipt
 from sprawl.client.producer import OnFull
 from sprawl.client.producer import Producer as AsyncProducer
-from sprawl.client.validation import check_payload, metadata_size, to_bytes
+from sprawl.client.validation import check_payload, encode_payload, metadata_size, to_bytes
 from sprawl.errors import Closed, QueueFull, SprawlError
 
 
@@ -124,8 +126,9 @@ class Producer:
     def publish_nowait(
         self,
         topic: str,
-        data: bytes | str,
+        data: bytes | str | None = None,
         *,
+        json: object = UNSET,
         key: bytes | str | None = None,
         headers: Mapping[str, str | bytes] | None = None,
         content_type: str | None = None,
@@ -137,6 +140,7 @@ class Producer:
         Args:
             topic: Topic name.
             data: Payload. Text is encoded as UTF-8.
+            json: A value to send as ``application/json``, instead of ``data``.
             key: Partitioning key. Messages with the same key keep their order.
             headers: Application headers.
             content_type: Media type of the payload.
@@ -147,7 +151,7 @@ class Producer:
             A delivery whose ``result`` method waits for the receipt.
 
         Raises:
-            TypeError: The payload, the key or a header is neither bytes nor text.
+            TypeError: An argument has an unsupported type, or both ``data`` and ``json`` are set.
             TooLarge: The payload, the key or the headers exceed the limit for all topics.
             InvalidRequest: An argument is invalid.
             QueueFull: ``max_in_flight`` is reached and ``on_full`` is ``"raise"``.
@@ -155,8 +159,8 @@ class Producer:
         """
         if type(topic) is not str:
             raise TypeError(f"topic must be str, not {type(topic).__name__}")
-        if type(data) is not bytes:
-            data = to_bytes(data)
+        if type(data) is not bytes or json is not UNSET:
+            data, content_type = encode_payload(data, json, content_type)
         check_payload(data)
         extra: dict[str, Any] = {}
         if key is not None:

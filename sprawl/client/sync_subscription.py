@@ -11,7 +11,7 @@ from typing import Self, Unpack
 
 from sprawl.client import bounds
 from sprawl.client.ack_batcher import Effect
-from sprawl.client.background import BackgroundLoop
+from sprawl.client.background import BackgroundLoop, LoopCaller
 from sprawl.client.lease import LeasedMessage as AsyncLeasedMessage
 from sprawl.client.message import Message
 from sprawl.client.subscription import Subscription as AsyncSubscription
@@ -32,7 +32,7 @@ class LeasedMessage(Message, frozen=True, gc=False, kw_only=True):
 
     attempt: int
     leased: AsyncLeasedMessage
-    loop: BackgroundLoop
+    loop: LoopCaller
 
     def ack(self) -> Effect:
         """Acknowledge the message as processed.
@@ -97,6 +97,12 @@ class LeasedMessage(Message, frozen=True, gc=False, kw_only=True):
         self.loop.call(self.leased.__aexit__(kind, error, trace))
 
 
+def to_blocking(message: AsyncLeasedMessage, loop: LoopCaller) -> LeasedMessage:
+    """Wrap a message whose lease belongs to ``loop``."""
+    fields = {name: getattr(message, name) for name in Message.__struct_fields__}
+    return LeasedMessage(**fields, attempt=message.attempt, leased=message, loop=loop)
+
+
 class Subscription:
     """The blocking form of ``sprawl.client.Subscription``. Several threads may iterate at once."""
 
@@ -124,7 +130,7 @@ class Subscription:
         message = self._loop.next(self._subscription)
         if message is None:
             raise StopIteration
-        return self._wrap(message)
+        return to_blocking(message, self._loop)
 
     @property
     def gaps_count(self) -> int:
@@ -151,7 +157,7 @@ class Subscription:
             NotFound: The subscription was deleted.
         """
         return [
-            self._wrap(message)
+            to_blocking(message, self._loop)
             for message in self._loop.call(self._subscription.fetch(count, wait_s))
         ]
 
@@ -165,10 +171,6 @@ class Subscription:
     def close(self) -> None:
         """Stop consuming and release all unsettled messages."""
         self._loop.call(self._subscription.close())
-
-    def _wrap(self, message: AsyncLeasedMessage) -> LeasedMessage:
-        members = {name: getattr(message, name) for name in Message.__struct_fields__}
-        return LeasedMessage(**members, attempt=message.attempt, leased=message, loop=self._loop)
 
 
 class Subscriptions:

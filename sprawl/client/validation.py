@@ -1,5 +1,7 @@
 """Type and size checks that run before a message is buffered."""
 
+import msgspec
+
 from sprawl import limits
 from sprawl.errors import TooLarge
 
@@ -18,8 +20,20 @@ def to_bytes(data: object, name: str = "data") -> bytes:
     except TypeError:
         view = None
     if view is None or not view.ndim:
-        raise TypeError(f"{name} must be bytes or str, not {type(data).__name__}")
+        hint = "; pass json= to send a value as JSON" if name == "data" else ""
+        raise TypeError(f"{name} must be bytes or str, not {type(data).__name__}{hint}")
     return view.tobytes()
+
+
+def encode_payload(
+    data: object, json: object, content_type: str | None
+) -> tuple[bytes, str | None]:
+    """Return the payload and content type of a message with either ``data`` or ``json``."""
+    if json is msgspec.UNSET:
+        return to_bytes(data), content_type
+    if data is not None:
+        raise TypeError("pass either data or json, not both")
+    return msgspec.json.encode(json), content_type or "application/json"
 
 
 def check_payload(data: bytes) -> None:

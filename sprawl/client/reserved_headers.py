@@ -1,0 +1,22 @@
+"""The one-byte record header names under which Sprawl stores message metadata."""
+
+from typing import Final
+
+TTL: Final = b"\x01"
+IDEMPOTENCY_KEY: Final = b"\x02"
+CONTENT_TYPE: Final = b"\x03"
+RESERVED_MAX: Final = 0x1F
+
+_CONTENT_TYPES: Final = (
+    "text/plain",
+    "text/plain;charset=utf-8",
+    "application/json",
+    "application/x-www-form-urlencoded",
+    "application/octet-stream",
+    "application/xml",
+    "text/html",
+    "application/cloudevents+json",
+)
+CONTENT_TYPE_CODES: Final = {
+    text: bytes([code]) for code, text in enumerate(_CONTENT_TYPES, start=1)
+}

@@ -1,0 +1,263 @@
+"""``Client.worker`` against real nodes."""
+
+import asyncio
+import signal
+import sys
+import threading
+import uuid
+from contextlib import asynccontextmanager
+
+import pytest
+from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
+
+from sprawl.client import Client
+from sprawl.client.encryption import Encryption
+from sprawl.client.keys import to_pem
+from sprawl.errors import Conflict, InvalidRequest, NotFound
+from sprawl.testing import Cluster
+
+
+@pytest.fixture
+def name():
+    return f"worker-{uuid.uuid4().hex}"
+
+
+@pytest.fixture
+async def client(node, monkeypatch):
+    monkeypatch.setattr("sprawl.client.worker._PULL_WAIT_S", 0.05)
+    async with Client(node.url) as opened:
+        yield opened
+
+
+@asynccontextmanager
+async def running(worker):
+    async with asyncio.timeout(120), asyncio.TaskGroup() as tasks:
+        tasks.create_task(worker.run())
+        yield worker
+        worker.stop()
+
+
+async def until_settled(client, name):
+    while True:
+        await asyncio.sleep(0.02)
+        if [s async for s in client.subscriptions().list(name)] and (
+            await client.subscriptions().get(name)
+        ).backlog == 0:
+            return
+
+
+async def dead_letters(client, name):
+    return [m.headers async for m in client.read(f"{name}.dead", follow=False)]
+
+
+async def remaining(client, name):
+    async with client.subscription(name) as jobs:
+        return {m.text: m.attempt for m in await jobs.fetch(100, 0)}
+
+
+@pytest.mark.parametrize("kind", ["async", "plain", "lambda", "object"])
+async def test_earlier_messages_are_acked_retried_or_dead_lettered(client, name, kind):
+    await client.publish_batch(name, ["ok", "flaky", "broken", "invalid"])
+    attempts = {}
+
+    def plain(message):
+        attempts.setdefault(message.text, []).append(message.attempt)
+        if message.text == "broken" or (message.text, message.attempt) == ("flaky", 1):
+            raise ValueError("no disk")
+        return message.term("bad input") if message.text == "invalid" else None
+
+    async def coroutine(message):
+        if result := plain(message):
+            await result
+
+    class Handler:
+        async def __call__(self, message):
+            await coroutine(message)
+
+    handlers = {"async": coroutine, "plain": plain, "object": Handler()}
+    handler = handlers.get(kind, lambda m: coroutine(message=m))
+    async with running(client.worker(name, handler, topics=[name], retry=[0.01], max_attempts=3)):
+        await until_settled(client, name)
+    assert attempts == {"ok": [1], "flaky": [1, 2], "broken": [1, 2, 3], "invalid": [1]}
+    reasons = {headers["dead-letter-reason"] for headers in await dead_letters(client, name)}
+    assert reasons == {"ValueError: no disk", "bad input"}
+
+
+@pytest.mark.parametrize("error", [OSError, StopIteration, asyncio.CancelledError])
+async def test_failed_message_waits_for_the_retry_schedule(client, name, error, caplog):
+    def handle(message):
+        worker.stop()
+        raise error
+
+    await client.publish(name, "job")
+    worker = client.worker(name, handle, topics=[name], retry=[600])
+    await worker.run()
+    assert await remaining(client, name) == {}
+    assert (await client.subscriptions().get(name)).backlog == 1
+    assert "failed on attempt 1" in caplog.text
+
+
+async def test_workers_lease_only_what_they_can_start(client, name):
+    await client.publish_batch(name, [str(n) for n in range(50)])
+    all_started, finish = threading.Barrier(41), threading.Event()
+
+    def handle(message):
+        if not finish.is_set():
+            all_started.wait(60)
+            finish.wait(60)
+
+    previous = signal.getsignal(signal.SIGTERM)
+    one, two = (client.worker(name, handle, topics=[name], concurrency=n) for n in (37, 3))
+    async with running(one), running(two):
+        await asyncio.to_thread(all_started.wait, 60)
+        assert (await client.subscriptions().get(name)).in_flight == 40
+        signal.raise_signal(signal.SIGTERM)
+        finish.set()
+    assert list((await remaining(client, name)).values()) == [1] * 10
+    assert signal.getsignal(signal.SIGTERM) is previous
+
+
+@pytest.mark.long
+async def test_lease_is_extended_while_a_stopping_worker_waits(client, name):
+    async def handle(message):
+        worker.stop()
+        async with client.subscription(name) as other:
+            redelivered.append(await other.fetch(1, 7))
+
+    redelivered = []
+    await client.publish(name, "slow")
+    worker = client.worker(name, handle, topics=[name], lease_s=3)
+    await worker.run()
+    assert redelivered == [[]]
+    assert (await client.subscriptions().get(name)).backlog == 0
+
+
+async def test_message_that_arrives_during_a_stop_keeps_its_attempt(client, name, monkeypatch):
+    monkeypatch.setattr("sprawl.client.worker._PULL_WAIT_S", 15)
+    await client.subscriptions().put(name, topics=[name])
+    handled = []
+    async with running(client.worker(name, handled.append)) as worker:
+        while not (await client.subscriptions().get(name)).consumers:
+            await asyncio.sleep(0.01)
+        worker.stop()
+        await client.publish(name, "late")
+    assert (handled, await remaining(client, name)) == ([], {"late": 1})
+
+
+async def test_cancellation_releases_the_running_message(client, name):
+    async def handle(message):
+        task.cancel()
+        await asyncio.Event().wait()
+
+    await client.publish(name, "job")
+    task = asyncio.create_task(client.worker(name, handle, topics=[name]).run())
+    with pytest.raises(asyncio.CancelledError):
+        await task
+    assert await remaining(client, name) == {"job": 2}
+
+
+PROGRAM = """
+import os, sys, time
+from sprawl.client.sync import Client
+url, name, drain_s, job_s, *signals = sys.argv[1:]
+
+def handle(message):
+    for number in signals:
+        os.kill(os.getpid(), int(number))
+    time.sleep(float(job_s))
+    client.publish(name + "-results", message.data)
+
+with Client(url) as client:
+    client.worker(name, handle, topics=[name], drain_timeout_s=float(drain_s)).run()
+"""
+
+
+@pytest.mark.parametrize(
+    ("arguments", "expected"),
+    [
+        ((600, 0.2, signal.SIGTERM), {"second": 1}),
+        ((0.1, 600, signal.SIGTERM), {"first": 2, "second": 1}),
+        ((600, 600, signal.SIGTERM, signal.SIGINT), {"first": 2, "second": 1}),
+    ],
+    ids=["drained", "drain timeout", "second signal"],
+)
+async def test_signal_ends_the_process(node, client, name, arguments, expected):
+    await client.publish_batch(name, ["first", "second"])
+    command = [sys.executable, "-c", PROGRAM, node.url, name, *map(str, arguments)]
+    process = await asyncio.create_subprocess_exec(*command)
+    try:
+        assert await asyncio.wait_for(process.wait(), 60) == 0
+    finally:
+        if process.returncode is None:
+            process.kill()
+    assert await remaining(client, name) == expected
+    assert (await client.subscriptions().get(name)).backlog == len(expected)
+
+
+async def test_existing_subscription_keeps_the_settings_that_are_not_given(client, name):
+    async def delete(message):
+        await client.subscriptions().delete(name)
+
+    await client.subscriptions().put(name, topics=[name], max_attempts=4, retry=[2])
+    await client.publish(name, "job")
+    with pytest.raises(Conflict, match="attempts"):
+        await client.worker(name, delete, topics=[name], max_attempts=5).run()
+    with pytest.raises(NotFound):
+        await client.worker(name, delete, topics=[name], retry=(2,)).run()
+
+
+async def test_undecryptable_message_is_a_failed_attempt(node, client, name):
+    key, other = X25519PrivateKey.generate(), X25519PrivateKey.generate()
+    for recipient in (other, key):
+        encryption = Encryption(recipients=[to_pem(recipient.public_key())])
+        async with Client(node.url, encryption=encryption) as publisher:
+            await publisher.publish(name, json="secret")
+    handled = []
+
+    def handle(message):
+        handled.append((message.offset, message.json()))
+        raise ValueError(message.text)
+
+    async with Client(node.url, encryption=Encryption(private_keys=[to_pem(key)])) as consumer:
+        worker = consumer.worker(name, handle, topics=[name], retry=[0.01], max_attempts=2)
+        async with running(worker):
+            await until_settled(client, name)
+    assert handled == [(1, "secret")] * 2
+    letters = await dead_letters(client, name)
+    assert [headers["dead-letter-attempts"] for headers in letters] == ["2", "2"]
+    assert "secret" not in str(letters)
+
+
+@pytest.mark.parametrize(
+    ("options", "text"),
+    [
+        ({"handler": None}, "callable"),
+        ({"handler": lambda m: (yield m)}, "generator"),
+        ({"concurrency": 0}, "concurrency"),
+        ({"drain_timeout_s": -1}, "drain_timeout_s"),
+        ({"topics": "jobs"}, "list of names"),
+        ({"prefetch": 5}, "prefetch"),
+        ({"lease_s": 5}, "together with topics"),
+        ({"topics": ["jobs"], "ack": "auto"}, "explicit"),
+    ],
+)
+def test_invalid_arguments_are_rejected(node, options, text):
+    with pytest.raises((TypeError, InvalidRequest), match=text):
+        Client(node.url).worker("jobs", **{"handler": print} | options)
+
+
+@pytest.mark.long
+async def test_worker_continues_after_the_loss_of_each_node(tmp_path):
+    handled = set()
+    with Cluster(tmp_path) as cluster:
+        async with Client(cluster.urls, timeout_s=120, tries_max=100) as client:
+            worker = client.worker(
+                "jobs", lambda m: handled.add(m.text), topics=["jobs"], lease_s=3
+            )
+            async with running(worker):
+                for node in cluster.nodes:
+                    await client.publish_batch("jobs", [f"{node.url} {n}" for n in range(100)])
+                    node.kill()
+                    await until_settled(client, "jobs")
+                    await asyncio.to_thread(node.start)
+    assert len(handled) == 300
