@@ -749,6 +749,8 @@ class Engine:
         Requests for its other led slots wait. Unless ``by_name``, all go to the coordinator.
         """
 
+    def set_cors_origins(self, origins: Sequence[str]) -> None:
+        """Accept publishes from pages of these origins."""
     def set_read_latencies(self, nodes: Sequence[tuple[str, int]]) -> None:
         """Set the peers eligible for replica reads, each with its expected response time in ns."""
 
@@ -1287,6 +1289,16 @@ class Split:
 
     def answer(self) -> bytes:
         """Return the merged response. Call this once, when ``is_done``."""
+
+@final
+class CorsFilter:
+    """Adds CORS headers to the responses of one client connection."""
+
+    def __new__(cls, origins: Sequence[str]) -> Self: ...
+    def observe(self, data: bytes) -> None:
+        """Record the requests in ``data`` before the server receives them."""
+    def rewrite(self, data: bytes) -> bytes:
+        """Return response bytes with the headers added."""
 
 @final
 class Credit:

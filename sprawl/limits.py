@@ -241,6 +241,16 @@ CONNECTIONS_PER_ADDRESS_MAX: Final = 2_000
 RESERVE_CONNECTIONS_MAX: Final = 32
 # Time that such an extra connection has to complete its request.
 RESERVE_TIMEOUT_S: Final = 2
+# Seconds from accepting a connection to the end of its TLS handshake; then closed.
+TLS_HANDSHAKE_TIMEOUT_S: Final = 10
+# TLS handshakes in progress. At the limit, the oldest one of the busiest address is closed.
+TLS_HANDSHAKES_MAX: Final = 1_024
+# Share of the event loop's time for TLS handshakes; further handshakes wait.
+TLS_HANDSHAKE_CPU_PERCENT_MAX: Final = 50
+# CPU time that TLS handshakes may use before other work runs.
+TLS_HANDSHAKE_BURST_MS: Final = 5
+# Bytes buffered for a connection that waits to start its TLS handshake; more: closed.
+TLS_HELLO_BYTES_MAX: Final = 16_384
 # Highest configurable publish rate, in messages per second.
 PUBLISH_RATE_MAX: Final = 1_000_000_000
 # Connections to the health port, counted separately so that it responds under overload.

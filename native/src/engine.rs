@@ -161,6 +161,10 @@ impl Engine {
         self.lock().edge.log.slots_changes()
     }
 
+    fn set_cors_origins(&self, origins: Vec<String>) {
+        self.lock().edge.cors_origins = sprawl_core::edge::cors::Origins::new(origins);
+    }
+
     fn set_read_latencies(&self, nodes: Vec<(String, u64)>) {
         let nodes = nodes.into_iter().map(|(id, answer_ns)| (id.into_boxed_str(), answer_ns)).collect();
         self.lock().edge.set_peer_latencies(nodes);

@@ -6,6 +6,7 @@ use pyo3::prelude::*;
 mod codec;
 mod commits;
 mod connection;
+mod cors;
 mod credit;
 mod disk;
 mod engine;
@@ -28,6 +29,8 @@ mod _native {
     use super::commits::CommitSignal;
     #[pymodule_export]
     use super::connection::{Connection, Request, Split};
+    #[pymodule_export]
+    use super::cors::CorsFilter;
     #[pymodule_export]
     use super::credit::Credit;
     #[pymodule_export]

@@ -145,6 +145,9 @@ class Engine(Protocol):
     def levels(self) -> Sequence[str]:
         """The durability levels that this node offers, weakest first."""
 
+    def set_cors_origins(self, origins: Sequence[str]) -> None:
+        """Accept publishes from pages of these origins."""
+
     @property
     def leads_all(self) -> bool:
         """Whether this node leads every slot, so that no request is forwarded."""

@@ -186,7 +186,7 @@ def _endpoint_for(methods: dict[str, Endpoint], method: str) -> Endpoint:
 async def _read(endpoint: Endpoint, request: Request, context: Context, request_id: str) -> Call:
     peer = request.client.host if request.client is not None else ""
     if request.method not in SAFE_METHODS:
-        check_origin(request.headers)
+        check_origin(request.headers, context.cors_origins)
     if endpoint.guard == "local":
         check_local(peer, request.headers)
     body = await request.body()

@@ -50,6 +50,9 @@ class Context:
     disk: DiskWaits = field(default_factory=DiskWaits)
     listener_stats: Callable[[], ListenerStats] = ListenerStats
     is_health_port: bool = False
+    # The URL scheme of the HTTP port.
+    scheme: str = "http"
+    cors_origins: tuple[str, ...] = ()
     tier: Disk | None = None
     cloud: Cloud | None = None
     peers: Peers | None = None

@@ -55,8 +55,10 @@ class Dispatcher:
         now_ns: Callable[[], int],
         loop: asyncio.AbstractEventLoop,
         is_health_port: bool = False,
+        cors_origins: tuple[str, ...] = (),
     ) -> None:
         self._asgi = asgi
+        self._cors_origins = cors_origins
         self._is_health_port = is_health_port
         self._engine = engine
         self._pulls = pulls
@@ -142,7 +144,7 @@ class Dispatcher:
         if self._is_draining:
             raise Unavailable("the node is stopping", code="draining", retry_after_s=1)
         headers = {n.decode("latin-1"): v.decode("latin-1") for n, v in request.headers}
-        check_origin(headers)
+        check_origin(headers, self._cors_origins)
         handler = application(request, headers)
         socket = WebSocket(
             protocol,

@@ -4,7 +4,7 @@ The origin check (RFC 6454, Fetch metadata) applies to mutating requests and Web
 """
 
 import ipaddress
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -21,8 +21,15 @@ _PROXY_HEADERS: Final = (
 )
 
 
-def check_origin(headers: Mapping[str, str]) -> None:
-    """Raise NotAllowed (``foreign_origin``) if a web page of another origin sent the request."""
+def is_allowed_origin(origin: str | None, allowed: Sequence[str]) -> bool:
+    """Return whether the ``corsOrigins`` setting ``allowed`` covers an ``Origin`` header."""
+    return origin is not None and (origin in allowed or "*" in allowed)
+
+
+def check_origin(headers: Mapping[str, str], allowed: Sequence[str] = ()) -> None:
+    """Raise NotAllowed (``foreign_origin``) for a page of another origin that is not ``allowed``."""
+    if allowed and is_allowed_origin(headers.get("origin"), allowed):
+        return
     if headers.get("sec-fetch-site", "").strip().lower() == "cross-site":
         raise error_for("foreign_origin", "cross-site requests may not modify this node")
     origin = headers.get("origin")
@@ -42,6 +49,8 @@ def check_local(peer: str, headers: Mapping[str, str]) -> None:
     That node reports all of its own addresses as loopback (``Here.client_address``), so the
     check gives the same result after the request is forwarded to a leader.
     """
+    # A page does not act for the host that its browser runs on, even if CORS allows its origin.
+    check_origin(headers)
     for header in _PROXY_HEADERS:
         if header in headers:
             raise NotAllowed(

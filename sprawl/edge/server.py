@@ -29,6 +29,7 @@ from sprawl.edge.app import build_app, openapi_bytes
 from sprawl.edge.asgi import AsgiHost
 from sprawl.edge.call import Context, ListenerStats
 from sprawl.edge.caps import ConnectionCaps
+from sprawl.edge.cors import CorsConnection, with_preflights
 from sprawl.edge.host import Dispatcher
 from sprawl.edge.interfaces import Listener, NewListener, Spawn
 from sprawl.edge.legacy.node import status_of
@@ -37,6 +38,8 @@ from sprawl.edge.loopback import NO_CLIENT, loopback_connector
 from sprawl.edge.node_view import NodeView
 from sprawl.edge.peers import Peers, Upgrade
 from sprawl.edge.reserve import Reserve
+from sprawl.edge.tls_certificate import ServerCertificate
+from sprawl.edge.tls_handshakes import TlsAcceptor
 from sprawl.errors import Timeout, Unavailable
 from sprawl.limits import (
     DEAD_LETTERS_AT_ONCE,
@@ -83,6 +86,8 @@ class EdgeServer:
         peers: Peers | None = None,
         upgrade: Upgrade | None = None,
         predictor: Predictor | None = None,
+        certificate: ServerCertificate | None = None,
+        cors_origins: tuple[str, ...] = (),
         authenticator: RuleAuthenticator | None = None,
     ) -> None:
         self._engine = engine
@@ -100,6 +105,10 @@ class EdgeServer:
         self._peers = peers
         self._upgrade = upgrade
         self._predictor = predictor
+        self._certificate = certificate
+        self._cors_origins = cors_origins
+        self._acceptor: TlsAcceptor | None = None
+        self._addresses = LocalAddresses()
         self._authenticator = authenticator
         self._health_caps = ConnectionCaps(HEALTH_CONNECTIONS_MAX, HEALTH_CONNECTIONS_MAX)
         self._reserve = Reserve(lambda: bytes(status_of(view).body), view.now_ns)
@@ -133,22 +142,36 @@ class EdgeServer:
         """Start serving on sockets that are already bound."""
         main = self._port(is_health_port=False)
         main.listener.use_reserve(self._reserve.take)
-        main.listener.use_client_address(LocalAddresses().client_address)
+        main.listener.use_client_address(self._addresses.client_address)
         self._subscriptions.attach(main.listener)
         self._disk.attach(main.listener)
         self._delivery.table.attach(main.listener)
         self._delivery.edge = self
         self._pushing.start()
         self._connected(main.listener)
-        await main.listen(self._loop, http_sockets)
+        await main.listen(self._loop, http_sockets, self._client_factory(main.listener))
         if health_sockets:
             health = self._port(is_health_port=True)
-            await health.listen(self._loop, health_sockets)
+            await health.listen(self._loop, health_sockets, health.listener.factory)
         self._timers = [
             self._spawn("edge.tick", self._tick()),
             self._spawn("edge.keep-alive", self._keep_alive()),
             self._spawn("edge.dead-letters", self._scan_dead_letters()),
         ]
+        if self._certificate is not None:
+            self._timers.append(self._spawn("edge.certificate", self._certificate.watch()))
+
+    def _client_factory(self, listener: Listener) -> Callable[[], asyncio.Protocol]:
+        """Stack the configured layers under the HTTP protocol: socket, TLS, CORS, HTTP."""
+        factory = listener.factory
+        if self._cors_origins:
+            self._engine.set_cors_origins(self._cors_origins)
+            factory = partial(CorsConnection, factory, self._cors_origins)
+        if self._certificate is not None:
+            factory = self._acceptor = TlsAcceptor(
+                self._certificate, factory, self._caps, self._addresses.client_address
+            )
+        return factory
 
     async def stop(self, timeout_s: float) -> None:
         """Stop accepting, wait up to ``timeout_s`` for active requests, then close the rest."""
@@ -158,6 +181,8 @@ class EdgeServer:
         self._delivery.table.drain()
         main.stop_accepting()
         self._reserve.clear()
+        if self._acceptor is not None:
+            self._acceptor.abort()
         try:
             async with asyncio.timeout(timeout_s):
                 await self._pushing.drain()
@@ -207,6 +232,8 @@ class EdgeServer:
             openapi=partial(openapi_bytes, self._view.version),
             listener_stats=self.stats,
             is_health_port=is_health_port,
+            scheme="http" if self._certificate is None else "https",
+            cors_origins=() if is_health_port else self._cors_origins,
             tier=self._tier,
             cloud=self._cloud,
             peers=self._peers,
@@ -218,7 +245,7 @@ class EdgeServer:
         )
         number = self._view.health_port if is_health_port else self._view.http_port
         asgi = AsgiHost(
-            build_app(context),
+            with_preflights(build_app(context), context.cors_origins),
             spawn=self._spawn,
             now_ns=self._view.now_ns,
             host=self._view.address,
@@ -234,6 +261,7 @@ class EdgeServer:
             node_id=self._view.node_id,
             now_ns=self._view.now_ns,
             loop=self._loop,
+            cors_origins=context.cors_origins,
             is_health_port=is_health_port,
         )
         caps = self._health_caps if is_health_port else self._caps
@@ -307,9 +335,14 @@ class _Port:
         self.host = host
         self._servers: list[asyncio.Server] = []
 
-    async def listen(self, loop: asyncio.AbstractEventLoop, sockets: Sequence[socket]) -> None:
+    async def listen(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        sockets: Sequence[socket],
+        factory: Callable[[], asyncio.Protocol],
+    ) -> None:
         """Start accepting connections on each socket."""
-        create = partial(loop.create_server, self.listener.factory, backlog=LISTEN_BACKLOG_MAX)
+        create = partial(loop.create_server, factory, backlog=LISTEN_BACKLOG_MAX)
         for bound in sockets:
             self._servers.append(await create(sock=bound))
 

@@ -14,12 +14,13 @@ from sprawl.node.view import LiveView
 def banner_lines(view: LiveView) -> list[str]:
     """Return the node's identity, addresses and tiers, followed by example commands."""
     settings = view.settings
-    http = f"http://{_host(settings.http_addr)}:{view.http_port}"
+    scheme = "https" if settings.tls_cert else "http"
+    http = f"{scheme}://{_host(settings.http_addr)}:{view.http_port}"
     health = f":{view.health_port}" if view.health_port else "none"
     node_option = "" if http == "http://localhost:8080" else f" -n {http}"
     ctl = _command("sprawlctl") + node_option
     addresses = (
-        f"  HTTP {settings.http_addr}:{view.http_port} · health {health} · "
+        f"  {scheme.upper()} {settings.http_addr}:{view.http_port} · health {health} · "
         f"cluster {settings.bind_addr}:{view.bind_port}"
     )
     return [

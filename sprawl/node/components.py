@@ -32,6 +32,7 @@ from sprawl.node.node_clock import NodeClock
 from sprawl.node.object_store import object_store
 from sprawl.node.peers import accepted_secrets, cluster_certificates, cluster_secrets
 from sprawl.node.tasks import Tasks
+from sprawl.node.tls import load_certificate
 from sprawl.node.view import LiveView
 from sprawl.security.authenticator import RuleAuthenticator
 from sprawl.settings import Settings
@@ -223,6 +224,8 @@ def build_components(
         spawn=tasks.start,
         new_listener=partial(Listener, time=time),
         caps=caps,
+        certificate=load_certificate(settings, view.clock),
+        cors_origins=settings.cors_origins,
         authenticator=authenticator,
     )
     new_pushing = partial(

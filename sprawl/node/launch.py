@@ -27,6 +27,7 @@ from sprawl.node.peers import secret_warnings
 from sprawl.node.ports import bind_ports
 from sprawl.node.process import freeze_imports
 from sprawl.node.siblings import sibling_warnings
+from sprawl.node.tls import load_certificate
 from sprawl.settings import Loaded, Settings
 from sprawl.settings.show import effective_lines
 
@@ -42,6 +43,7 @@ def launch(loaded: Loaded, reload: Callable[[], Loaded]) -> int:
     check_authentication(settings)
     use_single_arena()
     clock = SystemClock()
+    load_certificate(settings, clock)  # Fail before any side effect.
     logs.configure(
         log_format=settings.log_format,
         level=settings.log_level,

@@ -40,6 +40,7 @@ from sprawl.node.process import (
     shorten_gil_interval,
 )
 from sprawl.node.tasks import Tasks
+from sprawl.node.tls import exposure_warning
 from sprawl.node.view import LiveView
 from sprawl.settings import Loaded, Settings
 from sprawl.settings.show import changes
@@ -282,7 +283,8 @@ class Node:
 
     def _announce_ports(self) -> None:
         view, shown = self.view, self._shown_addr()
-        _log.info("HTTP server listening on %s:%d", shown, view.http_port)
+        protocol = "HTTPS" if view.settings.tls_cert else "HTTP"
+        _log.info("%s server listening on %s:%d", protocol, shown, view.http_port)
         if view.health_port:
             _log.info("health server listening on %s:%d", shown, view.health_port)
 
@@ -293,13 +295,9 @@ class Node:
     def _announce(self) -> None:
         view, http_addr = self.view, self.view.settings.http_addr
         _log.info("data in %s, %s", view.disk_path, tiers_line(view), extra=_ids(view))
-        if not _is_loopback(http_addr):
-            _log.warning(
-                "no client authentication on %s:%d: anyone who can reach the port can "
-                "publish and read; bind it with -httpAddr=127.0.0.1 or use a firewall",
-                self._shown_addr(),
-                view.http_port,
-            )
+        warning = exposure_warning(view.settings, f"{self._shown_addr()}:{view.http_port}")
+        if warning and not _is_loopback(http_addr):
+            _log.warning(warning)
         view.log_leadership()
         if sys.stderr.isatty():
             sys.stderr.write("\n".join([*banner_lines(view), ""]))

@@ -7,7 +7,7 @@ reload fails, the previous ones stay in use.
 
 import ssl
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from sprawl.clock import SECOND_NS
 from sprawl.errors import StartError
@@ -75,23 +75,31 @@ class Certificates:
                 chain = self.chain.read_bytes()
             except OSError as error:
                 raise _unusable(error) from error
-        self._read_expiry(chain)
+        _, self._warn_at_ns, self.end_ns = read_validity(chain) or (0, 0, 0)
         return contexts
 
-    def _read_expiry(self, chain: bytes) -> None:
-        # Imported lazily so that nodes without TLS start faster.
-        from cryptography import x509
 
-        try:
-            certificate = x509.load_pem_x509_certificate(chain)
-            end_s = int(certificate.not_valid_after_utc.timestamp())
-            validity_s = end_s - int(certificate.not_valid_before_utc.timestamp())
-        except ValueError:
-            # This parser is stricter than OpenSSL, which already accepted the file.
-            self.end_ns = self._warn_at_ns = 0
-            return
-        self.end_ns = end_s * SECOND_NS
-        self._warn_at_ns = self.end_ns - min(_EXPIRY_WARNING_NS, validity_s * SECOND_NS // 5)
+class Validity(NamedTuple):
+    """A certificate's validity period and the time to start warning of its end, in Unix time."""
+
+    start_ns: int
+    warn_at_ns: int
+    end_ns: int
+
+
+def read_validity(chain: bytes) -> Validity | None:
+    """Return the validity of the first certificate in a PEM chain, or None if it is unknown."""
+    # Imported lazily so that nodes without TLS start faster.
+    from cryptography import x509
+
+    try:
+        certificate = x509.load_pem_x509_certificate(chain)
+        start_ns = int(certificate.not_valid_before_utc.timestamp()) * SECOND_NS
+        end_ns = int(certificate.not_valid_after_utc.timestamp()) * SECOND_NS
+    except ValueError:
+        # This parser is stricter than OpenSSL, which already accepted the file.
+        return None
+    return Validity(start_ns, end_ns - min(_EXPIRY_WARNING_NS, (end_ns - start_ns) // 5), end_ns)
 
 
 def _context(protocol: int) -> ssl.SSLContext:

@@ -11,6 +11,7 @@ from typing import Final, Literal
 
 from sprawl.errors import SettingsError
 from sprawl.limits import NODE_ID_BYTES_MAX, SETTING_BYTES_MAX
+from sprawl.settings.origins import normalize_origin
 from sprawl.text import BOOLEANS, clean_path, clean_secret, clean_value
 from sprawl.units import parse_bytes, parse_integer, parse_seconds
 
@@ -30,6 +31,7 @@ Kind = Literal[
     "choice",
     "seeds",
     "hosts",
+    "origins",
     "identity",
 ]
 
@@ -272,5 +274,6 @@ _PARSERS: Final[Mapping[Kind, Callable[[Setting, str], Value]]] = {
     "choice": _choice,
     "seeds": _seeds,
     "hosts": _hosts,
+    "origins": lambda _, text: tuple(map(normalize_origin, _items(text))),
     "identity": _identity,
 }

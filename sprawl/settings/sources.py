@@ -201,7 +201,7 @@ def _text_of(row: Setting, value: object, source: str) -> str:
         return "true" if value else "false"
     if isinstance(value, str):
         return value
-    takes_list = row.kind in {"seeds", "hosts"}
+    takes_list = row.kind in {"seeds", "hosts", "origins"}
     if takes_list and isinstance(value, list) and all(isinstance(v, str) for v in value):
         return ",".join(value)
     if (

@@ -307,6 +307,28 @@ class Settings:
         "SPRAWL_JWT_JWKS",
     )
 
+    # TLS and browsers.
+    tls_cert: str = _option(
+        "",
+        "path",
+        "certificate chain (PEM); enables HTTPS and is reloaded when it changes",
+        "SPRAWL_TLS_CERT",
+    )
+    tls_key: str = _option("", "path", "private key (PEM) of the certificate", "SPRAWL_TLS_KEY")
+    tls_client_ca: str = _option(
+        "",
+        "path",
+        "CA certificates (PEM) that verify client certificates",
+        "SPRAWL_TLS_CLIENT_CA",
+        flag="tlsClientCA",
+    )
+    cors_origins: tuple[str, ...] = _option(
+        (),
+        "origins",
+        "comma-separated origins whose web pages may use the API, or *",
+        "SPRAWL_CORS_ORIGINS",
+    )
+
     # Logs.
     audit_file: str = _option(
         "", "path", "also append audit records to this file, as JSON lines", "SPRAWL_AUDIT_FILE"

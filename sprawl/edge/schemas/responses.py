@@ -245,6 +245,7 @@ class Member(TypedDict):
     address: str
     port: Count
     http_port: Count
+    url: str
     state: str
     liveness: str
     voter: bool

@@ -32,7 +32,7 @@ async def get(call: Call) -> Response:
             "leader": cluster.leader_id,
             "term": cluster.term,
             "epoch": cluster.table_epoch,
-            "members": _members(cluster, loads),
+            "members": _members(cluster, loads, call.context.scheme),
         }
     )
 
@@ -51,7 +51,9 @@ def _peers(call: Call) -> Peers:
     return call.context.peers
 
 
-def _members(cluster: ClusterView, loads: Mapping[str, Load] | None) -> list[dict[str, object]]:
+def _members(
+    cluster: ClusterView, loads: Mapping[str, Load] | None, scheme: str
+) -> list[dict[str, object]]:
     leads, replicas = cluster.slot_counts()
     members: list[dict[str, object]] = [
         {
@@ -59,6 +61,7 @@ def _members(cluster: ClusterView, loads: Mapping[str, Load] | None) -> list[dic
             "address": member.host,
             "port": member.port,
             "http_port": member.http_port,
+            "url": _url(scheme, member.host, member.http_port),
             "state": member.state,
             "liveness": member.liveness,
             "voter": member.is_voter,
@@ -73,6 +76,10 @@ def _members(cluster: ClusterView, loads: Mapping[str, Load] | None) -> list[dic
             load = loads.get(member.node_id)
             row["load"] = None if load is None else _describe(load)
     return members
+
+
+def _url(scheme: str, host: str, port: int) -> str:
+    return f"{scheme}://[{host}]:{port}" if ":" in host else f"{scheme}://{host}:{port}"
 
 
 def _describe(load: Load) -> dict[str, object]:

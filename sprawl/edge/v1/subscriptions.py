@@ -116,7 +116,7 @@ def stream(call: Call) -> Response:
 
     Leasing messages changes state, so cross-origin requests are rejected.
     """
-    check_origin(call.headers)
+    check_origin(call.headers, call.context.cors_origins)
     form = stream_format(call)
     if form is None:
         raise InvalidRequest(

@@ -67,6 +67,7 @@ def test_every_variable_of_a_setting_sets_it(row: object) -> None:
         "duration": "90s",
         "seeds": "a:1",
         "hosts": "a",
+        "origins": "https://a",
         "size": "1GB",
         "bandwidth": "1MB/s",
     }.get(row.kind, str(int(row.high or 9)) if row.kind == "integer" else "0.5")

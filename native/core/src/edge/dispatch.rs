@@ -145,7 +145,7 @@ impl Edge {
             }
             Some(FastRoute::Fetch(topic)) => self.get_messages(&exchange, &topic, out),
             Some(fast_route) => {
-                match (check_origin(head), fast_route) {
+                match (check_origin(head, &self.cors_origins), fast_route) {
                     (Err(problem), _) => self.reject(&exchange, &problem, out),
                     (Ok(()), FastRoute::Publish(topic)) => self.post_messages(&exchange, &topic, body, out),
                     (Ok(()), _) => self.post_legacy(&exchange, body, out),

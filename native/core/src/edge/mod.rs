@@ -18,6 +18,7 @@
 
 pub mod admission;
 mod connection;
+pub mod cors;
 mod dispatch;
 pub mod divergence;
 pub mod encode;

@@ -52,7 +52,7 @@ impl Edge {
         };
         let Some(FastRoute::Publish(topic)) = route(head) else { return Ok(Served::Incomplete) };
         // An error here closes the connection instead of draining the body.
-        check_origin(head)?;
+        check_origin(head, &self.cors_origins)?;
         let requested = PublishOptions::parse(&exchange, self.log.levels())?;
         requested.check_lines(head)?;
         let reached = self.lines_level(&topic, &requested)?;

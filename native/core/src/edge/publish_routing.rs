@@ -100,7 +100,7 @@ impl Edge {
             BodyFormat::Batches => requested.check_batches(head, items.len()),
         };
         let are_valid = form != BodyFormat::Batches || self.are_valid(&items);
-        if !are_valid || checked.and_then(|()| check_origin(head)).is_err() {
+        if !are_valid || checked.and_then(|()| check_origin(head, &self.cors_origins)).is_err() {
             return PublishTarget::Invalid;
         }
         PublishTarget::Several(form, items)

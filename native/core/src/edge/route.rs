@@ -1,5 +1,6 @@
 //! Classifies a request by its head: fast-path route, response format and origin.
 
+use super::cors::Origins;
 use super::encode::Form;
 use crate::http::{Head, Known, Method};
 use crate::problem::{Code, Problem};
@@ -43,8 +44,11 @@ pub(super) fn wanted_form(accept: &[u8]) -> Form {
     Form::Json
 }
 
-/// Rejects cross-origin browser requests.
-pub(super) fn check_origin(head: &Head<'_>) -> Result<(), Problem> {
+/// Rejects cross-origin browser requests, unless their origin is in `allowed`.
+pub(super) fn check_origin(head: &Head<'_>, allowed: &Origins) -> Result<(), Problem> {
+    if allowed.find(head.get(Known::Origin)).is_some() {
+        return Ok(());
+    }
     if head.get(Known::SecFetchSite) == Some(b"cross-site") {
         return Err(Problem::new(Code::ForeignOrigin, "Sec-Fetch-Site is cross-site"));
     }

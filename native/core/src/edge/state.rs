@@ -2,6 +2,7 @@
 
 use super::admission::Admission;
 use super::connection::{Connection, State};
+use super::cors::Origins;
 use super::encode_cache::EncodeCache;
 use super::exchange::Exchange;
 use super::proxy::replica_selection::ReplicaSelector;
@@ -34,6 +35,8 @@ pub struct Edge {
     pub is_replaceable: bool,
     /// Budget for response bytes that clients have not read yet. The driver updates it.
     pub unsent: Credit,
+    /// The other origins whose pages may publish.
+    pub cors_origins: Origins,
     /// Publish rate limits.
     pub admission: Admission,
     /// Encodings of the messages that subscriptions delivered most recently.
@@ -66,6 +69,7 @@ impl Edge {
             shows_committed: false,
             is_replaceable: false,
             unsent: Credit::of(UNSENT_BYTES_MAX as u64),
+            cors_origins: Origins::default(),
             admission: Admission::default(),
             encoded: EncodeCache::default(),
             replica_selector: ReplicaSelector::default(),

@@ -1,0 +1,116 @@
+"""Load and reload the certificate of the HTTP port, and read the name in a client's certificate."""
+
+import asyncio
+import logging
+import ssl
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, Final
+
+from sprawl.client.pem import PemError, load_authorities, load_key_pair
+from sprawl.clock import SECOND_NS, rfc3339
+from sprawl.security.certificates import Validity, read_validity
+
+_log: Final = logging.getLogger("sprawl.edge")
+
+_POLL_S: Final = 1.0
+_DAY_NS: Final = 86_400 * SECOND_NS
+
+
+class ServerCertificate:
+    """The TLS context for new connections. Raises PemError if the files are unusable.
+
+    A reload replaces ``context``. Open connections keep the one that they started with.
+    """
+
+    def __init__(
+        self,
+        cert_file: str,
+        key_file: str,
+        client_ca_file: str,
+        *,
+        requires_client: bool,
+        now_ns: Callable[[], int],
+    ) -> None:
+        self._cert_file: Final = cert_file
+        self._key_file: Final = key_file
+        self._client_ca_file: Final = client_ca_file
+        self._requires_client: Final = requires_client
+        self._now_ns: Final = now_ns
+        self._versions = self._file_versions()
+        self.context, self._validity = self._load()
+
+    def reload(self) -> bool:
+        """Load the files if they changed. On PemError, the previous context stays in use."""
+        versions = self._file_versions()
+        if versions == self._versions:
+            return False
+        context, validity = self._load()
+        problem = self._validity_problem(validity)
+        if problem and not self._validity_problem(self._validity):
+            raise PemError(problem)
+        self.context, self._validity, self._versions = context, validity, versions
+        return True
+
+    async def watch(self) -> None:
+        """Reload renewed files, and warn daily about expiry. Run until cancelled."""
+        last_error, last_warning = "", ("", 0)
+        while True:
+            warning = (self._expiry_warning(), self._now_ns() // _DAY_NS)
+            if warning[0] and warning != last_warning:
+                _log.warning("%s; replace the file, which needs no restart", warning[0])
+            last_warning = warning
+            await asyncio.sleep(_POLL_S)
+            try:
+                if await asyncio.to_thread(self.reload):
+                    _log.info("TLS certificate reloaded from %s", self._cert_file)
+                last_error = ""
+            except PemError as error:
+                if str(error) != last_error:
+                    _log.error("keeping the previous TLS certificate: %s", error)
+                last_error = str(error)
+
+    def _load(self) -> tuple[ssl.SSLContext, Validity | None]:
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        context.minimum_version = ssl.TLSVersion.TLSv1_2
+        # Renegotiation would bypass the handshake limits.
+        context.options |= ssl.OP_NO_RENEGOTIATION
+        context.set_alpn_protocols(["http/1.1"])
+        chain = load_key_pair(context, self._cert_file, self._key_file)
+        if self._client_ca_file:
+            load_authorities(context, self._client_ca_file)
+            context.verify_mode = ssl.CERT_REQUIRED if self._requires_client else ssl.CERT_OPTIONAL
+            # A resumed session would skip the check of the client certificate's expiry.
+            context.options |= ssl.OP_NO_TICKET
+            context.num_tickets = 0
+        return context, read_validity(chain.encode())
+
+    def _file_versions(self) -> list[tuple[int, int, int]]:
+        paths = filter(None, (self._cert_file, self._key_file, self._client_ca_file))
+        try:
+            stats = [Path(path).stat() for path in paths]
+        except OSError:
+            return []  # Loading reports the cause.
+        return [(stat.st_ino, stat.st_ctime_ns, stat.st_size) for stat in stats]
+
+    def _validity_problem(self, validity: Validity | None) -> str:
+        if validity and self._now_ns() >= validity.end_ns:
+            return f"certificate {self._cert_file} expired at {rfc3339(validity.end_ns)}"
+        if validity and self._now_ns() < validity.start_ns:
+            return f"certificate {self._cert_file} is not valid until {rfc3339(validity.start_ns)}"
+        return ""
+
+    def _expiry_warning(self) -> str:
+        validity = self._validity
+        if validity and validity.warn_at_ns <= self._now_ns() < validity.end_ns:
+            return f"certificate {self._cert_file} expires at {rfc3339(validity.end_ns)}"
+        return self._validity_problem(validity)
+
+
+def client_name(session: ssl.SSLObject) -> str | None:
+    """Return the verified certificate's common name, else its first DNS, URI or email name."""
+    certificate: dict[str, Any] = session.getpeercert() or {}
+    subject = {key: value for part in certificate.get("subject", ()) for key, value in part}
+    alternatives = certificate.get("subjectAltName", ())
+    names = (value for kind, value in alternatives if kind in {"DNS", "URI", "email"})
+    return subject.get("commonName") or next(names, None)

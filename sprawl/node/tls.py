@@ -1,0 +1,54 @@
+"""Validate the TLS settings of the HTTP port, and warn if the port is exposed without protection."""
+
+from typing import TYPE_CHECKING
+
+from sprawl.clock import Clock
+from sprawl.errors import SettingsError
+from sprawl.settings import Settings
+
+if TYPE_CHECKING:
+    from sprawl.edge.tls_certificate import ServerCertificate
+
+
+def load_certificate(settings: Settings, clock: Clock) -> "ServerCertificate | None":
+    """Load the configured certificate, if any. Raise SettingsError if it is unusable."""
+    given = [name for name in ("tls_cert", "tls_key", "tls_client_ca") if getattr(settings, name)]
+    if not given:
+        return None
+    for flag, value in (("-tlsCert", settings.tls_cert), ("-tlsKey", settings.tls_key)):
+        if not value:
+            raise SettingsError(f"{settings.origin(given[0]).where} also requires {flag}")
+    if settings.tls_client_ca and "*" in settings.cors_origins:
+        raise SettingsError(
+            "-corsOrigins=* cannot be combined with -tlsClientCA, because any website could use a "
+            "browser's client certificate; list the origins"
+        )
+    from sprawl.client.pem import PemError
+    from sprawl.edge.tls_certificate import ServerCertificate
+
+    try:
+        return ServerCertificate(
+            settings.tls_cert,
+            settings.tls_key,
+            settings.tls_client_ca,
+            # Without access rules, the certificate is the only check.
+            requires_client=not settings.auth_file,
+            now_ns=clock.now_ns,
+        )
+    except PemError as error:
+        raise SettingsError(f"cannot enable TLS: {error}") from None
+
+
+def exposure_warning(settings: Settings, address: str) -> str:
+    """Describe what a port that listens beyond loopback lacks, or return an empty string."""
+    if not settings.auth_file and not settings.tls_client_ca:
+        return (
+            f"no client authentication on {address}: anyone who can reach the port can publish "
+            "and read; run sprawlctl secure init, or bind it with -httpAddr=127.0.0.1"
+        )
+    if not settings.tls_cert:
+        return (
+            f"no TLS on {address}: tokens and messages are sent unencrypted; set -tlsCert and "
+            "-tlsKey unless a proxy terminates TLS"
+        )
+    return ""
