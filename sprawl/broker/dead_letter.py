@@ -15,10 +15,12 @@ from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine
 from sprawl.broker.find_message import FoundMessage, find_message
 from sprawl.broker.publish import Record, publish
+from sprawl.broker.redrive.headers import origin_of
 from sprawl.client.http import Connection
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.ack_id import Place
 from sprawl.delivery.live import LiveSubscription
+from sprawl.delivery.shard_rpc import RejectedLetter
 from sprawl.errors import (
     REGISTRY,
     Expired,
@@ -43,13 +45,14 @@ async def store_dead_letters(
     dead: Iterable[Dead],
     now_ns: int,
     connect: Callable[[], Connection],
-) -> None:
+) -> list[RejectedLetter]:
     """Publish the ``dead`` messages to the subscription's dead-letter topic and settle them.
 
     ``connect`` opens a loopback connection for topics led by other nodes. A dead letter that is
-    rejected permanently is logged and stays pending. Raises Unavailable if a message cannot be read
-    or the topic rejects it temporarily.
+    rejected permanently is logged, returned and stays pending. Raises Unavailable if a message
+    cannot be read or the topic rejects it temporarily.
     """
+    rejected = []
     for topic_id, partition, offset, attempts, is_terminated in dead:
         if live.native.is_ahead(topic_id, partition, offset):
             # The message has not been replicated to this node yet.
@@ -115,9 +118,12 @@ async def store_dead_letters(
                     live.config.dead_letter,
                     receipt.get("detail"),
                 )
+            topic = found.stored["topic"]
+            rejected.append(RejectedLetter(topic, partition, origin, receipt["code"]))
             continue
         await disk.synced(mark)
         _settle(live, (topic_id, partition, offset))
+    return rejected
 
 
 async def _create_topic(engine: Engine, connect: Callable[[], Connection], name: str) -> None:
@@ -163,12 +169,13 @@ def _headers(
 
     Original headers that do not fit within the header limits are omitted.
     """
+    origin, topic = origin_of(found)
     added = [
         (b"dead-letter-cause", cause.encode()),
         *([(b"dead-letter-reason", reason.encode())] if reason else []),
         (b"dead-letter-attempts", b"%d" % attempts),
-        (b"dead-letter-origin", found.message_id.encode()),
-        (b"dead-letter-topic", found.stored["topic"].encode()),
+        (b"dead-letter-origin", origin.encode()),
+        (b"dead-letter-topic", topic.encode()),
         (b"dead-letter-subscription", subscription.encode()),
         *path.headers(),
     ]

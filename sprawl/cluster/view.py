@@ -9,6 +9,7 @@ from collections.abc import Collection
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Literal, NamedTuple
 
+from sprawl.errors import Conflict
 from sprawl.limits import SLOTS_COUNT
 
 if TYPE_CHECKING:
@@ -29,6 +30,8 @@ class MemberView:
     is_voter: bool = True
     state: Literal["active", "draining"] = "active"
     liveness: Liveness = "alive"
+    is_outdated: bool = False
+    """Whether its version lacks features that this version has."""
 
 
 class SlotView(NamedTuple):
@@ -100,6 +103,13 @@ class ClusterView:
             for at in indexes:
                 held[names[at]] += len(equal)
         return leads, held
+
+    def require_upgraded(self, operation: str) -> None:
+        """Raise Conflict if a member could not read the records or requests of ``operation``."""
+        for member in self.members:
+            if member.is_outdated:
+                detail = f"node {member.node_id} is too old for {operation}; upgrade it first"
+                raise Conflict(detail, code="older_version")
 
     def count(self, liveness: Liveness) -> int:
         """Return the number of members in the given gossip state."""

@@ -132,7 +132,45 @@ class NextChunk(_Request, tag=8):
     number: _U64
 
 
-Request = Pull | Acknowledge | Sent | Poll | GetStats | FlushDeadLetters | Seek | NextChunk
+class Inspect(_Request, tag=9):
+    """Return the delivery state of one message."""
+
+    topic_id: _U64
+    partition: Annotated[int, Meta(ge=0, lt=2**16)]
+    offset: _I63
+
+
+Request = (
+    Pull | Acknowledge | Sent | Poll | GetStats | FlushDeadLetters | Seek | NextChunk | Inspect
+)
+
+
+class MessageState(Struct, frozen=True, array_like=True):
+    """The response to ``Inspect``.
+
+    - ``name``: a state of ``Subscription.message_state``, ``filtered``, ``expired`` or ``missing``.
+    - ``detail``: the consumer's last error, or the filter header that the message lacks.
+    - ``origin``: the id by which its dead letters refer to the message.
+    - ``has_dead_letters``: whether this leader's partitions have ever had a dead letter.
+    """
+
+    name: str
+    attempts: int = 0
+    until_ns: int = 0
+    blocker: str | None = None
+    detail: str = ""
+    origin: str = ""
+    append_ns: int = 0
+    has_dead_letters: bool = False
+
+
+class RejectedLetter(Struct, frozen=True, array_like=True):
+    """A message whose dead letter was rejected with the error ``code``."""
+
+    topic: str
+    partition: int
+    message_id: str
+    code: str
 
 
 class Response(Struct, array_like=True):
@@ -156,6 +194,8 @@ class Response(Struct, array_like=True):
     standings: SubscriptionStats | None = None
     withheld: Withheld | None = None
     leased_for_ns: int = 0
+    rejected: list[RejectedLetter] = []
+    inspected: MessageState | None = None
 
 
 encode: Final = msgspec.msgpack.Encoder().encode

@@ -19,6 +19,9 @@ Connect = Callable[[tuple[str, int]], Connection]
 NO_CLIENT: Final = ("", 0)
 """The client address of requests that the node makes on its own behalf."""
 
+LOCAL_CLIENT: Final = ("127.0.0.1", 0)
+"""The address with which the node passes the host-only check while authentication is off."""
+
 _HOPS: Final = 1
 
 
@@ -28,7 +31,7 @@ def loopback_connector(listener: Listener, node_id: str) -> Connect:
     Their requests are forwarded to the right leader. The factory takes the client's address and
     port, and raises Unavailable until the node has a cluster.
     """
-    address = Address(url=f"node {node_id}", host="sprawl", port=80, prefix="", tls=None)
+    address = Address(url=f"node {node_id}", host="localhost", port=80, prefix="", tls=None)
 
     def connect(peer: tuple[str, int]) -> Connection:
         open_stream = listener.open_stream

@@ -3,7 +3,7 @@
 import msgspec
 
 from sprawl.cli.node import main
-from sprawl.cluster.control.commands import FEATURE_PRUNING, FEATURE_STORAGE_NODES
+from sprawl.cluster.control.commands import FEATURE_REDRIVE, FEATURE_STORAGE_NODES
 from sprawl.cluster.links.hello import Hello
 from sprawl.cluster.load import Load
 from sprawl.cluster.membership import admin, local_node
@@ -17,7 +17,7 @@ def former() -> int:
 
 def following() -> int:
     """Run a node with a higher feature level and link version, and extra message fields."""
-    _set_feature_level(FEATURE_PRUNING + 1)
+    _set_feature_level(FEATURE_REDRIVE + 1)
     encode = Hello.encode
     Hello.__init__.__defaults__ = (False, (3, 4), 9)
     Hello.encode = lambda self: encode(self) + b"more"  # type: ignore[method-assign]
@@ -26,9 +26,9 @@ def following() -> int:
 
 
 def _set_feature_level(level: int) -> None:
-    advertised = local_node.FEATURE_PRUNING  # type: ignore[attr-defined]
-    assert advertised == FEATURE_PRUNING, "the advertised feature level has changed"
-    admin.FEATURE_PRUNING = local_node.FEATURE_PRUNING = level  # type: ignore[attr-defined]
+    advertised = local_node.FEATURE_REDRIVE  # type: ignore[attr-defined]
+    assert advertised == FEATURE_REDRIVE, "the advertised feature level has changed"
+    admin.FEATURE_PRUNING = local_node.FEATURE_REDRIVE = level  # type: ignore[attr-defined]
 
 
 def _encode_more(load: Load) -> bytes:

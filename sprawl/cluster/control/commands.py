@@ -42,6 +42,8 @@ MemberState = Literal["active", "draining"]
 FEATURE_STORAGE_NODES: Final = 2
 FEATURE_QUORUM: Final = 3
 FEATURE_PRUNING: Final = 7
+# Purge, redrive and explain. Members only advertise this level; clusters are not raised to it.
+FEATURE_REDRIVE: Final = 8
 
 
 class Member(Struct, frozen=True, array_like=True):

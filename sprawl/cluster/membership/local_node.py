@@ -6,7 +6,7 @@ from pathlib import Path
 
 import msgspec
 
-from sprawl.cluster.control.commands import FEATURE_PRUNING, Member
+from sprawl.cluster.control.commands import FEATURE_REDRIVE, Member
 from sprawl.cluster.membership.interfaces import BootHistory
 
 
@@ -41,7 +41,7 @@ class LocalNode(msgspec.Struct, frozen=True, kw_only=True):
             self.port,
             self.http_port,
             self.boot_count,
-            feature_level=FEATURE_PRUNING,
+            feature_level=FEATURE_REDRIVE,
         )
 
 

@@ -6,7 +6,7 @@ from typing import Final
 
 from sprawl.cluster.addresses import Address
 from sprawl.cluster.control import ClusterState
-from sprawl.cluster.control.commands import Member
+from sprawl.cluster.control.commands import FEATURE_REDRIVE, Member
 from sprawl.cluster.gossip import Gossip
 from sprawl.cluster.gossip import Member as GossipMember
 from sprawl.cluster.links import Channel, Links
@@ -132,6 +132,7 @@ class Peers:
                 boot_count=member.boot_count,
                 is_voter=node_id in state.voters,
                 state=member.state,
+                is_outdated=member.feature_level < FEATURE_REDRIVE,
                 liveness=liveness.get(node_id, "alive" if node_id in linked else "suspect"),
             )
             for node_id, member in sorted(state.members.items())

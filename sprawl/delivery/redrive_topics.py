@@ -1,0 +1,33 @@
+"""Name the two private topics that a subscription gets with its first redrive.
+
+The engine places them in the subscription's own slot (``redrive_slot`` in ``ids.rs``), rejects
+client publishes to them, and never matches them with a wildcard.
+"""
+
+import re
+from typing import Final, NamedTuple
+
+_NAME: Final = re.compile(r"~redrive\.[0-9a-f]{19}")
+
+
+class RedriveTopics(NamedTuple):
+    """The topic of redriven messages, which the subscription reads, and that of job checkpoints."""
+
+    copies: str
+    checkpoints: str
+
+
+def redrive_topics(slot: int, subscription_id: int) -> RedriveTopics:
+    """Return the topic names for the subscription with this owner slot and id."""
+    copies = f"~redrive.{slot:03x}{subscription_id:016x}"
+    return RedriveTopics(copies, f"{copies}.state")
+
+
+def is_redrive_topic(name: str) -> bool:
+    """Return True if ``name`` is private to a subscription."""
+    return _NAME.match(name) is not None
+
+
+def subscription_id_of(name: str) -> int:
+    """Return the id of the subscription that a private topic belongs to."""
+    return int(name.split(".")[1][3:19], 16)
