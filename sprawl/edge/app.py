@@ -23,6 +23,13 @@ from sprawl.edge.audit import is_audited, run_audited
 from sprawl.edge.call import Call, Context
 from sprawl.edge.endpoint import Endpoint
 from sprawl.edge.endpoints import ENDPOINTS
+from sprawl.edge.ignored_input import (
+    WARNING_HEADER,
+    encode_warnings,
+    ignored,
+    unknown_names,
+    unused_headers,
+)
 from sprawl.edge.openapi import document
 from sprawl.edge.origin import SAFE_METHODS, check_local, check_origin
 from sprawl.edge.problems import ErrorFormat, error_response
@@ -97,10 +104,12 @@ class Application:
             error_format = endpoint.error_format
             call = await _read(endpoint, request, self._context, request_id)
             if is_audited(endpoint):
-                return await run_audited(endpoint, call)
+                return _with_warnings(await run_audited(endpoint, call), endpoint, call)
             assert endpoint.handler is not None
             response = endpoint.handler(call)
-            return response if isinstance(response, Response) else await response
+            if not isinstance(response, Response):
+                response = await response
+            return _with_warnings(response, endpoint, call)
         except _MethodNotAllowed as rejected:
             error: SprawlError = rejected.error
             return self._reject(error, error_format, request, request_id, allow=rejected.allow)
@@ -207,6 +216,19 @@ async def _read(endpoint: Endpoint, request: Request, context: Context, request_
         request_id=request_id,
         response_body=request.scope.get("extensions", {}).get(BODY),
     )
+
+
+def _with_warnings(response: Response, endpoint: Endpoint, call: Call) -> Response:
+    warnings = call.warnings + unused_headers(call.headers.raw)
+    # The ``/v1`` API rejects what the legacy API ignores.
+    if call.raw_query and endpoint.is_legacy:
+        known = [parameter.name for parameter in endpoint.parameters]
+        warnings += unknown_names("query parameter", call.query, known)
+    if endpoint.request is None and call.body.strip(b"{} \r\n"):
+        warnings.append(ignored("request", "body"))
+    if warnings:
+        response.headers[WARNING_HEADER] = encode_warnings(warnings)
+    return response
 
 
 def _check_strict(endpoint: Endpoint, request: Request, body: bytes) -> None:

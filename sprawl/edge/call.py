@@ -97,7 +97,8 @@ class Call(Struct, frozen=True, kw_only=True):
     """A fully read HTTP request.
 
     ``path`` contains the path parameters. ``peer`` is the client's address, or empty if unknown.
-    ``response_body`` allows direct writes to a streaming response once it has started.
+    ``response_body`` allows direct writes to a streaming response once it has started. Handlers
+    add to ``warnings`` when they ignore part of the request.
     """
 
     context: Context
@@ -111,6 +112,7 @@ class Call(Struct, frozen=True, kw_only=True):
     peer: str
     request_id: str
     response_body: Body | None = None
+    warnings: list[str] = []
 
     @property
     def engine(self) -> Engine:

@@ -9,7 +9,7 @@ import re
 from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Final
-from urllib.parse import unquote
+from urllib.parse import parse_qs, unquote
 
 from starlette.responses import Response
 
@@ -20,6 +20,7 @@ from sprawl.delivery.subscriptions import Subscriptions
 from sprawl.edge.app import request_ids
 from sprawl.edge.asgi import AsgiHost
 from sprawl.edge.heads import DateCache, head
+from sprawl.edge.ignored_input import WARNING_HEADER, encode_warnings, ignored, unused_headers
 from sprawl.edge.interfaces import ColdRequest, Connection, Spawn, Watcher
 from sprawl.edge.loopback import Connect
 from sprawl.edge.origin import check_origin
@@ -158,6 +159,8 @@ class Dispatcher:
             raise InvalidRequest(detail, members={"sec_websocket_version": "13"})
         if isinstance(handler, TopicSocket):
             response.headers["Sprawl-Cursor"] = handler.cursor
+        if warnings := _handshake_warnings(request, handler):
+            response.headers[WARNING_HEADER] = encode_warnings(warnings)
         self._sockets.add(socket)
         socket.open(response)
 
@@ -210,6 +213,18 @@ class Dispatcher:
         date = self._dates.at(self._now_ns())
         protocol.write(head(response.status_code, headers, date) + bytes(response.body))
         protocol.finish(closes)
+
+
+def _handshake_warnings(request: ColdRequest, handler: WebSocketApplication) -> list[str]:
+    warnings = unused_headers(request.headers)
+    if isinstance(handler, SubscriptionSocket):
+        query = parse_qs(request.query.decode("latin-1"))
+        warnings += (
+            ignored("query parameter", name, "it does not apply to a WebSocket")
+            for name in ("max", "max_bytes", "lease_s")
+            if name in query
+        )
+    return warnings
 
 
 def _wants_binary(headers: dict[str, str]) -> bool:

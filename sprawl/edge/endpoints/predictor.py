@@ -43,6 +43,7 @@ def endpoints() -> Iterator[Endpoint]:
             "Forecast this node's use of a resource for each minute of the next hour.",
             legacy.Prediction,
             handler=predictor.predictions,
+            request=legacy.Predict if method == "POST" else None,
             parameters=(Parameter("resource", _Resource, "The resource to forecast."),),
             errors=(
                 "missing_field",

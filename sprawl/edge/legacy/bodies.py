@@ -1,17 +1,25 @@
-"""Lenient body parsing for the legacy API: any content type, and unknown fields are ignored."""
+"""Lenient body parsing for the legacy API: any content type, and unknown fields only warn."""
 
+from collections.abc import Collection
+
+from sprawl.edge.call import Call
+from sprawl.edge.ignored_input import unknown_names
 from sprawl.edge.validation import parse
 from sprawl.errors import InvalidRequest, SprawlError, error_for
 
 
-def parse_fields(body: bytes) -> dict[str, object]:
-    """Parse a JSON object. Raises ``Invalid request body`` for anything else."""
+def parse_fields(call: Call, known: Collection[str]) -> dict[str, object]:
+    """Parse the body and warn about fields that are not ``known``.
+
+    Raises ``Invalid request body`` unless it is a JSON object.
+    """
     try:
-        document = parse(body)
+        document = parse(call.body)
     except InvalidRequest as error:
         raise invalid_body() from error
     if not isinstance(document, dict):
         raise invalid_body()
+    call.warnings.extend(unknown_names("field", document, known))
     return document
 
 

@@ -10,6 +10,7 @@ from sprawl.edge.first_use import reroute_on_first_use
 from sprawl.edge.formats import json_response, rfc3339
 from sprawl.edge.legacy.bodies import invalid_body, missing, parse_fields, text_field
 from sprawl.edge.query import integer
+from sprawl.edge.schemas.legacy import OriginalCommit, OriginalPutGroup
 from sprawl.errors import InvalidRequest
 from sprawl.limits import (
     GROUP_MEMBERS_MAX,
@@ -23,7 +24,7 @@ from sprawl.limits import (
 
 async def put(call: Call) -> Response:
     """Create or replace the consumer group named by the path or by ``group_id``."""
-    fields = parse_fields(call.body)
+    fields = parse_fields(call, OriginalPutGroup.__annotations__)
     name = _group_name(call, fields)
     if name is None:
         raise missing("Missing required field: group_id")
@@ -74,7 +75,7 @@ async def delete(call: Call) -> Response:
 
 async def commit(call: Call) -> Response:
     """Commit a group's offset, or reset it if the request has no generation."""
-    fields = parse_fields(call.body)
+    fields = parse_fields(call, OriginalCommit.__annotations__)
     topic = call.path.get("topic") or text_field(fields, "topic")
     group = _group_name(call, fields)
     if topic is None or group is None:

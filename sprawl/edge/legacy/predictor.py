@@ -11,6 +11,7 @@ from starlette.responses import Response
 from sprawl.edge.call import Call
 from sprawl.edge.formats import go_duration, json_response, rfc3339
 from sprawl.edge.legacy.bodies import invalid_body, missing, parse_fields, text_field
+from sprawl.edge.schemas.legacy import Predict, Train
 from sprawl.errors import Conflict, InvalidRequest, NotAvailable, NotFound
 from sprawl.limits import PREDICTOR_POINTS_MIN, PREDICTOR_STEPS_COUNT
 from sprawl.predictor.forecast import Forecast, ModelInfo
@@ -61,7 +62,7 @@ async def predictions(call: Call) -> Response:
     """Forecast one resource for the next hour. ``prediction`` is the value at the hour's end."""
     name = call.query.get("resource")
     if not name and call.body:
-        name = text_field(parse_fields(call.body), "resource")
+        name = text_field(parse_fields(call, Predict.__annotations__), "resource")
     if not name:
         raise missing("Missing resource parameter")
     _check(name)
@@ -71,7 +72,7 @@ async def predictions(call: Call) -> Response:
 async def train(call: Call) -> Response:
     """Train models now, on all samples or on those of the last ``lookback`` hours."""
     predictor = require_predictor(call)
-    fields = parse_fields(call.body) if call.body.strip() else {}
+    fields = parse_fields(call, Train.__annotations__) if call.body.strip() else {}
     names = _requested_resources(call.query.get("resource"), fields)
     lookback_s = _lookback_s(fields.get("lookback"))
     node_id = text_field(fields, "node_id")

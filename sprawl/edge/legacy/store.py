@@ -8,6 +8,7 @@ from sprawl.clock import SECOND_NS
 from sprawl.edge.call import Call
 from sprawl.edge.formats import json_response, rfc3339, rfc3339_or_none
 from sprawl.edge.legacy.bodies import missing, parse_fields, text_field
+from sprawl.edge.schemas.legacy import SetTier
 from sprawl.errors import InvalidRequest, NotAvailable, Unavailable, error_for
 from sprawl.limits import COMPACT_WAIT_S
 
@@ -70,7 +71,7 @@ def tiers(call: Call) -> Response:
 
 async def set_tier(call: Call) -> Response:
     """Move a topic's current messages to the requested tier or a slower one."""
-    fields = parse_fields(call.body)
+    fields = parse_fields(call, SetTier.__annotations__)
     topic, tier = text_field(fields, "topic"), text_field(fields, "tier")
     if topic is None:
         raise missing("Topic is required")

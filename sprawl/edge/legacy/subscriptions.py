@@ -13,8 +13,10 @@ from sprawl.delivery.groups import subscription_of
 from sprawl.edge.call import Call
 from sprawl.edge.first_use import reroute_on_first_use
 from sprawl.edge.formats import json_response
+from sprawl.edge.ignored_input import ignored
 from sprawl.edge.legacy.bodies import invalid_body, missing, parse_fields, text_field
 from sprawl.edge.legacy.groups import check_group_name
+from sprawl.edge.schemas.legacy import OriginalSubscribe, OriginalUnsubscribe
 from sprawl.errors import InvalidRequest
 from sprawl.limits import SUBSCRIPTION_TOPICS_MAX
 
@@ -26,10 +28,12 @@ async def subscribe(call: Call) -> Response:
 
     Requests with a ``group_id`` and no ``id`` share one subscription.
     """
-    fields = parse_fields(call.body)
+    fields = parse_fields(call, OriginalSubscribe.__annotations__)
     subscription_id, group = text_field(fields, "id"), text_field(fields, "group_id")
     if subscription_id:
         check_name(subscription_id)
+        if group:
+            call.warnings.append(ignored("field", "group_id", "id takes precedence"))
         group = None
     elif group:
         check_group_name(group)
@@ -55,7 +59,7 @@ async def subscribe(call: Call) -> Response:
 
 async def unsubscribe(call: Call) -> Response:
     """Delete the subscription named in the body."""
-    subscription_id = text_field(parse_fields(call.body), "id")
+    subscription_id = text_field(parse_fields(call, OriginalUnsubscribe.__annotations__), "id")
     if subscription_id is None:
         raise missing("Missing required field: id")
     return await _unsubscribe(call, subscription_id)

@@ -1,11 +1,16 @@
 """Handlers for the scaling thresholds at ``/ai/thresholds`` and ``/api/v1/ai/thresholds``."""
 
+from typing import Final
+
 from starlette.responses import Response
 
 from sprawl.edge.call import Call
 from sprawl.edge.formats import json_response, rfc3339
 from sprawl.edge.legacy.bodies import parse_fields
 from sprawl.edge.legacy.predictor import require_predictor
+from sprawl.predictor.thresholds import ROWS
+
+_WRITABLE: Final = {name for row in ROWS.values() for name in (row.name, row.camel)}
 
 
 def get(call: Call) -> Response:
@@ -20,7 +25,7 @@ def get(call: Call) -> Response:
 def put(call: Call) -> Response:
     """Update the scaling thresholds named in the body, atomically."""
     thresholds = require_predictor(call).scaling.thresholds
-    thresholds.change(parse_fields(call.body), call.view.now_ns())
+    thresholds.change(parse_fields(call, _WRITABLE), call.view.now_ns())
     return json_response({"message": "Thresholds updated successfully", "status": "success"})
 
 

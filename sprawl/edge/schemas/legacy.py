@@ -347,6 +347,12 @@ class Prediction(TypedDict):
     backtest: Backtest
 
 
+class Predict(TypedDict):
+    """The resource to forecast, unless the query names it."""
+
+    resource: NotRequired[str]
+
+
 class Train(TypedDict):
     """The resources to train models for."""
 

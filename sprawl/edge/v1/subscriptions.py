@@ -23,6 +23,7 @@ from sprawl.edge.call import Call
 from sprawl.edge.consumer_requests import ack_command, encode_pull_response, open_consumer
 from sprawl.edge.first_use import reroute_on_first_use
 from sprawl.edge.formats import json_response, rfc3339_or_none
+from sprawl.edge.ignored_input import ignored
 from sprawl.edge.origin import check_origin
 from sprawl.edge.query import duration_s, flag, integer
 from sprawl.edge.schemas import requests
@@ -52,6 +53,9 @@ async def put(call: Call) -> Response:
         return response
     if call.context.delivery.applies_start(name, config, replaces=replaces):
         await _check_cursor(call, config.start)
+    elif "from" in fields and config.start != call.context.delivery.table.get(name).config.start:
+        reason = "it applies only to added topics; use seek to move the subscription"
+        call.warnings.append(ignored("field", "from", reason))
     is_new = await put_subscription(
         call.engine, call.context.delivery, call.context.pushing, name, config, replaces=replaces
     )
@@ -93,6 +97,8 @@ async def pull(call: Call) -> Response:
                 code="invalid_member",
                 location="/ack_ids",
             )
+        if request.wait_s:
+            call.warnings.append(ignored("field", "wait_s", "a stream waits indefinitely"))
         return stream_response(call, form, request)
     pulls = call.context.pulls
     live, ask = open_consumer(pulls, call.path["name"], request)
