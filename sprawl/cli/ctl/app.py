@@ -23,6 +23,7 @@ from sprawl.cli.ctl.pub import pub
 from sprawl.cli.ctl.publish import publish
 from sprawl.cli.ctl.pull import pull
 from sprawl.cli.ctl.run import CommandExit
+from sprawl.cli.ctl.secure import secure
 from sprawl.cli.ctl.selftest import selftest
 from sprawl.cli.ctl.sub import sub
 from sprawl.cli.ctl.subscribe import subscribe
@@ -57,7 +58,7 @@ root.add_section("Messages", pub, sub, pull, message)
 root.add_section("Topics and queues", topic, subscription, dlq)
 root.add_section("Cluster and storage", cluster, node, slots, tier, backup)
 root.add_section("Monitoring", health, top, doctor, ai, bench)
-root.add_section("Security", token, key)
+root.add_section("Security", secure, token, key)
 root.add_section("Legacy API", publish, subscribe, selftest, diagnose)
 root.add_section("Help", help_, completion)
 
