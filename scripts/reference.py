@@ -100,7 +100,7 @@ def endpoints() -> str:
             e.summary,
             ", ".join(code(p.name) for p in e.parameters),
             ", ".join(code(name) for name in e.errors),
-            "not in this version (501)" if e.implementation == "none" else e.since,
+            e.since,
         )
         for e in ENDPOINTS
     )

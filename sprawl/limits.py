@@ -318,6 +318,14 @@ LEASE_S_MAX: Final = 12 * 3_600
 ACK_KEY_TERM_S: Final = 30 * 86_400
 # Dead letters that a subscription stores before it yields to the event loop.
 DEAD_LETTERS_AT_ONCE: Final = 100
+# Message ids in the filter of one redrive or dead-letter purge.
+REDRIVE_IDS_MAX: Final = 10_000
+# Separate offset ranges of redriven or purged dead letters that filters may leave in a subscription.
+REDRIVE_RANGES_MAX: Final = 100_000
+# Subscriptions listed in one explanation of a message.
+EXPLAIN_SUBSCRIPTIONS_MAX: Final = 100
+# Time that an explanation may spend searching a dead-letter topic.
+EXPLAIN_SEARCH_S: Final = 5
 # Characters of a nack or term reason; longer ones are truncated.
 REASON_LENGTH_MAX: Final = 1_024
 # WebSocket commands processed and fsynced as one group.

@@ -202,6 +202,9 @@ class Engine(Protocol):
     def leads_topic(self, name: str) -> bool:
         """Return True if this node leads all of the topic's partitions, or would create it."""
 
+    def topic_purge(self, name: str, offsets: Sequence[int]) -> None:
+        """Remove the messages below one committed offset per partition. Raises NotFound."""
+
     def topic_delete(self, name: str, now_ns: int) -> bool:
         """Delete a topic, restorable during its grace period. Return False if it is unknown."""
 

@@ -13,11 +13,11 @@ from typing import Final, Literal
 
 from msgspec import Struct
 
-from sprawl._native import find_key, topic_id_text
+from sprawl._native import find_key, topic_id_parse, topic_id_text
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine, StoredMessage
 from sprawl.errors import Expired, NotFound
-from sprawl.limits import IDEMPOTENCY_KEY_BYTES_MAX
+from sprawl.limits import IDEMPOTENCY_KEY_BYTES_MAX, OFFSET_MAX
 
 _NEWEST: Final = (1 << 63) - 1
 """A log position greater than any real one."""
@@ -36,6 +36,14 @@ class FoundMessage(Struct, frozen=True):
     offset: int
     tier: Literal["memory", "disk", "cloud"]
     stored: StoredMessage
+
+
+def parse_message_id(message_id: str) -> tuple[int, int, int] | None:
+    """Return the topic id, partition and offset in a broker-assigned id, or None."""
+    parsed = _BROKER_ID.fullmatch(message_id)
+    if parsed is None or (topic_id := topic_id_parse(parsed[1])) is None:
+        return None
+    return (topic_id, int(parsed[2]), int(parsed[3])) if int(parsed[3]) <= OFFSET_MAX else None
 
 
 async def await_message(engine: Engine, disk: DiskWaits, message_id: str) -> FoundMessage:

@@ -13,6 +13,7 @@ from typing import Final
 
 from sprawl.broker.engine import Engine, TopicInfo, TopicSummary
 from sprawl.broker.topic_name import check_topic_name
+from sprawl.delivery.redrive_topics import is_redrive_topic
 from sprawl.errors import InvalidRequest, NotFound
 from sprawl.limits import TOPIC_NAMES_LISTED_MAX, TOPICS_PAGE_MAX
 from sprawl.metrics.registry import gauge
@@ -33,6 +34,8 @@ def topics_page(
 ) -> tuple[list[TopicSummary], str | None]:
     """Return up to ``limit`` topics after ``page_token`` (empty at first), and the next token."""
     page, after = engine.topics_page(prefix, _decode_token(page_token), limit, deleted=deleted)
+    if not prefix.startswith("~"):
+        page = [topic for topic in page if not is_redrive_topic(topic["name"])]
     return page, None if after is None else _encode_token(after)
 
 

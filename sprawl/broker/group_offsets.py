@@ -48,7 +48,7 @@ async def reset_offset(
     name, offsets = subscription_of(group), [(topic, partition, offset)]
     if name in delivery:
         await await_replicated(engine, offsets)
-        await flush_dead_letters(delivery, name)
+        await flush_dead_letters(delivery, name, offsets)
     delivery.check_here(name)
     committed = groups.reset(place, offset)
     if name in delivery and delivery.table.get(name).native.reads(topic, partition):

@@ -8,6 +8,7 @@ from sprawl.broker.engine import Engine
 from sprawl.delivery.config import SubscriptionConfig
 from sprawl.delivery.push.manager import PushManager
 from sprawl.delivery.subscriptions import Offsets, Subscriptions
+from sprawl.errors import Conflict
 
 
 async def put_subscription(
@@ -34,15 +35,24 @@ def delete_subscription(delivery: Subscriptions, pushing: PushManager, name: str
     pushing.follow(name)
 
 
-async def flush_dead_letters(delivery: Subscriptions, name: str) -> None:
+async def flush_dead_letters(
+    delivery: Subscriptions, name: str, before_seek: str | Offsets = ()
+) -> None:
     """Store the subscription's pending dead letters, on every node that serves it.
 
-    Raises NotFound, or Unavailable if the dead-letter topic cannot accept them now.
+    Raises NotFound, or Unavailable if the dead-letter topic cannot accept them now. Raises Conflict
+    if it rejects one that a seek to ``before_seek`` would discard.
     """
     live = delivery.table.get(name)
-    if delivery.edge is not None:
-        await delivery.edge.flush_dead_letters(live)
-    await delivery.flush_remote_dead_letters(live)
+    local = [] if delivery.edge is None else await delivery.edge.flush_dead_letters(live)
+    moved = None if isinstance(before_seek, str) else {one[:2] for one in before_seek}
+    for letter in (*local, *await delivery.flush_remote_dead_letters(live)):
+        if moved is None or (letter.topic, letter.partition) in moved:
+            raise Conflict(
+                f"a seek would discard message {letter.message_id}, which the dead-letter topic "
+                f"rejects with {letter.code}; raise that topic's limits or change dead_letter first",
+                code="subscription_conflict",
+            )
 
 
 async def seek_subscription(

@@ -16,7 +16,9 @@ from sprawl.client.address import Address
 from sprawl.client.backend import Delivery
 from sprawl.client.caller import Caller
 from sprawl.client.credentials import FilePath, resolve_credentials
+from sprawl.client.dead_letters import DeadLetters
 from sprawl.client.encryption import Encryption, is_publish_path
+from sprawl.client.explain import Explanation, explain_message
 from sprawl.client.http import Request
 from sprawl.client.message import Outgoing, Receipt
 from sprawl.client.partitions import Partitions
@@ -409,6 +411,26 @@ class Client:
             drain_timeout_s=drain_timeout_s,
             options=options,
         )
+
+    def dead_letters(self, subscription: str) -> DeadLetters:
+        """Return the API that lists, redrives and purges a subscription's dead letters."""
+        return DeadLetters(self._caller, subscription)
+
+    async def explain(self, message_id: str, *, subscription: str | None = None) -> Explanation:
+        """Find out where a message is stored and what each subscription has done with it.
+
+        Args:
+            message_id: The id from its receipt, or its idempotency key.
+            subscription: Explain only this subscription.
+
+        Returns:
+            The message's tier, replicas, expiry and delivery states.
+
+        Raises:
+            NotFound: The message or the subscription does not exist.
+            Expired: The message is no longer stored.
+        """
+        return await explain_message(self._caller, message_id, subscription)
 
     def subscriptions(self) -> Subscriptions:
         """Return the subscription administration API."""

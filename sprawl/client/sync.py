@@ -16,6 +16,7 @@ from sprawl.client.background import BackgroundLoop
 from sprawl.client.client import Client as AsyncClient
 from sprawl.client.credentials import FilePath
 from sprawl.client.encryption import Encryption
+from sprawl.client.explain import Explanation
 from sprawl.client.message import Message, Outgoing, Receipt
 from sprawl.client.producer import OnFull
 from sprawl.client.producer import Producer as AsyncProducer
@@ -23,6 +24,7 @@ from sprawl.client.reader import OnGap
 from sprawl.client.reader import Reader as AsyncReader
 from sprawl.client.subscription import Subscription as AsyncSubscription
 from sprawl.client.subscriptions import SubscriptionOptions
+from sprawl.client.sync_dead_letters import DeadLetters
 from sprawl.client.sync_producer import Delivery, Producer
 from sprawl.client.sync_subscription import LeasedMessage, Subscription, Subscriptions
 from sprawl.client.topics import TopicDetails, TopicSummary
@@ -329,6 +331,26 @@ class Client:
         )
         return BlockingWorker(worker)
 
+    def dead_letters(self, subscription: str) -> DeadLetters:
+        """Return the API that lists, redrives and purges a subscription's dead letters."""
+        return DeadLetters(self._loop, self._client.dead_letters(subscription))
+
+    def explain(self, message_id: str, *, subscription: str | None = None) -> Explanation:
+        """Find out where a message is stored and what each subscription has done with it.
+
+        Args:
+            message_id: The id from its receipt, or its idempotency key.
+            subscription: Explain only this subscription.
+
+        Returns:
+            The message's tier, replicas, expiry and delivery states.
+
+        Raises:
+            NotFound: The message or the subscription does not exist.
+            Expired: The message is no longer stored.
+        """
+        return self._loop.call(self._client.explain(message_id, subscription=subscription))
+
     def subscriptions(self) -> Subscriptions:
         """Return the subscription administration API."""
         return Subscriptions(self._loop, self._client.subscriptions())
@@ -493,6 +515,20 @@ class Topics:
             NotFound: The topic does not exist.
         """
         self._loop.call(self._topics.delete(name))
+
+    def purge(self, name: str) -> TopicDetails:
+        """Remove all messages of a topic, keeping its settings, offsets and subscriptions.
+
+        Args:
+            name: Topic name.
+
+        Returns:
+            The topic after the purge. A large topic may take longer to become empty.
+
+        Raises:
+            NotFound: The topic does not exist.
+        """
+        return self._loop.call(self._topics.purge(name))
 
     def undelete(
         self, name: str, *, topic_id: str | None = None, rename: bool = False

@@ -178,6 +178,20 @@ class Topics:
             if error.outcome == "none":
                 raise
 
+    async def purge(self, name: str) -> TopicDetails:
+        """Remove all messages of a topic, keeping its settings, offsets and subscriptions.
+
+        Args:
+            name: Topic name.
+
+        Returns:
+            The topic after the purge. A large topic may take longer to become empty.
+
+        Raises:
+            NotFound: The topic does not exist.
+        """
+        return _decode_details(await self._call(Request("POST", f"{_path(name)}:purge")))
+
     async def undelete(
         self, name: str, *, topic_id: str | None = None, rename: bool = False
     ) -> TopicDetails:

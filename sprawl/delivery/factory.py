@@ -11,6 +11,7 @@ from sprawl.delivery.records import (
     Records,
     slot_of_subscription,
 )
+from sprawl.delivery.redrive_topics import redrive_topics
 
 
 class SubscriptionFactory:
@@ -40,18 +41,19 @@ class SubscriptionFactory:
         ``number`` is its id. ``revision`` is its configuration version if it is sharded, else 0.
         """
         slot = slot_of_subscription(name) if self._records.in_slots else None
-        native = self.create_native(number, slot, config, revision)
+        native = self.create_native(number, name, slot, config, revision)
         return self.wrap(number, name, config, native, revision)
 
     def create_native(
-        self, number: int, slot: int | None, config: SubscriptionConfig, revision: int
+        self, number: int, name: str, slot: int | None, config: SubscriptionConfig, revision: int
     ) -> Subscription:
         """Create the Rust state machine for the subscription with id ``number``.
 
         It stores its records in ``slot``, or unprefixed in slot 0 if None. ``revision`` is its
         configuration version if it is sharded, else 0.
         """
-        return new_native(self._engine, self._seal, number, slot, config, revision)
+        copies = redrive_topics(slot_of_subscription(name), number).copies
+        return new_native(self._engine, self._seal, number, slot, config, revision, copies)
 
     def wrap(
         self,

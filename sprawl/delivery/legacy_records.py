@@ -102,7 +102,11 @@ def _unshard(own: dict[int, SlotRecords], records: Records) -> None:
                 (progress_keys(number, one.partition)[0], one.progress)
                 for one in effective_progress(saved.get(number, ()), slot)
             ]
-            joined.append(config_record(number, of.name, of.config, is_paused=of.is_paused))
+            joined.append(
+                config_record(
+                    number, of.name, of.config, is_paused=of.is_paused, positioned=of.positioned
+                )
+            )
             records.write_all(slot, joined)
             own[slot].update(joined)
     # Delete shard progress last, so that a crash cannot lose it.

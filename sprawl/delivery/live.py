@@ -13,7 +13,7 @@ from typing import Final, NamedTuple, Never, Protocol
 from sprawl._native import AckSeal, Engine, Subscription, topic_id_text
 from sprawl.delivery.ack_id import Place
 from sprawl.delivery.config import SubscriptionConfig
-from sprawl.delivery.records import config_record, slot_of_subscription
+from sprawl.delivery.records import Positioned, config_record, slot_of_subscription
 from sprawl.delivery.shard_rpc import Form
 from sprawl.errors import NotFound, SprawlError, Unavailable
 from sprawl.limits import DISK_READ_S_MAX
@@ -156,6 +156,7 @@ def new_native(
     slot: int | None,
     config: SubscriptionConfig,
     revision: int = 0,
+    redrive_topic: str | None = None,
 ) -> Subscription:
     """Create the Rust state machine for the subscription with id ``number``, with no progress.
 
@@ -178,6 +179,7 @@ def new_native(
         drops_oldest=config.on_full == "drop_oldest",
         headers=config.headers,
         revision=revision,
+        redrive_topic=redrive_topic,
     )
 
 
@@ -230,6 +232,7 @@ class LiveSubscription:
         # share a consumer id.
         self.asked: Final[dict[bytes, tuple[PullOptions, float]]] = {}
         self.is_paused = False
+        self.positioned: Positioned | None = None
         self._is_fetching = False
         self._is_drained = False
         # The last pull found nothing and nothing has arrived since. Stays False at the in-flight
@@ -283,6 +286,7 @@ class LiveSubscription:
             self.config,
             is_paused=self.is_paused,
             revision=revision or self.revision,
+            positioned=self.positioned,
         )
 
     def mark_busy(self) -> None:

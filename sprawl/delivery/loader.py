@@ -68,6 +68,7 @@ class SubscriptionLoader:
                 self.stop_shard(shard)
             live = self._table.find(number) or self._restore(number, of, keeps_leases=keeps_leases)
             live.is_paused, live.touched_ns = of.is_paused, self._now_ns()
+            live.positioned = of.positioned
             self._table.own(live)
         self._table.add_slots(slots)
         if stored:
@@ -193,7 +194,7 @@ class SubscriptionLoader:
         self._metrics.retire(live)
         live.in_flight_count = 0
         live.native.release_hold()
-        live.use(self._factory.create_native(live.number, live.slot, live.config, 1), 1)
+        live.use(self._factory.create_native(live.number, live.name, live.slot, live.config, 1), 1)
         if live.config.hold_retention:
             live.native.hold()
         self._table.connect_shards(live)

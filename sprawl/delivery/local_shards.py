@@ -27,6 +27,7 @@ from sprawl.delivery.shard_rpc import (
     Directive,
     FlushDeadLetters,
     GetStats,
+    Inspect,
     NextChunk,
     Pull,
     Request,
@@ -360,7 +361,9 @@ class LocalShards:
                 response.has_more = True
                 await self._await_commit(delivery.writer.write_soon(live))
             case FlushDeadLetters():
-                await self._edge.flush_dead_letters(live)
+                response.rejected = await self._edge.flush_dead_letters(live)
+            case Inspect():
+                response.inspected = await self._edge.inspect_message(live, request)
             case GetStats():
                 response.standings = await collect_stats(live)
                 response.leased_for_ns = max(0, native.leased_until_ns - self._now_ns())

@@ -23,7 +23,7 @@ other system topics.
 import struct
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Final, Protocol
+from typing import Final, NamedTuple, Protocol
 
 import orjson
 
@@ -108,6 +108,16 @@ class Records:
             self._engine.record_subscriptions(slot, records, self._now_ns())
 
 
+class Positioned(NamedTuple):
+    """When a start position or seek last moved a subscription. Later messages were not skipped.
+
+    ``skipped_all`` means that it has received no earlier message.
+    """
+
+    at_ns: int
+    skipped_all: bool = False
+
+
 @dataclass(slots=True)
 class Stored:
     """A subscription decoded from the log.
@@ -120,6 +130,7 @@ class Stored:
     config: SubscriptionConfig
     is_paused: bool
     revision: int = 0
+    positioned: Positioned | None = None
     progress: dict[tuple[int, int], bytes] = field(default_factory=dict)
     leases: dict[tuple[int, int], bytes] = field(default_factory=dict)
 
@@ -162,6 +173,7 @@ def config_record(
     *,
     is_paused: bool,
     revision: int = 0,
+    positioned: Positioned | None = None,
 ) -> tuple[bytes, bytes]:
     """Encode a subscription's configuration record. Raises InvalidRequest if it is too large.
 
@@ -182,6 +194,10 @@ def config_record(
             "use a pattern instead of listing many topics",
             code="invalid_member",
         )
+    if positioned is not None:
+        # Only explanations need it, so it must not make a valid configuration too large.
+        longer = orjson.dumps(members | {"positioned": list(positioned)})
+        value = longer if len(longer) <= TOPIC_STATE_BYTES_MAX else value
     return config_key(subscription_id), value
 
 
@@ -253,4 +269,5 @@ def stored_of(value: bytes) -> Stored:
         )
     name = record["name"]
     config = read_config(name, record["config"])
-    return Stored(name, config, record["paused"], record.get("revision", 0))
+    positioned = Positioned(*record["positioned"]) if "positioned" in record else None
+    return Stored(name, config, record["paused"], record.get("revision", 0), positioned)

@@ -28,10 +28,13 @@ from sprawl.delivery.shard_rpc import (
     Directive,
     FlushDeadLetters,
     GetStats,
+    Inspect,
+    MessageState,
     NextChunk,
     Poll,
     Position,
     Pull,
+    RejectedLetter,
     Request,
     Response,
     Seek,
@@ -353,16 +356,19 @@ class RemoteShards:
         found = self._live.native.slots_of([action.ack_ids[at] for at in places])
         return dict(zip(places, found, strict=True))
 
-    async def flush_dead_letters(self) -> None:
+    async def flush_dead_letters(self) -> list[RejectedLetter]:
         """Make the other partition leaders publish their pending dead letters.
 
-        Raises Unavailable if one is unreachable, and Timeout if the outcome is unknown.
+        Returns the rejected ones. Raises Unavailable if a leader is unreachable, and Timeout if the
+        outcome is unknown.
         """
-        await self._at_all_leaders(
-            self._remote_slots,
-            lambda node_id, led: self._request(node_id, led, FlushDeadLetters()),
-            SHARD_LEADER_WAIT_S,
-        )
+        responses = await self._collect(self._remote_slots, FlushDeadLetters())
+        return [letter for response in responses for letter in response.rejected]
+
+    async def inspect(self, slot: int, request: Inspect) -> MessageState:
+        """Return a message's state from the leader of its slot. Raises Unavailable or Timeout."""
+        (response,) = await self._collect(slots_of([slot]), request)
+        return response.inspected or MessageState("missing")
 
     async def seek(self, sought: Sequence[tuple[int, Position]]) -> None:
         """Seek to each (slot, position) on that slot's leader, and wait for the commit.
@@ -431,6 +437,16 @@ class RemoteShards:
         self._router.spawn(check())
 
     # Requests
+
+    async def _collect(self, slots: Slots, request: Request) -> list[Response]:
+        """Send one request to each leader of ``slots``, and return their responses."""
+        responses = []
+
+        async def request_at(node_id: str | None, led: Slots) -> None:
+            responses.append(await self._request(node_id, led, request))
+
+        await self._at_all_leaders(slots, request_at, SHARD_LEADER_WAIT_S)
+        return responses
 
     async def _at_all_leaders(
         self, slots: Slots, do: Callable[[str | None, Slots], Awaitable[object]], seconds: float

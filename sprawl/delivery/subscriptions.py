@@ -28,14 +28,16 @@ from sprawl.delivery.metrics import TICKS_PER_S, DeliveryMetrics
 from sprawl.delivery.progress_writer import ProgressWriter
 from sprawl.delivery.records import (
     ACK_KEYS_KEY,
+    Positioned,
     Records,
     config_key,
     slot_of_subscription,
 )
+from sprawl.delivery.redrive_topics import redrive_topics
 from sprawl.delivery.registry import Registry, SubscriptionInfo
 from sprawl.delivery.remote_shards import remote_shards_of
 from sprawl.delivery.scheduler import Scheduler
-from sprawl.delivery.shard_rpc import Form
+from sprawl.delivery.shard_rpc import Form, Inspect, MessageState, RejectedLetter
 from sprawl.delivery.stats import SubscriptionStats, collect_stats
 from sprawl.delivery.table import SubscriptionTable
 from sprawl.errors import (
@@ -63,8 +65,11 @@ class Edge(Protocol):
     async def settled(self) -> None:
         """Wait until all changes so far are committed. Raises Timeout."""
 
-    async def flush_dead_letters(self, live: LiveSubscription) -> None:
-        """Store a subscription's pending dead letters. Raises Unavailable or Timeout."""
+    async def flush_dead_letters(self, live: LiveSubscription) -> list[RejectedLetter]:
+        """Store pending dead letters and return the rejected ones. Raises Unavailable or Timeout."""
+
+    async def inspect_message(self, live: LiveSubscription, request: Inspect) -> MessageState:
+        """Return the state of a message in a local partition. Raises Unavailable."""
 
 
 class Subscriptions:
@@ -80,6 +85,7 @@ class Subscriptions:
         slots: Iterable[int] = range(SLOTS_COUNT),
     ) -> None:
         """Serve ``slots`` from the records ``found`` at startup. Raises LogDamaged."""
+        self._engine: Final = engine
         self._records: Final = records
         self._idle: Final = IdleExpiry(engine)
         self.now_ns: Final = now_ns
@@ -118,13 +124,14 @@ class Subscriptions:
         shards = remote_shards_of(live)
         return await (collect_stats(live) if shards is None else shards.stats())
 
-    async def flush_remote_dead_letters(self, live: LiveSubscription) -> None:
+    async def flush_remote_dead_letters(self, live: LiveSubscription) -> list[RejectedLetter]:
         """Make the other partition leaders publish a subscription's pending dead letters.
 
-        Raises Unavailable if one is unreachable, and Timeout if the outcome is unknown.
+        Returns the rejected ones. Raises Unavailable if a leader is unreachable, and Timeout if the
+        outcome is unknown.
         """
-        if (shards := remote_shards_of(live)) is not None:
-            await shards.flush_dead_letters()
+        shards = remote_shards_of(live)
+        return [] if shards is None else await shards.flush_dead_letters()
 
     def count(self, topic: str) -> int:
         """Count the subscriptions in the cluster that list exactly this topic."""
@@ -204,8 +211,12 @@ class Subscriptions:
         if has_new:
             self._seek(live, config.start)
             live.native.seek_in([one for one in offsets if live.native.reads(*one[:2])])
+            live.positioned = _positioned(
+                config.start, self.now_ns(), is_new=known is None and not offsets
+            )
         if known is not None:
             live.is_paused = known.is_paused
+            live.positioned = live.positioned or known.positioned
         is_in_parts = self.loader.can_shard if known is None else known.revision > 0
         if is_in_parts:
             live = self._write_sharded(live, known, has_new=has_new)
@@ -240,12 +251,18 @@ class Subscriptions:
         if (shards := remote_shards_of(live)) is not None:
             whole = self.factory.create(live.number, name, live.config)
             self._seek(whole, start)
+            self._record_seek(live, start)
             return shards.seek(whole.native.seek_positions())
         self._seek(live, start)
+        self._record_seek(live, start)
         write_progress([live.native], False, self.now_ns())
         live.mark_busy()
         live.settled()
         return None
+
+    def _record_seek(self, live: LiveSubscription, start: str | Offsets) -> None:
+        live.positioned = Positioned(0 if start == "earliest" else self.now_ns())
+        self._records.write(live.slot, *live.config_record())
 
     def delete(self, name: str) -> None:
         """Delete a subscription and drop its leases. Raises NotFound."""
@@ -259,6 +276,9 @@ class Subscriptions:
         self._records.write(live.slot, config_key(live.number), None)
         if not live.revision:
             live.native.forget(self.now_ns())
+        for topic in redrive_topics(live.slot, live.number):
+            if self._engine.topic_get(topic) is not None:
+                self._engine.topic_delete(topic, self.now_ns())
 
     def ask(
         self,
@@ -349,7 +369,7 @@ class Subscriptions:
         """
         revision = 1 if known is None else known.revision + 1
         live = self.factory.create(starts.number, starts.name, starts.config, revision)
-        live.is_paused = starts.is_paused
+        live.is_paused, live.positioned = starts.is_paused, starts.positioned
         self.keyring.renew_keys()
         record = live.config_record()
         if has_new:
@@ -392,6 +412,13 @@ class Subscriptions:
         except InvalidRequest as error:
             location = "/from" if isinstance(start, str) else "/offsets"
             raise InvalidRequest(error.detail, code=error.code, location=location) from error
+
+
+def _positioned(start: str, now_ns: int, *, is_new: bool) -> Positioned:
+    """Describe which messages a subscription skips in topics that it starts to read."""
+    if is_new and start == "earliest":
+        return Positioned(0)
+    return Positioned(now_ns, skipped_all=is_new and start == "latest")
 
 
 def _differing(known: SubscriptionConfig, other: SubscriptionConfig) -> str:

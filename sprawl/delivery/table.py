@@ -38,6 +38,8 @@ class SubscriptionTable:
         """Owned subscriptions that are not sharded."""
         self.new_shard_client: Callable[[LiveSubscription], RemoteShards] | None = None
         """Creates a shard client. Set once the node can run sharded subscriptions."""
+        self.on_owned: Callable[[LiveSubscription], None] = lambda _: None
+        """Called when this node becomes the owner of a subscription, or replaces it."""
         self.holding_count = 0
         """The number of loaded subscriptions that hold retention."""
         self.is_draining = False
@@ -106,6 +108,7 @@ class SubscriptionTable:
         if live.config.idle_expiry_s:
             self._idle.add(live)
         self.connect_shards(live)
+        self.on_owned(live)
 
     def connect_shards(self, live: LiveSubscription) -> None:
         """Connect an owned subscription to its partitions' leaders, or list it as unsharded."""

@@ -8,10 +8,12 @@ from starlette.datastructures import Headers, QueryParams
 from starlette.responses import Response
 
 from sprawl.broker.acks import Acks
+from sprawl.broker.cluster_api import ClusterApi
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine, Stats
 from sprawl.broker.legacy_subscriptions import Subscriptions
 from sprawl.broker.pull import Pulls
+from sprawl.broker.redrive.manager import Redrives
 from sprawl.broker.tiers import Cloud, Disk
 from sprawl.client.http import Connection
 from sprawl.delivery.groups import Groups
@@ -46,6 +48,8 @@ class Context:
     groups: Groups
     pulls: Pulls
     acks: Acks
+    api: ClusterApi
+    redrives: Redrives
     openapi: Callable[[], bytes]
     disk: DiskWaits = field(default_factory=DiskWaits)
     listener_stats: Callable[[], ListenerStats] = ListenerStats

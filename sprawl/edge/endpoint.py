@@ -24,7 +24,7 @@ class Endpoint:
 
     Attributes:
         implementation: ``python`` calls ``handler``. ``native`` requests are served by the Rust
-            edge and never reach the Python router. ``none`` responds with 501.
+            edge and never reach the Python router.
         request: Type of the request body, or None if the endpoint takes no body.
         responses: Type of the response body by status code. None means no body.
         errors: Codes from ``errors.REGISTRY``, besides those that any endpoint can return.
@@ -36,7 +36,7 @@ class Endpoint:
     path: str
     name: str
     summary: str
-    implementation: Literal["python", "native", "none"] = "python"
+    implementation: Literal["python", "native"] = "python"
     handler: Handler | None = None
     parameters: tuple[Parameter, ...] = ()
     request: Any = None

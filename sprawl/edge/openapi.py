@@ -73,8 +73,6 @@ def _operation(endpoint: Endpoint, schemas: _Schemas) -> JsonObject:
         "responses": _responses(endpoint, schemas),
         "x-since": endpoint.since,
     }
-    if endpoint.implementation == "none":
-        operation["x-available"] = False
     if endpoint.request is not None:
         operation["requestBody"] = {
             "required": endpoint.request not in (requests.TopicConfig, requests.Pull),

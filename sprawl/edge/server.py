@@ -13,17 +13,21 @@ from socket import socket
 from typing import Final
 
 from sprawl.broker.acks import Acks
+from sprawl.broker.cluster_api import ClusterApi
 from sprawl.broker.create_remote_topic import create_remote_topic
 from sprawl.broker.dead_letter import store_dead_letters
 from sprawl.broker.disk_waits import DiskWaits, FindKey
 from sprawl.broker.engine import Engine
 from sprawl.broker.legacy_subscriptions import Delivery, Subscriptions
+from sprawl.broker.message_state import inspect_message
 from sprawl.broker.pull import Pulls
+from sprawl.broker.redrive.manager import Redrives
 from sprawl.broker.tiers import Cloud, Disk
 from sprawl.client.http import Connection
 from sprawl.delivery.groups import Groups
 from sprawl.delivery.live import LiveSubscription
 from sprawl.delivery.push.manager import PushManager
+from sprawl.delivery.shard_rpc import Inspect, MessageState, RejectedLetter
 from sprawl.delivery.subscriptions import Subscriptions as Delivering
 from sprawl.edge.app import build_app, openapi_bytes
 from sprawl.edge.asgi import AsgiHost
@@ -34,7 +38,7 @@ from sprawl.edge.host import Dispatcher
 from sprawl.edge.interfaces import Listener, NewListener, Spawn
 from sprawl.edge.legacy.node import status_of
 from sprawl.edge.legacy.subscriptions import log_delivery
-from sprawl.edge.loopback import NO_CLIENT, loopback_connector
+from sprawl.edge.loopback import LOCAL_CLIENT, NO_CLIENT, loopback_connector
 from sprawl.edge.node_view import NodeView
 from sprawl.edge.peers import Peers, Upgrade
 from sprawl.edge.reserve import Reserve
@@ -117,6 +121,8 @@ class EdgeServer:
         self._disk = DiskWaits(find_key)
         self._pulls = Pulls(delivery, self._disk, engine.mark)
         self._acks = Acks(delivery, self._disk, engine.mark)
+        self._api = ClusterApi(partial(self._connect, NO_CLIENT if authenticator else LOCAL_CLIENT))
+        self._redrives = Redrives(delivery, engine, self._disk, self._api, spawn)
         self._subscriptions = Subscriptions(
             engine, now_ns=view.now_ns, new_id=new_id, on_delivery=self._on_delivery
         )
@@ -148,6 +154,7 @@ class EdgeServer:
         self._delivery.table.attach(main.listener)
         self._delivery.edge = self
         self._pushing.start()
+        self._redrives.start()
         self._connected(main.listener)
         await main.listen(self._loop, http_sockets, self._client_factory(main.listener))
         if health_sockets:
@@ -179,6 +186,7 @@ class EdgeServer:
             return
         main, *health = self._ports
         self._delivery.table.drain()
+        self._redrives.stop()
         main.stop_accepting()
         self._reserve.clear()
         if self._acceptor is not None:
@@ -209,14 +217,18 @@ class EdgeServer:
         """Wait until all writes so far are durable. Raises Timeout."""
         await self._disk.synced(self._engine.mark())
 
-    async def flush_dead_letters(self, live: LiveSubscription) -> None:
+    async def flush_dead_letters(self, live: LiveSubscription) -> list[RejectedLetter]:
         """Publish the subscription's pending dead letters on this node to its dead-letter topic.
 
-        Raises Unavailable or Timeout.
+        Returns the rejected ones. Raises Unavailable or Timeout.
         """
-        await self._store_dead_letters(
+        return await self._store_dead_letters(
             live, live.native.partitions_count * SUBSCRIPTION_IN_FLIGHT_MAX
         )
+
+    async def inspect_message(self, live: LiveSubscription, request: Inspect) -> MessageState:
+        """Return the delivery state of a message in a local partition. Raises Unavailable."""
+        return await inspect_message(self._engine, self._disk, live, request)
 
     def _port(self, *, is_health_port: bool) -> "_Port":
         context = Context(
@@ -229,6 +241,8 @@ class EdgeServer:
             disk=self._disk,
             pulls=self._pulls,
             acks=self._acks,
+            api=self._api,
+            redrives=self._redrives,
             openapi=partial(openapi_bytes, self._view.version),
             listener_stats=self.stats,
             is_health_port=is_health_port,
@@ -306,20 +320,25 @@ class EdgeServer:
                         "will retry storing dead letters of %s: %s", live.name, error.detail
                     )
 
-    async def _store_dead_letters(self, live: LiveSubscription, count_max: int) -> None:
+    async def _store_dead_letters(
+        self, live: LiveSubscription, count_max: int
+    ) -> list[RejectedLetter]:
         """Store up to ``count_max`` of the subscription's pending dead letters, in batches."""
-        dead = live.native.dead(count_max)
+        dead, rejected = live.native.dead(count_max), []
         for first in range(0, len(dead), DEAD_LETTERS_AT_ONCE):
             batch, now_ns = dead[first : first + DEAD_LETTERS_AT_ONCE], self._view.now_ns()
-            await store_dead_letters(self._engine, self._disk, live, batch, now_ns, self._connect)
+            rejected += await store_dead_letters(
+                self._engine, self._disk, live, batch, now_ns, self._connect
+            )
             # Yield to other tasks.
             await asyncio.sleep(0)
+        return rejected
 
     async def _make_topic(self, name: str) -> None:
         await create_remote_topic(self._engine, self._connect(), name)
 
-    def _connect(self) -> Connection:
-        return loopback_connector(self._ports[0].listener, self._view.node_id)(NO_CLIENT)
+    def _connect(self, client: tuple[str, int] = NO_CLIENT) -> Connection:
+        return loopback_connector(self._ports[0].listener, self._view.node_id)(client)
 
     def _on_delivery(self, delivery: Delivery) -> None:
         # The subscription may have moved to another node and been deleted there.

@@ -71,18 +71,6 @@ def test_fast_and_slow_path_responses_keep_order_on_one_connection(node: Running
     assert [received.index(word) for word in wanted] == sorted(map(received.index, wanted))
 
 
-@pytest.mark.parametrize(
-    "endpoint",
-    [e for e in ENDPOINTS if e.implementation == "none"],
-    ids=lambda e: f"{e.method} {e.path}",
-)
-def test_unimplemented_routes_return_501(http: httpx.Client, endpoint: object) -> None:
-    path = str(getattr(endpoint, "path", ""))
-    filled = path.replace("{", "").replace("}", "")
-    response = http.request(str(getattr(endpoint, "method", "")), filled)
-    assert (response.status_code, response.json()["code"]) == (501, "not_available")
-
-
 def test_cross_origin_writes_are_rejected(http: httpx.Client, topic: str) -> None:
     headers = {"Origin": "http://evil.example"}
     for path in (f"/v1/topics/{topic}/messages", "/publish", "/subscribe"):

@@ -155,8 +155,9 @@ class Delivery:
         """Wait until everything appended so far is committed."""
         await self._waits.synced(self.host.engine.mark())
 
-    async def flush_dead_letters(self, live: LiveSubscription) -> None:
+    async def flush_dead_letters(self, live: LiveSubscription):
         """Do nothing, because simulated subscriptions never dead-letter."""
+        return []
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
         task = self._loop.create_task(work)

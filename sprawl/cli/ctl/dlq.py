@@ -8,22 +8,25 @@ from collections.abc import AsyncIterator
 
 import click
 
+from sprawl.cli.ctl import dlq_jobs
 from sprawl.cli.ctl import output as out
 from sprawl.cli.ctl.message import fetch_message, get
 from sprawl.cli.ctl.options import Range, confirm, nodes_option, output_option, yes_options
 from sprawl.cli.ctl.run import run
 from sprawl.client import Client, Message
-from sprawl.errors import InvalidRequest, NotFound
+from sprawl.errors import InvalidRequest
 
 _PREFIX = "dead-letter-"
 
 
 @click.group()
 def dlq() -> None:
-    """Inspect and replay dead letters."""
+    """Inspect, redrive and purge dead letters."""
 
 
 dlq.add_command(get, "show")
+for _command in (dlq_jobs.redrive, dlq_jobs.purge, dlq_jobs.status, dlq_jobs.cancel):
+    dlq.add_command(_command)
 
 
 @dlq.command("ls")
@@ -37,7 +40,7 @@ dlq.add_command(get, "show")
 def ls(
     subscription: str, nodes: tuple[str, ...], from_: str, limit: int | None, output: str
 ) -> None:
-    """List the dead letters of SUBSCRIPTION."""
+    """List the dead letters of SUBSCRIPTION that were neither redriven nor purged."""
 
     async def work() -> None:
         async with Client(nodes) as client:
@@ -70,7 +73,8 @@ def replay(
     """Republish dead letters to their original topics.
 
     Replays the given IDs, or all dead letters of SUBSCRIPTION. Every subscription to those topics
-    receives them. Repeating a replay within the deduplication window stores no duplicates.
+    receives them; `dlq redrive` reaches only one. Repeating a replay within the deduplication
+    window stores no duplicates.
     """
 
     async def work() -> None:
@@ -101,20 +105,12 @@ async def letters(
     client: Client, subscription: str, from_: str, limit: int | None
 ) -> AsyncIterator[Message]:
     """Yield a subscription's dead letters. Raise NotFound if the subscription does not exist."""
-    topic = (await client.subscriptions().get(subscription)).config.dead_letter
-    reader = client.read(topic, from_=from_, follow=False)
-    try:
-        await reader.start()
-    except NotFound:
-        return  # The topic is created with the first dead letter.
     count = 0
-    async for letter in reader:
-        # Several subscriptions may share a dead-letter topic.
-        if letter.headers.get(f"{_PREFIX}subscription") == subscription:
-            yield letter
-            count += 1
-            if count == limit:
-                return
+    async for letter in client.dead_letters(subscription).list(from_):
+        yield letter
+        count += 1
+        if count == limit:
+            return
 
 
 def row_of(letter: Message) -> dict[str, object]:

@@ -1,4 +1,4 @@
-"""``sprawlctl message``: fetch a message by id from any storage tier."""
+"""``sprawlctl message``: fetch or explain a message in any storage tier."""
 
 from urllib.parse import quote
 
@@ -8,7 +8,7 @@ import msgspec
 from sprawl.cli.ctl import output as out
 from sprawl.cli.ctl.encryption import MessageDecoder, decrypt_options
 from sprawl.cli.ctl.options import nodes_option, output_option
-from sprawl.cli.ctl.run import run
+from sprawl.cli.ctl.run import run, run_with
 from sprawl.cli.ctl.sub import message_row, show
 from sprawl.client import Client, Encryption, Message
 from sprawl.client import message as wire
@@ -41,6 +41,30 @@ def get(name: str, nodes: tuple[str, ...], encryption: Encryption | None, output
         return 0
 
     run(work())
+
+
+@message.command("explain")
+@click.argument("name", metavar="ID")
+@click.option("--subscription", metavar="NAME", help="Explain only this subscription.")
+@nodes_option
+@output_option
+def explain(name: str, subscription: str | None, nodes: tuple[str, ...], output: str) -> None:
+    """Show where a message is stored and its state in each subscription."""
+
+    async def work(client: Client) -> None:
+        found = await client.explain(name, subscription=subscription)
+        row = msgspec.to_builtins(found)
+        if output != "table":
+            out.record(row, output)
+            return
+        row["subscriptions"] = row.pop("subscriptions_count")
+        out.record(row, output)
+        for one in found.subscriptions:
+            facts = {"attempts": one.attempts, "until": one.until, "dead letter": one.dead_letter}
+            known = "".join(f", {label} {value}" for label, value in facts.items() if value)
+            out.line(f"\n{one.subscription}: {one.state}{known}\n  {out.escaped(one.reason)}")
+
+    run_with(nodes, work)
 
 
 async def fetch_message(client: Client, name: str) -> Message:

@@ -17,12 +17,16 @@ from sprawl.cli.ctl.options import (
     yes_options,
 )
 from sprawl.cli.ctl.run import run_with
+from sprawl.cli.ctl.topic_purge import purge
 from sprawl.client import Client
 
 
 @click.group()
 def topic() -> None:
     """Manage topics."""
+
+
+topic.add_command(purge)
 
 
 @topic.command("ls")

@@ -122,6 +122,7 @@ def endpoints() -> Iterator[Endpoint]:
             "cursor_diverged",
             "offset_out_of_range",
             "subscription_not_found",
+            "subscription_conflict",
         ),
     )
     for verb, summary, handler in (

@@ -143,7 +143,7 @@ async def seek(call: Call) -> Response:
     start = _seek_target(decode(call.body, requests.Seek))
     if isinstance(start, str) and call.path["name"] in call.context.delivery:
         await _check_cursor(call, start)
-    await flush_dead_letters(call.context.delivery, call.path["name"])
+    await flush_dead_letters(call.context.delivery, call.path["name"], start)
     await seek_subscription(call.engine, call.context.delivery, call.path["name"], start)
     return await _describe_when_durable(call)
 

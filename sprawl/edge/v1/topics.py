@@ -1,18 +1,22 @@
 """Handlers for ``/v1/topics``. Changes are durable before the response."""
 
+from msgspec import UNSET
 from starlette.responses import Response
 
 from sprawl.broker.delete_topic import delete_topic, undelete_topic
 from sprawl.broker.engine import PartitionInfo, TierUsage, TopicInfo, TopicSummary, UsageByTier
 from sprawl.broker.find_topic import find_topic, topics_page
+from sprawl.broker.purge_topic import await_removal, purge_topic
 from sprawl.broker.put_topic import put_topic
 from sprawl.cluster.view import ClusterView, SlotView
 from sprawl.edge.call import Call
 from sprawl.edge.formats import json_response, rfc3339, rfc3339_or_none
 from sprawl.edge.query import flag, integer
+from sprawl.edge.schemas.dead_letters import TopicPurge
 from sprawl.edge.schemas.requests import TopicConfig
-from sprawl.edge.validation import decode_fields
+from sprawl.edge.validation import decode, decode_fields
 from sprawl.limits import (
+    PARTITIONS_MAX,
     TOPICS_PAGE_DEFAULT,
     TOPICS_PAGE_MAX,
 )
@@ -29,6 +33,8 @@ async def put(call: Call) -> Response:
 
 def get(call: Call) -> Response:
     """Return a topic with its partitions."""
+    # The engine has already routed the request by this parameter.
+    integer(call.query, "leader_of", 0, 0, PARTITIONS_MAX - 1)
     found = find_topic(call.engine, call.path["topic"])
     return json_response(_details(found, call.view.cluster))
 
@@ -48,6 +54,18 @@ async def delete(call: Call) -> Response:
     delete_topic(call.engine, call.path["topic"], call.view.now_ns())
     await call.wait_durable()
     return Response(status_code=204)
+
+
+async def purge(call: Call) -> Response:
+    """Remove a topic's messages and return the topic. 202 means that removal is in progress."""
+    name, api = call.path["topic"], call.context.api
+    request = decode(call.body, TopicPurge)
+    call.view.cluster.require_upgraded("a purge")
+    below = None if request.below is UNSET else request.below
+    offsets = await purge_topic(call.engine, api, name, below, request.topic_id or None)
+    await call.wait_durable()
+    status = 200 if await await_removal(call.engine, api, name, offsets) else 202
+    return json_response(_details(find_topic(call.engine, name), call.view.cluster), status)
 
 
 async def undelete(call: Call) -> Response:

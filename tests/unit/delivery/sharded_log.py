@@ -62,10 +62,11 @@ class Host:
         while engine.synced_mark < mark:
             await asyncio.sleep(0)
 
-    async def flush_dead_letters(self, live: LiveSubscription) -> None:
+    async def flush_dead_letters(self, live: LiveSubscription):
         for topic_id, partition, offset, *_ in live.native.dead(100):
             self.letters.append(offset)
             live.native.settle_dead(topic_id, partition, offset)
+        return []
 
 
 class ShardedLog(SharedLog):

@@ -8,9 +8,11 @@ import pytest
 
 from sprawl._native import Engine
 from sprawl.broker.acks import Acks
+from sprawl.broker.cluster_api import ClusterApi
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.legacy_subscriptions import Delivery, Subscriptions
 from sprawl.broker.pull import Pulls
+from sprawl.broker.redrive.manager import Redrives
 from sprawl.delivery.groups import Groups
 from sprawl.delivery.push.connector import Connector
 from sprawl.delivery.push.manager import PushManager
@@ -93,6 +95,7 @@ def context(
 ) -> Context:
     disk = DiskWaits()
     disk.attach(watcher)
+    api = ClusterApi(lambda: pytest.fail("unexpected loopback request"))
     return Context(
         engine=engine,
         view=view,
@@ -105,6 +108,8 @@ def context(
         disk=disk,
         pulls=Pulls(delivery, disk, engine.mark),
         acks=Acks(delivery, disk, engine.mark),
+        api=api,
+        redrives=Redrives(delivery, engine, disk, api, Tasks(print).start),
         openapi=lambda: openapi_bytes("0.1.0"),
     )
 

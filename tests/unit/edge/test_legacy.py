@@ -358,7 +358,6 @@ async def test_openapi_is_valid_and_names_every_endpoint(client: httpx.AsyncClie
     document = (await client.get("/openapi.json")).json()
     assert document["openapi"] == "3.1.0"
     assert "post" in document["paths"]["/v1/topics/{topic}/messages"]
-    assert document["paths"]["/v1/subscriptions/{name}:redrive"]["post"]["x-available"] is False
 
 
 async def test_slow_compaction_continues_in_background_and_blocks_another(

@@ -1,0 +1,57 @@
+"""Find when a message expires and which subscriptions read it."""
+
+import asyncio
+import re
+from typing import Final, Literal
+
+from sprawl._native import pattern_matches, topic_id_parse
+from sprawl.broker.engine import Engine, StoredMessage, TopicInfo
+from sprawl.clock import SECOND_NS
+from sprawl.delivery.config import SubscriptionConfig
+from sprawl.delivery.redrive_topics import is_redrive_topic, subscription_id_of
+from sprawl.delivery.subscriptions import Subscriptions
+from sprawl.limits import SUBSCRIPTIONS_PAGE_MAX
+
+ExpiryCause = Literal["ttl", "retention"]
+
+_RESTORED_SUFFIX: Final = re.compile(r"~restored-[a-z2-7]{13}$")
+
+
+def expiry_of(
+    engine: Engine, topic: TopicInfo, stored: StoredMessage
+) -> tuple[int, ExpiryCause] | None:
+    """Return when a TTL or the topic's age limit removes a message, or None if neither applies."""
+    append_ns = stored["append_ns"]
+    ((_, _, history),) = engine.topics_for_segment([topic_id_parse(topic["topic_id"]) or 0])
+    topic_ttl_s = next((ttl_s for since_ns, ttl_s in reversed(history) if since_ns <= append_ns), 0)
+    ends: list[tuple[int, ExpiryCause]] = []
+    if ttl_s := stored["ttl_s"] or topic_ttl_s:
+        ends.append((append_ns + ttl_s * SECOND_NS, "ttl"))
+    retention = topic["config"]["retention"]
+    assert isinstance(retention, dict)
+    if age_s := retention["age_s"]:
+        ends.append((engine.kept_until(append_ns, append_ns + age_s * SECOND_NS), "retention"))
+    return min(ends, default=None)
+
+
+async def subscribers_of(delivery: Subscriptions, topic: str) -> list[str]:
+    """Return the names of the cluster's subscriptions that read a topic, in order."""
+    if is_redrive_topic(topic):
+        number = subscription_id_of(topic)
+        owner = delivery.table.find(number) or delivery.registry.get(number)
+        return [] if owner is None else [owner.name]
+    aliases = {topic, _RESTORED_SUFFIX.sub("", topic)}
+    names: list[str] = []
+    token: str | None = ""
+    while token is not None:
+        page, token = delivery.page("", SUBSCRIPTIONS_PAGE_MAX, token)
+        names += [one.name for one in page if _reads(one.config, aliases)]
+        await asyncio.sleep(0)
+    return names
+
+
+def _reads(config: SubscriptionConfig, aliases: set[str]) -> bool:
+    if config.dead_letter in aliases:
+        # Wildcards do not match a subscription's own dead-letter topic.
+        return not aliases.isdisjoint(config.topics)
+    return any(pattern_matches(pattern, name) for pattern in config.topics for name in aliases)

@@ -1,0 +1,148 @@
+"""A subscription's latest job, and the dead letters that its jobs have handled. No I/O."""
+
+from bisect import bisect_left, bisect_right
+from typing import Literal
+
+from msgspec import Struct
+
+from sprawl.client.message import Message
+
+Action = Literal["redrive", "purge"]
+State = Literal["running", "done", "cancelled", "failed"]
+
+
+class OffsetSet(Struct, array_like=True):
+    """A set of offsets, stored as the sorted bounds of half-open ranges."""
+
+    bounds: list[int] = []
+
+    def __contains__(self, offset: int) -> bool:
+        return bisect_right(self.bounds, offset) % 2 == 1
+
+    def add(self, start: int, end: int) -> None:
+        """Add the offsets in ``[start, end)``, merging adjacent ranges."""
+        if start < end:
+            first, last = bisect_left(self.bounds, start), bisect_right(self.bounds, end)
+            edges = ((start, first), (end, last))
+            self.bounds[first:last] = [bound for bound, index in edges if index % 2 == 0]
+
+    def next_missing(self, offset: int) -> int:
+        """Return the first offset at or above ``offset`` that is not in the set."""
+        index = bisect_right(self.bounds, offset)
+        return self.bounds[index] if index % 2 else offset
+
+
+class Selection(Struct, frozen=True, omit_defaults=True):
+    """The conditions that a dead letter must meet. ``ids`` are its own or its original's."""
+
+    ids: frozenset[str] | None = None
+    topic: str | None = None
+    key: str | None = None
+    cause: str | None = None
+    headers: dict[str, str] = {}
+
+    def matches(self, letter: Message) -> bool:
+        """Return True if the dead letter meets every condition."""
+        headers = letter.headers
+        ids = (letter.id, headers.get("dead-letter-origin"))
+        return (
+            (self.ids is None or not self.ids.isdisjoint(ids))
+            and self.topic in (None, headers.get("dead-letter-topic"))
+            and self.cause in (None, headers.get("dead-letter-cause"))
+            and (self.key is None or self.key.encode() == letter.key)
+            and self.headers.items() <= headers.items()
+        )
+
+
+class JobSpec(Struct, frozen=True):
+    """The request that started a job. ``rate`` is in messages per second."""
+
+    action: Action
+    filter: Selection = Selection()
+    limit: int | None = None
+    rate: float | None = None
+
+
+class Span(Struct, array_like=True):
+    """The offsets that a job scans in one partition. ``next`` moves from ``start`` to ``end``."""
+
+    partition: int
+    start: int
+    next: int
+    end: int
+
+
+class Job(Struct):
+    """One pass over the messages that the dead-letter topic had when the job started."""
+
+    id: str
+    spec: JobSpec
+    topic: str
+    topic_id: str
+    spans: list[Span]
+    started_ns: int
+    state: State = "running"
+    messages: int = 0
+    finished_ns: int | None = None
+    error: str | None = None
+
+    def next_span(self) -> Span | None:
+        """Return the partition to scan next, or None if the job has nothing left to do."""
+        if self.messages == self.spec.limit:
+            return None
+        return next((span for span in self.spans if span.next < span.end), None)
+
+
+class Marks(Struct, array_like=True):
+    """The offsets of a partition that no job needs to read again, and the purged ones among them.
+
+    Both sets also absorb removed offsets and other subscriptions' messages, so that ranges merge.
+    """
+
+    handled: OffsetSet
+    purged: OffsetSet
+
+    def add(self, action: Action, start: int, end: int) -> None:
+        """Mark the offsets in ``[start, end)``."""
+        self.handled.add(start, end)
+        if action == "purge":
+            self.purged.add(start, end)
+
+
+class Ledger(Struct):
+    """The state of a checkpoint. It accounts for the redriven copies below ``copies_end``."""
+
+    job: Job | None = None
+    partitions: dict[str, Marks] = {}
+    copies_end: int = 0
+
+    @property
+    def running(self) -> Job | None:
+        """The job that is in progress, if any."""
+        return self.job if self.job is not None and self.job.state == "running" else None
+
+    @property
+    def ranges_count(self) -> int:
+        """The number of offset ranges that a checkpoint has to store."""
+        marks = self.partitions.values()
+        return sum(len(one.handled.bounds) + len(one.purged.bounds) for one in marks) // 2
+
+    def marks(self, topic_id: str, partition: int) -> Marks:
+        """Return the marks of a dead-letter partition, creating them if needed."""
+        empty = Marks(OffsetSet(), OffsetSet())
+        return self.partitions.setdefault(f"{topic_id}-{partition}", empty)
+
+    def action_on(self, letter_id: str) -> Action | None:
+        """Return what was done with one of the subscription's dead letters, if anything."""
+        partition, _, offset = letter_id.rpartition("-")
+        marks = self.partitions.get(partition)
+        if marks is None or int(offset) not in marks.handled:
+            return None
+        return "purge" if int(offset) in marks.purged else "redrive"
+
+    def replay(self, letter_id: str) -> None:
+        """Account for a dead letter that was copied after the last checkpoint."""
+        topic_id, partition, offset = letter_id.split("-")
+        self.marks(topic_id, int(partition)).add("redrive", int(offset), int(offset) + 1)
+        if self.job is not None:
+            self.job.messages += 1

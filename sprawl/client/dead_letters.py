@@ -1,0 +1,153 @@
+"""List, redrive and purge the dead letters of a subscription."""
+
+import asyncio
+import secrets
+from collections.abc import AsyncIterator, Mapping, Sequence
+from typing import Final, Literal, TypedDict, TypeVar, Unpack
+from urllib.parse import urlencode
+
+import msgspec
+
+from sprawl.client.caller import Caller
+from sprawl.client.http import Request
+from sprawl.client.message import Message, Wire, members_of
+from sprawl.client.subscriptions import path_of
+from sprawl.errors import BadAnswer, Conflict
+
+_T = TypeVar("_T")
+_POLL_S: Final = 0.25
+_PAGE_MESSAGES: Final = 1_000
+
+
+class JobOptions(TypedDict, total=False):
+    """Options of a redrive or purge. A dead letter must meet all given conditions.
+
+    Attributes:
+        ids: Ids of dead letters or of their original messages.
+        topic: Topic of the original message.
+        key: Message key.
+        cause: Why the message was dead-lettered.
+        headers: Header values, which may include ``dead-letter-reason``.
+        limit: Maximum number of dead letters.
+        rate: Maximum dead letters per second.
+    """
+
+    ids: Sequence[str]
+    topic: str
+    key: str
+    cause: Literal["terminated", "max_attempts"]
+    headers: Mapping[str, str]
+    limit: int
+    rate: float
+
+
+class DeadLetterJob(msgspec.Struct, frozen=True):
+    """The progress of a redrive or purge, which runs on the server.
+
+    Attributes:
+        action: ``redrive`` or ``purge``.
+        state: ``running``, ``done``, ``cancelled`` or ``failed``.
+        messages: Dead letters redriven or purged so far.
+        scanned: Offsets of the dead-letter topic examined so far, out of ``total``.
+        error: Why the job failed, or the error that it is retrying.
+    """
+
+    id: str
+    action: str
+    state: str
+    messages: int
+    scanned: int
+    total: int
+    started: str
+    finished: str | None = None
+    error: str | None = None
+
+
+class _Page(msgspec.Struct, frozen=True):
+    topic: str
+    messages: list[Wire]
+    cursor: str | None
+    up_to_date: bool
+
+
+class DeadLetters:
+    """The dead letters of one subscription, returned by ``Client.dead_letters``.
+
+    Every method raises ``NotFound`` if the subscription does not exist.
+    """
+
+    def __init__(self, caller: Caller, subscription: str) -> None:
+        self._caller = caller
+        self._path = path_of(subscription)
+
+    async def list(self, from_: str = "earliest") -> AsyncIterator[Message]:
+        """List the dead letters that were neither redriven nor purged.
+
+        Args:
+            from_: Start position, as in ``Client.read``.
+
+        Yields:
+            Messages as they are stored in the dead-letter topic, without decryption.
+        """
+        while True:
+            query = urlencode({"from": from_, "limit": _PAGE_MESSAGES})
+            page = await self._call(Request("GET", f"{self._path}/dead-letters?{query}"), _Page)
+            for wire in page.messages:
+                yield Message(**members_of(wire, page.topic))
+            if page.up_to_date:
+                return
+            from_ = f"cursor:{page.cursor}"
+
+    async def redrive(self, *, wait: bool = True, **options: Unpack[JobOptions]) -> DeadLetterJob:
+        """Deliver dead letters again, to this subscription only and with fresh attempts.
+
+        Args:
+            wait: Return when the job has ended, instead of when it has started.
+            **options: See ``JobOptions``. The default is all dead letters.
+
+        Returns:
+            The job. Check its ``state``.
+
+        Raises:
+            Conflict: A job with other options is running.
+        """
+        return await self._start("redrive", options, wait=wait)
+
+    async def purge(self, *, wait: bool = True, **options: Unpack[JobOptions]) -> DeadLetterJob:
+        """Discard dead letters permanently. Arguments and result are as for ``redrive``."""
+        return await self._start("purge-dead-letters", options, wait=wait)
+
+    async def status(self) -> DeadLetterJob:
+        """Return the latest redrive or purge. Raises ``NotFound`` if there was none."""
+        return await self._call(Request("GET", f"{self._path}:redrive"), DeadLetterJob)
+
+    async def cancel(self) -> DeadLetterJob:
+        """Stop the latest job and return it. Dead letters that it has handled stay handled."""
+        return await self._call(Request("DELETE", f"{self._path}:redrive"), DeadLetterJob)
+
+    async def poll(self, job: DeadLetterJob) -> DeadLetterJob:
+        """Wait briefly and return a job's new progress. Raises ``Conflict`` if it was replaced."""
+        await asyncio.sleep(_POLL_S)
+        if (latest := await self.status()).id != job.id:
+            detail = f"job {job.id} has ended, and job {latest.id} has replaced its result"
+            raise Conflict(detail, code="subscription_conflict")
+        return latest
+
+    async def _start(self, verb: str, options: JobOptions, *, wait: bool) -> DeadLetterJob:
+        conditions = dict(options)
+        limits = {name: conditions.pop(name) for name in ("limit", "rate") if name in conditions}
+        body = msgspec.json.encode({"id": secrets.token_hex(8), "filter": conditions, **limits})
+        headers = (("Content-Type", "application/json"),)
+        job = await self._call(
+            Request("POST", f"{self._path}:{verb}", headers, body), DeadLetterJob
+        )
+        while wait and job.state == "running":
+            job = await self.poll(job)
+        return job
+
+    async def _call(self, request: Request, model: type[_T]) -> _T:
+        response = await self._caller.call_alone(request)
+        try:
+            return msgspec.json.decode(response.body, type=model)
+        except msgspec.DecodeError as error:
+            raise BadAnswer(f"invalid dead-letter response: {error}") from error

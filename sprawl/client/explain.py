@@ -1,0 +1,70 @@
+"""The result of ``Client.explain``."""
+
+from urllib.parse import quote, urlencode
+
+import msgspec
+
+from sprawl.client.caller import Caller
+from sprawl.client.http import Request
+from sprawl.errors import BadAnswer
+
+
+class DeliveryExplanation(msgspec.Struct, frozen=True):
+    """The state of a message in one subscription.
+
+    Attributes:
+        state: ``waiting``, ``delayed``, ``blocked``, ``leased``, ``acknowledged``, ``skipped``,
+            ``filtered``, ``dead_lettered`` or ``unknown``.
+        reason: A description for people. Its wording may change.
+        attempts: Delivery attempts so far, if known.
+        until: End of the lease or delay.
+        blocked_by: Id of the earlier message with the same key.
+        dead_letter: Id of the message's latest dead letter.
+        redriven: Whether ``state`` describes a redriven copy.
+    """
+
+    subscription: str
+    state: str
+    reason: str
+    attempts: int | None = None
+    until: str | None = None
+    blocked_by: str | None = None
+    dead_letter: str | None = None
+    redriven: bool = False
+
+
+class Explanation(msgspec.Struct, frozen=True):
+    """Where a message is stored, and its state in the subscriptions of its topic.
+
+    Attributes:
+        tier: The fastest tier that has it: ``memory``, ``disk`` or ``cloud``.
+        isr: The replicas that are in sync.
+        expires: When it is removed, or None if it has neither a TTL nor an age limit.
+        expires_by: ``ttl`` or ``retention``.
+        subscriptions: The first 100 of ``subscriptions_count`` subscriptions, by name.
+    """
+
+    id: str
+    topic: str
+    partition: int
+    offset: int
+    timestamp: str
+    tier: str
+    leader: str | None
+    replicas: list[str]
+    isr: list[str]
+    expires: str | None
+    expires_by: str | None
+    subscriptions: list[DeliveryExplanation]
+    subscriptions_count: int
+
+
+async def explain_message(caller: Caller, message_id: str, subscription: str | None) -> Explanation:
+    """Request and decode the explanation of a message."""
+    query = "" if subscription is None else f"?{urlencode({'subscription': subscription})}"
+    target = f"/v1/messages/{quote(message_id, safe='')}:explain{query}"
+    response = await caller.call_alone(Request("GET", target))
+    try:
+        return msgspec.json.decode(response.body, type=Explanation)
+    except msgspec.DecodeError as error:
+        raise BadAnswer(f"invalid explain response: {error}") from error

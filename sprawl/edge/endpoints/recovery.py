@@ -1,0 +1,102 @@
+"""The ``/v1`` endpoints that explain messages and handle dead letters."""
+
+from collections.abc import Iterator
+from typing import Final
+
+from sprawl.edge.endpoint import Endpoint, Parameter
+from sprawl.edge.endpoints.shared import integer
+from sprawl.edge.schemas.dead_letters import DeadLetterJob, DeadLetterPage, DeadLetterRequest
+from sprawl.edge.schemas.explain import DeliveryExplanation, Explanation
+from sprawl.edge.v1 import dead_letters, explain
+from sprawl.limits import READ_LIMIT_MAX
+
+_JOB_ERRORS: Final = (
+    "bad_json",
+    "invalid_member",
+    "subscription_not_found",
+    "subscription_conflict",
+    "older_version",
+)
+_LOOKUP_ERRORS: Final = ("message_not_found", "message_expired", "subscription_not_found")
+
+
+def endpoints() -> Iterator[Endpoint]:
+    """Yield this module's rows of the endpoint table."""
+    one = "/v1/subscriptions/{name}"
+    yield Endpoint(
+        method="GET",
+        path="/v1/messages/{id}:explain",
+        name="explain_message",
+        summary="Show a message's tier, replicas, expiry and state in each subscription.",
+        handler=explain.message,
+        parameters=(Parameter("subscription", str, "Explain only this subscription."),),
+        responses={200: Explanation},
+        errors=(*_LOOKUP_ERRORS, "invalid_parameter"),
+    )
+    yield Endpoint(
+        method="GET",
+        path=f"{one}/messages/{{id}}",
+        name="explain_delivery",
+        summary="Show a message's state in one subscription.",
+        handler=explain.delivery,
+        responses={200: DeliveryExplanation},
+        errors=(*_LOOKUP_ERRORS, "older_version"),
+    )
+    yield Endpoint(
+        method="GET",
+        path=f"{one}/dead-letters",
+        name="list_dead_letters",
+        summary="List the dead letters that were neither redriven nor purged.",
+        handler=dead_letters.page,
+        parameters=(
+            Parameter("from", str, "Start position, as in a topic read."),
+            Parameter("limit", integer(1, READ_LIMIT_MAX), "Maximum number of dead letters."),
+        ),
+        responses={200: DeadLetterPage},
+        errors=(
+            "subscription_not_found",
+            "invalid_parameter",
+            "invalid_cursor",
+            "offset_expired",
+            "offset_out_of_range",
+        ),
+    )
+    yield Endpoint(
+        method="POST",
+        path=f"{one}:redrive",
+        name="redrive",
+        summary="Return dead letters to this subscription only.",
+        handler=dead_letters.redrive,
+        request=DeadLetterRequest,
+        responses={200: DeadLetterJob},
+        errors=_JOB_ERRORS,
+    )
+    yield Endpoint(
+        method="POST",
+        path=f"{one}:purge-dead-letters",
+        name="purge_dead_letters",
+        summary="Discard this subscription's dead letters. Local clients only.",
+        handler=dead_letters.purge,
+        request=DeadLetterRequest,
+        responses={200: DeadLetterJob},
+        errors=(*_JOB_ERRORS, "forbidden"),
+        guard="local",
+    )
+    yield Endpoint(
+        method="GET",
+        path=f"{one}:redrive",
+        name="get_redrive",
+        summary="Show the progress of the latest redrive or dead-letter purge.",
+        handler=dead_letters.status,
+        responses={200: DeadLetterJob},
+        errors=("subscription_not_found", "not_found"),
+    )
+    yield Endpoint(
+        method="DELETE",
+        path=f"{one}:redrive",
+        name="cancel_redrive",
+        summary="Cancel the running redrive or dead-letter purge.",
+        handler=dead_letters.cancel,
+        responses={200: DeadLetterJob},
+        errors=("subscription_not_found", "not_found"),
+    )
