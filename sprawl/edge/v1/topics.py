@@ -11,6 +11,7 @@ from sprawl.broker.put_topic import put_topic
 from sprawl.cluster.view import ClusterView, SlotView
 from sprawl.edge.call import Call
 from sprawl.edge.formats import json_response, rfc3339, rfc3339_or_none
+from sprawl.edge.ignored_input import ignored
 from sprawl.edge.query import flag, integer
 from sprawl.edge.schemas.dead_letters import TopicPurge
 from sprawl.edge.schemas.requests import TopicConfig
@@ -25,7 +26,11 @@ from sprawl.limits import (
 async def put(call: Call) -> Response:
     """Create (201) or update (200) a topic."""
     name = call.path["topic"]
-    outcome = put_topic(call.engine, name, decode_fields(call.body, TopicConfig))
+    config = decode_fields(call.body, TopicConfig)
+    outcome = put_topic(call.engine, name, config)
+    if "replicas" in config:
+        reason = "every topic has three replicas (one per storage node in a smaller cluster)"
+        call.warnings.append(ignored("field", "replicas", reason))
     details = _details(find_topic(call.engine, name), call.view.cluster)
     await call.wait_durable()
     return json_response(details, 201 if outcome == "created" else 200)

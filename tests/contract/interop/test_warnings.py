@@ -1,0 +1,123 @@
+"""Ignored input is reported by every node, whether it serves or forwards the request."""
+
+import subprocess
+import sys
+
+import pytest
+from websockets.sync.client import connect
+
+from sprawl.client import Client
+
+BATCH = {"Content-Type": "application/vnd.sprawl.messages+json"}
+NDJSON = {"Content-Type": "application/x-ndjson"}
+TYPO = {"Sprawl-Dealy": "secret"}
+TYPO_WARNING = "header Sprawl-Dealy was ignored: did you mean Sprawl-Delay?"
+
+
+@pytest.fixture
+def warnings(http, node_urls):
+    def send(method, path, **request):
+        found = set()
+        for url in node_urls:
+            with http.stream(method, url + path, **request) as response:
+                assert response.is_success, response.read()
+                found.add(response.headers.get("Sprawl-Warning"))
+        (header,) = found
+        return [] if header is None else header.split(", ")
+
+    return send
+
+
+def subjects(warnings):
+    return [warning.partition(" was ignored: ")[0] for warning in warnings]
+
+
+def test_valid_requests_have_no_warning(warnings, topic, path):
+    headers = {"Sprawl-Key": "k", "Sprawl-Header-a": "b", "ce-id": "1", "X-Request-Id": "1"}
+    assert warnings("POST", path, content="x", headers=headers) == []
+    message = {"topic": topic, "payload": "x", "ttl": 60}
+    assert warnings("POST", "/publish", json=message, headers={"Sprawl-Durability": "memory"}) == []
+    assert warnings("GET", path) == []
+    assert warnings("GET", "/topics?limit=1") == []
+    assert warnings("PUT", f"/v1/topics/{topic}", json={"ttl_s": 60}) == []
+
+
+def test_misspelled_header_on_publishes_and_reads(warnings, path):
+    batch = {"messages": [{"payload": "x", "key": str(key)} for key in range(20)]}
+    line = b'{"payload":"x"}\n'
+    for request in (
+        {"content": "x", "headers": TYPO},
+        {"json": batch, "headers": TYPO | BATCH},
+        {"content": line, "headers": TYPO | NDJSON},
+        {"content": [line, line], "headers": TYPO | NDJSON},
+    ):
+        assert warnings("POST", path, **request) == [TYPO_WARNING]
+    assert warnings("GET", path, headers=TYPO) == [TYPO_WARNING]
+    assert warnings("GET", f"{path}?from=latest&wait=10ms", headers=TYPO) == [TYPO_WARNING]
+    assert warnings("GET", path, headers=TYPO | {"Accept": "text/event-stream"}) == [TYPO_WARNING]
+
+
+def test_headers_that_do_not_apply(warnings, path):
+    assert subjects(warnings("GET", path, headers={"Sprawl-Key": "k"})) == ["header Sprawl-Key"]
+    headers = BATCH | {"ce-id": "1", "X-Sprawl-TTL": "5", "Sprawl-Tenant": "7"}
+    found = warnings("POST", path, json={"messages": [{"payload": "x"}]}, headers=headers)
+    assert subjects(found) == ["header ce-id", "header X-Sprawl-TTL", "header Sprawl-Tenant"]
+    assert found[1].endswith("did you mean Sprawl-TTL?")
+    assert found[2].endswith("Sprawl-Header-NAME")
+
+
+def test_legacy_publish_stores_the_message_and_warns(warnings, http, topic, path):
+    message = {"topic": topic, "payload": "x", "delay": 60, "message": "y"}
+    found = warnings("POST", "/publish?ttl=1", json=message, headers={"Sprawl-Key": "k"})
+    expected = ["header Sprawl-Key", "field delay", "field message", "query parameter ttl"]
+    assert subjects(found) == expected
+    assert "Sprawl-Delay" in found[1]
+    assert http.get(f"{path}?wait=30").json()["messages"][0]["payload"] == "x"
+
+
+@pytest.mark.parametrize("route", ["/publish", "/subscribe"])
+def test_names_are_escaped_and_bounded(warnings, topic, route):
+    fields = {f"é,\r\n{number}{'x' * 200}": 1 for number in range(50)}
+    found = warnings("POST", route, json=fields | {"topic": topic, "payload": "x"})
+    assert subjects(found) == [f"field ????{number}{'x' * 59}" for number in range(8)]
+
+
+def test_other_legacy_routes(warnings, topic):
+    assert warnings("GET", "/topics?limt=1") == [
+        "query parameter limt was ignored: did you mean limit?"
+    ]
+    found = warnings("POST", "/subscribe", json={"topic": topic, "id": topic, "group_id": "g"})
+    assert subjects(found) == ["field group_id"]
+    assert subjects(warnings("POST", "/ai/anomalies", json={"limit": 1})) == ["request body"]
+
+
+def test_subscriptions(warnings, http, node_urls, topic):
+    path = f"/v1/subscriptions/{topic}"
+    assert warnings("PUT", path, json={"topics": [topic], "from": "latest"}) == []
+    moved = http.put(f"{path}?replace=true", json={"topics": [topic], "from": "earliest"})
+    assert "use seek" in moved.headers["Sprawl-Warning"]
+    found = warnings("POST", f"{path}:pull", json={}, headers={"Sprawl-Delay": "5"})
+    assert subjects(found) == ["header Sprawl-Delay"]
+    for url in node_urls:
+        with connect(f"ws{url.removeprefix('http')}{path}:pull?lease_s=5") as socket:
+            assert "lease_s was ignored" in socket.response.headers["Sprawl-Warning"]
+
+
+async def test_client_logs_each_warning_once(node_urls, topic, caplog):
+    for url in node_urls:
+        caplog.clear()
+        async with Client(url) as client:
+            for _ in range(2):
+                await client.topics().put(topic, replicas=2)
+                await client.post("/publish", {"topic": topic, "payload": "x", "delay": 1, "a": 1})
+        assert subjects(caplog.messages) == [
+            f"Sprawl warning: field {name}" for name in ("replicas", "delay", "a")
+        ]
+
+
+def test_sprawlctl_prints_warnings_to_stderr(node_urls, topic):
+    arguments = ["-n", node_urls[0], "topic", "create", topic, "--replicas=2", "-o", "raw"]
+    command = [sys.executable, "-m", "sprawl.cli.ctl", *arguments]
+    done = subprocess.run(command, capture_output=True, text=True, check=True, timeout=120)
+    assert done.stdout == f"{topic}\n"
+    assert subjects(done.stderr.splitlines()) == ["Sprawl warning: field replicas"]
