@@ -461,6 +461,8 @@ class Replicas:
 
     copies: int
     """Write only: the replication factor reported in receipts."""
+    has_members_without_delays: bool
+    """Whether a member runs a version that ignores delays, so that they must be rejected."""
     takes_quorum: bool
     """Write only: whether level ``quorum`` is enabled. Until then it acts as ``quorum-disk``."""
 
@@ -1392,6 +1394,8 @@ class PartitionStats:
     is_counted: bool
     """Whether ``backlog`` includes all messages blocked by key order."""
 
+    delayed: int
+    """Number of scanned records that were published with a delay and are not released yet."""
     waiting: int
     """Number of messages awaiting redelivery."""
 
@@ -1689,6 +1693,9 @@ class Subscription:
         partition is at its limit), ``ready``, ``leased``, ``retry``, ``held``, ``fenced``,
         ``suspect``, ``dead`` or ``settled``.
         """
+
+    def is_delayed(self, place: tuple[int, int], offset: int, due_ns: int) -> bool:
+        """Return True if a delayed message is pending, which ``message_state`` reports as settled."""
 
     def settle_dead(self, topic_id: int, partition: int, offset: int) -> None:
         """Settle a record that was dead-lettered or is unreadable. Ignored unless it is dead."""

@@ -1178,5 +1178,7 @@ fn stored<'py>(
     answer.set_item("timestamp_ms", found.timestamp_ms)?;
     answer.set_item("ttl_s", found.ttl_s)?;
     answer.set_item("append_ns", found.append_ns)?;
+    let pairs = found.headers.iter().map(|(name, value)| (&name[..], &value[..]));
+    answer.set_item("due_ns", sprawl_core::delay::due_ns(pairs, found.append_ns))?;
     Ok(Some(answer.into_any()))
 }

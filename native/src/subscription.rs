@@ -132,6 +132,7 @@ pub struct PartitionStats {
     is_counted: bool,
     in_flight: u64,
     waiting: u64,
+    delayed: u64,
     held: u64,
     dead: u64,
     bytes: u64,
@@ -646,6 +647,10 @@ impl Subscription {
         Some((state.name, state.attempts, state.until_ns, state.blocker, state.unreplayed))
     }
 
+    fn is_delayed(&self, place: Place, offset: u64, due_ns: i64) -> bool {
+        self.lock().subscription.is_delayed(place, offset, due_ns)
+    }
+
     fn settle_dead(&self, topic_id: u64, partition: u16, offset: u64) {
         self.lock().subscription.settle_dead(topic_id, partition, offset);
     }
@@ -694,6 +699,7 @@ impl Subscription {
                 is_counted: at.is_counted,
                 in_flight: at.in_flight,
                 waiting: at.waiting,
+                delayed: at.delayed,
                 held: at.held,
                 dead: at.dead,
                 bytes: at.bytes,

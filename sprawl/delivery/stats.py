@@ -42,6 +42,7 @@ _SUMS: Final = (
     "backlog_bytes",
     "in_flight",
     "waiting",
+    "delayed",
     "held",
     "dead",
     "dead_letters",
@@ -66,6 +67,7 @@ class SubscriptionStats:
     backlog_bytes: int = 0
     in_flight: int = 0
     waiting: int = 0
+    delayed: int = 0
     held: int = 0
     dead: int = 0
     oldest_ns: int | None = None
@@ -96,6 +98,7 @@ class SubscriptionStats:
         self.backlog_bytes += one.bytes
         self.in_flight += one.in_flight
         self.waiting += one.waiting
+        self.delayed += one.delayed
         self.held += one.held
         self.dead += one.dead
         self._take_times(one)

@@ -163,8 +163,8 @@ def test_every_header_of_a_record_is_kept(http: httpx.Client, topic: str) -> Non
         ("Sprawl-Durability", "quorum", 422, "durability_unavailable"),
         ("Sprawl-Durability", "quorum-disk", 422, "durability_unavailable"),
         ("Sprawl-Durability", "paper", 400, "invalid_header"),
-        ("Sprawl-Delay", "5", 501, "not_available"),
-        ("Sprawl-At", "2030-01-01T00:00:00Z", 501, "not_available"),
+        ("Sprawl-Delay", "-5", 400, "invalid_header"),
+        ("Sprawl-At", "2030-01-01T00:00:00", 400, "invalid_header"),
         ("If-Match", '"x"', 400, "invalid_header"),
         ("If-Match", "-1", 400, "invalid_header"),
         ("If-None-Match", '"1"', 400, "invalid_header"),
@@ -295,8 +295,8 @@ def test_every_json_message_field_is_stored(http: httpx.Client, topic: str) -> N
         ({"payload": "x", "headers": {"a/b": 1}}, "invalid_member", "/messages/1/headers/a~1b"),
         ({"payload": "x", "key": "k" * 4_097}, "invalid_member", "/messages/1/key"),
         ({"payload": "x", "idempotency_key": ""}, "invalid_member", "/messages/1/idempotency_key"),
-        ({"payload": "x", "delay_s": 5}, "not_available", None),
-        ({"payload": "x", "at": "2030-01-01T00:00:00Z"}, "not_available", None),
+        ({"payload": "x", "delay_s": -5}, "invalid_member", "/messages/1/delay_s"),
+        ({"payload": "x", "at": "tomorrow"}, "invalid_member", "/messages/1/at"),
     ],
 )
 @pytest.mark.parametrize("is_atomic", [False, True])
@@ -311,7 +311,7 @@ def test_invalid_message_in_json_batch(
     query = "?atomic=true" if is_atomic else ""
     response = publish_all(http, topic, {"payload": "a"}, message, {"payload": "c"}, query=query)
     if is_atomic:
-        problem = assert_problem(response, 501 if code == "not_available" else 400, code)
+        problem = assert_problem(response, 400, code)
         assert read(http, topic) == [] if http.get(f"/v1/topics/{topic}").is_success else True
     else:
         problem = response.json()["results"][1]

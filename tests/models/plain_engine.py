@@ -136,6 +136,7 @@ class PlainEngine:
                 "timestamp_ms": self.now_ns // 1_000_000,
                 "ttl_s": 0,
                 "append_ns": self.now_ns,
+                "due_ns": None,
             }
         )
         if key is not None:

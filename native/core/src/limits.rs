@@ -48,6 +48,8 @@ pub const SLOTS_COUNT: usize = 4096;
 /// Longest time to live or retention age in seconds (100 years): keeps nanosecond sums inside 64
 /// bits.
 pub const TTL_S_MAX: u64 = 100 * 366 * 86_400;
+/// Longest delivery delay in seconds.
+pub const DELAY_S_MAX: u64 = 366 * 86_400;
 /// Seconds of skew tolerated between the wall clock and node time, or between two nodes before it
 /// counts as downtime.
 pub const CLOCK_STEP_S_MAX: u64 = 300;
@@ -112,9 +114,13 @@ pub const SEGMENT_PARTITIONS_MAX: usize = 65_536;
 pub const SEGMENT_PARTS_MAX: usize = 9_999;
 /// Downtime intervals tracked before the closest are merged.
 pub const LAPSES_COUNT_MAX: usize = 64;
-/// Unsettled records per subscription and partition, excluding those waiting on a key. They must
-/// all fit in one progress record.
+/// Leased records per subscription and partition.
 pub const SUBSCRIPTION_IN_FLIGHT_MAX: usize = 2_000;
+/// Leased and retrying records per subscription and partition. They must all fit in one progress
+/// record.
+pub const SUBSCRIPTION_OPEN_MAX: usize = 4_000;
+/// Delayed records that a subscription tracks per partition.
+pub const SUBSCRIPTION_DELAYED_MAX: u64 = 16_000_000;
 /// Records per subscription and partition that wait for an earlier record with the same key.
 pub const SUBSCRIPTION_HELD_MAX: usize = 65_536;
 /// Entries in the visibility feed. A subscription that lags further rescans all its partitions.

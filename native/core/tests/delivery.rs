@@ -173,6 +173,9 @@ impl Twin {
 
     fn give(&mut self) {
         let Some(offset) = self.progress.first_ready(0) else { return };
+        if self.progress.leases_left(&self.policy) == 0 {
+            return;
+        }
         let at = offset as usize;
         assert!(!self.is_settled[at], "record {offset} is given after it was settled");
         assert!(!self.delivered.contains_key(&offset), "record {offset} is already leased");
@@ -303,7 +306,11 @@ impl Twin {
             .retain(|offset, share| self.delivered.contains_key(offset) || (gone.push(*share), false).1);
         gone.sort_unstable();
         assert_eq!(released, gone);
-        assert!(self.progress.unsettled_count() <= self.policy.in_flight_max.max(1) + 1);
+        assert!(self.shares.len() <= self.policy.in_flight_max);
+        // Only records that were nacked or deferred may exceed the limit.
+        let retried = self.due.keys().filter(|offset| !self.is_settled[**offset as usize]).count();
+        let exempt = if self.policy.drops_oldest { 0 } else { retried };
+        assert!(self.progress.unsettled_count() <= self.policy.in_flight_max.max(1) + 1 + exempt);
         let floor = self.progress.floor() as usize;
         assert!(self.is_settled[..floor].iter().all(|settled| *settled), "open below the floor {floor}");
     }

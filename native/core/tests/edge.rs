@@ -538,7 +538,7 @@ fn an_atomic_publish_is_all_or_none() {
     for bad in [
         r#"{"messages":[{"payload":"1"},{"oops":"2"}]}"#,
         r#"{"messages":[{"payload":"1"},{"payload":"2","headers":{"":"v"}}]}"#,
-        r#"{"messages":[{"payload":"1"},{"payload":"2","delay_s":4}]}"#,
+        r#"{"messages":[{"payload":"1"},{"payload":"2","delay_s":4,"ttl_s":4}]}"#,
         r#"{"messages":[{"payload":"1","idempotency_key":"k"},{"payload":"2","idempotency_key":"k"}]}"#,
     ] {
         let response = call(&mut client, bad);

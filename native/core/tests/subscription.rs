@@ -3,6 +3,8 @@
 //! A pull returns only deliverable records, and all of them unless it hits a limit. Dead records
 //! stay listed until settled. With a hold, retention deletes only settled records.
 
+#[path = "subscription/delays.rs"]
+mod delays;
 #[path = "subscription/queue_model.rs"]
 mod queue_model;
 
@@ -258,7 +260,9 @@ impl Harness {
 
     fn has_room(&self, (topic_id, partition, _): Place) -> bool {
         let records = self.records.range((topic_id, partition, 0)..=(topic_id, partition, u64::MAX));
-        let open = records.filter(|(_, of)| !matches!(of.1, Fate::Free | Fate::Settled)).count();
+        let open = records
+            .filter(|(_, of)| !matches!(of.1, Fate::Free | Fate::Waiting { .. } | Fate::Settled))
+            .count();
         open < self.policy.in_flight_max || self.policy.drops_oldest
     }
 

@@ -42,8 +42,9 @@ MemberState = Literal["active", "draining"]
 FEATURE_STORAGE_NODES: Final = 2
 FEATURE_QUORUM: Final = 3
 FEATURE_PRUNING: Final = 7
-# Purge, redrive and explain. Members only advertise this level; clusters are not raised to it.
+# Purge, redrive, explain and delays. Members advertise this level; clusters are not raised to it.
 FEATURE_REDRIVE: Final = 8
+FEATURE_DELAYS: Final = 8
 
 
 class Member(Struct, frozen=True, array_like=True):

@@ -15,6 +15,7 @@ from typing import Any, Final, Protocol
 from sprawl._native import Replicas, SlotTable
 from sprawl.cluster.control import ClusterState
 from sprawl.cluster.control.commands import (
+    FEATURE_DELAYS,
     FEATURE_PRUNING,
     FEATURE_QUORUM,
     FEATURE_STORAGE_NODES,
@@ -378,6 +379,9 @@ class Replication:
         """
         before, self._state = self._state.table, state
         self._held.replicas.takes_quorum = state.feature_level >= FEATURE_QUORUM
+        self._held.replicas.has_members_without_delays = any(
+            member.feature_level < FEATURE_DELAYS for member in state.members.values()
+        )
         if state.table is not None:
             is_new = before is None or state.table.table_epoch != before.table_epoch
             if is_new and self._leaders.learn(state.table):

@@ -55,6 +55,8 @@ _PUBLISH: Final = (
     Parameter(
         "Sprawl-TTL", integer(0, 3_162_240_000), "TTL in seconds; also `15m` or `7d`.", "header"
     ),
+    Parameter("Sprawl-Delay", str, "Seconds until subscriptions get it; also `15m`.", "header"),
+    Parameter("Sprawl-At", str, "RFC 3339 time at which subscriptions get it.", "header"),
     Parameter("Sprawl-Partition", integer(0, PARTITIONS_MAX - 1), "Target partition.", "header"),
     Parameter(
         "Sprawl-Durability",

@@ -3,6 +3,7 @@ use super::record::{parts, walk_headers, Parts};
 use super::reserved::Reserved;
 use super::varint::Reader;
 use super::{BatchError, Codec, Header, HEADER_LEN};
+use crate::delay::is_delay_header;
 use crate::limits::{
     BATCH_RECORDS_MAX, KEY_BYTES_MAX, PAYLOAD_BYTES_MAX, RECORD_HEADERS_BYTES_MAX, RECORD_HEADERS_COUNT_MAX,
 };
@@ -27,6 +28,8 @@ pub struct Verified {
     pub ttl_count: u32,
     /// Whether a record has an idempotency key.
     pub has_keys: bool,
+    /// Whether a record has a delay header.
+    pub has_delays: bool,
     /// Bytes of the largest payload.
     pub value_bytes_max: usize,
     /// Whether the records are compressed.
@@ -75,6 +78,7 @@ pub fn verify_with(bytes: &[u8], scratch: &mut Vec<u8>) -> Result<Option<Verifie
         ttl_s_min: (ttl.count > 0).then_some(ttl.min_s),
         ttl_count: ttl.count,
         has_keys: ttl.has_keys,
+        has_delays: ttl.has_delays,
         value_bytes_max: ttl.value_bytes_max,
         is_compressed: codec != Codec::None,
     }))
@@ -129,11 +133,12 @@ struct Ttl {
     count: u32,
     value_bytes_max: usize,
     has_keys: bool,
+    has_delays: bool,
 }
 
 fn walk(header: &Header, records: &[u8]) -> Result<Ttl, BatchError> {
     let mut reader = Reader::new(records);
-    let mut ttl = Ttl { min_s: u32::MAX, count: 0, value_bytes_max: 0, has_keys: false };
+    let mut ttl = Ttl { min_s: u32::MAX, ..Ttl::default() };
     for index in 0..header.records_count {
         let start = reader.at;
         let parts = parts(&mut reader)?;
@@ -163,7 +168,7 @@ fn walk(header: &Header, records: &[u8]) -> Result<Ttl, BatchError> {
         }
         ttl.value_bytes_max = ttl.value_bytes_max.max(value);
         if parts.headers_count > 0 {
-            let reserved = check_headers(&parts)?;
+            let reserved = check_headers(&parts, &mut ttl.has_delays)?;
             if let Some(own_s @ 1..) = reserved.ttl_s {
                 ttl.min_s = ttl.min_s.min(own_s);
                 ttl.count += 1;
@@ -178,11 +183,12 @@ fn walk(header: &Header, records: &[u8]) -> Result<Ttl, BatchError> {
     Ok(ttl)
 }
 
-fn check_headers<'a>(parts: &Parts<'a>) -> Result<Reserved<'a>, BatchError> {
+fn check_headers<'a>(parts: &Parts<'a>, has_delays: &mut bool) -> Result<Reserved<'a>, BatchError> {
     let (mut count, mut bytes) = (0, 0);
     let reserved = walk_headers(parts, |name, value, at| {
         count += 1;
         bytes += name.len() + value.map_or(0, <[u8]>::len);
+        *has_delays |= is_delay_header(name);
         check_header_name(name, at)?;
         check_header_sizes(count, bytes, at)
     })?;

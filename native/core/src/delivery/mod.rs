@@ -6,9 +6,11 @@
 
 pub mod ack_id;
 pub mod acks;
+mod due_index;
 mod leases;
 pub(crate) mod leb;
 pub mod progress;
 mod ready_queue;
+mod schedule;
 mod scope;
 pub mod subscription;

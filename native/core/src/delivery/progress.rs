@@ -4,14 +4,15 @@
 //! record is *held* while an earlier record with the same key is open.
 //!
 //! Invariants:
-//! - Every record below `next` that is not open is settled.
+//! - Every record below `next` that is neither open nor pending in the schedule is settled.
 //! - With key order, only the oldest open record of a key is not held.
-//! - At most `in_flight_max` records are open and not held.
+//! - At most `in_flight_max` records are leased, and `SUBSCRIPTION_OPEN_MAX` are open and not held.
 //!
 //! Persisted state lists offsets but no keys, so restoring it *replays* the log from the first
 //! listed offset. See `docs/design/delivery.md`.
 
 mod attempts;
+mod delayed;
 mod encoding;
 mod gates;
 mod inspect;
@@ -23,6 +24,8 @@ pub(crate) use gates::Timeout;
 pub use inspect::RecordState;
 pub use record::{Attempts, Cause};
 
+use super::schedule::Schedule;
+use crate::limits::{SUBSCRIPTION_DELAYED_MAX, SUBSCRIPTION_IN_FLIGHT_MAX, SUBSCRIPTION_OPEN_MAX};
 use key_order::{Newest, Overflow};
 use record::{Open, Status};
 use replay::{Resumed, Saved};
@@ -37,7 +40,7 @@ const RESTORED_CONSUMER: u32 = 0;
 /// Limits, ordering and retry rules for delivery.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Policy {
-    /// Maximum number of open records per partition, excluding held ones.
+    /// Maximum number of open records per partition, excluding held ones and those awaiting a retry.
     pub in_flight_max: usize,
     /// Maximum number of held records tracked in memory per partition.
     pub held_max: usize,
@@ -88,6 +91,13 @@ pub struct Progress {
     free_count: usize,
     dead_count: usize,
     fenced_count: usize,
+    waiting_count: usize,
+    leased_count: usize,
+    /// Maximum number of records that the persisted state may list as open.
+    open_max: usize,
+    /// Delayed records that are not open yet, and when to check them next.
+    schedule: Option<Box<Schedule>>,
+    release_ns: i64,
     /// Append time of the batch that is being offered, and the latest such time.
     batch_ns: i64,
     scanned_ns: i64,
@@ -152,6 +162,11 @@ impl Progress {
             free_count: 0,
             dead_count: 0,
             fenced_count: 0,
+            waiting_count: 0,
+            leased_count: 0,
+            open_max: SUBSCRIPTION_OPEN_MAX,
+            schedule: None,
+            release_ns: i64::MAX,
             batch_ns: 0,
             scanned_ns: 0,
             timeouts: Vec::new(),
@@ -195,7 +210,8 @@ impl Progress {
     #[must_use]
     pub fn floor(&self) -> u64 {
         let rescan_from = self.rescan_from.filter(|_| self.free_count > 0).unwrap_or(self.next);
-        self.open.keys().next().copied().unwrap_or(rescan_from).min(rescan_from)
+        let delayed = self.schedule.as_deref().and_then(Schedule::floor).unwrap_or(u64::MAX);
+        self.open.keys().next().copied().unwrap_or(rescan_from).min(rescan_from).min(delayed)
     }
 
     /// Returns the first offset that retention must keep, including what a replay would need.
@@ -211,7 +227,10 @@ impl Progress {
     pub fn left_count(&self, end: u64) -> u64 {
         let listed = self.resumed.listed.range(self.next..).filter(|(_, known)| **known != Saved::Settled);
         let unseen = end.saturating_sub(self.next.max(self.resumed.end));
-        (self.open.len() + self.held.len() + listed.count()) as u64 + self.overflow_count + unseen
+        (self.open.len() + self.held.len() + listed.count()) as u64
+            + self.overflow_count
+            + self.delayed_count()
+            + unseen
     }
 
     /// Returns `true` if [`Progress::left_count`] includes all held records.
@@ -220,7 +239,7 @@ impl Progress {
         self.next.max(self.keyed_from) >= self.resumed.end
     }
 
-    /// Returns the number of records that count towards the in-flight limit.
+    /// Returns the number of open records that the persisted state lists.
     #[must_use]
     pub fn unsettled_count(&self) -> usize {
         self.open.len() + self.early_count
@@ -235,15 +254,40 @@ impl Progress {
     /// Returns `true` if the in-flight limit or the held limit is reached.
     #[must_use]
     pub fn is_full(&self, policy: &Policy) -> bool {
-        let held_count = self.held.len() - self.early_count;
+        self.is_at_open_limit(policy) || self.held.len() - self.early_count >= policy.held_max
+    }
+
+    fn is_at_open_limit(&self, policy: &Policy) -> bool {
         // A key awaiting a rescan counts as one open record.
-        self.unsettled_count() + self.free_count >= policy.in_flight_max || held_count >= policy.held_max
+        let count = self.unsettled_count() + self.free_count;
+        count >= policy.in_flight_max
+            && (policy.drops_oldest
+                || count >= self.open_max
+                || count - self.waiting_count >= policy.in_flight_max)
+    }
+
+    /// Sets whether the state must stay small enough for nodes that read only format version 2.
+    pub(crate) fn limit_to_version_2(&mut self, is_limited: bool) {
+        self.open_max = if is_limited { SUBSCRIPTION_IN_FLIGHT_MAX } else { SUBSCRIPTION_OPEN_MAX };
+    }
+
+    /// Returns how many more records may be leased. More than that can become ready when retry
+    /// delays end.
+    #[must_use]
+    pub fn leases_left(&self, policy: &Policy) -> usize {
+        policy.in_flight_max.saturating_sub(self.leased_count + self.leases_ahead().count())
+    }
+
+    /// Returns `true` if the record that was just scanned may be leased. Only restored leases further
+    /// ahead can prevent that.
+    pub(crate) fn may_lease(&self, policy: &Policy) -> bool {
+        self.leased_count + self.resumed.listed.len() < policy.in_flight_max || self.leases_left(policy) > 0
     }
 
     /// Returns `true` if another record may be scanned.
     #[must_use]
     pub fn has_room(&self, policy: &Policy) -> bool {
-        !self.is_full(policy) || self.drops(policy)
+        (!self.is_full(policy) || self.drops(policy)) && self.delayed_count() < SUBSCRIPTION_DELAYED_MAX
     }
 
     /// Returns `true` if the oldest open record may be dropped. A dead record is never dropped.
@@ -339,10 +383,10 @@ impl Progress {
             Status::Dead(_) => self.dead_count += 1,
             Status::Fenced => self.fenced_count += 1,
             Status::Suspect => {}
-            Status::InFlight { .. } | Status::Waiting { .. } => {
-                self.due_ns = self.due_ns.min(status.until_ns());
-            }
+            Status::InFlight { .. } => self.leased_count += 1,
+            Status::Waiting { .. } => self.waiting_count += 1,
         }
+        self.due_ns = self.due_ns.min(status.until_ns());
     }
 
     /// Changes a record's status. For a held record, it takes effect once the key is unblocked.
@@ -396,9 +440,9 @@ impl Progress {
         match open.status {
             Status::Ready => _ = self.ready.remove(&offset),
             Status::Dead(_) => self.dead_count -= 1,
-            Status::InFlight { .. } => self.release(open.status, open.size),
+            Status::InFlight { .. } | Status::Waiting { .. } => self.release(open.status, open.size),
             Status::Fenced => self.fenced_count -= 1,
-            Status::Waiting { .. } | Status::Suspect => {}
+            Status::Suspect => {}
         }
         if self.next < self.resumed.end {
             self.resumed.settle(offset, open.key);
@@ -417,7 +461,9 @@ impl Progress {
     }
 
     fn release(&mut self, before: Status, size: u32) {
+        self.leased_count -= usize::from(matches!(before, Status::InFlight { .. }));
         match before {
+            Status::Waiting { .. } => self.waiting_count -= 1,
             Status::InFlight { consumer: RESTORED_CONSUMER, .. } => self.inherited_count -= 1,
             Status::InFlight { consumer, .. } => self.released.push((consumer, size)),
             _ => {}
@@ -426,7 +472,7 @@ impl Progress {
 
     /// Settles everything below `low` and returns the number of records that were unsettled.
     pub fn settle_below(&mut self, low: u64) -> u64 {
-        let mut count = 0;
+        let mut count = self.schedule.as_mut().map_or(0, |schedule| schedule.remove_below(low));
         // Held records move into `open` as their predecessors are settled.
         while let Some(offset) = self.open.keys().next().copied().filter(|offset| *offset < low) {
             self.settle(offset);

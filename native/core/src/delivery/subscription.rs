@@ -39,8 +39,7 @@ use in_flight::InFlight;
 use retention::RetentionHold;
 use scan::Gaps;
 use source::{Source, Unwritten};
-use std::cmp::Reverse;
-use std::collections::{BinaryHeap, HashMap};
+use std::collections::{BTreeSet, HashMap};
 
 /// Tracks which records of a set of topics have been delivered and acknowledged.
 pub struct Subscription {
@@ -61,8 +60,8 @@ pub struct Subscription {
     /// Partitions that may have deliverable records.
     ready: ReadyQueue,
     cold: ColdReads,
-    /// Partitions ordered by their next lease or retry deadline.
-    due: BinaryHeap<Reverse<(i64, u32)>>,
+    /// Partitions ordered by their next lease, retry or delay deadline.
+    due: BTreeSet<(i64, u32)>,
     /// Partitions that may have dead records.
     dead: ReadyQueue,
     /// Partitions with unpersisted deliveries, and with unpersisted acknowledgements.
@@ -110,7 +109,7 @@ impl Subscription {
             seen: 0,
             ready: ReadyQueue::default(),
             cold: ColdReads::default(),
-            due: BinaryHeap::new(),
+            due: BTreeSet::new(),
             dead: ReadyQueue::default(),
             delivered: ReadyQueue::default(),
             settled: ReadyQueue::default(),
@@ -183,8 +182,9 @@ impl Subscription {
         source.in_flight -= released;
         self.counts.released += released;
         if source.progress.due_ns() < source.due_ns {
+            self.due.remove(&(source.due_ns, at));
             source.due_ns = source.progress.due_ns();
-            self.due.push(Reverse((source.due_ns, at)));
+            self.due.insert((source.due_ns, at));
         }
         if source.progress.fenced_count() > 0 {
             self.fences.add(source.topic_id);

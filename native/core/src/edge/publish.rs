@@ -3,12 +3,13 @@
 use super::admission::Address;
 use super::encode::write_id;
 use super::exchange::Exchange;
-use super::publish_options::{invalid, level, not_available, PublishOptions};
+use super::publish_options::{invalid, level, PublishOptions};
 use super::route::{is_media_type, BATCH, MESSAGES_JSON, NDJSON};
 use super::state::Edge;
 use super::time::parse_whole_seconds;
 use super::warnings::Warnings;
 use crate::batch::{self, BatchError, Verified};
+use crate::delay::is_delay_header;
 use crate::http::known::{is_cloud_event_attribute, record_header_name};
 use crate::http::response::{self, write_number};
 use crate::http::{Head, Known};
@@ -201,6 +202,9 @@ impl Edge {
                 headers.push((known.name().as_bytes(), value));
             }
         }
+        if head.get(Known::SprawlDelay).is_some() || head.get(Known::SprawlAt).is_some() {
+            replace_delay(head, &mut headers);
+        }
         let idempotency_key = head.get(Known::IdempotencyKey);
         check_record(head, &headers)?;
         let record = NewRecord {
@@ -212,6 +216,7 @@ impl Edge {
             idempotency_key,
         };
         let receipt = self.publish_into(topic, Some(exchange.address), exchange.now_ns, |edge, index| {
+            edge.log.check_delay(index, &record, Code::InvalidHeader, exchange.now_ns)?;
             edge.log.publish(index, &record, &requested.options, exchange.now_ns)
         })?;
         let status = if requested.is_async {
@@ -318,15 +323,14 @@ impl Edge {
         if let Some(problem) = fault {
             return Err(problem);
         }
-        let mut records = Vec::with_capacity(items.len());
-        for (at, item) in items.iter().enumerate() {
-            if item.is_delayed {
-                return Err(not_available("delayed delivery (delay_s, at)").at(format!("/messages/{at}")));
-            }
-            records.push(item_headers(item));
-        }
+        let headers: Vec<_> = items.iter().map(item_headers).collect();
         let records: Vec<NewRecord<'_>> =
-            items.iter().zip(&records).map(|(item, headers)| item_record(item, headers)).collect();
+            items.iter().zip(&headers).map(|(item, headers)| item_record(item, headers)).collect();
+        for (at, record) in records.iter().enumerate() {
+            self.log
+                .check_delay(index, record, Code::InvalidMember, now_ns)
+                .map_err(|problem| problem.at(format!("/messages/{at}")))?;
+        }
         let receipts = self.log.publish_all(index, &records, options, now_ns)?;
         for (at, receipt) in receipts.iter().enumerate() {
             if at > 0 {
@@ -344,11 +348,10 @@ impl Edge {
         options: &Options,
         now_ns: i64,
     ) -> Result<Receipt, Problem> {
-        if item.is_delayed {
-            return Err(not_available("delayed delivery (delay_s, at)"));
-        }
         let headers = item_headers(item);
-        self.log.publish(index, &item_record(item, &headers), options, now_ns)
+        let record = item_record(item, &headers);
+        self.log.check_delay(index, &record, Code::InvalidMember, now_ns)?;
+        self.log.publish(index, &record, options, now_ns)
     }
 
     /// Publishes one NDJSON line or WebSocket message and appends its receipt or error to `out`.
@@ -532,6 +535,7 @@ impl Edge {
         let options = Options { sticky: exchange.sticky, ..Options::default() };
         let receipt =
             self.publish_into(&legacy.topic, Some(exchange.address), exchange.now_ns, |edge, index| {
+                edge.log.check_delay(index, &record, Code::InvalidMember, exchange.now_ns)?;
                 edge.log.publish(index, &record, &options, exchange.now_ns)
             })?;
         let prefer = exchange.head.get(Known::Prefer);
@@ -645,6 +649,15 @@ fn item_record<'a>(item: &'a Item<'_>, headers: &'a [(&'a [u8], &'a [u8])]) -> N
         ttl_s: ttl(item.ttl_s),
         content_type: is_json.then_some(b"application/json"),
         idempotency_key: item.idempotency_key.as_ref().map(|k| k.as_bytes()),
+    }
+}
+
+/// Stores `Sprawl-Delay` and `Sprawl-At` as record headers, in place of any copied from another message.
+#[cold]
+fn replace_delay<'a>(head: &Head<'a>, headers: &mut Vec<(&'a [u8], &'a [u8])>) {
+    headers.retain(|(name, _)| !is_delay_header(name));
+    for known in [Known::SprawlDelay, Known::SprawlAt] {
+        headers.extend(head.get(known).map(|value| (known.name().as_bytes(), value)));
     }
 }
 

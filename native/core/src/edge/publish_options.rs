@@ -10,6 +10,10 @@ use crate::log::durable::Level;
 use crate::log::{Expect, Options};
 use crate::problem::{Code, Problem};
 
+/// The `Sprawl-Delay` of a batch whose records carry their own delays. It has no effect here, but makes
+/// older nodes reject the batch instead of delivering it early.
+const DELAY_PER_RECORD: &[u8] = b"per-record";
+
 /// The options in a publish request's query and headers.
 #[derive(Clone, Copy, Default)]
 pub struct PublishOptions {
@@ -60,15 +64,11 @@ pub fn level(requested: &[u8], offered: &[&str]) -> Result<Option<Level>, Proble
     }
 }
 
-pub(super) fn not_available(what: &str) -> Problem {
-    Problem::new(Code::NotAvailable, format!("{what} is not available in this version"))
-}
-
 impl PublishOptions {
     /// Parses the query and headers of a publish.
     ///
     /// # Errors
-    /// `invalid_header`, `invalid_parameter`, `not_available`, `durability_unavailable`.
+    /// `invalid_header`, `invalid_parameter`, `durability_unavailable`.
     pub fn parse(exchange: &Exchange<'_>, offered: &[&str]) -> Result<Self, Problem> {
         let head = exchange.head;
         let mut requested =
@@ -94,9 +94,6 @@ impl PublishOptions {
         }
         if let Some(value) = head.get(Known::SprawlDurability) {
             requested.level = level(value, offered)?;
-        }
-        if head.get(Known::SprawlDelay).is_some() || head.get(Known::SprawlAt).is_some() {
-            return Err(not_available("delayed delivery (Sprawl-Delay, Sprawl-At)"));
         }
         if let Some(coding) = head.get(Known::ContentEncoding) {
             if !coding.eq_ignore_ascii_case(b"identity") {
@@ -171,12 +168,14 @@ impl PublishOptions {
 
 /// Rejects headers that apply only to a single message. `instead` is the advice in the error.
 fn check_single(head: &Head<'_>, instead: &str) -> Result<(), Problem> {
-    let singles = [Known::SprawlKey, Known::SprawlTtl, Known::IdempotencyKey];
+    let singles = [Known::SprawlKey, Known::SprawlTtl, Known::IdempotencyKey, Known::SprawlAt];
     let name =
         if head.has_record_headers && head.headers().any(|(name, _)| record_header_name(name).is_some()) {
             "Sprawl-Header-<name>"
         } else if let Some(known) = singles.into_iter().find(|known| head.get(*known).is_some()) {
             known.name()
+        } else if head.get(Known::SprawlDelay).is_some_and(|value| value != DELAY_PER_RECORD) {
+            Known::SprawlDelay.name()
         } else {
             return Ok(());
         };

@@ -14,9 +14,11 @@ use serde_json::value::RawValue;
 
 use super::scan::{is_depth_within, pointer, Name, Scalar};
 use super::{base64, strip_bom};
+use crate::delay::{is_delay_header, AT_HEADER, DELAY_HEADER};
+use crate::edge::time::parse_rfc3339;
 use crate::limits::{
-    BATCH_RECORDS_MAX, IDEMPOTENCY_KEY_BYTES_MAX, JSON_DEPTH_MAX, KEY_BYTES_MAX, PAYLOAD_BYTES_MAX,
-    RECORD_HEADERS_BYTES_MAX, RECORD_HEADERS_COUNT_MAX, TTL_S_MAX,
+    BATCH_RECORDS_MAX, DELAY_S_MAX, IDEMPOTENCY_KEY_BYTES_MAX, JSON_DEPTH_MAX, KEY_BYTES_MAX,
+    PAYLOAD_BYTES_MAX, RECORD_HEADERS_BYTES_MAX, RECORD_HEADERS_COUNT_MAX, TTL_S_MAX,
 };
 use crate::problem::{Code, Problem};
 
@@ -53,14 +55,12 @@ pub struct Item<'a> {
     pub content: Content<'a>,
     /// Key, at most `KEY_BYTES_MAX` bytes.
     pub key: Option<Cow<'a, str>>,
-    /// Headers, within the count and size limits.
+    /// Headers, within the count and size limits, followed by the one for `delay_s` or `at`.
     pub headers: RecordHeaders<'a>,
     /// The TTL in seconds, at most `TTL_S_MAX`. 0 means the topic's default.
     pub ttl_s: Option<u64>,
     /// 1 to `IDEMPOTENCY_KEY_BYTES_MAX` bytes.
     pub idempotency_key: Option<Cow<'a, str>>,
-    /// Whether `delay_s` or `at` was given (the endpoint decides what that means).
-    pub is_delayed: bool,
 }
 
 /// The body of a legacy `POST /publish`.
@@ -209,7 +209,8 @@ struct Message<'a> {
     headers: RecordHeaders<'a>,
     ttl_s: Option<u64>,
     idempotency_key: Option<Cow<'a, str>>,
-    is_delayed: bool,
+    /// The record header that stores `delay_s` or `at`.
+    delay: Option<(&'static str, Cow<'a, str>)>,
 }
 
 fn item(text: &str, strict: bool) -> Result<Item<'_>, Problem> {
@@ -223,7 +224,7 @@ fn item(text: &str, strict: bool) -> Result<Item<'_>, Problem> {
         headers: Vec::new(),
         ttl_s: None,
         idempotency_key: None,
-        is_delayed: false,
+        delay: None,
     };
     object(text, &mut message).map_err(|error| syntax(&error))?;
     if let Some(problem) = message.fault {
@@ -242,14 +243,22 @@ fn item(text: &str, strict: bool) -> Result<Item<'_>, Problem> {
             return Err(Problem::new(Code::InvalidMember, detail));
         }
     };
+    if let Some((name, value)) = message.delay {
+        replace_delay(&mut message.headers, name, value);
+    }
     Ok(Item {
         content,
         key: message.key,
         headers: message.headers,
         ttl_s: message.ttl_s,
         idempotency_key: message.idempotency_key,
-        is_delayed: message.is_delayed,
     })
+}
+
+#[cold]
+fn replace_delay<'a>(headers: &mut RecordHeaders<'a>, name: &'static str, value: Cow<'a, str>) {
+    headers.retain(|(name, _)| !is_delay_header(name.as_bytes()));
+    headers.push((name.into(), value));
 }
 
 const MESSAGE_MEMBERS: [&str; 8] =
@@ -283,6 +292,26 @@ impl<'a> Message<'a> {
         if self.strict {
             self.fault.get_or_insert(problem);
         }
+    }
+
+    #[cold]
+    fn set_delay(&mut self, name: &str, value: Scalar<'a>) {
+        let delay = match (name, value) {
+            (_, Scalar::Null) => return,
+            _ if self.delay.is_some() => Err("give either delay_s or at, not both".to_owned()),
+            ("at", Scalar::Text(text)) if parse_rfc3339(text.trim_ascii()).is_some() => Ok((AT_HEADER, text)),
+            ("at", other) => {
+                Err(format!("at must be an RFC 3339 time with a zone, not {}", other.describe()))
+            }
+            (_, Scalar::Natural(seconds @ ..=DELAY_S_MAX)) => Ok((DELAY_HEADER, seconds.to_string().into())),
+            (_, Scalar::Number(seconds)) if seconds >= 0.0 && seconds.ceil() as u64 <= DELAY_S_MAX => {
+                Ok((DELAY_HEADER, seconds.to_string().into()))
+            }
+            (_, other) => {
+                Err(format!("delay_s must be a number from 0 to {DELAY_S_MAX}, not {}", other.describe()))
+            }
+        };
+        self.delay = self.take(delay.map_err(|detail| invalid(name, detail)));
     }
 
     fn set_content(&mut self, content: Result<Option<Content<'a>>, Problem>) {
@@ -337,7 +366,7 @@ impl<'a> Members<'a> for Message<'a> {
                     .and_then(|key| bounded(name, key, 1, IDEMPOTENCY_KEY_BYTES_MAX));
                 self.idempotency_key = self.take(key).flatten();
             }
-            "delay_s" | "at" => self.is_delayed |= members.next_value::<Scalar<'a>>()? != Scalar::Null,
+            "delay_s" | "at" => self.set_delay(name, members.next_value()?),
             _ => {
                 members.next_value::<IgnoredAny>()?;
             }

@@ -279,6 +279,9 @@ impl Log {
             self.counters.duplicates += 1;
             return Ok(receipt);
         }
+        if verified.has_delays {
+            self.check_batch_delays(topic, bytes, now_ns)?;
+        }
         self.keys.reserve_many(keys.len(), now_ns)?;
         let receipt = receipt(0, 0, false);
         let total = ENVELOPE_LEN + bytes.len();

@@ -17,6 +17,7 @@ pub mod topics;
 mod activity;
 mod append;
 mod dedup_recovery;
+mod delays;
 pub mod downtime;
 mod eviction;
 mod holds;
@@ -172,6 +173,8 @@ pub struct Log {
     pub takes_quorum: bool,
     /// Whether a client requested `quorum` before it was enabled.
     pub misses_quorum: bool,
+    /// Whether a member of the cluster runs a version that ignores delays.
+    pub has_members_without_delays: bool,
     /// Whether the log is written without fsync. It then survives a process crash but not a machine
     /// failure.
     pub is_volatile: bool,
@@ -245,6 +248,7 @@ impl Log {
             work: activity::SlotWork::default(),
             replicas: None,
             takes_quorum: false,
+            has_members_without_delays: false,
             is_volatile: false,
             misses_quorum: false,
             changed_topic: None,

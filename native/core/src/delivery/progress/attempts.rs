@@ -10,6 +10,7 @@ impl Progress {
         let open = self.open.get_mut(&offset).expect("a ready record is open");
         open.attempts.delivered = open.attempts.delivered.saturating_add(1);
         open.status = Status::InFlight { until_ns, consumer };
+        self.leased_count += 1;
         self.due_ns = self.due_ns.min(until_ns);
         open.attempts
     }
@@ -193,10 +194,10 @@ impl Progress {
         self.set_status(offset, status);
     }
 
-    /// Returns a lower bound for the next lease or retry deadline; [`i64::MAX`] if none.
+    /// Returns a lower bound for the next lease, retry or delay deadline; [`i64::MAX`] if none.
     #[must_use]
     pub fn due_ns(&self) -> i64 {
-        self.due_ns
+        self.due_ns.min(self.release_ns)
     }
 
     /// Ends overdue leases and retry delays. Returns the number of expired leases.

@@ -1,12 +1,16 @@
 //! Encodes and decodes progress records. See `docs/design/formats.md`.
 
-use super::{Attempts, Cause, Policy, Progress, Resumed, Saved, Status, Totals};
+use super::{Attempts, Cause, Policy, Progress, Resumed, Saved, Schedule, Status, Totals};
 use crate::delivery::{leases, leb};
-use crate::limits::SUBSCRIPTION_IN_FLIGHT_MAX;
+use crate::limits::{SUBSCRIPTION_IN_FLIGHT_MAX, SUBSCRIPTION_OPEN_MAX};
 use std::collections::BTreeMap;
 
 /// Format version of a progress record.
 const VERSION: u32 = 2;
+/// Adds delayed records and lists retries compactly. Older nodes reject it, so it is written only when
+/// needed.
+const VERSION_WITH_DELAYS: u32 = 3;
+const MS_NS: u64 = 1_000_000;
 /// Encoded record states. Open records use values from `OPEN` upwards.
 const SETTLED: u64 = 0;
 const TERMINATED: u64 = 1;
@@ -91,7 +95,13 @@ impl Progress {
         let end = self.next.max(self.resumed.end);
         // Without key order, records are settled in any order and all open ones are listed.
         let keyed_from = if policy.by_key { self.keyed_from } else { self.keyed_from.max(self.next) };
-        let mut out = (self.seeks << 8 | VERSION).to_le_bytes().to_vec();
+        let replay_from = self.replay_from(listed, end);
+        let is_long = listed.len() > SUBSCRIPTION_IN_FLIGHT_MAX
+            && listed.iter().filter(|(_, known)| *known != Saved::Settled).count()
+                > SUBSCRIPTION_IN_FLIGHT_MAX;
+        let version =
+            if self.has_delayed() || replay_from != 0 || is_long { VERSION_WITH_DELAYS } else { VERSION };
+        let mut out = (self.seeks << 8 | version).to_le_bytes().to_vec();
         out.extend_from_slice(&(listed.len() as u32).to_le_bytes());
         out.extend_from_slice(&end.to_le_bytes());
         out.extend_from_slice(&keyed_from.to_le_bytes());
@@ -99,6 +109,12 @@ impl Progress {
         out.extend_from_slice(&self.last_lease_ns(listed).to_le_bytes());
         for count in [self.totals.dead, self.totals.lost, self.totals.dropped] {
             leb::write(&mut out, count);
+        }
+        if version == VERSION_WITH_DELAYS {
+            leb::write(&mut out, replay_from);
+            self.schedule.as_deref().unwrap_or(&Schedule::default()).encode(&mut out);
+            write_listed_v3(&mut out, listed);
+            return out;
         }
         write_runs(&mut out, listed.iter().map(|(offset, known)| (*offset, known.code())));
         let waiting = listed.iter().map(|(offset, known)| (*offset, known.waits_until_ns() as u64));
@@ -117,39 +133,33 @@ impl Progress {
         let (leased_until_ns, mut rest) = rest.split_first_chunk()?;
         let (count, end) = (u32::from_le_bytes(*count), u64::from_le_bytes(*end));
         let head = u32::from_le_bytes(*head);
-        if head & 0xff != VERSION || count as usize > 4 * SUBSCRIPTION_IN_FLIGHT_MAX {
+        if count as usize > 4 * SUBSCRIPTION_OPEN_MAX {
             return None;
         }
         let mut totals = Totals::default();
         for total in [&mut totals.dead, &mut totals.lost, &mut totals.dropped] {
             *total = leb::read(&mut rest)?;
         }
-        let mut listed = BTreeMap::new();
-        while listed.len() < count as usize {
-            let (first, last, code) = read_run(&mut rest, &listed, count as usize)?;
-            let known = Saved::of(code)?;
-            if known != Saved::Settled && last >= end {
-                return None;
-            }
-            listed.extend((first..=last).map(|offset| (offset, known)));
+        let (replay_from, schedule, listed) = match head & 0xff {
+            VERSION => (0, Schedule::default(), read_listed_v2(rest, count as usize)?),
+            VERSION_WITH_DELAYS => (
+                leb::read(&mut rest)?,
+                Schedule::decode(&mut rest, end)?,
+                read_listed_v3(rest, count as usize)?,
+            ),
+            _ => return None,
+        };
+        if replay_from > end || listed.range(end..).any(|(_, known)| *known != Saved::Settled) {
+            return None;
         }
-        let mut waiting = BTreeMap::new();
-        while !rest.is_empty() {
-            let (first, last, until) = read_run(&mut rest, &waiting, listed.len())?;
-            waiting.extend((first..=last).map(|offset| (offset, i64::try_from(until).unwrap_or(i64::MAX))));
-        }
-        for (offset, at_ns) in waiting {
-            match listed.get_mut(&offset)? {
-                Saved::Open { is_in_flight: false, until_ns, .. } => *until_ns = at_ns,
-                _ => return None,
-            }
-        }
+        let release_ns = schedule.reload_ns();
+        let schedule = schedule.floor().map(|_| Box::new(schedule));
         let next = listed.keys().next().copied().unwrap_or(end).min(end);
         let leased_until_ns = i64::from_le_bytes(*leased_until_ns);
-        let resumed = Resumed { end, listed, leased_until_ns, ..Resumed::default() };
+        let resumed = Resumed { end, replay_from, listed, leased_until_ns, ..Resumed::default() };
         let keyed_from = u64::from_le_bytes(*keyed_from);
         let (since_ns, seeks) = (i64::from_le_bytes(*since_ns), head >> 8);
-        Some(Self { keyed_from, resumed, since_ns, seeks, totals, ..Self::new(next) })
+        Some(Self { schedule, release_ns, keyed_from, resumed, since_ns, seeks, totals, ..Self::new(next) })
     }
 
     /// Like [`Progress::decode`], but leases stay valid. `leases` is the lease record, or empty.
@@ -165,6 +175,71 @@ impl Progress {
         progress.due_ns = progress.leases_ahead().map(|(_, until_ns)| until_ns).min().unwrap_or(i64::MAX);
         Some(progress)
     }
+}
+
+fn read_listed_v2(mut rest: &[u8], count: usize) -> Option<BTreeMap<u64, Saved>> {
+    let mut listed = BTreeMap::new();
+    while listed.len() < count {
+        let (first, last, code) = read_run(&mut rest, &listed, count)?;
+        let known = Saved::of(code)?;
+        listed.extend((first..=last).map(|offset| (offset, known)));
+    }
+    let mut waiting = BTreeMap::new();
+    while !rest.is_empty() {
+        let (first, last, until) = read_run(&mut rest, &waiting, listed.len())?;
+        waiting.extend((first..=last).map(|offset| (offset, i64::try_from(until).unwrap_or(i64::MAX))));
+    }
+    for (offset, at_ns) in waiting {
+        match listed.get_mut(&offset)? {
+            Saved::Open { is_in_flight: false, until_ns, .. } => *until_ns = at_ns,
+            _ => return None,
+        }
+    }
+    Some(listed)
+}
+
+/// Writes runs of equal state. Retry times are rounded up to milliseconds after the earliest one.
+fn write_listed_v3(out: &mut Vec<u8>, listed: &[(u64, Saved)]) {
+    let retry_ms = |known: Saved| (known.waits_until_ns() as u64).div_ceil(MS_NS);
+    let base_ms = listed.iter().map(|(_, known)| retry_ms(*known)).filter(|ms| *ms != 0).min().unwrap_or(0);
+    leb::write(out, base_ms);
+    let state = |known: Saved| (known.code(), retry_ms(known));
+    let mut next = 0;
+    for run in listed.chunk_by(|one, other| other.0 == one.0 + 1 && state(other.1) == state(one.1)) {
+        let (first, (code, until_ms)) = (run[0].0, state(run[0].1));
+        leb::write(out, (first - next) << 1 | u64::from(run.len() > 1));
+        if run.len() > 1 {
+            leb::write(out, run.len() as u64);
+        }
+        leb::write(out, code << 1 | u64::from(until_ms != 0));
+        if until_ms != 0 {
+            leb::write(out, until_ms - base_ms);
+        }
+        next = first + run.len() as u64;
+    }
+}
+
+fn read_listed_v3(mut rest: &[u8], count: usize) -> Option<BTreeMap<u64, Saved>> {
+    let base_ms = leb::read(&mut rest)?;
+    let (mut listed, mut next) = (BTreeMap::new(), 0_u64);
+    while listed.len() < count {
+        let gap = leb::read(&mut rest)?;
+        let length = if gap & 1 == 1 { leb::read(&mut rest)? } else { 1 };
+        if length > (count - listed.len()) as u64 {
+            return None;
+        }
+        let code = leb::read(&mut rest)?;
+        let mut known = Saved::of(code >> 1)?;
+        if code & 1 == 1 {
+            let Saved::Open { is_in_flight: false, until_ns, .. } = &mut known else { return None };
+            let until_ms = base_ms.checked_add(leb::read(&mut rest)?)?;
+            *until_ns = i64::try_from(until_ms.saturating_mul(MS_NS)).unwrap_or(i64::MAX);
+        }
+        let first = next.checked_add(gap >> 1)?;
+        next = first.checked_add(length)?;
+        listed.extend((first..next).map(|offset| (offset, known)));
+    }
+    rest.is_empty().then_some(listed)
 }
 
 /// Run-length encodes (offset, value) pairs sorted by offset. Adjacent records usually share a

@@ -77,6 +77,8 @@ pub(super) struct Open {
     pub is_in_order: bool,
     /// Whether it already got its last attempt back after a timeout.
     pub is_refunded: bool,
+    /// Whether it was published with a delay.
+    pub was_delayed: bool,
 }
 
 impl Open {
@@ -92,6 +94,7 @@ impl Open {
             sequence: 0,
             is_in_order: false,
             is_refunded: false,
+            was_delayed: false,
         }
     }
 }

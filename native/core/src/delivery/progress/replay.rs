@@ -58,6 +58,8 @@ pub(super) struct Resumed {
     /// An unlisted record below this offset is settled, unless key order applies and an earlier
     /// record of its key is listed.
     pub end: u64,
+    /// Listed records below this offset were delayed, so their keys do not matter.
+    pub replay_from: u64,
     pub listed: BTreeMap<u64, Saved>,
     /// Keys of the listed records replayed so far, each with its newest settled offset.
     pub keys: HashMap<u64, Option<u64>>,
@@ -105,6 +107,7 @@ impl Resumed {
     /// later keyed records are treated as open unless listed as settled. The entries stay listed so
     /// that the next restore does the same.
     pub(super) fn mark_unreadable(&mut self, from: u64, to: u64) {
+        let from = from.max(self.replay_from).min(to);
         self.has_unknown_keys |= from < self.end && self.listed.range(from..to).next().is_some();
     }
 
@@ -150,6 +153,10 @@ impl Progress {
     pub fn up_to(mut self, end: u64) -> Self {
         self.resumed.listed.split_off(&end);
         self.resumed.end = self.resumed.end.min(end);
+        self.resumed.replay_from = self.resumed.replay_from.min(end);
+        if let Some(schedule) = &mut self.schedule {
+            self.totals.lost += schedule.restrict_unloaded(0..end);
+        }
         self.keyed_from = self.keyed_from.min(end);
         self.next = self.next.min(end);
         self

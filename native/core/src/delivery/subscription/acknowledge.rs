@@ -5,7 +5,6 @@ use super::types::{AckAction, AckError, Dead, MS_NS};
 use super::Subscription;
 use crate::delivery::ack_id::{AckId, AckKeys, InvalidAckId};
 use crate::delivery::progress::{Stale, Totals, SEEKS_MAX};
-use std::cmp::Reverse;
 
 impl Subscription {
     /// Applies an ack, nack or other action to the delivery identified by `ack_id`.
@@ -84,18 +83,14 @@ impl Subscription {
         std::mem::take(&mut self.has_freed)
     }
 
-    /// Expires overdue leases and retry delays. Returns `true` if records became deliverable.
+    /// Expires overdue leases and delays. Returns `true` if records became deliverable.
     pub fn expire(&mut self, now_ns: i64) -> bool {
         let mut is_ready = false;
         let mut timeouts = Vec::new();
         self.stalled.clear();
-        while let Some(&Reverse((due_ns, at))) = self.due.peek().filter(|due| due.0 .0 <= now_ns) {
-            self.due.pop();
+        while let Some(&(_, at)) = self.due.first().filter(|(due_ns, _)| *due_ns <= now_ns) {
+            self.due.pop_first();
             let source = &mut self.sources[at as usize];
-            if source.due_ns != due_ns {
-                // This entry was superseded by an earlier deadline.
-                continue;
-            }
             source.due_ns = i64::MAX;
             let is_full = source.progress.is_full(&self.policy);
             let over = source.progress.expire(&self.policy, now_ns);
@@ -104,7 +99,8 @@ impl Subscription {
             }
             self.counts.expired += over as u64;
             timeouts.extend(source.progress.take_timeouts().into_iter().map(|timeout| (at, timeout)));
-            is_ready |= source.progress.first_ready(0).is_some();
+            source.progress.release_due(&self.policy, now_ns);
+            is_ready |= source.progress.first_ready(0).is_some() || source.progress.needs_reload(now_ns);
             self.changed(at, if over > 0 { Unwritten::Delivered } else { Unwritten::Nothing });
         }
         if !timeouts.is_empty() {
@@ -117,7 +113,7 @@ impl Subscription {
     /// Returns when [`Subscription::expire`] should next run; [`i64::MAX`] if never.
     #[must_use]
     pub fn due_ns(&self) -> i64 {
-        self.due.peek().map_or(i64::MAX, |due| due.0 .0)
+        self.due.first().map_or(i64::MAX, |(due_ns, _)| *due_ns)
     }
 
     /// Returns when the last lease ends; 0 if there is none. This visits every partition.

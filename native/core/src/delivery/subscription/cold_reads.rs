@@ -85,10 +85,11 @@ impl ColdReads {
         let (mut is_due, mut is_wanted) = (false, false);
         if let Some(&at) = by_place.get(&(topic_id, partition)) {
             let progress = &sources[at as usize].progress;
+            let reload_from = progress.reload_range().map(|range| range.start);
             let due = [Some(progress.next()), progress.first_ready(0), progress.rescan_from()];
             is_due = due.into_iter().flatten().any(has);
             // Keep the page for records blocked by key order, to avoid one read per message.
-            is_wanted = is_due || progress.next_of_keys().any(has);
+            is_wanted = is_due || reload_from.is_some_and(has) || progress.next_of_keys().any(has);
         }
         if !is_wanted {
             self.page = None;

@@ -76,7 +76,7 @@ impl Subscription {
             }
             let source = &mut self.sources[at as usize];
             let has_new = source.progress.next() < log.part(source.part).visible;
-            let is_behind = source.progress.rescan_from().is_some();
+            let is_behind = source.progress.rescan_from().is_some() || source.progress.has_delayed();
             let has_fenced = source.progress.fenced_count() > 0;
             if !has_new && !is_behind && !has_fenced && source.progress.first_ready(0).is_none() {
                 continue;

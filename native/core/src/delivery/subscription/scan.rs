@@ -1,8 +1,11 @@
 //! Reads one partition during a pull, leases its deliverable records and encodes them.
 
+mod delayed;
+
 use super::source::{Source, Unwritten};
 use super::types::{PullRequest, Pulled, MS_NS};
 use crate::batch::{self, RecordRef};
+use crate::delay;
 use crate::delivery::ack_id::{AckId, AckKeys};
 use crate::delivery::progress::{Offer, Policy};
 use crate::edge::encode::{self, Form, Origin};
@@ -76,6 +79,17 @@ pub(super) struct Scan<'a> {
 
 impl Scan<'_> {
     pub fn run(&mut self) -> bool {
+        let progress = &mut self.source.progress;
+        progress.limit_to_version_2(self.log.has_members_without_delays);
+        progress.reopen_released(self.policy, self.now_ns);
+        if progress.has_delayed() {
+            self.deliver_with_delayed()
+        } else {
+            self.deliver_available()
+        }
+    }
+
+    fn deliver_available(&mut self) -> bool {
         if !self.policy.drops_oldest {
             let is_through = self.deliver_ready();
             if !is_through || self.source.progress.rescan_from().is_none() {
@@ -167,10 +181,14 @@ impl Scan<'_> {
         Tier::Disk
     }
 
-    /// Delivers redeliveries and records that were unblocked by key order.
+    /// Delivers redeliveries and records that became due or were unblocked by key order.
     fn deliver_ready(&mut self) -> bool {
         let mut from = 0;
         while let Some(offset) = self.source.progress.first_ready(from) {
+            let leases_left = self.source.progress.leases_left(self.policy) as u64;
+            if leases_left == 0 {
+                return true;
+            }
             if self.is_full() || self.is_over_budget() {
                 return false;
             }
@@ -185,7 +203,7 @@ impl Scan<'_> {
                 Tier::Memory => log.batches(self.source.part, offset).next(),
             };
             match batch.filter(|batch| batch.base <= offset) {
-                Some(batch) => self.deliver_ready_in(&batch, offset),
+                Some(batch) => self.deliver_ready_in(&batch, offset, leases_left),
                 None => self.lose(offset),
             }
             from = offset + 1;
@@ -231,7 +249,11 @@ impl Scan<'_> {
                 let record = record.expect("stored batches were verified");
                 let offset = u64::try_from(record.offset).unwrap_or_default();
                 if let Some(key) = record.key.filter(|_| offset >= from && offset < end) {
-                    if !self.is_expired(&batch, default_ttl_s, &record) && self.filter.takes(&record) {
+                    let is_ordered = delay::due_ns(record.headers, batch.envelope.append_ns).is_none();
+                    if is_ordered
+                        && !self.is_expired(&batch, default_ttl_s, &record)
+                        && self.filter.takes(&record)
+                    {
                         self.source.progress.offer_rescanned(self.policy, offset, xxh3_64(key).max(1));
                     }
                 }
@@ -241,8 +263,9 @@ impl Scan<'_> {
         true
     }
 
-    /// Delivers the ready records of a batch, starting at the ready offset `wanted`.
-    fn deliver_ready_in(&mut self, batch: &Batch<'_>, wanted: u64) {
+    /// Delivers up to `count_max` ready records of a batch, starting at the ready offset `wanted`.
+    fn deliver_ready_in(&mut self, batch: &Batch<'_>, wanted: u64, count_max: u64) {
+        let messages_max = self.delivered.messages + count_max;
         let mut wanted = Some(wanted);
         let default_ttl_s = self.default_ttl_s(batch);
         let mut scratch = Vec::new();
@@ -258,11 +281,15 @@ impl Scan<'_> {
             if wanted != Some(offset) {
                 continue;
             }
-            if self.is_full() {
+            if self.is_full() || self.delivered.messages == messages_max {
                 return;
             }
             if self.is_expired(batch, default_ttl_s, &record) {
                 self.lose(offset);
+            } else if !self.filter.takes(&record) {
+                // The filter changed after this delayed record was released.
+                self.source.progress.settle(offset);
+                self.unwritten = Unwritten::Settled;
             } else {
                 self.deliver(batch, &record, offset);
             }
@@ -352,14 +379,23 @@ impl Scan<'_> {
             if self.is_full() {
                 return false;
             }
-            let key = record.key.map_or(0, |key| xxh3_64(key).max(1));
+            let due_ns = delay::due_ns(record.headers, batch.envelope.append_ns);
+            let key = record.key.filter(|_| due_ns.is_none()).map_or(0, |key| xxh3_64(key).max(1));
             let is_expired = self.is_expired(batch, default_ttl_s, &record);
             if is_expired && !self.source.progress.outlives_ttl(offset) || !self.filter.takes(&record) {
                 self.source.progress.skip(offset, key);
                 continue;
             }
-            let offer = self.source.progress.offer(self.policy, offset, key, self.now_ns);
-            if offer == Offer::Ready && !self.policy.drops_oldest {
+            let offer = if let Some(due_ns) = due_ns {
+                self.unwritten = self.unwritten.max(Unwritten::Delivered);
+                self.source.progress.offer_delayed(self.policy, offset, due_ns, self.now_ns)
+            } else {
+                self.source.progress.offer(self.policy, offset, key, self.now_ns)
+            };
+            if offer == Offer::Ready
+                && !self.policy.drops_oldest
+                && self.source.progress.may_lease(self.policy)
+            {
                 self.deliver(batch, &record, offset);
             } else if is_expired {
                 self.source.progress.set_expiry(offset, self.now_ns);

@@ -113,6 +113,7 @@ impl Source {
             waiting: (progress.unsettled_count() - dead - inherited - progress.fenced_count()) as u64
                 - self.in_flight,
             held: progress.held_count() + progress.fenced_count() as u64,
+            delayed: progress.delayed_count(),
             dead: dead as u64,
             bytes: u64::try_from(bytes).unwrap_or(u64::MAX),
             oldest_ns: 0,

@@ -129,6 +129,8 @@ pub struct PartitionStats {
     pub in_flight: u64,
     /// Number of records awaiting redelivery.
     pub waiting: u64,
+    /// Number of scanned records that were published with a delay and are not released yet.
+    pub delayed: u64,
     /// Number of records blocked by an earlier record with the same key.
     pub held: u64,
     /// Number of records waiting to be dead-lettered.

@@ -1,0 +1,222 @@
+//! The delayed records of one partition that a subscription has scanned but not yet released.
+//!
+//! Records are released strictly in due order, so a scanned delayed record is *pending* exactly if
+//! it is after the *watermark*. The persisted form is therefore only the watermark and a few offset
+//! ranges, however many records are pending. After a restore, those ranges are read again.
+
+use super::due_index::{Due, DueIndex};
+use super::leb;
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+/// Maximum number of persisted ranges. The closest ones are merged to stay within it.
+const RANGES_MAX: usize = 16;
+/// Ranges that are closer than this many offsets are always merged.
+const RANGE_GAP_MIN: u64 = 256;
+/// How long before the first due time restored ranges are read.
+const RELOAD_LEAD_NS: i64 = 600 * 1_000_000_000;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Schedule {
+    watermark: Due,
+    index: DueIndex,
+    /// Sorted, disjoint ranges that cover `index`. Each starts at a pending record.
+    ranges: Vec<Range<u64>>,
+    /// Restored ranges that are still to be read, and the number of pending records in them.
+    unloaded: Vec<Range<u64>>,
+    unloaded_count: u64,
+    /// No record in `unloaded` is due before this time.
+    unloaded_due_ns: i64,
+    /// Pending records that a previous leader delivered and that were acknowledged since.
+    acked: BTreeSet<u64>,
+}
+
+impl Schedule {
+    /// Returns the number of pending records.
+    pub fn count(&self) -> u64 {
+        self.index.len() as u64 + self.unloaded_count
+    }
+
+    /// Returns a lower bound for the pending offsets; `None` if there are none.
+    pub fn floor(&self) -> Option<u64> {
+        self.ranges.first().into_iter().chain(self.unloaded.first()).map(|range| range.start).min()
+    }
+
+    /// Returns `true` if a scanned delayed record has yet to be released.
+    pub fn is_pending(&self, due: Due) -> bool {
+        due > self.watermark
+            && self.ranges.iter().chain(&self.unloaded).any(|range| range.contains(&due.offset))
+    }
+
+    fn unloaded_due_ns(&self) -> i64 {
+        if self.unloaded.is_empty() {
+            i64::MAX
+        } else {
+            self.unloaded_due_ns
+        }
+    }
+
+    /// Returns a lower bound for the next due time; [`i64::MAX`] if nothing is pending.
+    pub fn due_ns(&self) -> i64 {
+        self.index.earliest().map_or(i64::MAX, |due| due.ns).min(self.unloaded_due_ns())
+    }
+
+    /// Returns when the reload should start; [`i64::MAX`] if none is needed.
+    pub fn reload_ns(&self) -> i64 {
+        if self.unloaded.is_empty() {
+            i64::MAX
+        } else {
+            self.unloaded_due_ns - RELOAD_LEAD_NS
+        }
+    }
+
+    /// Adds a newly scanned record. Returns `false` instead if the watermark has passed it.
+    pub fn add(&mut self, due: Due, is_acked: bool, now_ns: i64) -> bool {
+        if self.due_ns() > now_ns {
+            self.watermark = self.watermark.max(Due { ns: now_ns, offset: u64::MAX });
+        }
+        if due <= self.watermark {
+            return false;
+        }
+        self.insert(due);
+        if is_acked {
+            self.acked.insert(due.offset);
+        }
+        true
+    }
+
+    fn insert(&mut self, due: Due) {
+        self.index.insert(due);
+        self.ranges.push(due.offset..due.offset + 1);
+        merge(&mut self.ranges);
+    }
+
+    /// Releases the next record if it is due, and returns its offset.
+    pub fn pop(&mut self, now_ns: i64) -> Option<u64> {
+        loop {
+            let due =
+                self.index.earliest().filter(|due| due.ns <= now_ns && due.ns < self.unloaded_due_ns())?;
+            self.watermark = due;
+            self.index.remove(due.offset);
+            self.trim_ranges(|start| start == due.offset);
+            if !self.acked.remove(&due.offset) {
+                return Some(due.offset);
+            }
+        }
+    }
+
+    /// Moves each range whose first record `is_removed` up to its next pending record.
+    fn trim_ranges(&mut self, is_removed: impl Fn(u64) -> bool) {
+        self.ranges.retain_mut(|range| {
+            if is_removed(range.start) {
+                range.start = self.index.first_from(range.start).unwrap_or(range.end);
+            }
+            range.start < range.end
+        });
+    }
+
+    /// Discards the records below `low` and returns their number, as far as it is known.
+    pub fn remove_below(&mut self, low: u64) -> u64 {
+        let before = self.count();
+        self.index.remove_below(low);
+        self.trim_ranges(|start| start < low);
+        self.acked = self.acked.split_off(&low);
+        self.advance_reload(low);
+        before - self.count()
+    }
+
+    /// Returns the next range to read with [`Schedule::reload`] and [`Schedule::advance_reload`].
+    pub fn next_unloaded(&self) -> Option<Range<u64>> {
+        self.unloaded.first().cloned()
+    }
+
+    /// Registers a delayed record that was found in a restored range.
+    pub fn reload(&mut self, due: Due) {
+        if due > self.watermark {
+            self.unloaded_count = self.unloaded_count.saturating_sub(1);
+            self.insert(due);
+        }
+    }
+
+    /// Advances the reload to `to`. When it ends, returns the number of records that were not found.
+    pub fn advance_reload(&mut self, to: u64) -> u64 {
+        self.restrict_unloaded(to..u64::MAX)
+    }
+
+    /// Like [`Schedule::advance_reload`], but drops everything outside `kept`.
+    pub fn restrict_unloaded(&mut self, kept: Range<u64>) -> u64 {
+        self.unloaded.retain_mut(|range| {
+            *range = range.start.max(kept.start)..range.end.min(kept.end);
+            range.start < range.end
+        });
+        if self.unloaded.is_empty() {
+            std::mem::take(&mut self.unloaded_count)
+        } else {
+            0
+        }
+    }
+
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        let mut ranges = [&self.ranges[..], &self.unloaded].concat();
+        merge(&mut ranges);
+        let bounds: Vec<_> = ranges.iter().flat_map(|range| [range.start, range.end]).collect();
+        write_offsets(out, bounds.iter());
+        if !bounds.is_empty() {
+            for number in
+                [self.count(), self.due_ns() as u64, self.watermark.ns as u64, self.watermark.offset]
+            {
+                leb::write(out, number);
+            }
+            write_offsets(out, self.acked.iter());
+        }
+    }
+
+    /// Consumes the output of [`Schedule::encode`]. Returns `None` if it is corrupt or extends past
+    /// `end`.
+    pub fn decode(rest: &mut &[u8], end: u64) -> Option<Self> {
+        let bounds = read_offsets(rest)?;
+        let Some(&last) = bounds.last() else { return Some(Self::default()) };
+        let unloaded = bounds.chunks(2).map(|pair| Some(pair[0]..*pair.get(1)?)).collect::<Option<_>>()?;
+        let unloaded_count = leb::read(rest)?;
+        let unloaded_due_ns = leb::read(rest)?.try_into().ok()?;
+        let watermark = Due { ns: leb::read(rest)?.try_into().ok()?, offset: leb::read(rest)? };
+        let acked = read_offsets(rest)?.into_iter().collect();
+        (last <= end).then(|| Self {
+            watermark,
+            unloaded,
+            unloaded_count,
+            unloaded_due_ns,
+            acked,
+            ..Self::default()
+        })
+    }
+}
+
+/// Sorts ranges and merges the closest ones until at most `RANGES_MAX` disjoint ones remain.
+fn merge(ranges: &mut Vec<Range<u64>>) {
+    ranges.sort_unstable_by_key(|range| range.start);
+    loop {
+        let gaps = ranges.windows(2).map(|pair| pair[1].start.saturating_sub(pair[0].end));
+        let closest =
+            gaps.zip(0..).min().filter(|(gap, _)| *gap < RANGE_GAP_MIN || ranges.len() > RANGES_MAX);
+        let Some((_, at)) = closest else { return };
+        let end = ranges.remove(at + 1).end;
+        ranges[at].end = ranges[at].end.max(end);
+    }
+}
+
+fn write_offsets<'a>(out: &mut Vec<u8>, offsets: impl ExactSizeIterator<Item = &'a u64>) {
+    leb::write(out, offsets.len() as u64);
+    let mut before = 0;
+    for &offset in offsets {
+        leb::write(out, offset - std::mem::replace(&mut before, offset));
+    }
+}
+
+fn read_offsets(rest: &mut &[u8]) -> Option<Vec<u64>> {
+    let mut offsets: Vec<u64> = Vec::new();
+    for _ in 0..leb::read(rest)? {
+        offsets.push(offsets.last().unwrap_or(&0).checked_add(leb::read(rest)?)?);
+    }
+    Some(offsets)
+}

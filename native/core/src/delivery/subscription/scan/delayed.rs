@@ -1,0 +1,70 @@
+//! Releases due records during a pull, and rebuilds the schedule from the log after a restore.
+
+use super::{Scan, Tier, Unwritten};
+use crate::envelope::ENVELOPE_LEN;
+use crate::limits::READ_SCAN_BYTES_MAX;
+use crate::log::Batch;
+use crate::{batch, delay};
+use std::ops::Range;
+
+impl Scan<'_> {
+    /// Like [`Scan::deliver_available`], for a partition with pending delayed records.
+    pub(super) fn deliver_with_delayed(&mut self) -> bool {
+        // The reload takes priority over other disk reads only once it is holding up a message.
+        if self.source.progress.has_overdue(self.now_ns) {
+            self.reload();
+        }
+        self.source.progress.release_due(self.policy, self.now_ns);
+        self.deliver_available()
+            && self.reload()
+            && !self.source.progress.release_due(self.policy, self.now_ns)
+    }
+
+    fn reload(&mut self) -> bool {
+        if !self.source.progress.needs_reload(self.now_ns) {
+            return true;
+        }
+        while let Some(range) = self.source.progress.reload_range() {
+            let (log, from) = (self.log, range.start);
+            let to = match self.tier(from) {
+                Tier::Disk => return true,
+                // A new leader shows its last records only once they are committed.
+                Tier::Memory if range.end > log.part(self.source.part).visible => return true,
+                Tier::Memory => {
+                    self.reload_batches(log.batches(self.source.part, from), &range).then_some(range.end)
+                }
+                Tier::Page(page) => page.gap_at(from).map(|(_, to)| to).or_else(|| {
+                    self.reload_batches(page.batches(from), &range)
+                        .then(|| page.gap_after(from).unwrap_or(page.end()))
+                }),
+            };
+            let Some(to) = to else { return false };
+            self.lost += self.source.progress.advance_reload(to.min(range.end));
+            self.unwritten = self.unwritten.max(Unwritten::Delivered);
+        }
+        true
+    }
+
+    /// Registers the delayed records in `range`. Returns `false` at half of the pull's scan budget.
+    fn reload_batches<'b>(&mut self, batches: impl Iterator<Item = Batch<'b>>, range: &Range<u64>) -> bool {
+        let mut scratch = Vec::new();
+        for batch in batches.take_while(|batch| batch.base < range.end) {
+            if self.scanned_bytes >= READ_SCAN_BYTES_MAX / 2 {
+                return false;
+            }
+            // Even a huge batch must leave some of the budget to other messages.
+            self.scanned_bytes += (ENVELOPE_LEN + batch.bytes.len()).min(READ_SCAN_BYTES_MAX / 2);
+            for record in batch::records(batch.bytes, &mut scratch).expect("stored batches were verified") {
+                let record = record.expect("stored batches were verified");
+                let offset = u64::try_from(record.offset).unwrap_or_default();
+                let due_ns = delay::due_ns(record.headers, batch.envelope.append_ns);
+                if let Some(due_ns) = due_ns.filter(|_| range.contains(&offset) && self.filter.takes(&record))
+                {
+                    self.source.progress.reload_delayed(offset, due_ns);
+                }
+            }
+            self.lost += self.source.progress.advance_reload(batch.end().min(range.end));
+        }
+        true
+    }
+}

@@ -1,0 +1,95 @@
+//! Rejects delayed messages that no subscription could receive on time.
+
+use super::{seconds, Log, NewRecord};
+use crate::batch;
+use crate::delay::{self, is_delay_header, AT_HEADER};
+use crate::limits::DELAY_S_MAX;
+use crate::problem::{Code, Problem};
+
+impl Log {
+    /// Validates the delay of a record, if it has one.
+    ///
+    /// # Errors
+    /// `code` if the delay is malformed or outlasts the message. `not_available` while a member of
+    /// the cluster would ignore it.
+    #[inline(always)]
+    pub(crate) fn check_delay(
+        &self,
+        topic: u32,
+        record: &NewRecord<'_>,
+        code: Code,
+        now_ns: i64,
+    ) -> Result<(), Problem> {
+        if record.headers.is_empty() {
+            return Ok(());
+        }
+        self.check_delay_headers(topic, record.headers.iter().copied(), record.ttl_s, code, now_ns)
+    }
+
+    /// Like [`Log::check_delay`], for every record of a verified batch.
+    pub(super) fn check_batch_delays(&self, topic: u32, bytes: &[u8], now_ns: i64) -> Result<(), Problem> {
+        for (index, record) in batch::records(bytes, &mut Vec::new())?.enumerate() {
+            let record = record?;
+            self.check_delay_headers(topic, record.headers, record.ttl_s, Code::InvalidBatch, now_ns)
+                .map_err(|problem| {
+                    Problem::new(problem.code, format!("record {index}: {}", problem.detail))
+                })?;
+        }
+        Ok(())
+    }
+
+    #[inline(never)]
+    fn check_delay_headers<'a>(
+        &self,
+        topic: u32,
+        headers: impl Iterator<Item = (&'a [u8], &'a [u8])>,
+        ttl_s: Option<u32>,
+        code: Code,
+        now_ns: i64,
+    ) -> Result<(), Problem> {
+        let mut delays = headers.filter(|(name, _)| is_delay_header(name));
+        let Some((name, value)) = delays.next() else { return Ok(()) };
+        if delays.next().is_some() {
+            return Err(Problem::new(code, "a message can have one delay or one delivery time, not several"));
+        }
+        let due_ns =
+            delay::parse(name, value, now_ns).ok_or_else(|| Problem::new(code, malformed(name, value)))?;
+        let delay_ns = due_ns - now_ns;
+        if delay_ns <= 0 {
+            return Ok(());
+        }
+        if self.has_members_without_delays {
+            let detail = "delayed delivery is not available until every node of the cluster is upgraded";
+            return Err(Problem::new(Code::NotAvailable, detail));
+        }
+        let reject = |why: String| {
+            let delay_s = delay_ns.unsigned_abs().div_ceil(1_000_000_000);
+            Err(Problem::new(code, format!("the delay of {delay_s} s {why}")))
+        };
+        if delay_ns > seconds(DELAY_S_MAX) {
+            return reject(format!("exceeds delay_s_max {DELAY_S_MAX}"));
+        }
+        let config = self.topics().get(topic).config();
+        let ttl = match ttl_s {
+            Some(own_s @ 1..) => ("message's TTL", u64::from(own_s)),
+            _ => ("topic's TTL", config.ttl_s),
+        };
+        for (limit, limit_s) in [ttl, ("topic's retention age", config.retention_age_s)] {
+            if limit_s > 0 && delay_ns >= seconds(limit_s) {
+                return reject(format!(
+                    "must be shorter than the {limit} of {limit_s} s, or the message is removed before it is due"
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn malformed(name: &[u8], value: &[u8]) -> String {
+    let excerpt: String = String::from_utf8_lossy(value).chars().take(80).collect();
+    if name == AT_HEADER.as_bytes() {
+        format!("Sprawl-At is {excerpt:?}, expected an RFC 3339 time such as 2030-01-31T09:00:00Z")
+    } else {
+        format!("Sprawl-Delay is {excerpt:?}, expected seconds or a duration, such as 90, 1.5 or 15m")
+    }
+}

@@ -1,0 +1,282 @@
+//! Delayed records are never early, block nothing and survive failovers in a small progress record.
+
+use super::*;
+use sprawl_core::limits::{SUBSCRIPTION_IN_FLIGHT_MAX, SUBSCRIPTION_OPEN_MAX, TOPIC_STATE_BYTES_MAX};
+
+/// A subscription to a single partition.
+struct Queue(Harness);
+
+impl Queue {
+    fn new(in_flight_max: usize, held_max: usize, drops_oldest: bool) -> Self {
+        let mut harness = Harness::with_held(in_flight_max, held_max, true, drops_oldest);
+        harness.log.put_topic(b"jobs.a", &Config::default(), harness.now_ns).unwrap();
+        harness.subscription = subscription(&harness.log, &harness.policy);
+        Self(harness)
+    }
+
+    fn publish(&mut self, key: Option<u8>, delay_s: i64) {
+        let Harness { log, now_ns, .. } = &mut self.0;
+        let delay = delay_s.to_string();
+        let headers = [(&b"sprawl-delay"[..], delay.as_bytes())];
+        let key = key.as_ref().map(std::slice::from_ref);
+        let record = NewRecord { key, headers: &headers[..usize::from(delay_s > 0)], ..NewRecord::default() };
+        let topic = log.topic(b"jobs.a").unwrap();
+        log.publish(topic, &record, &Options::default(), *now_ns).unwrap();
+    }
+
+    /// Leases up to `count` records for longer than any test, and returns their offsets and ack ids.
+    fn pull(&mut self, count: u64) -> Vec<(usize, Vec<u8>)> {
+        let Harness { subscription, log, clock, encoded, keys, now_ns, .. } = &mut self.0;
+        let mut request = PullRequest {
+            messages_max: count,
+            bytes_max: 1 << 30,
+            lease_ns: 1_000_000 * SECOND,
+            form: Form::Ndjson,
+            consumer: 1,
+        };
+        let mut out = Vec::new();
+        while request.messages_max > 0 {
+            let pulled = subscription.pull(log, clock, encoded, keys, &request, *now_ns, &mut out);
+            request.messages_max = if pulled.more { request.messages_max - pulled.messages } else { 0 };
+        }
+        let out = String::from_utf8(out).unwrap();
+        let ids = out.split("\"ack_id\":\"").skip(1).map(|rest| rest.as_bytes()[..ACK_ID_LEN].to_vec());
+        ids.map(|id| (keys.open(&id).unwrap().offset as usize, id)).collect()
+    }
+
+    fn respond(&mut self, ack_id: &[u8], action: AckAction) {
+        self.0.subscription.acknowledge(&self.0.keys, ack_id, action, self.0.now_ns).unwrap();
+    }
+
+    /// Acknowledges everything that is deliverable and returns the sorted offsets.
+    fn drain(&mut self) -> Vec<usize> {
+        let mut offsets = Vec::new();
+        loop {
+            let pulled = self.pull(1_000);
+            if pulled.is_empty() {
+                offsets.sort_unstable();
+                return offsets;
+            }
+            for (offset, ack_id) in pulled {
+                self.respond(&ack_id, AckAction::Ack);
+                offsets.push(offset);
+            }
+        }
+    }
+
+    /// Returns `true` if waiting consumers would be woken.
+    fn wait(&mut self, seconds: i64) -> bool {
+        self.0.log.end_tick(self.0.now_ns);
+        self.0.now_ns += seconds * SECOND;
+        self.0.subscription.expire(self.0.now_ns)
+    }
+
+    fn state(&self) -> Vec<u8> {
+        self.0.subscription.states().remove(0).2
+    }
+
+    fn restore(&mut self, state: &[u8]) {
+        let Harness { log, policy, .. } = &self.0;
+        let mut next = subscription(log, policy);
+        let topic_id = self.0.subscription.states()[0].0;
+        next.restore(log, topic_id, 0, Progress::inherit(state, &[]).unwrap());
+        self.0.subscription = next;
+    }
+
+    fn fail_over(&mut self) {
+        self.restore(&self.state());
+    }
+
+    fn delayed(&self) -> u64 {
+        self.0.subscription.partition_stats(&self.0.log, 0, 1).map(|row| row.delayed).sum()
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Step {
+    Publish(Option<u8>, i64),
+    Pull(u64),
+    /// Acknowledge a leased record, or nack it for some seconds.
+    Respond(usize, Option<i64>),
+    Wait(i64),
+    Failover,
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    let delay_s = prop_oneof![3 => Just(0), 3 => 1..30i64, 1 => Just(900)];
+    prop_oneof![
+        6 => (prop::option::of(0..3u8), delay_s).prop_map(|(key, delay_s)| Step::Publish(key, delay_s)),
+        4 => prop_oneof![1..4u64, Just(1_000)].prop_map(Step::Pull),
+        5 => (any::<usize>(), prop::option::weighted(0.3, 0..20i64)).prop_map(|(at, s)| Step::Respond(at, s)),
+        2 => (1..12i64).prop_map(Step::Wait),
+        2 => Just(Step::Failover),
+    ]
+}
+
+/// The ordering key and due time of each unsettled offset.
+type Unsettled = BTreeMap<usize, (Option<u8>, i64)>;
+
+fn is_deliverable(unsettled: &Unsettled, offset: usize, now_ns: i64) -> bool {
+    unsettled.get(&offset).is_some_and(|(key, due_ns)| {
+        *due_ns <= now_ns && (key.is_none() || unsettled.range(..offset).all(|(_, other)| other.0 != *key))
+    })
+}
+
+proptest! {
+    #[test]
+    fn delays_and_retries_follow_the_model(
+        in_flight_max in prop_oneof![1..5usize, Just(999)],
+        held_max in prop_oneof![1..20usize, Just(999)],
+        steps in prop::collection::vec(step(), 1..200),
+    ) {
+        let mut queue = Queue::new(in_flight_max, held_max, false);
+        let (mut unsettled, mut leased, mut end) = (Unsettled::new(), Vec::new(), 0);
+        for step in steps {
+            let now_ns = queue.0.now_ns;
+            match step {
+                Step::Publish(key, delay_s) => {
+                    queue.publish(key, delay_s);
+                    unsettled.insert(end, (key.filter(|_| delay_s == 0), now_ns + delay_s * SECOND));
+                    end += 1;
+                }
+                Step::Pull(count) => {
+                    for (offset, ack_id) in queue.pull(count) {
+                        prop_assert!(is_deliverable(&unsettled, offset, now_ns), "{offset} is early or repeated");
+                        unsettled.get_mut(&offset).unwrap().1 = i64::MAX;
+                        leased.push((offset, ack_id));
+                    }
+                    prop_assert!(leased.len() <= in_flight_max);
+                    if count == 1_000 && held_max == 999 && leased.len() < in_flight_max {
+                        prop_assert_eq!((0..end).find(|at| is_deliverable(&unsettled, *at, now_ns)), None);
+                        prop_assert_eq!(queue.0.subscription.backlog(&queue.0.log, 0, 1), unsettled.len() as u64);
+                        let next_ns = unsettled.values().map(|it| it.1).filter(|ns| *ns > now_ns).min();
+                        prop_assert!(queue.0.subscription.due_ns() <= next_ns.unwrap_or(i64::MAX));
+                    }
+                }
+                Step::Respond(..) if leased.is_empty() => {}
+                Step::Respond(which, retry_s) => {
+                    let (offset, ack_id) = leased.remove(which % leased.len());
+                    queue.respond(&ack_id, retry_s.map_or(AckAction::Ack, |s| AckAction::Nack(Some(s * SECOND))));
+                    let (key, _) = unsettled.remove(&offset).unwrap();
+                    unsettled.extend(retry_s.map(|s| (offset, (key, now_ns + s * SECOND))));
+                }
+                Step::Wait(seconds) => _ = queue.wait(seconds),
+                Step::Failover => queue.fail_over(),
+            }
+            let kept_from = Progress::decode(&queue.state()).unwrap().kept_from() as usize;
+            prop_assert_eq!(unsettled.range(..kept_from).next(), None);
+        }
+        queue.wait(2_000_000);
+        prop_assert_eq!(queue.drain(), unsettled.into_keys().collect::<Vec<_>>());
+        prop_assert_eq!((queue.0.subscription.totals().lost, queue.delayed(), queue.state()[0]), (0, 0, 2));
+    }
+}
+
+#[test]
+fn progress_stays_small_when_pending_and_settled_records_interleave() {
+    for stride in [2, 300] {
+        let mut queue = Queue::new(100, 99, false);
+        let delay_s = |at: usize| i64::try_from(1 + at * 7_919 % 13).unwrap() * i64::from(at % stride == 1);
+        (0..20_000).for_each(|at| queue.publish(None, delay_s(at)));
+        for second in 0..=13 {
+            assert_eq!(queue.drain(), (0..20_000).filter(|at| delay_s(*at) == second).collect::<Vec<_>>());
+            assert!(queue.state().len() < 200, "{} bytes", queue.state().len());
+            if second % 5 == 0 {
+                queue.fail_over();
+            }
+            assert_eq!(queue.delayed(), (0..20_000).filter(|at| delay_s(*at) > second).count() as u64);
+            assert_eq!(queue.wait(1), second < 13);
+        }
+    }
+}
+
+#[test]
+fn an_ack_for_an_unpersisted_delivery_is_kept() {
+    let mut queue = Queue::new(9, 99, false);
+    queue.publish(None, 1);
+    assert!(queue.drain().is_empty());
+    let state = queue.state();
+    queue.publish(None, 2);
+    queue.wait(2);
+    let (_, ack_id) = queue.pull(9).remove(1);
+    queue.restore(&state);
+    queue.respond(&ack_id, AckAction::Ack);
+    // The new leader's clock is behind, so it schedules the acknowledged record.
+    queue.0.now_ns -= SECOND;
+    assert_eq!(queue.drain(), [0]);
+    queue.fail_over();
+    queue.wait(5);
+    assert!(queue.drain().is_empty());
+}
+
+#[test]
+fn evicted_pending_records_count_as_lost() {
+    for fails_over in [false, true] {
+        let mut queue = Queue::new(9, 99, false);
+        (0..5).for_each(|_| queue.publish(None, 60));
+        assert!(queue.drain().is_empty());
+        if fails_over {
+            queue.fail_over();
+        }
+        queue.publish(None, 60);
+        let config = Config { retention_count: 1, ..Config::default() };
+        queue.0.log.put_topic(b"jobs.a", &config, queue.0.now_ns).unwrap();
+        queue.wait(60);
+        queue.0.log.sweep(queue.0.now_ns);
+        assert_eq!((queue.drain(), queue.0.subscription.totals().lost), (vec![5], 5));
+    }
+}
+
+#[test]
+fn drop_oldest_counts_delayed_records() {
+    let mut queue = Queue::new(2, 99, true);
+    for delay_s in [5, 5, 0] {
+        queue.publish(None, delay_s);
+    }
+    assert_eq!(queue.drain(), [2]);
+    queue.fail_over();
+    assert!(queue.drain().is_empty());
+    queue.wait(5);
+    assert_eq!((queue.drain(), queue.0.subscription.totals().dropped), (vec![1], 1));
+}
+
+#[test]
+fn retries_are_limited_only_by_the_progress_record() {
+    for (is_mixed, limit, version) in
+        [(false, SUBSCRIPTION_OPEN_MAX, 3), (true, SUBSCRIPTION_IN_FLIGHT_MAX, 2)]
+    {
+        let mut queue = Queue::new(100, 99, false);
+        queue.0.log.has_members_without_delays = is_mixed;
+        (0..=limit).for_each(|_| queue.publish(None, 0));
+        for _ in 0..limit / 100 {
+            let pulled = queue.pull(1_000);
+            assert_eq!(pulled.len(), 100);
+            for (_, ack_id) in pulled {
+                queue.respond(&ack_id, AckAction::Nack(None));
+            }
+        }
+        assert_eq!(queue.state()[0], version);
+        queue.fail_over();
+        assert!(queue.drain().is_empty());
+        queue.wait(5);
+        assert_eq!(queue.drain().len(), limit + 1);
+    }
+}
+
+#[test]
+fn the_largest_list_of_retries_fits_a_record() {
+    let policy = Queue::new(1, 99, false).0.policy;
+    let mut progress = Progress::new(0);
+    for at in 0..u32::try_from(SUBSCRIPTION_OPEN_MAX).unwrap() {
+        let offset = u64::from(at) << 30;
+        progress.offer(&policy, offset, 0, 0);
+        for delay_ns in [0; 20].into_iter().chain([i64::from(at + 1) * 3_600 * SECOND]) {
+            let attempt = progress.deliver(offset, 1, 1).delivered;
+            progress.defer(&policy, offset, attempt, delay_ns, 0).unwrap();
+        }
+    }
+    let state = progress.encode(&policy);
+    assert!(state.len() <= TOPIC_STATE_BYTES_MAX, "{} bytes", state.len());
+    assert_eq!(Progress::decode(&state).unwrap().encode(&policy), state);
+    assert!(Progress::decode(&state[..state.len() - 1]).is_none());
+}
