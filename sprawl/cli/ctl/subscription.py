@@ -92,8 +92,8 @@ def create(name: str, nodes: tuple[str, ...], output: str, replace: bool, **give
         try:
             details = await subscriptions.put(name, replace=replace, **options)
         except Conflict as error:
-            error.detail = error.detail.replace("?replace=true", "`subscription edit`")
-            raise
+            detail = error.detail.replace("?replace=true", "`subscription edit`")
+            raise Conflict(detail, code=error.code) from error
         if resets := describe_resets(before, current_options(details.config), options):
             out.print_stderr(
                 f"warning: --replace reset {', '.join(resets)}; "
