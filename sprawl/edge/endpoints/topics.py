@@ -8,6 +8,7 @@ from msgspec import Meta
 from sprawl.edge.endpoint import Endpoint, Parameter
 from sprawl.edge.endpoints.shared import PAGE, PARTITION, PUBLISH_ERRORS, integer
 from sprawl.edge.schemas import requests, responses
+from sprawl.edge.schemas.dead_letters import TopicPurge
 from sprawl.edge.schemas.fields import Binary
 from sprawl.edge.v1 import messages, topics
 from sprawl.limits import (
@@ -143,6 +144,26 @@ def endpoints() -> Iterator[Endpoint]:
         guard="local",
     )
     yield Endpoint(
+        method="POST",
+        path=f"{topic}:purge",
+        name="purge_topic",
+        summary="Remove a topic's messages, keeping its settings and offsets. Local clients only.",
+        handler=topics.purge,
+        request=TopicPurge,
+        responses={200: responses.Topic, 202: responses.Topic},
+        errors=(
+            "bad_json",
+            "invalid_member",
+            "invalid_topic",
+            "topic_not_found",
+            "topic_conflict",
+            "offset_out_of_range",
+            "older_version",
+            "forbidden",
+        ),
+        guard="local",
+    )
+    yield Endpoint(
         method="PUT",
         path=topic,
         name="put_topic",
@@ -171,8 +192,15 @@ def endpoints() -> Iterator[Endpoint]:
         name="get_topic",
         summary="Show a topic and its partitions.",
         handler=topics.get,
+        parameters=(
+            Parameter(
+                "leader_of",
+                integer(0, PARTITIONS_MAX - 1),
+                "Ask this partition's leader. Offsets of partitions with other leaders may lag.",
+            ),
+        ),
         responses={200: responses.Topic},
-        errors=("invalid_topic", "topic_not_found"),
+        errors=("invalid_topic", "invalid_parameter", "topic_not_found"),
     )
     yield Endpoint(
         method="DELETE",
