@@ -16,7 +16,8 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
 from bench.disk import node
 from bench.peers.process import on_core
-from sprawl.client import Client, Encryption
+from sprawl.client import Client
+from sprawl.client.encryption import Encryption
 from sprawl.client.keys import to_pem
 
 BATCH = [os.urandom(1024) for _ in range(1000)]
@@ -28,10 +29,14 @@ async def publish_batch(client: Client, batches: int) -> None:
 
 
 async def producer(client: Client, batches: int) -> None:
+    """Use ``publish_nowait``, the fastest API, where encryption has the highest relative cost."""
+    left = batches * len(BATCH)
     async with client.producer(max_in_flight=10_000) as sender:
-        for _ in range(batches):
-            for payload in BATCH:
-                await sender.publish("t", payload)
+        while left:
+            payloads = BATCH[: min(left, await sender.ready())]
+            for payload in payloads:
+                sender.publish_nowait("t", payload)
+            left -= len(payloads)
 
 
 async def compare(url: str, rounds: int, batches: int) -> None:

@@ -4,7 +4,7 @@ from typing import NamedTuple
 
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
-from sprawl.client import Encryption
+from sprawl.client.encryption import Encryption
 from sprawl.client.keys import to_pem
 
 

@@ -11,7 +11,6 @@ A request passes through ``client`` (public API), ``caller`` (retries and failov
 
 from sprawl.client.backend import Delivery
 from sprawl.client.client import Client
-from sprawl.client.encryption import Encryption
 from sprawl.client.lease import LeasedMessage
 from sprawl.client.message import Message, Outgoing, Receipt
 from sprawl.client.producer import Producer
@@ -22,7 +21,6 @@ from sprawl.errors import SprawlError
 __all__ = [
     "Client",
     "Delivery",
-    "Encryption",
     "LeasedMessage",
     "Message",
     "Outgoing",

@@ -7,7 +7,8 @@ import uuid
 
 import pytest
 
-from sprawl.client import Client, Encryption, Outgoing, sync
+from sprawl.client import Client, Outgoing, sync
+from sprawl.client.encryption import Encryption
 from sprawl.errors import Closed, Conflict, DecryptionFailed, InvalidRequest, TooLarge
 from sprawl.limits import PAYLOAD_BYTES_MAX
 from tests.contract.test_cloud_tier import to_cloud
@@ -75,6 +76,13 @@ async def test_every_publish_path_encrypts(node, client, plain, topic, partition
     stored = payloads(plain, topic)
     assert len(set(stored)) == 35
     assert not any(b"secret" in data for data in stored)
+
+
+def test_json_payloads_are_encrypted(client, plain, topic):
+    client.publish(topic, json="secret")
+    with client.producer() as producer:
+        producer.publish(topic, json="secret")
+    assert [KEYS.decrypt(data) for data in payloads(plain, topic)] == [b'"secret"'] * 2
 
 
 def test_incomplete_settings_never_fall_back_to_plaintext(node, client, plain, topic):

@@ -97,6 +97,8 @@ def test_an_undecryptable_message_is_dead_lettered_and_replayed(ctl, node, topic
     assert ctl(f"{pull} --decrypt-with b.key").out == "two\n"
     assert "use --decrypt-with" in ctl(f"{pull} --ack", 1).err
     until("second dead letter", lambda: len(ctl(f"dlq ls {topic} -o raw").out.split()) == 2)
+    ctl(f"dlq redrive {topic} --yes")
+    assert ctl(f"{pull} --limit 1 --decrypt-with b.key").out == "two\n"
 
 
 def test_lines_reach_the_legacy_subscriber(ctl, node, topic):

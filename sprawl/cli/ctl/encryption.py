@@ -7,7 +7,8 @@ from typing import Any, TypeVar
 import click
 
 from sprawl.cli.ctl import exits, output
-from sprawl.client import Encryption, Message
+from sprawl.client import Message
+from sprawl.client.encryption import Encryption
 from sprawl.client.message import ENVELOPE_MAGIC
 from sprawl.errors import DecryptionFailed
 

@@ -13,7 +13,8 @@ from sprawl.cli.ctl.encryption import encrypt_option
 from sprawl.cli.ctl.options import WholeSeconds, nodes_option, output_option
 from sprawl.cli.ctl.pub_lines import LinePublisher, ReceiptPrinter, receipt_row
 from sprawl.cli.ctl.run import run
-from sprawl.client import Client, Encryption, Outgoing
+from sprawl.client import Client, Outgoing
+from sprawl.client.encryption import Encryption
 from sprawl.errors import TooLarge
 from sprawl.limits import PAYLOAD_BYTES_MAX
 

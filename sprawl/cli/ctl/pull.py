@@ -12,7 +12,8 @@ from sprawl.cli.ctl.encryption import MessageDecoder, decrypt_options
 from sprawl.cli.ctl.options import Duration, nodes_option, output_option
 from sprawl.cli.ctl.run import run
 from sprawl.cli.ctl.sub import Printer
-from sprawl.client import Client, Encryption
+from sprawl.client import Client
+from sprawl.client.encryption import Encryption
 from sprawl.errors import DecryptionFailed
 
 

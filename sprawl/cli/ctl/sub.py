@@ -9,7 +9,8 @@ from sprawl.cli.ctl import output
 from sprawl.cli.ctl.encryption import MessageDecoder, decrypt_options
 from sprawl.cli.ctl.options import Range, nodes_option, output_option
 from sprawl.cli.ctl.run import run
-from sprawl.client import Client, Encryption, LeasedMessage, Message
+from sprawl.client import Client, LeasedMessage, Message
+from sprawl.client.encryption import Encryption
 from sprawl.errors import Expired, LogDamaged
 
 

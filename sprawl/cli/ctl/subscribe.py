@@ -17,7 +17,8 @@ from sprawl.cli.ctl.encryption import MessageDecoder, decrypt_options
 from sprawl.cli.ctl.options import nodes_option, output_option, topic_option
 from sprawl.cli.ctl.run import run
 from sprawl.cli.ctl.sub import show
-from sprawl.client import Client, Encryption, Message, Reader
+from sprawl.client import Client, Message, Reader
+from sprawl.client.encryption import Encryption
 from sprawl.errors import BadAnswer, NotFound, SprawlError
 
 _POLL_S: Final = 0.5

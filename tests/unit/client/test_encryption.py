@@ -13,7 +13,8 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PublicKey
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from pyhpke import AEADId, CipherSuite, KDFId, KEMId, KEMKey
 
-from sprawl.client import Encryption, envelope
+from sprawl.client import envelope
+from sprawl.client.encryption import Encryption
 from sprawl.client.keys import to_pem
 from sprawl.errors import DecryptionFailed, InvalidRequest
 from tests.encryption import key_pair
@@ -81,7 +82,7 @@ def test_threads_share_the_message_limit_and_never_repeat_a_nonce(monkeypatch):
 def test_a_forked_child_uses_its_own_data_key_and_nonces():
     script = f"""
 import os, sys
-from sprawl.client import Encryption
+from sprawl.client.encryption import Encryption
 assert "cryptography" not in sys.modules
 keys = Encryption(recipients={ALICE.public!r})
 print(keys.encrypt("x").hex(), flush=True)
