@@ -118,8 +118,12 @@ class BdistWheel(bdist_wheel):
             shutil.copytree(SBOMS, Path(wheelfile_base) / "sboms", dirs_exist_ok=True)
 
 
+# These flags follow CFLAGS on the command line, so -O2 would override a requested -O0.
+OPTIMIZE = [] if "-O0" in os.environ.get("CFLAGS", "").split() else ["-O2"]
 HOT = [
-    Extension(f"sprawl._hot.{path.stem}", [str(path.relative_to(ROOT))], extra_compile_args=["-O2"])
+    Extension(
+        f"sprawl._hot.{path.stem}", [str(path.relative_to(ROOT))], extra_compile_args=OPTIMIZE
+    )
     for path in sorted((ROOT / "sprawl" / "_hot").glob("*.pyx"))
 ]
 

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Builds the sdist and a wheel from it, checks the wheel's contents, and smoke-tests it in a fresh
-# environment.
+# Builds the sdists of the node and the client, and a wheel from each. Checks the wheels' contents,
+# and smoke-tests the node in a fresh environment.
 set -euo pipefail
 here=$(dirname "$0")
 "$here/setup.sh" dev
@@ -12,6 +12,10 @@ rm -rf dist
 wheel=$(realpath dist/*.whl)
 say "checking the contents of $(basename "$wheel")"
 "$VENV/bin/python" scripts/wheel_contents.py "$wheel"
+
+say "client sdist and wheel"
+"$VENV/bin/python" -m build --outdir dist clients/python
+"$VENV/bin/python" scripts/wheel_contents.py dist/sprawl_client-*.whl
 
 locks=$PWD/requirements/run.lock
 prober=$PWD/scripts/smoke.sh

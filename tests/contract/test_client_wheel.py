@@ -1,0 +1,256 @@
+"""Build both distributions and install them outside the checkout.
+
+pip runs with ``--no-index``. Each environment gets its dependencies as links to the installed ones.
+"""
+
+import ast
+import os
+import re
+import shutil
+import subprocess
+import sys
+import tarfile
+import tomllib
+import uuid
+import venv
+import zipfile
+from importlib import metadata
+from pathlib import Path
+
+import pytest
+
+import sprawl
+from sprawl import _native
+from sprawl.client.codec import CODECS
+from sprawl.client.sync import Client
+from tests.contract.shell import ROOT
+
+PROJECT = tomllib.loads((ROOT / "clients/python/pyproject.toml").read_text())["project"]
+DEPENDENCIES = [re.match(r"[\w-]+", line)[0] for line in PROJECT["dependencies"]]
+EVERYTHING = [one.name for one in metadata.distributions() if not one.name.startswith("sprawl")]
+
+ROUND_TRIP = """
+import sys
+import sprawl
+from sprawl.client import backend
+from sprawl.client.sync import Client
+
+url, topic = sys.argv[1:]
+with Client(url) as client:
+    with client.producer(compression="gzip") as producer:
+        for n in range(100):
+            producer.publish(topic, json=n, key="k", headers={"h": "v"})
+    reader = client.read(topic, follow=False)
+    assert next(reader).headers == {"h": "v"}
+    rest = client.read(topic, from_="cursor:" + reader.cursor, follow=False)
+    assert [message.json() for message in rest] == list(range(1, 100))
+    worker = client.worker(topic, lambda message: worker.stop(), topics=[topic])
+    worker.run()
+    assert client.subscriptions().get(topic).backlog == 99
+print(sprawl.__version__, "native" if backend.IS_NATIVE else "pure")
+"""
+
+
+def run(*command, cwd, **variables):
+    inherited = {k: v for k, v in os.environ.items() if not k.startswith(("PYTHON", "GIT_"))}
+    result = subprocess.run(
+        command, cwd=cwd, env=inherited | variables, capture_output=True, text=True, check=False
+    )
+    assert result.returncode == 0, result.stdout + result.stderr
+    return result.stdout.strip()
+
+
+class Environment:
+    """A virtual environment that contains only the named distributions."""
+
+    def __init__(self, path, distributions):
+        venv.create(path, symlinks=True)
+        self.path = path
+        (self.site,) = path.glob("lib/*/site-packages")
+        for found in map(metadata.distribution, distributions):
+            for name in {file.parts[0] for file in found.files} - {"..", "__pycache__"}:
+                if not (self.site / name).exists():
+                    (self.site / name).symlink_to(found.locate_file(name))
+
+    def python(self, *arguments, **variables):
+        return run(self.path / "bin/python", *arguments, cwd=self.path, **variables)
+
+    def pip(self, *arguments):
+        command = [sys.executable, "-m", "pip", "--python", self.path / "bin/python", *arguments]
+        run(*command, cwd=self.path, PIP_NO_INDEX="1", PIP_DISABLE_PIP_VERSION_CHECK="1")
+
+    def round_trip(self, node, **variables):
+        """Use the client, and return whether it was "native" or "pure"."""
+        output = self.python("-c", ROUND_TRIP, node.url, f"wheel-{uuid.uuid4().hex}", **variables)
+        return output.removeprefix(f"{sprawl.__version__} ")
+
+
+@pytest.fixture(scope="module")
+def source(tmp_path_factory):
+    """Copy the build's inputs, so that building leaves nothing in the checkout."""
+    copy = tmp_path_factory.mktemp("source")
+    ignored = shutil.ignore_patterns("__pycache__", "*.so", "*.egg-info", "build", "dist", "target")
+    for path in ROOT.iterdir():
+        if path.name in {"clients", "native", "sprawl"}:
+            shutil.copytree(path, copy / path.name, ignore=ignored)
+        elif path.is_file() and path.name != ".git":
+            shutil.copy(path, copy)
+    return copy
+
+
+def build(project, **variables):
+    """Build the sdist, and the wheel from the sdist."""
+    run(sys.executable, "-m", "build", "--no-isolation", "-x", cwd=project, **variables)
+    (wheel,) = project.glob("dist/*.whl")
+    return wheel
+
+
+@pytest.fixture(scope="module")
+def client_wheel(source):
+    return build(source / "clients/python", PATH="")  # No compiler is available.
+
+
+@pytest.fixture(scope="module")
+def node_wheel(source):
+    return build(source, SPRAWL_NATIVE_PREBUILT=_native.__file__, CFLAGS="-O0")
+
+
+@pytest.fixture(scope="module")
+def client_only(tmp_path_factory, client_wheel):
+    environment = Environment(tmp_path_factory.mktemp("client"), DEPENDENCIES)
+    environment.pip("install", client_wheel)
+    return environment
+
+
+def test_client_works_alone_in_under_10_mb(node, client_wheel, client_only):
+    assert client_wheel.name == f"sprawl_client-{sprawl.__version__}-py3-none-any.whl"
+    run(sys.executable, "scripts/wheel_contents.py", client_wheel, cwd=ROOT)
+    assert client_only.round_trip(node) == "pure"
+    tree = os.walk(client_only.site, followlinks=True)
+    assert sum(Path(top, n).stat().st_size for top, _, names in tree for n in names) < 10_000_000
+
+    # It reads every codec, although cramjam is not installed.
+    topic = f"wheel-{uuid.uuid4().hex}"
+    with Client(node.url) as client:
+        for codec in CODECS:
+            with client.producer(compression=codec) as producer:
+                producer.publish(topic, f"{codec} " * 100)
+    program = f"""
+from sprawl.client.sync import Client, SprawlError
+with Client({node.url!r}) as client:
+    print(*(m.text.split()[-1] for m in client.read({topic!r}, follow=False)))
+    try:
+        client.producer(compression="zstd")
+    except SprawlError as error:
+        print(error)
+"""
+    read, error = client_only.python("-c", program).splitlines()
+    assert read.split() == list(CODECS)
+    assert "pip install cramjam" in error
+
+
+def test_client_imports_only_what_its_wheel_provides():
+    """Check the source, because running the client does not reach every lazy import."""
+    setup = (ROOT / "clients/python/setup.py").read_text()
+    shared = re.findall(r"(\w+)\.py", re.search(r"SHARED_FILES = \([^)]+", setup)[0])
+    allowed = {*sys.stdlib_module_names, *(name.replace("-", "_") for name in DEPENDENCIES)}
+    allowed |= {"cryptography", "sprawl.client", *(f"sprawl.{name}" for name in shared)}
+    others = set()
+    for path in (*ROOT.glob("sprawl/client/**/*.py"), *(ROOT / f"sprawl/{n}.py" for n in shared)):
+        for statement in ast.walk(ast.parse(path.read_text())):
+            if isinstance(statement, ast.Import | ast.ImportFrom):
+                prefix = f"{statement.module}." if isinstance(statement, ast.ImportFrom) else ""
+                names = {re.match(r"(sprawl\.)?\w+", prefix + a.name)[0] for a in statement.names}
+                others |= {f"{path.stem}: {name}" for name in names - allowed}
+    assert others == {"backend: sprawl._native", "backend: sprawl._hot", "background: uvloop"}
+
+
+@pytest.mark.long
+def test_client_unit_tests_pass_without_the_extensions(tmp_path):
+    """Run them in the checkout, hiding the extensions from the client only."""
+    program = """
+import sys, pytest
+sys.modules["sprawl._native"] = sys.modules["uvloop"] = None
+from sprawl.client import backend, sync
+assert not backend.IS_NATIVE
+del sys.modules["sprawl._native"], sys.modules["uvloop"]
+sys.exit(pytest.main(sys.argv[1:]))
+"""
+    options = ["-q", f"--basetemp={tmp_path}", "--assert=plain", "tests/unit/client"]
+    run(sys.executable, "-c", program, *options, cwd=ROOT, SPRAWL_TESTS="short")
+
+
+@pytest.mark.long
+def test_type_checkers_find_the_client(client_only):
+    command = ["-m", "mypy", "--strict", "--python-executable", client_only.path / "bin/python"]
+    program = shutil.copy(ROOT / "tests/typing/client.py", client_only.path)
+    assert run(sys.executable, *command, program, cwd=client_only.path).startswith("Success")
+
+
+@pytest.mark.long
+def test_install_from_a_git_url_with_extras(tmp_path, node, source):
+    identity = ["-c", "user.name=Test", "-c", "user.email=test@example.invalid"]
+    for command in (["init"], ["add", "."], [*identity, "commit", "--no-gpg-sign", "-m", "Add"]):
+        run("git", *command, cwd=source)
+    extras = ["cramjam", "cryptography", "cffi", "pycparser"]
+    environment = Environment(tmp_path, [*DEPENDENCIES, *extras, "setuptools"])
+    url = f"git+file://localhost{source}#subdirectory=clients/python"
+    requirement = f"sprawl-client[compression,encryption] @ {url}"
+    environment.pip("install", "--no-build-isolation", requirement)
+    assert environment.round_trip(node) == "pure"
+    environment.python("-c", "import sprawl.client.envelope")
+
+
+@pytest.mark.long
+def test_install_into_a_target_directory(tmp_path, node, client_wheel):
+    environment = Environment(tmp_path, DEPENDENCIES)
+    environment.pip("install", "--no-deps", "--target", "vendor", client_wheel)
+    assert environment.round_trip(node, PYTHONPATH=str(tmp_path / "vendor")) == "pure"
+
+
+@pytest.mark.long
+def test_editable_node_takes_precedence(tmp_path, node, client_wheel):
+    environment = Environment(tmp_path, DEPENDENCIES)
+    environment.pip("install", client_wheel)
+    (environment.site / "__editable__.sprawl_node.pth").write_text(f"{ROOT}\n")
+    assert environment.round_trip(node) == "native"
+
+
+@pytest.mark.long
+@pytest.mark.timeout(900)
+def test_both_distributions_install_and_uninstall_in_any_order(
+    tmp_path, node, source, client_wheel, node_wheel
+):
+    """One test, because the node wheel takes a minute to build."""
+    check_node_archives(source, node_wheel)
+    wheels = {"sprawl-client": client_wheel, "sprawl-node": node_wheel}
+    environment = Environment(tmp_path, EVERYTHING)
+    (tmp_path / "test_app.py").write_text("def test(sprawl_node): assert sprawl_node.is_running")
+    installed = set()
+    # Toggling covers both install orders, each followed by the removal of either wheel.
+    for kind in "client node node node client client client client node".split():
+        name = f"sprawl-{kind}"
+        if name in installed:
+            environment.pip("uninstall", "--yes", name)
+        else:
+            environment.pip("install", wheels[name])
+        installed ^= {name}
+        assert environment.round_trip(node) == ("native" if "sprawl-node" in installed else "pure")
+        if installed == {"sprawl-node"}:
+            assert "1 passed" in environment.python("-m", "pytest", "test_app.py")
+
+
+def check_node_archives(source, wheel):
+    def sources(*suffixes):
+        paths = source.glob("sprawl/**/*")
+        return {str(path.relative_to(source)) for path in paths if path.suffix in suffixes}
+
+    with tarfile.open(next(source.glob("dist/*.tar.gz"))) as sdist:
+        names = {name.partition("/")[2] for name in sdist.getnames()}
+    assert names >= {*sources(".py", ".pyi", ".pyx", ".pxd"), "native/Cargo.lock"}
+    with zipfile.ZipFile(wheel) as archive:
+        assert set(archive.namelist()) >= sources(".py", ".pyi")
+    command = [sys.executable, ROOT / "scripts/wheel_contents.py", wheel]
+    problems = subprocess.run(command, capture_output=True, text=True, check=False).stderr
+    # Only maturin writes the SBOM, and a prebuilt extension bypasses it.
+    assert problems == "the native part's bill of materials is missing\n"
