@@ -19,7 +19,7 @@ _FLAGS = (
 
 
 @contextmanager
-def open_browser(profile: Path) -> Iterator["Chrome"]:
+def open_browser(profile: Path, *flags: str) -> Iterator["Chrome"]:
     """Start a browser that keeps its data in the empty directory ``profile``."""
     from selenium.webdriver import Chrome, ChromeOptions
     from selenium.webdriver.chrome.service import Service
@@ -28,7 +28,7 @@ def open_browser(profile: Path) -> Iterator["Chrome"]:
     assert binary is not None and driver is not None
     options = ChromeOptions()
     options.binary_location = binary
-    for flag in _FLAGS.split():
+    for flag in (*_FLAGS.split(), *flags):
         options.add_argument(flag)
     options.add_argument(f"--user-data-dir={profile}")
     options.add_argument(

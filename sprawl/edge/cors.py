@@ -48,9 +48,9 @@ def _preflight_response(origin: str, origins: Sequence[str], path: str) -> Respo
 class CorsConnection(asyncio.Protocol):
     """Adds CORS headers to responses. It is the socket's protocol and the server's transport."""
 
-    _transport: asyncio.Transport
-
     def __init__(self, factory: Callable[[], asyncio.Protocol], origins: Sequence[str]) -> None:
+        # A placeholder, because the loop looks up optional methods before it connects.
+        self._transport = asyncio.Transport()
         self._protocol = factory()
         self._filter: Final = CorsFilter(origins)
 

@@ -23,10 +23,17 @@ def banner_lines(view: LiveView) -> list[str]:
         f"  {scheme.upper()} {settings.http_addr}:{view.http_port} · health {health} · "
         f"cluster {settings.bind_addr}:{view.bind_port}"
     )
-    return [
+    lines = [
         f"Sprawl {view.version}, node {view.node_id}, start {start_of(view.boot_counter)}",
         addresses,
         f"  data {view.disk_path} · {tiers_line(view)}",
+    ]
+    if settings.tls_cert or settings.auth_file:
+        options = " --ca-file CA_FILE" if settings.tls_cert else ""
+        token = "SPRAWL_TOKEN=… " if settings.auth_file else ""
+        return [*lines, f"  try: {token}{ctl}{options} cluster"]
+    return [
+        *lines,
         f"  {_cluster_hint(view, ctl)}",
         f"  try: {ctl} subscribe -t my-topic",
         f'       {ctl} publish -t my-topic -m "Hello, World!"',

@@ -44,13 +44,16 @@ def _probe_ports(port: int, own_ports: list[int]) -> _Owner | None:
 
     A health port does not report the node's other ports, so its response is only a fallback.
     """
-    owner = None
+    owner, role = None, "cluster"
     for candidate in dict.fromkeys((port, *own_ports)):
         if (status := _probe(candidate)) is None:
             continue
+        if "node_id" not in status:
+            role = "HTTPS" if candidate == port else role
+            continue
         if candidate == port or _PORTS.keys() & status.keys():
             return _owner(status, _role(status, port))
-        owner = owner or _owner(status, "cluster")
+        owner = owner or _owner(status, role)
     return owner
 
 
@@ -70,7 +73,7 @@ def _probe(port: int) -> dict[str, object] | None:
         fields = _get_json(port, path)
         if fields is None:
             return None
-        if isinstance(fields.get("node_id"), str):
+        if isinstance(fields.get("node_id"), str) or "requires TLS" in str(fields.get("detail")):
             return fields
     return None
 

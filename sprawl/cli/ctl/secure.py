@@ -107,7 +107,7 @@ def init(
     print(f"Wrote {directory}. Keep ca.key and admin.token private; nodes need neither.\n")
     if not nodes[0].is_loopback:
         print(
-            "Copy auth.txt, cluster.secret and the node's directory to the same path on each host."
+            "Copy auth.conf, cluster.secret and the node's directory to the same path on each host."
         )
     print("Start the nodes:")
     for node in nodes:
@@ -118,7 +118,7 @@ def init(
     print("  sprawlctl cluster")
     print("\nCreate a token for an application:")
     print(
-        f"  sprawlctl token create app --file {path('auth.txt')} --publish 'app.>' --read 'app.>'"
+        f"  sprawlctl token create app --file {path('auth.conf')} --publish 'app.>' --read 'app.>'"
     )
     print(f"\nRenew the certificates within {days} days:")
     print(f"  sprawlctl secure renew {path('')}")

@@ -71,13 +71,13 @@ def write_cluster(folder: Path, nodes: Sequence[NodePlan], names: Sequence[str],
     # If two commands race, only one creates this file.
     _create(folder / "cluster.secret", secrets.token_hex(32) + "\n")
     try:
-        token = create_token(folder / "auth.txt", Principal(name="admin", admin=True))
+        token = create_token(folder / "auth.conf", Principal(name="admin", admin=True))
         for name, text in (files | {"admin.token": token + "\n"}).items():
             _create(folder / name, text)
     except BaseException:
         for node in nodes:
             shutil.rmtree(folder / node.name, ignore_errors=True)
-        for name in (*files, "auth.txt", "admin.token", "cluster.secret"):
+        for name in (*files, "auth.conf", "admin.token", "cluster.secret"):
             (folder / name).unlink(missing_ok=True)
         raise
 
@@ -148,7 +148,7 @@ def _settings(folder: Path, node: NodePlan, nodes: Sequence[NodePlan]) -> str:
         "disk_storage_path": str(own / "data"),
         "tls_cert": str(own / "tls.crt"),
         "tls_key": str(own / "tls.key"),
-        "auth_file": str(folder / "auth.txt"),
+        "auth_file": str(folder / "auth.conf"),
         "cluster_secret_file": str(folder / "cluster.secret"),
         "cluster_tls_dir": str(own),
     }

@@ -69,6 +69,7 @@ def missing_majority(state: ClusterState, linked: Collection[str]) -> str:
         advice = (
             f"Restart it or, if it is permanently lost, run on this host: sprawlctl cluster remove "
             f"{missing[0]} --force -n http://localhost:{state.members[state.node_id].http_port}"
+            "; use https:// if the node has TLS"
         )
     return (
         f"{count - len(missing)} of {count} voters of the cluster can be reached, a majority is "
