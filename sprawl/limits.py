@@ -61,9 +61,14 @@ JSON_DEPTH_MAX: Final = 64
 SLOTS_COUNT: Final = 4096
 # Longest time to live or retention age in seconds (100 years): nanosecond sums stay inside 64 bits.
 TTL_S_MAX: Final = 100 * 366 * 86_400
-# Unsettled messages per subscription and partition, excluding those held for key order. Their
-# progress must fit in one record.
+# Longest delivery delay in seconds (366 days).
+DELAY_S_MAX: Final = 366 * 86_400
+# Leased messages per subscription and partition.
 SUBSCRIPTION_IN_FLIGHT_MAX: Final = 2_000
+# Leased and retrying messages per subscription and partition. Their progress must fit in one record.
+SUBSCRIPTION_OPEN_MAX: Final = 4_000
+# Delayed messages that a subscription tracks per partition. Later messages wait at the limit.
+SUBSCRIPTION_DELAYED_MAX: Final = 16_000_000
 # Messages per partition that a subscription tracks while they wait behind their key. A key with an
 # eighth of them is tracked as a range; otherwise the partition stalls at the limit.
 SUBSCRIPTION_HELD_MAX: Final = 65_536
@@ -171,6 +176,8 @@ SHARED: Final = (
     "LEADER_PAUSE_NS",
     "FORWARDED_REQUESTS_MAX",
     "SUBSCRIPTION_IN_FLIGHT_MAX",
+    "SUBSCRIPTION_OPEN_MAX",
+    "SUBSCRIPTION_DELAYED_MAX",
     "SUBSCRIPTION_HELD_MAX",
     "SHOWN_PARTITIONS_MAX",
     "PULL_PARTITIONS_MAX",
@@ -198,6 +205,7 @@ SHARED: Final = (
     "JSON_DEPTH_MAX",
     "SLOTS_COUNT",
     "TTL_S_MAX",
+    "DELAY_S_MAX",
     "REPLICAS_COUNT_MAX",
     "MEMBERS_COUNT_MAX",
     "NODE_ID_BYTES_MAX",

@@ -82,6 +82,7 @@ class StoredMessage(TypedDict):
     timestamp_ms: int
     ttl_s: int | None
     append_ns: int
+    due_ns: int | None
 
 
 class Stats(TypedDict):

@@ -182,6 +182,8 @@ class PublishMessage(_Strict):
     headers: dict[str, str] | UnsetType = UNSET
     ttl_s: _Ttl | UnsetType = UNSET
     idempotency_key: _IdempotencyKey | UnsetType = UNSET
+    delay_s: Annotated[float, Meta(ge=0, le=limits.DELAY_S_MAX)] | UnsetType = UNSET
+    at: Annotated[str, Meta(description="RFC 3339 time of delivery.")] | UnsetType = UNSET
 
 
 class PublishBatch(_Strict):

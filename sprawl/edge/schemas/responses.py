@@ -162,6 +162,7 @@ class Subscription(TypedDict):
     time_to_loss_s: Seconds | None
     in_flight: Count
     waiting: Count
+    delayed: Count
     held: Count
     dead: Count
     dead_letters: Count

@@ -246,6 +246,7 @@ def _details(
         "time_to_loss_s": None if until_ns is None else _seconds(until_ns - now_ns),
         "in_flight": standings.in_flight,
         "waiting": standings.waiting,
+        "delayed": standings.delayed,
         "held": standings.held,
         "dead": standings.dead,
         "dead_letters": standings.dead_letters,

@@ -1,0 +1,67 @@
+"""Encode ``delay_s`` and ``at`` as the record headers that delay delivery."""
+
+from collections.abc import Iterable, Mapping
+from datetime import UTC, datetime
+from itertools import chain
+from operator import itemgetter
+from typing import Final
+
+from sprawl.errors import InvalidRequest
+from sprawl.limits import DELAY_S_MAX
+
+DELAY_HEADERS: Final = frozenset({"sprawl-delay", "sprawl-at"})
+RAW_DELAY_HEADERS: Final = frozenset(name.encode() for name in DELAY_HEADERS)
+
+_Record = tuple[object, object, Iterable[tuple[bytes, bytes]] | None, int]
+
+
+def with_delay(
+    headers: Mapping[str, str | bytes] | None, delay_s: float | None, at: datetime | str | None
+) -> Mapping[str, str | bytes] | None:
+    """Return ``headers`` with the given delay, which replaces one copied from another message.
+
+    Raises:
+        TypeError: An argument has the wrong type.
+        InvalidRequest: Both are given, the delay is out of range, or the time has no zone.
+    """
+    if at is not None:
+        if delay_s is not None:
+            raise _invalid("give either delay_s or at, not both")
+        added = {"sprawl-at": _time_text(at)}
+    elif delay_s is not None:
+        added = _delay_header(delay_s)
+    else:
+        return headers
+    kept = {name: value for name, value in dict(headers or {}).items() if name not in DELAY_HEADERS}
+    return {**kept, **added}
+
+
+def batch_marker(records: Iterable[_Record]) -> tuple[tuple[str, str], ...]:
+    """Return the request header that makes an older node reject a batch with delays, if needed."""
+    headers = chain.from_iterable(filter(None, map(itemgetter(2), records)))
+    if RAW_DELAY_HEADERS.isdisjoint(map(itemgetter(0), headers)):
+        return ()
+    return (("Sprawl-Delay", "per-record"),)
+
+
+def _delay_header(delay_s: object) -> dict[str, str]:
+    if isinstance(delay_s, bool) or not isinstance(delay_s, int | float):
+        raise TypeError(f"delay_s must be a number of seconds, not {type(delay_s).__name__}")
+    if not 0 <= delay_s <= DELAY_S_MAX:
+        raise _invalid(f"delay_s must be between 0 and {DELAY_S_MAX}, not {delay_s}")
+    return {"sprawl-delay": str(delay_s).removesuffix(".0")} if delay_s else {}
+
+
+def _time_text(at: object) -> str:
+    if isinstance(at, str):
+        # The node validates text, so that it accepts the same forms from every client.
+        return at.strip()
+    if not isinstance(at, datetime):
+        raise TypeError(f"at must be a datetime or RFC 3339 text, not {type(at).__name__}")
+    if at.utcoffset() is None:
+        raise _invalid(f"at has no time zone: {at}; use at.astimezone() for local time")
+    return at.astimezone(UTC).isoformat().replace("+00:00", "Z")
+
+
+def _invalid(detail: str) -> InvalidRequest:
+    return InvalidRequest(detail, code="invalid_parameter")

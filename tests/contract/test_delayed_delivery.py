@@ -1,0 +1,195 @@
+"""Delayed delivery on a real node: every way to publish and consume, crashes and tier moves."""
+
+import json
+import time
+from datetime import UTC, datetime, timedelta
+
+import httpx
+import pytest
+from websockets.sync.client import connect
+
+from tests.contract.test_cloud_tier import settings_of, to_cloud
+from tests.contract.test_queue_combinations import Queue
+from tests.contract.tier_calls import WAIT_S, ask, offsets, post, put, to_disk, until
+from tests.faults.node import NodeProcess
+from tests.receiver import OK, Receiver
+from tests.unit.log.cloud import servers
+
+DELAY_S = 0.4
+HOUR_S = 3600
+BATCH = {"Content-Type": "application/vnd.sprawl.messages+json"}
+
+
+@pytest.fixture(scope="module")
+def broker(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("delays")
+    with NodeProcess(folder / "data", folder / "log", {"SPRAWL_PUSH_ALLOW": "127.0.0.1"}) as node:
+        node.start()
+        yield node
+
+
+def send(queue, headers, query="", **body):
+    url = f"{queue.node.url}/v1/topics/{queue.name}/messages{query}"
+    return httpx.post(url, headers=headers, timeout=WAIT_S, **body)
+
+
+def after(seconds):
+    return datetime.now(UTC) + timedelta(seconds=seconds)
+
+
+def check_due(message):
+    """Assert that a message that just arrived is not early. Node time may differ slightly."""
+    headers = message.get("headers", {})
+    start = datetime.fromisoformat(headers.get("sprawl-at", message["timestamp"]))
+    assert after(0.01 - float(headers.get("sprawl-delay", 0))) >= start, message
+
+
+def receive(queue, count):
+    """Acknowledge ``count`` messages as they become due, and return their payloads."""
+    payloads = []
+    while len(payloads) < count:
+        messages = queue.pull(wait_s=WAIT_S / 2, max=min(1000, count - len(payloads)))
+        assert messages, f"received only {payloads}"
+        for message in messages:
+            check_due(message)
+        queue.respond("ack", messages)
+        payloads += [message["payload"] for message in messages]
+    return payloads
+
+
+def test_every_publish_format_delays_without_blocking_its_key(broker):
+    queue = Queue(broker, "formats", max_in_flight=1)
+    for text, delay_s in (("late", HOUR_S), ("soon", DELAY_S)):
+        at = after(delay_s).isoformat()
+        for header, field in (("Sprawl-Delay", {"delay_s": delay_s}), ("Sprawl-At", {"at": at})):
+            message = {"payload": text, "key": "a", **field}
+            send(queue, {header: str(*field.values()), "Sprawl-Key": "a"}, content=text)
+            send(queue, BATCH, json={"messages": [message]})
+            send(queue, BATCH, "?atomic=true", json={"messages": [message]})
+            queue.publish(text, **field)
+            with connect(f"ws://127.0.0.1:{broker.port}/v1/topics/formats/messages") as socket:
+                socket.send(json.dumps({"publish": message}))
+                assert any("receipt" in json.loads(frame) for frame in socket)
+    queue.publish("now")
+    assert len(offsets(broker, "formats")) == 21
+    assert sorted(receive(queue, 11)) == ["now", *["soon"] * 10]
+    assert (queue.pull(), queue.stat("delayed"), queue.stat("backlog")) == ([], 10, 10)
+
+
+def test_past_times_and_the_legacy_field_do_not_delay(broker):
+    queue = Queue(broker, "past")
+    queue.publish("0", at="2020-01-01T00:00:00Z")
+    queue.publish("1", delay_s=0, headers={"sprawl-delay": "1h"})
+    post(broker, "/publish", {"topic": "past", "payload": "2", "key": "a", "delay": HOUR_S})
+    for expected in "012":
+        (message,) = queue.pull(max=9)
+        assert message["payload"] == expected
+        queue.respond("ack", [message])
+
+
+@pytest.mark.parametrize(
+    ("topic", "headers", "detail"),
+    [
+        ({}, {"Sprawl-Delay": "soon"}, "expected seconds or a duration"),
+        ({}, {"Sprawl-Delay": "nan"}, "expected seconds or a duration"),
+        ({}, {"Sprawl-Delay": "1e99"}, "delay_s_max"),
+        ({}, {"Sprawl-At": "9999-01-01T00:00:00Z"}, "delay_s_max"),
+        ({}, {"Sprawl-Delay": "1", "Sprawl-At": "2020-01-01"}, "not several"),
+        ({}, {"Sprawl-Delay": "1m", "Sprawl-TTL": "60"}, "message's TTL of 60 s"),
+        ({}, {"Sprawl-Delay": "1", **BATCH}, "applies to a single message"),
+        ({"ttl_s": 60}, {"Sprawl-Delay": "2m"}, "topic's TTL of 60 s"),
+        ({"retention": {"age_s": 60}}, {"Sprawl-Delay": "2m"}, "retention age of 60 s"),
+    ],
+)
+def test_an_undeliverable_delay_is_rejected(broker, topic, headers, detail):
+    queue = Queue(broker, "-".join(["rejected", *topic]))
+    put(broker, queue.name, **topic)
+    problem = send(queue, headers, content="x").json()
+    assert problem["code"] == "invalid_header" and detail in problem["detail"]
+    assert offsets(broker, queue.name) == []
+
+
+def test_an_invalid_delay_fails_only_its_message(broker):
+    bad = [{"delay_s": -1}, {"delay_s": "5"}, {"delay_s": 5, "ttl_s": 5}, {"at": 5}]
+    bad.append({"delay_s": 5, "at": "2020-01-01"})
+    messages = [{"payload": "x", **fields} for fields in [*bad, {"delay_s": 5}]]
+    results = send(Queue(broker, "fields"), BATCH, json={"messages": messages}).json()["results"]
+    assert [result.get("code") for result in results] == [*["invalid_member"] * len(bad), None]
+
+
+def test_a_retried_publish_is_a_duplicate(broker):
+    queue, headers = Queue(broker, "retried"), {"Sprawl-Delay": "1h", "Idempotency-Key": "k"}
+    assert [send(queue, headers, content="x").status_code for _ in range(2)] == [201, 200]
+
+
+def test_streams_and_webhooks_wake_when_a_message_is_due(broker):
+    queue, arrivals = Queue(broker, "woken"), []
+    with (
+        Receiver(lambda _: arrivals.append(time.time()) or OK) as receiver,
+        httpx.stream(
+            "GET",
+            f"{broker.url}{queue.path}:pull",
+            headers={"Accept": "text/event-stream"},
+            timeout=WAIT_S,
+        ) as stream,
+    ):
+        Queue(broker, "pushed", topics=["woken"], push={"url": receiver.url()})
+        due_s = time.time() + DELAY_S
+        queue.publish("late", delay_s=HOUR_S)
+        queue.publish("soon", delay_s=DELAY_S)
+        line = next(line for line in stream.iter_lines() if "ack_id" in line)
+        assert "soon" in line and time.time() >= due_s
+        until("the webhook is called", lambda: arrivals)
+        assert receiver.texts == ["soon"] and arrivals[0] >= due_s
+
+
+def test_a_dead_letter_is_not_delayed_again(broker):
+    queue = Queue(broker, "failed")
+    queue.publish("x", delay_s=0.01)
+    queue.respond("term", queue.pull(wait_s=WAIT_S / 2))
+    (letter,) = queue.dead_letters()
+    assert "sprawl-delay" not in letter["headers"]
+
+
+def test_nacked_messages_do_not_use_up_max_in_flight(broker):
+    queue = Queue(broker, "nacked", max_in_flight=2)
+    queue.publish("x", "abcdefa")
+    for keys in ("ab", "cd", "ef"):
+        messages = queue.pull(max=9)
+        assert [message["key"] for message in messages] == list(keys)
+        queue.respond("nack", messages, delay_s=HOUR_S)
+    assert (queue.pull(), queue.stat("waiting"), queue.stat("held")) == ([], 6, 1)
+
+
+def check_crash_recovery(node, move, delay_s, count):
+    queue = Queue(node, "jobs", order="none")
+    queue.publish("late", delay_s=HOUR_S)
+    queue.publish("done", delay_s=0.01)
+    queue.publish("now")
+    assert sorted(receive(queue, 2)) == ["done", "now"]
+    payload = "x" * 1000
+    queue.publish(payload, "a" * count, delay_s=delay_s)
+    queue.publish("now")
+    received = receive(queue, 1)
+    queue.publish("unread", delay_s=delay_s)
+    move(node, "jobs")
+    node.kill()
+    node.start()
+    assert sorted(received + receive(queue, count + 1)) == ["now", "unread", *[payload] * count]
+    assert queue.pull() == []
+    stats = ask(node, queue.path)
+    assert (stats["delayed"], stats["backlog"], stats["lost"]) == (1, 1, 0)
+
+
+def test_delays_survive_a_move_to_disk_and_a_crash(start):
+    check_crash_recovery(start(), to_disk, 2, 3000)
+
+
+@pytest.mark.long
+@pytest.mark.needs("minio")
+def test_delays_survive_a_move_to_the_cloud_and_a_crash(start, tmp_path_factory):
+    with servers.minio(tmp_path_factory.mktemp("minio")) as place:
+        settings = settings_of(
+            place.shown, servers.new_bucket(), place.access_key, place.secret_key
+        )
+        check_crash_recovery(start(**settings), to_cloud, 15, 6000)
