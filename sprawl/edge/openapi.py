@@ -3,7 +3,7 @@
 import re
 from collections.abc import Sequence
 from http import HTTPStatus
-from typing import Annotated, Any
+from typing import Annotated, Any, get_args, is_typeddict
 
 import msgspec
 from starlette.responses import Response
@@ -17,6 +17,8 @@ from sprawl.errors import REGISTRY
 _PATH_PARAMETER = re.compile(r"{(\w+)}")
 _PathSegment = Annotated[str, msgspec.Meta(min_length=1)]
 _REQUESTS_BY_MEDIA_TYPE = {"application/vnd.sprawl.messages+json": requests.PublishBatch}
+# Client generators cannot encode these request bodies, so they appear only in descriptions.
+_PROSE_MEDIA_TYPES = ("application/x-ndjson", "application/x-sprawl-batch")
 
 
 def get(call: Call) -> Response:
@@ -52,6 +54,9 @@ class _Schemas:
 
     def of(self, model: Any) -> JsonObject:
         """Return the schema of ``model``. It is empty until ``generate`` fills it in."""
+        if len(members := get_args(model)) > 1 and all(map(is_typeddict, members)):
+            # msgspec does not support a union of TypedDicts.
+            return {"anyOf": [self.of(member) for member in members]}
         return self._by_type.setdefault(model, {})
 
     def generate(self) -> JsonObject:
@@ -61,7 +66,28 @@ class _Schemas:
         )
         for placeholder, schema in zip(self._by_type.values(), schemas, strict=True):
             placeholder.update(schema)
+        _adapt_for_generators(components)
         return components
+
+
+def _adapt_for_generators(schema: object) -> None:
+    """Spell out implied keywords and move defaults to descriptions, for client generators.
+
+    Otherwise Python generation fails on an array of anything, and TypeScript types a free-form
+    object as an empty one and makes every field with a default required.
+    """
+    if isinstance(schema, list):
+        for child in schema:
+            _adapt_for_generators(child)
+    elif isinstance(schema, dict):
+        _adapt_for_generators(list(schema.values()))
+        if schema.get("type") == "array" and "prefixItems" not in schema:
+            schema.setdefault("items", {})
+        elif schema.get("type") == "object" and "properties" not in schema:
+            schema.setdefault("additionalProperties", True)
+        if "type" in schema and "default" in schema:
+            default = f"Default: `{msgspec.json.encode(schema.pop('default')).decode()}`."
+            schema["description"] = f"{schema.get('description', '')} {default}".lstrip()
 
 
 def _operation(endpoint: Endpoint, schemas: _Schemas) -> JsonObject:
@@ -75,12 +101,16 @@ def _operation(endpoint: Endpoint, schemas: _Schemas) -> JsonObject:
     }
     if endpoint.request is not None:
         operation["requestBody"] = {
-            "required": endpoint.request not in (requests.TopicConfig, requests.Pull),
+            "required": endpoint.request
+            not in (requests.TopicConfig, requests.Pull, legacy.Predict),
             "content": {
                 media: {"schema": schemas.of(_REQUESTS_BY_MEDIA_TYPE.get(media, endpoint.request))}
                 for media in endpoint.request_types
+                if media not in _PROSE_MEDIA_TYPES
             },
         }
+        if others := [f"`{m}`" for m in endpoint.request_types if m in _PROSE_MEDIA_TYPES]:
+            operation["requestBody"]["description"] = f"Also accepts {' and '.join(others)}."
     return operation
 
 
@@ -110,7 +140,10 @@ def _responses(endpoint: Endpoint, schemas: _Schemas) -> JsonObject:
     by_status: JsonObject = {}
     for status, model in endpoint.responses.items():
         by_status[str(status)] = {"description": HTTPStatus(status).phrase}
-        if model is not None:
+        if endpoint.response_types == ("application/vnd.msgpack",):
+            # Client generators cannot decode it.
+            by_status[str(status)]["description"] += ", with an `application/vnd.msgpack` body."
+        elif model is not None:
             by_status[str(status)]["content"] = {
                 media: {"schema": schemas.of(model if media == "application/json" else str)}
                 for media in endpoint.response_types

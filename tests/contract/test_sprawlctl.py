@@ -208,7 +208,10 @@ def test_subscription_lifecycle(url: str) -> None:
     assert made["config"]["filter"] == {"headers": {"kind": "x"}}
     assert not made["config"]["hold_retention"]
     assert ctl(url, *create).returncode == 1, "the name is already in use"
-    changed = _json(ctl(url, *create, "--replace", "--hold-retention", "-o=json"))["config"]
+    replaced = ctl(url, *create, "--replace", "--hold-retention", "-o=json")
+    assert replaced.returncode == 0
+    assert replaced.stderr.startswith("warning: --replace reset retry")
+    changed = json.loads(replaced.stdout)["config"]
     assert (changed["retry"], changed["hold_retention"]) == ([1, 5, 30, 120], True)
     where = ("--push", "https://127.0.0.1/", "--push-secret", "none")
     rejected = ctl(url, "subscription", "create", "hook", "tasks.>", *where)

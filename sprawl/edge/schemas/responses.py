@@ -5,7 +5,7 @@ from typing import Annotated, Any, Final, Literal, NotRequired, TypedDict
 from msgspec import Meta
 
 from sprawl.edge.schemas.fields import Count, JsonObject, Seconds, Time
-from sprawl.edge.schemas.requests import SubscriptionConfig
+from sprawl.edge.schemas.requests import SubscriptionConfig, TopicConfig
 from sprawl.errors import REGISTRY
 
 _ERROR_CODES: Final = [error.code for error in REGISTRY.values() if error.status]
@@ -50,7 +50,7 @@ class Topic(TypedDict):
 
     name: str
     topic_id: str
-    config: JsonObject
+    config: TopicConfig
     created: Time
     messages: Count
     bytes: Count
@@ -140,6 +140,10 @@ class Results(TypedDict):
     results: list[Annotated[Any, Meta(extra_json_schema={"anyOf": [*_RESULT_SCHEMAS, {}]})]]
 
 
+ResultsOrReceipt = Results | Receipt
+"""The results of a batch, or the receipt of a single duplicate or asynchronous publish."""
+
+
 class PushStatus(TypedDict):
     """The circuit breaker state of a push endpoint."""
 
@@ -184,11 +188,19 @@ class SubscriptionPage(TypedDict):
     next_page_token: str | None
 
 
+class LeasedMessage(Message):
+    """A message delivered by a subscription. Acknowledge it with `ack_id` before `lease_until`."""
+
+    ack_id: str
+    attempt: Count
+    lease_until: Time
+
+
 class Deliveries(TypedDict):
     """Leased messages, and the results of any acks sent with the pull."""
 
-    messages: list[Any]
-    gaps: NotRequired[list[Any]]
+    messages: list[LeasedMessage]
+    gaps: NotRequired[list[JsonObject]]
     results: NotRequired[list[AckResult]]
 
 
