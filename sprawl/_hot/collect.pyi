@@ -1,6 +1,7 @@
 """The per-message fast path of the client's producer."""
 
 from collections.abc import Callable, Generator, Mapping
+from datetime import datetime
 from typing import Generic, TypeAlias, TypeVar
 
 from typing_extensions import disjoint_base
@@ -67,6 +68,8 @@ class Collector(Generic[_B]):
         headers: Mapping[str, str | bytes] | None = None,
         content_type: str | None = None,
         ttl_s: int | None = None,
+        delay_s: float | None = None,
+        at: datetime | str | None = None,
         idempotency_key: str | None = None,
     ) -> Delivery:
         """Buffer one message without waiting. See ``Producer.publish`` for the arguments."""

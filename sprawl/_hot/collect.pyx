@@ -108,6 +108,8 @@ cdef class Collector:
         headers=None,
         content_type=None,
         ttl_s=None,
+        delay_s=None,
+        at=None,
         idempotency_key=None,
     ):
         """Buffer one message without waiting and return its ``Delivery``.
@@ -126,6 +128,8 @@ cdef class Collector:
             data = self.as_bytes(data)
         if key is not None and type(key) is not bytes:
             key = self.as_bytes(key, "key")
+        if delay_s is not None or at is not None:
+            headers = self.with_delay(headers, delay_s, at)
         if headers or content_type or ttl_s or idempotency_key is not None:
             extra = self.extra_of(headers, content_type, ttl_s, idempotency_key)
         if self.room <= 0:

@@ -4,6 +4,7 @@ import asyncio
 import random
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict
+from datetime import datetime
 from functools import partial
 from types import TracebackType
 from typing import Self, Unpack
@@ -17,6 +18,7 @@ from sprawl.client.backend import Delivery
 from sprawl.client.caller import Caller
 from sprawl.client.credentials import FilePath, resolve_credentials
 from sprawl.client.dead_letters import DeadLetters
+from sprawl.client.delay import with_delay
 from sprawl.client.encryption import Encryption, is_publish_path
 from sprawl.client.explain import Explanation, explain_message
 from sprawl.client.http import Request
@@ -127,6 +129,8 @@ class Client:
         headers: Mapping[str, str | bytes] | None = None,
         content_type: str | None = None,
         ttl_s: int | None = None,
+        delay_s: float | None = None,
+        at: datetime | str | None = None,
         durability: str | None = None,
         idempotency_key: str | None = None,
         partition: int | None = None,
@@ -142,6 +146,8 @@ class Client:
             headers: Application headers.
             content_type: Media type of the payload.
             ttl_s: Time to live. None or 0 uses the topic's default.
+            delay_s: Time until subscriptions get the message, which then ignores key order.
+            at: When they get it instead: a datetime with a time zone, or RFC 3339 text.
             durability: ``memory``, ``disk``, ``quorum`` or ``quorum-disk``. None uses the default.
             idempotency_key: Deduplicates the message within the topic's deduplication window.
                 Generated if omitted, so that retries are safe.
@@ -161,7 +167,7 @@ class Client:
         outgoing = Outgoing(
             data=data,
             key=None if key is None else to_bytes(key, "key"),
-            headers=headers,
+            headers=with_delay(headers, delay_s, at),
             content_type=content_type,
             ttl_s=ttl_s,
             idempotency_key=idempotency_key or self._caller.state.next_idempotency_key(),
@@ -234,6 +240,8 @@ class Client:
                     headers=message.headers,
                     content_type=message.content_type,
                     ttl_s=message.ttl_s,
+                    delay_s=message.delay_s,
+                    at=message.at,
                     idempotency_key=message.idempotency_key,
                 )
             except SprawlError as error:

@@ -52,6 +52,8 @@ class Outgoing(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     content_type: str | None = None
     ttl_s: int | None = None
     idempotency_key: str | None = None
+    delay_s: float | None = None
+    at: datetime | str | None = None
 
 
 class Message(msgspec.Struct, frozen=True, gc=False):

@@ -32,6 +32,7 @@ from sprawl.client.address import Address
 from sprawl.client.batch import Part, Placed
 from sprawl.client.caller import Caller
 from sprawl.client.codec import IDEMPOTENCY_KEY, encode_batch
+from sprawl.client.delay import batch_marker
 from sprawl.client.http import Connection, Request, Response
 from sprawl.client.message import milliseconds
 from sprawl.client.pool import Pool, is_hop_error
@@ -41,7 +42,9 @@ from sprawl.errors import BadAnswer, Closed, SprawlError, Timeout
 _SEQUENCES: Final = 2**31
 _EPOCH_MAX: Final = 2**15 - 1
 # Errors with which a node rejects a whole batch because of a single record.
-_RECORD_ERRORS: Final = frozenset({"too_large", "idempotency_conflict"})
+_RECORD_ERRORS: Final = frozenset(
+    {"too_large", "idempotency_conflict", "invalid_batch", "not_available"}
+)
 
 
 class _Pending:
@@ -299,7 +302,8 @@ class PartitionSender:
             identity = (self._producer_id, self._epoch, self._sequence)
             sent.body = encode_batch(sent.part.records, self._codec, identity)
             self._sequence = (self._sequence + len(sent.part.records)) % _SEQUENCES
-        return Request("POST", self._target, self._headers, sent.body)
+        headers = self._headers + batch_marker(sent.part.records)
+        return Request("POST", self._target, headers, sent.body)
 
     async def _back_off(self, error: SprawlError) -> None:
         """Fail batches that cannot be retried, then back off unless another node is untried."""

@@ -9,6 +9,7 @@ import logging
 import time
 from collections.abc import Mapping
 from contextlib import suppress
+from datetime import datetime
 from functools import partial
 from types import TracebackType
 from typing import Final, Literal, Self
@@ -21,6 +22,7 @@ from sprawl.client.backend import IS_NATIVE, Collector, Delivery
 from sprawl.client.batch import Batch
 from sprawl.client.caller import Caller
 from sprawl.client.codec import CODECS, headers_of
+from sprawl.client.delay import with_delay
 from sprawl.client.dispatcher import Dispatcher
 from sprawl.client.encryption import Encryption
 from sprawl.client.exit_flush import UNFLUSHED, InlineExecutor
@@ -136,6 +138,8 @@ class Producer(Collector[Batch]):
         headers: Mapping[str, str | bytes] | None = None,
         content_type: str | None = None,
         ttl_s: int | None = None,
+        delay_s: float | None = None,
+        at: datetime | str | None = None,
         idempotency_key: str | None = None,
     ) -> Delivery:
         """Buffer one message, first waiting for capacity if ``on_full`` is ``"block"``.
@@ -148,6 +152,8 @@ class Producer(Collector[Batch]):
             headers: Application headers.
             content_type: Media type of the payload.
             ttl_s: Time to live. None or 0 uses the topic's default.
+            delay_s: Time until subscriptions get the message, which then ignores key order.
+            at: When they get it instead: a datetime with a time zone, or RFC 3339 text.
             idempotency_key: Deduplicates the message within the topic's deduplication window.
 
         Returns:
@@ -170,6 +176,8 @@ class Producer(Collector[Batch]):
             headers=headers,
             content_type=content_type,
             ttl_s=ttl_s,
+            delay_s=delay_s,
+            at=at,
             idempotency_key=idempotency_key,
         )
 
@@ -306,6 +314,7 @@ class Producer(Collector[Batch]):
 
     as_bytes = staticmethod(to_bytes)
     encode_payload = staticmethod(encode_payload)
+    with_delay = staticmethod(with_delay)
     extra_of = staticmethod(headers_of)
     checked_bytes = staticmethod(metadata_size)
 

@@ -15,6 +15,7 @@ import msgspec
 
 from sprawl.client.backend import Delivery
 from sprawl.client.codec import encode_batch, headers_of
+from sprawl.client.delay import DELAY_HEADERS, batch_marker, with_delay
 from sprawl.client.http import Request, Response
 from sprawl.client.message import Outgoing, Receipt, milliseconds
 from sprawl.client.partition_sender import placed_of
@@ -55,8 +56,8 @@ def publish_request(
     if not fits_headers(message):
         headers.append(("Content-Type", "application/x-sprawl-batch"))
         now_ms = time.time_ns() // 1_000_000
-        body = encode_batch([(key, data, record_headers, now_ms)])
-        return Request("POST", target, tuple(headers), body)
+        record = (key, data, record_headers, now_ms)
+        return Request("POST", target, (*headers, *batch_marker([record])), encode_batch([record]))
     if message.content_type is not None:
         headers.append(("Content-Type", message.content_type))
     if message.key is not None:
@@ -65,7 +66,7 @@ def publish_request(
         headers.append(("Sprawl-TTL", str(message.ttl_s)))
     headers.append(("Idempotency-Key", message.idempotency_key))
     for name, value in (message.headers or {}).items():
-        headers.append((f"Sprawl-Header-{name}", _text(value)))
+        headers.append((name if name in DELAY_HEADERS else f"Sprawl-Header-{name}", _text(value)))
     return Request("POST", target, tuple(headers), data)
 
 
@@ -157,7 +158,8 @@ def _wrap_payload(data: object) -> Outgoing:
 
 def _prepare(message: Outgoing) -> Outgoing:
     with suppress(SprawlError):  # Reported later, as the result of this message alone.
-        headers_of(message.headers, message.content_type, message.ttl_s, message.idempotency_key)
+        headers = with_delay(message.headers, message.delay_s, message.at)
+        headers_of(headers, message.content_type, message.ttl_s, message.idempotency_key)
     key = None if message.key is None else to_bytes(message.key, "key")
     data, content_type = encode_payload(message.data, message.json, message.content_type)
     return msgspec.structs.replace(

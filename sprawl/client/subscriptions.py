@@ -87,6 +87,7 @@ class SubscriptionDetails(msgspec.Struct, frozen=True):
 
     Attributes:
         backlog: Number of unsettled messages.
+        delayed: Messages of the backlog that consumers have passed because they are not due.
         time_to_loss_s: Time until a TTL, retention or the memory limit removes an unsettled
             message, or None if no loss is expected.
         lost: Unsettled messages removed by retention or corruption.
@@ -119,6 +120,7 @@ class SubscriptionDetails(msgspec.Struct, frozen=True):
     disconnected: int = 0
     estimated: list[str] = []
     partitions_count: int = 0
+    delayed: int = 0
 
 
 class SubscriptionSummary(SubscriptionConfig, frozen=True, kw_only=True):

@@ -6,6 +6,7 @@ thread are submitted to that loop and wait for the result.
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from datetime import datetime
 from types import TracebackType
 from typing import Any, Self, Unpack
 
@@ -123,6 +124,8 @@ class Client:
         headers: Mapping[str, str | bytes] | None = None,
         content_type: str | None = None,
         ttl_s: int | None = None,
+        delay_s: float | None = None,
+        at: datetime | str | None = None,
         durability: str | None = None,
         idempotency_key: str | None = None,
         partition: int | None = None,
@@ -138,6 +141,8 @@ class Client:
             headers: Application headers.
             content_type: Media type of the payload.
             ttl_s: Time to live. None or 0 uses the topic's default.
+            delay_s: Time until subscriptions get the message, which then ignores key order.
+            at: When they get it instead: a datetime with a time zone, or RFC 3339 text.
             durability: ``memory``, ``disk``, ``quorum`` or ``quorum-disk``. None uses the default.
             idempotency_key: Deduplicates the message within the topic's deduplication window.
                 Generated if omitted, so that retries are safe.
@@ -162,6 +167,8 @@ class Client:
                 headers=headers,
                 content_type=content_type,
                 ttl_s=ttl_s,
+                delay_s=delay_s,
+                at=at,
                 durability=durability,
                 idempotency_key=idempotency_key,
                 partition=partition,

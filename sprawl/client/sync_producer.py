@@ -8,6 +8,7 @@ import concurrent.futures
 import threading
 from collections.abc import Mapping
 from contextlib import suppress
+from datetime import datetime
 from functools import partial
 from types import TracebackType
 from typing import Any, Self
@@ -18,6 +19,7 @@ from sprawl.client import forking
 from sprawl.client.backend import Delivery as AsyncDelivery
 from sprawl.client.background import BackgroundLoop
 from sprawl.client.codec import headers_of
+from sprawl.client.delay import with_delay
 from sprawl.client.exit_flush import UNFLUSHED
 from sprawl.client.message import Receipt
 from sprawl.client.producer import OnFull
@@ -133,6 +135,8 @@ class Producer:
         headers: Mapping[str, str | bytes] | None = None,
         content_type: str | None = None,
         ttl_s: int | None = None,
+        delay_s: float | None = None,
+        at: datetime | str | None = None,
         idempotency_key: str | None = None,
     ) -> Delivery:
         """Buffer one message. Blocks only at ``max_in_flight`` with ``on_full="block"``.
@@ -145,6 +149,8 @@ class Producer:
             headers: Application headers.
             content_type: Media type of the payload.
             ttl_s: Time to live. None or 0 uses the topic's default.
+            delay_s: Time until subscriptions get the message, which then ignores key order.
+            at: When they get it instead: a datetime with a time zone, or RFC 3339 text.
             idempotency_key: Deduplicates the message within the topic's deduplication window.
 
         Returns:
@@ -166,6 +172,8 @@ class Producer:
         if key is not None:
             extra["key"] = to_bytes(key, "key")
             metadata_size(extra["key"], None)
+        if delay_s is not None or at is not None:
+            headers = with_delay(headers, delay_s, at)
         if headers or content_type or ttl_s or idempotency_key is not None:
             headers_of(headers, content_type, ttl_s, idempotency_key)
             extra |= {

@@ -10,10 +10,11 @@ import click
 
 from sprawl.cli.ctl import output as out
 from sprawl.cli.ctl.encryption import encrypt_option
-from sprawl.cli.ctl.options import WholeSeconds, nodes_option, output_option
+from sprawl.cli.ctl.options import Duration, WholeSeconds, nodes_option, output_option
 from sprawl.cli.ctl.pub_lines import LinePublisher, ReceiptPrinter, receipt_row
 from sprawl.cli.ctl.run import run
 from sprawl.client import Client, Outgoing
+from sprawl.client.delay import DELAY_HEADERS, with_delay
 from sprawl.client.encryption import Encryption
 from sprawl.errors import TooLarge
 from sprawl.limits import PAYLOAD_BYTES_MAX
@@ -44,6 +45,8 @@ _OPTIONS_BY_HEADER: Final = {
 )
 @click.option("--content-type", default=None, help="Media type of the payload.")
 @click.option("--ttl", type=WholeSeconds(), default=None, help="Time to live, such as 90s or 7d.")
+@click.option("--delay", type=Duration(), help="Time until subscriptions get it, such as 15m.")
+@click.option("--at", metavar="TIME", help="When they get it, such as 2030-01-31T09:00:00Z.")
 @click.option(
     "--durability",
     type=str.lower,
@@ -71,6 +74,8 @@ def pub(
     headers: tuple[str, ...],
     content_type: str | None,
     ttl: int | None,
+    delay: float | None,
+    at: str | None,
     durability: str | None,
     name: str | None,
     if_match: int | None,
@@ -91,6 +96,8 @@ def pub(
         raise click.UsageError("--lines takes no payload, --id, --if-match or --partition")
     if count is not None and (lines or name or if_match is not None):
         raise click.UsageError("--count cannot be combined with --lines, --id or --if-match")
+    if delay is not None and at is not None:
+        raise click.UsageError("--delay cannot be combined with --at")
     _warn_about_request_headers(fields)
 
     async def publish_one(data: bytes) -> int:
@@ -100,7 +107,7 @@ def pub(
                 topic,
                 data,
                 key=raw_key,
-                headers=fields,
+                headers=with_delay(fields, delay, at),
                 content_type=content_type,
                 ttl_s=ttl,
                 durability=durability,
@@ -121,7 +128,11 @@ def pub(
 
     async def publish_lines() -> int:
         template = Outgoing(
-            data=b"", key=raw_key, headers=fields, content_type=content_type, ttl_s=ttl
+            data=b"",
+            key=raw_key,
+            headers=with_delay(fields, delay, at),
+            content_type=content_type,
+            ttl_s=ttl,
         )
         async with Client(nodes, encryption=encryption) as client:
             producer = client.producer(durability=durability)
@@ -146,7 +157,7 @@ def _read_payload(argument: str | None) -> bytes:
 def _warn_about_request_headers(names: Iterable[str]) -> None:
     """Warn about a ``-H`` that was probably copied from a curl command."""
     for name in names:
-        if option := _OPTIONS_BY_HEADER.get(name.lower()):
+        if name not in DELAY_HEADERS and (option := _OPTIONS_BY_HEADER.get(name.lower())):
             out.print_stderr(f"warning: -H {name} only stores a message header; use {option}")
 
 

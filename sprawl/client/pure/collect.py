@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Generator, Mapping
+from datetime import datetime
 from typing import Any, Generic, TypeVar
 
 from msgspec import UNSET
@@ -78,6 +79,7 @@ class Collector(Generic[_B]):
     # Hooks that the subclass implements.
     as_bytes: Callable[..., bytes]
     encode_payload: Callable[..., tuple[bytes, str | None]]
+    with_delay: Callable[..., Mapping[str, str | bytes] | None]
     extra_of: Callable[..., _Headers]
     checked_bytes: Callable[..., int]
     begin: Callable[..., _B]
@@ -103,6 +105,8 @@ class Collector(Generic[_B]):
         headers: Mapping[str, str | bytes] | None = None,
         content_type: str | None = None,
         ttl_s: int | None = None,
+        delay_s: float | None = None,
+        at: datetime | str | None = None,
         idempotency_key: str | None = None,
     ) -> Delivery:
         """Buffer one message without waiting. See ``Producer.publish`` for the arguments."""
@@ -112,6 +116,8 @@ class Collector(Generic[_B]):
             data, content_type = self.encode_payload(data, json, content_type)
         raw_key = None if key is None else self.as_bytes(key, "key")
         extra = None
+        if delay_s is not None or at is not None:
+            headers = self.with_delay(headers, delay_s, at)
         if headers or content_type or ttl_s or idempotency_key is not None:
             extra = self.extra_of(headers, content_type, ttl_s, idempotency_key)
         if self.room <= 0:
