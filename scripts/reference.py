@@ -98,13 +98,21 @@ def endpoints() -> str:
         (
             code(f"{e.method} {e.path}"),
             e.summary,
+            e.permission or "",
             ", ".join(code(p.name) for p in e.parameters),
             ", ".join(code(name) for name in e.errors),
             e.since,
         )
         for e in ENDPOINTS
     )
-    heads = ("Endpoint", "Purpose", "Parameters", "Specific errors", "Since")
+    heads = (
+        "Endpoint",
+        "Purpose",
+        "[Permission](../access-control.md#permissions)",
+        "Parameters",
+        "Specific errors",
+        "Since",
+    )
     return (
         "# Endpoints\n\n`GET /openapi.json` returns these endpoints with their schemas."
         f"\n\n{table(heads, rows)}\n"

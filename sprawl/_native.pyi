@@ -1226,6 +1226,21 @@ class Connection:
     awaits_receipt: bool
     """Whether the oldest forwarded request is a write, which has a deadline."""
 
+    is_between_requests: bool
+    """Whether no request that has passed the access checks is in progress."""
+
+    def require_login(self) -> None:
+        """Enable access checks, and authenticate the credential of the next request."""
+
+    def accept_login(self, grant: Grant, is_forwarded: bool) -> None:
+        """Apply ``grant`` to requests with the last credential, or to all if ``is_forwarded``."""
+
+    def reject_login(self, closes: bool) -> None:
+        """Treat the request as anonymous, or with ``closes`` deny it and close the connection."""
+
+    def charge_upload(self, size: int, now_ns: int) -> int:
+        """Charge the input of a streaming publish. Return how long to stop reading, in ns."""
+
     def receive(self, data: bytes, now_ns: int) -> _Step:
         """Process client bytes and return responses and the next action for the event loop."""
 
@@ -1859,3 +1874,26 @@ class SegmentManifest:
         ``bytes_max`` bytes, but not before the first record. Releases the GIL. Raises LogDamaged if
         the bytes do not match the manifest.
         """
+
+def pattern_covers(granted: str, requested: str) -> bool:
+    """Return True if the pattern ``granted`` matches every topic that ``requested`` can match."""
+
+@final
+class QuotaUsage:
+    """The usage of the rate quotas that all connections of one principal share."""
+
+    def __new__(cls) -> QuotaUsage: ...
+
+@final
+class Grant:
+    """A principal's topic rights and rate quotas. A rate of 0 is unlimited."""
+
+    def __new__(
+        cls,
+        is_admin: bool,
+        publish: Sequence[str],
+        read: Sequence[str],
+        requests_per_s: int,
+        publish_bytes_per_s: int,
+        usage: QuotaUsage,
+    ) -> Grant: ...

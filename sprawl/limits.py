@@ -297,6 +297,23 @@ READ_LIMIT_MAX: Final = FETCH_MESSAGES_MAX
 # Message bytes in one response; a single larger message is returned alone.
 READ_BYTES_MAX: Final = FETCH_BYTES_MAX
 
+# --- Authentication. ---
+
+# Distinct invalid credentials that one address may send at once; more is 429.
+FAILED_LOGINS_BURST: Final = 50
+# Failed logins per second that an address regains.
+FAILED_LOGINS_PER_S: Final = 5
+# New credentials verified per second for an address that has used up its failed logins.
+THROTTLED_LOGINS_PER_S: Final = 100
+# Entries in each cache of credentials, and addresses whose failed logins are counted.
+LOGIN_CACHE_MAX: Final = 4_096
+# Interval between checks for connections whose credential has expired or changed.
+SESSION_CHECK_S: Final = 0.5
+# Time for a request to complete after that check, before its connection is closed.
+REVOCATION_GRACE_S: Final = 0.5
+# Time for which the quota usage of a credential without connections is kept.
+QUOTA_IDLE_S: Final = 600
+
 # --- Topics, subscriptions, duplicates. ---
 
 # Topics of the node, deleted ones within their grace time included; creating one more is 429.

@@ -1,11 +1,13 @@
 //! Bindings of the HTTP connection state machine, which turns request bytes into response bytes or
 //! an action for the event loop.
+use crate::access::Grant;
 use crate::reader::Reader;
 use crate::state::EngineState;
 use pyo3::prelude::*;
 use pyo3::types::{PyBool, PyBytes, PyString, PyTuple};
+use sprawl_core::access::Denial;
 use sprawl_core::edge::admission::Address;
-use sprawl_core::edge::{self, Step};
+use sprawl_core::edge::{self, Denied, Step, Verdict};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Step codes. They must match those in `sprawl/_hot`.
@@ -25,6 +27,21 @@ pub const FORWARD: u8 = 9;
 pub const LEADERLESS: u8 = 10;
 /// A publish for several leaders, as a [`Split`].
 pub const SPLIT: u8 = 11;
+/// A credential to authenticate, as (is ticket, value).
+pub const AUTHENTICATE: u8 = 12;
+/// A denied request, as (request, reason, topic, wait in ns, closes).
+pub const DENY: u8 = 13;
+
+fn denied_tuple(py: Python<'_>, denied: Denied) -> PyResult<Bound<'_, PyTuple>> {
+    let (reason, topic, wait_ns) = match denied.denial {
+        Denial::Credential => ("credential", String::new(), 0),
+        Denial::Publish(topic) => ("publish", topic, 0),
+        Denial::Read(topic) => ("read", topic, 0),
+        Denial::RequestRate(wait_ns) => ("request_rate", String::new(), wait_ns),
+        Denial::PublishRate(wait_ns) => ("publish_rate", String::new(), wait_ns),
+    };
+    (Request { inner: denied.request }, reason, topic, wait_ns, denied.closes).into_pyobject(py)
+}
 
 #[pyclass(frozen, module = "sprawl._native")]
 pub struct Connection {
@@ -92,6 +109,11 @@ impl Connection {
             Step::Split(split) => {
                 (SPLIT, Some(Bound::new(py, Split { members, inner: Mutex::new(*split) })?.into_any()), 0)
             }
+            Step::Authenticate(credential) => {
+                let fields = (credential.is_ticket, PyBytes::new(py, &credential.value));
+                (AUTHENTICATE, Some(fields.into_pyobject(py)?.into_any()), 0)
+            }
+            Step::Deny(denied) => (DENY, Some(denied_tuple(py, *denied)?.into_any()), 0),
             Step::Full => (FULL, None, 0),
             Step::Close => (CLOSE, None, 0),
         };
@@ -152,6 +174,28 @@ impl Connection {
         inner.edge.end_for_shutdown(&mut self.lock(), &mut out);
         inner.out = out;
         inner.take_out(py)
+    }
+
+    fn require_login(&self) {
+        self.lock().set_verdict(Verdict::Unknown);
+    }
+
+    fn accept_login(&self, grant: &Grant, is_forwarded: bool) {
+        let verdict = if is_forwarded { Verdict::Forwarded } else { Verdict::Granted };
+        self.lock().set_verdict(verdict(Arc::clone(&grant.0)));
+    }
+
+    fn reject_login(&self, closes: bool) {
+        self.lock().set_verdict(if closes { Verdict::Rejected } else { Verdict::Anonymous });
+    }
+
+    fn charge_upload(&self, size: u64, now_ns: i64) -> i64 {
+        self.lock().charge_upload(size, now_ns)
+    }
+
+    #[getter]
+    fn is_between_requests(&self) -> bool {
+        self.lock().is_between_requests()
     }
 
     fn forget(&self) {

@@ -3,6 +3,7 @@
 #![deny(unsafe_code)]
 use pyo3::prelude::*;
 
+mod access;
 mod codec;
 mod commits;
 mod connection;
@@ -25,6 +26,8 @@ mod subscription;
 mod _native {
     use pyo3::prelude::*;
 
+    #[pymodule_export]
+    use super::access::{pattern_covers, Grant, QuotaUsage};
     #[pymodule_export]
     use super::commits::CommitSignal;
     #[pymodule_export]

@@ -96,6 +96,9 @@ class Listener:
     def use_client_address(self, client_address: Callable[[str, int], str]) -> None:
         """Identify each direct client by ``client_address(socket_address, now_ns)``."""
 
+    def use_guards(self, new_guard: Callable[..., object]) -> None:
+        """Restrict each connection for which ``new_guard`` returns a guard."""
+
     def use_forwarder(self, open_stream: OpenStream) -> None:
         """Enable forwarding through ``open_stream(node_id, address, port, hops, sink)``."""
 

@@ -98,8 +98,12 @@ cdef class Listener:
         """Identify each direct client by ``client_address(socket_address, now_ns)``."""
         self.port.client_address = client_address
 
+    def use_guards(self, new_guard):
+        """Restrict each connection for which ``new_guard(protocol, native, transport)`` is not None."""
+        self.port.new_guard = new_guard
+
     def use_forwarder(self, open_stream):
-        """Enable forwarding through ``open_stream(node_id, address, port, hops, sink)``."""
+        """Enable forwarding through ``open_stream(node_id, address, port, hops, sink, identity)``."""
         self.port.open_stream = open_stream
 
     def synced(self, end_lsn, mark):

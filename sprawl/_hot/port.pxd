@@ -18,6 +18,7 @@ cdef class Port:
     cdef object read_disk
     cdef object client_address
     cdef object open_stream
+    cdef object new_guard
     cdef Histogram receive_time
     cdef Histogram deliver_time
     cdef Histogram tick_time

@@ -9,7 +9,12 @@ cdef class Protocol(ConnectionCallbacks):
     cdef object connection
     cdef object transport
     cdef object address
-    cdef object handler
+    cdef readonly object handler
+    # Authenticates requests (``sprawl.edge.gate``). None if they need no credential.
+    cdef readonly object guard
+    # The guard is told the size of all input, and may pause reading.
+    cdef public bint is_metered
+    cdef bint is_throttled
     cdef object reader
     cdef object waiters
     cdef long long due_ns
@@ -49,6 +54,7 @@ cdef class Protocol(ConnectionCallbacks):
 
     cpdef void dismiss(self)
     cdef void handle_step(self, tuple step)
+    cdef void call_guard(self, int kind, tuple arguments)
     cdef bint is_forwarding(self)
     cdef void forward(self, tuple requests)
     cdef void forward_eof(self)

@@ -41,6 +41,8 @@ cdef enum:
     FORWARD = 9
     LEADERLESS = 10
     SPLIT = 11
+    AUTHENTICATE = 12
+    DENY = 13
 
 # The part of a request being received. The values must match the native bindings.
 cdef enum:
@@ -87,6 +89,14 @@ cdef class Protocol(ConnectionCallbacks):
         )
         port.next_id += 1
         port.connections.add(self)
+        if port.new_guard is not None:
+            try:
+                self.guard = port.new_guard(self, self.connection, transport)
+            except Exception:
+                # Never serve a connection whose guard is missing.
+                self.is_open = False
+                transport.abort()
+                raise
 
     def connection_lost(self, error):
         cdef Port port = self.port
@@ -102,6 +112,8 @@ cdef class Protocol(ConnectionCallbacks):
         port.caps.release(self.address[0], self.hops > 0)
         if self.upstreams is not None:
             self.upstreams.close()
+        if self.guard is not None:
+            self.guard.close()
         self.connection.forget()
         self.wake_waiters()
         if self.handler is not None:
@@ -135,6 +147,8 @@ cdef class Protocol(ConnectionCallbacks):
             return
         if self.handler is not None:
             self.handler.feed(data)
+            if self.is_metered:
+                self.guard.meter(len(data))
             if port.engine.is_dirty():
                 port.schedule()
             return
@@ -155,6 +169,8 @@ cdef class Protocol(ConnectionCallbacks):
             self.hold()
         else:
             self.handle_step(step)
+        if self.is_metered:
+            self.guard.meter(len(data))
 
     def pause_writing(self):
         self.is_paused = True
@@ -256,6 +272,20 @@ cdef class Protocol(ConnectionCallbacks):
         else:
             self.abort()
 
+    # The interface for the guard
+
+    def set_throttled(self, bint is_throttled):
+        """Pause or resume reading because of the client's publish quota."""
+        self.is_throttled = is_throttled
+        self.set_reading(not self.is_paused)
+
+    def terminate(self, bytes error):
+        """End the current request and drop the connection. A long poll gets the response ``error``."""
+        if self.reader is not None:
+            self.write(error if self.is_waiting else self.reader.ending or b"")
+            self.stop_reading_log()
+        self.dismiss()
+
     # Steps
 
     cdef void handle_step(self, tuple step):
@@ -322,6 +352,23 @@ cdef class Protocol(ConnectionCallbacks):
                 port.loop.call_soon(self._serve_buffered)
         elif kind == CLOSE:
             self.start_close()
+        elif kind == AUTHENTICATE or kind == DENY:
+            self.call_guard(kind, payload)
+
+    cdef void call_guard(self, int kind, tuple arguments):
+        self.in_slow_path = True
+        self.body_bytes = 0
+        try:
+            if kind == DENY:
+                self.guard.deny(*arguments)
+                return
+            if self.upstreams is not None:
+                # These idle streams carry the previous principal.
+                self.upstreams.close()
+            self.guard.authenticate(*arguments)
+        except Exception as error:
+            self.port.loop.call_exception_handler({"message": "access check failed", "exception": error})
+            self.abort()
 
     # Forwarding
 
@@ -359,7 +406,8 @@ cdef class Protocol(ConnectionCallbacks):
 
     cdef object open_upstream(self, object node_id, object sink):
         assert self.port.open_stream is not None, "use_forwarder() must be called before forwarding"
-        return self.port.open_stream(node_id, self.address[0], self.address[1], self.hops + 1, sink)
+        identity = "" if self.guard is None else self.guard.identity
+        return self.port.open_stream(node_id, self.address[0], self.address[1], self.hops + 1, sink, identity)
 
     cdef void upstream_released(self):
         if self.is_backpressured:
@@ -550,7 +598,7 @@ cdef class Protocol(ConnectionCallbacks):
             self.set_unsent(left)
 
     cdef void set_reading(self, bint wanted):
-        wanted = wanted and not self.is_backpressured
+        wanted = wanted and not self.is_backpressured and not self.is_throttled
         if wanted == self.is_reading or self.transport.is_closing():
             return
         self.is_reading = wanted

@@ -18,6 +18,8 @@ from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine, StoredMessage
 from sprawl.errors import Expired, NotFound
 from sprawl.limits import IDEMPOTENCY_KEY_BYTES_MAX, OFFSET_MAX
+from sprawl.security import rights
+from sprawl.security.principal import Principal
 
 _NEWEST: Final = (1 << 63) - 1
 """A log position greater than any real one."""
@@ -46,38 +48,47 @@ def parse_message_id(message_id: str) -> tuple[int, int, int] | None:
     return (topic_id, int(parsed[2]), int(parsed[3])) if int(parsed[3]) <= OFFSET_MAX else None
 
 
-async def await_message(engine: Engine, disk: DiskWaits, message_id: str) -> FoundMessage:
+async def await_message(
+    engine: Engine, disk: DiskWaits, message_id: str, principal: Principal | None = None
+) -> FoundMessage:
     """Call ``find_message``, retrying for half a second in case replication is lagging."""
     for wait_s in _RETRY_DELAYS_S:
         try:
-            return await find_message(engine, disk, message_id)
+            return await find_message(engine, disk, message_id, principal)
         except NotFound:
             if engine.leads_all:
                 raise
         await asyncio.sleep(wait_s)
-    return await find_message(engine, disk, message_id)
+    return await find_message(engine, disk, message_id, principal)
 
 
-async def find_message(engine: Engine, disk: DiskWaits, message_id: str) -> FoundMessage:
+async def find_message(
+    engine: Engine, disk: DiskWaits, message_id: str, principal: Principal | None = None
+) -> FoundMessage:
     """Return the message with this id.
 
-    Raises NotFound, Expired if it has aged out, or Unavailable if the disk cannot be read.
+    Raises NotFound, Expired if it has aged out, or Unavailable if the disk cannot be read. Raises
+    NotAllowed for a broker id in a topic that ``principal`` may not read.
     """
     found = None
     if (parsed := _BROKER_ID.fullmatch(message_id)) is not None:
         position = (parsed[1], int(parsed[2]), int(parsed[3]))
         found = await _read_at(engine, disk, message_id, position)
+        if found is not None and not rights.may_read(principal, found.stored["topic"]):
+            raise rights.forbidden(principal, f"read message {message_id!r}")
     if (
         found is None
         and 0 < len(message_id.encode("utf-8", "replace")) <= IDEMPOTENCY_KEY_BYTES_MAX
     ):
-        found = await _by_key(engine, disk, message_id)
+        found = await _by_key(engine, disk, message_id, principal)
     if found is None:
         raise NotFound(f"message {message_id[:64]!r} was not found", code="message_not_found")
     return found
 
 
-async def _by_key(engine: Engine, disk: DiskWaits, key: str) -> FoundMessage | None:
+async def _by_key(
+    engine: Engine, disk: DiskWaits, key: str, principal: Principal | None
+) -> FoundMessage | None:
     """Return the newest readable message with the idempotency key ``key``, or None.
 
     Raises Expired if all matches have expired.
@@ -86,11 +97,13 @@ async def _by_key(engine: Engine, disk: DiskWaits, key: str) -> FoundMessage | N
     async with aclosing(_positions_of_key(engine, disk, key)) as positions:
         async for position in positions:
             try:
-                if (found := await _read_at(engine, disk, key, position)) is not None:
+                found = await _read_at(engine, disk, key, position)
+                if found is not None and rights.may_read(principal, found.stored["topic"]):
                     return found
             except Expired as error:
                 expired = expired or error
-    if expired is not None:
+    # The topic of an expired match is unknown, so it may be a forbidden one.
+    if expired is not None and rights.may_read(principal, ">"):
         raise expired
     return None
 

@@ -11,14 +11,18 @@ from itertools import islice
 from struct import Struct
 from typing import Final
 
+from sprawl._native import topic_id_parse
 from sprawl.broker.engine import Engine, TopicInfo, TopicSummary
 from sprawl.broker.topic_name import check_topic_name
 from sprawl.delivery.redrive_topics import is_redrive_topic
 from sprawl.errors import InvalidRequest, NotFound
 from sprawl.limits import TOPIC_NAMES_LISTED_MAX, TOPICS_PAGE_MAX
 from sprawl.metrics.registry import gauge
+from sprawl.security import rights
+from sprawl.security.principal import Principal
 
 _TOKEN: Final = Struct("<qQ")
+_PAGES_SCANNED_MAX: Final = 20
 
 
 def find_topic(engine: Engine, name: str) -> TopicInfo:
@@ -37,6 +41,36 @@ def topics_page(
     if not prefix.startswith("~"):
         page = [topic for topic in page if not is_redrive_topic(topic["name"])]
     return page, None if after is None else _encode_token(after)
+
+
+def visible_topics_page(
+    engine: Engine,
+    principal: Principal | None,
+    prefix: str,
+    limit: int,
+    page_token: str,
+    *,
+    deleted: bool = False,
+) -> tuple[list[TopicSummary], str | None]:
+    """Like ``topics_page``, but omit the topics that the caller may not see.
+
+    The scan is bounded, so a page can be short or empty even though another follows.
+    """
+    if rights.is_admin(principal):
+        return topics_page(engine, prefix, limit, page_token, deleted=deleted)
+    found: list[TopicSummary] = []
+    for _ in range(_PAGES_SCANNED_MAX):
+        page, token = topics_page(engine, prefix, TOPICS_PAGE_MAX, page_token, deleted=deleted)
+        found += (topic for topic in page if rights.may_describe(principal, topic["name"]))
+        if len(found) > limit:
+            last = found[limit - 1]
+            return found[:limit], _encode_token(
+                (last["created_ns"], topic_id_parse(last["topic_id"]))
+            )
+        if token is None:
+            break
+        page_token = token
+    return found, token
 
 
 def all_topics(engine: Engine) -> Iterator[TopicSummary]:

@@ -3,6 +3,8 @@
 These functions append to the log. Wait for ``DiskWaits.synced`` before reporting success.
 """
 
+from collections.abc import Callable
+
 from sprawl.broker.await_offset import await_offset
 from sprawl.broker.engine import Engine
 from sprawl.delivery.config import SubscriptionConfig
@@ -19,12 +21,19 @@ async def put_subscription(
     config: SubscriptionConfig,
     *,
     replaces: bool,
+    authorize: Callable[[], None],
 ) -> bool:
     """Create or update a subscription and its push delivery. Return True if it was created.
 
-    Raises Conflict if it exists with different settings and ``replaces`` is false.
+    Raises Conflict if it exists with different settings and ``replaces`` is false. ``authorize``
+    runs before each attempt, because another request may change the subscription in between.
     """
-    outcome = await await_offset(engine, lambda: delivery.put(name, config, replaces=replaces))
+
+    def put() -> str:
+        authorize()
+        return delivery.put(name, config, replaces=replaces)
+
+    outcome = await await_offset(engine, put)
     pushing.follow(name)
     return outcome == "created"
 

@@ -4,6 +4,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Final
 
+from sprawl.broker import subscription_access
 from sprawl.broker.engine import Engine
 from sprawl.broker.group_offsets import await_replicated, clamp_offsets
 from sprawl.broker.legacy_subscriptions import IDLE_EXPIRY_S
@@ -14,6 +15,7 @@ from sprawl.delivery.live import not_leader_error
 from sprawl.delivery.push.manager import PushManager
 from sprawl.delivery.subscriptions import Subscriptions
 from sprawl.errors import NotAllowed, NotFound
+from sprawl.security.principal import Principal
 
 _DEFAULTS: Final = {"ack": "auto", "max_attempts": 0, "idle_expiry_s": IDLE_EXPIRY_S}
 
@@ -27,6 +29,7 @@ class TemporarySubscriptions:
     logged: LoggedSubscriptions
     groups: Groups
     pushing: PushManager
+    principal: Principal | None
 
     async def subscribe(
         self, topics: list[str], name: str | None, group: str | None
@@ -38,7 +41,9 @@ class TemporarySubscriptions:
         """
         if name:
             self.delivery.check_here(name)
-        name = self.logged.subscribe(topics, name or self._new_name()).subscription_id
+        name = name or self._new_name()
+        subscription_access.require_manage(self.principal, self.delivery, name)
+        self.logged.subscribe(topics, name)
         if group:
             added = set(topics) - set(self._topics_of(name))
             await await_replicated(self.engine, self.groups.committed_in(group, added))
@@ -49,6 +54,7 @@ class TemporarySubscriptions:
             config = replace(self.delivery.table.get(name).config, topics=merged)
         else:
             config = read_config(name, {"topics": merged, **_DEFAULTS})
+        subscription_access.require_put(self.principal, self.engine, self.delivery, name, config)
         added = set(config.topics) - set(existing)
         committed = self.groups.committed_in(group, added) if group else ()
         self.delivery.put(
@@ -60,6 +66,7 @@ class TemporarySubscriptions:
     def unsubscribe(self, name: str) -> None:
         """Delete a temporary subscription. One shared by a consumer group is left to expire."""
         self.delivery.check_here(name)
+        subscription_access.require_manage(self.principal, self.delivery, name)
         if name not in self.delivery:
             self.logged.unsubscribe(name)
             return

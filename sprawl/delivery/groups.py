@@ -249,6 +249,14 @@ class Groups:
             )
         return found
 
+    def topics_of(self, name: str) -> tuple[str, ...]:
+        """Return a group's topics, or none if it does not exist."""
+        return self._groups[name].topics if name in self._groups else ()
+
+    def committed_topics(self, group: str) -> set[str]:
+        """Return the topics in which a group has an offset."""
+        return {topic for name, topic, _ in self._offsets if name == group}
+
     def committed_in(self, group: str, topics: Container[str]) -> list[tuple[str, int, int]]:
         """Return (topic, partition, offset) for each of a group's commits in ``topics``."""
         return [

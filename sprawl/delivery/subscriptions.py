@@ -138,21 +138,27 @@ class Subscriptions:
         return self.table.topic_counts[topic] + self.registry.count(topic, self.table.slots)
 
     def page(
-        self, prefix: str, limit: int, token: str
+        self,
+        prefix: str,
+        limit: int,
+        token: str,
+        is_listed: Callable[[SubscriptionInfo], bool] | None = None,
     ) -> tuple[list[SubscriptionInfo], str | None]:
         """List the cluster's subscriptions with ``prefix`` in name order, starting after ``token``.
 
         Returns up to ``limit`` entries and the next token, which is None on the last page.
+        ``is_listed`` selects the subscriptions to include.
         """
         first = max(prefix, f"{token}\0")
         at = bisect_left(self.table.names, first)
-        own = (self.table.by_name[name] for name in self.table.names[at : at + limit + 1])
+        own = (self.table.by_name[name] for name in islice(self.table.names, at, None))
         both = merge(
             (SubscriptionInfo(live.name, live.config, live.slot) for live in own),
             self.registry.listed(first, self.table.slots),
             key=attrgetter("name"),
         )
-        found = list(islice(takewhile(lambda one: one.name.startswith(prefix), both), limit + 1))
+        matching = takewhile(lambda one: one.name.startswith(prefix), both)
+        found = list(islice(filter(is_listed, matching), limit + 1))
         return found[:limit], found[limit - 1].name if len(found) > limit else None
 
     def serves(self, name: str) -> bool:

@@ -1,11 +1,10 @@
 """The ASGI application that routes requests according to the endpoint table.
 
-It responds with 404 and 405, applies the origin and local-only checks before calling a handler, and
+It responds with 404 and 405, applies the origin and access checks before calling a handler, and
 formats errors for the route's API. HEAD works wherever GET does. Legacy routes accept a trailing
 slash.
 """
 
-import itertools
 import logging
 from collections.abc import Iterable, Iterator
 from functools import cache
@@ -18,7 +17,7 @@ from starlette.responses import Response
 from starlette.routing import Route, Router
 from starlette.types import Receive, Scope, Send
 
-from sprawl.edge.asgi import BODY
+from sprawl.edge.asgi import BODY, GUARD
 from sprawl.edge.audit import is_audited, run_audited
 from sprawl.edge.call import Call, Context
 from sprawl.edge.endpoint import Endpoint
@@ -30,9 +29,11 @@ from sprawl.edge.ignored_input import (
     unknown_names,
     unused_headers,
 )
+from sprawl.edge.interfaces import Guard
 from sprawl.edge.openapi import document
 from sprawl.edge.origin import SAFE_METHODS, check_local, check_origin
-from sprawl.edge.problems import ErrorFormat, error_response
+from sprawl.edge.permissions import authorize
+from sprawl.edge.problems import ErrorFormat, error_response, request_ids
 from sprawl.errors import InternalError, InvalidRequest, NotAllowed, NotFound, SprawlError, TooLarge
 from sprawl.limits import COLD_BODY_BYTES_MAX, KNOWN_PATHS_MAX
 from sprawl.security.audit import record_denial
@@ -111,18 +112,9 @@ class Application:
                 response = await response
             return _with_warnings(response, endpoint, call)
         except _MethodNotAllowed as rejected:
-            error: SprawlError = rejected.error
+            error: SprawlError = _login_error(request) or rejected.error
             return self._reject(error, error_format, request, request_id, allow=rejected.allow)
         except SprawlError as raised:
-            if isinstance(raised, NotAllowed):
-                record_denial(
-                    user=None,
-                    address=request.client.host if request.client else "",
-                    method=request.method,
-                    path=request.scope["path"],
-                    status=raised.status,
-                    reason=raised.detail,
-                )
             return self._reject(raised, error_format, request, request_id)
         except Exception:  # noqa: BLE001 - any unexpected error is logged and becomes a 500
             _log.exception(
@@ -136,7 +128,7 @@ class Application:
         request = Request(scope, receive)
         path: str = scope["path"]
         error_format: ErrorFormat = "problem" if path.startswith("/v1") else "legacy"
-        error = NotFound(f"no endpoint matches {path[:256]!r}")
+        error = _login_error(request) or NotFound(f"no endpoint matches {path[:256]!r}")
         response = self._reject(error, error_format, request, next(self._ids))
         await response(scope, receive, send)
 
@@ -148,15 +140,20 @@ class Application:
         request_id: str,
         allow: str | None = None,
     ) -> Response:
+        if isinstance(error, NotAllowed) or error is _login_error(request):
+            guard = _guard(request)
+            record_denial(
+                user=None if guard is None else guard.principal.name,
+                address=request.client.host if request.client else "",
+                method=request.method,
+                path=request.scope["path"],
+                status=error.status,
+                reason=error.detail,
+            )
         path = request.scope["raw_path"].decode("latin-1")[:1024]
         return error_response(
             error, error_format, instance=path, request_id=request_id, allow=allow
         )
-
-
-def request_ids(node_id: str) -> Iterator[str]:
-    """Generate request ids that link an error response to the node's log."""
-    return (f"{node_id[:8]}-{number}" for number in itertools.count(1))
 
 
 class _PathEndpoint:
@@ -192,11 +189,25 @@ def _endpoint_for(methods: dict[str, Endpoint], method: str) -> Endpoint:
     raise _MethodNotAllowed(InvalidRequest(detail, code="method_not_allowed"), allow)
 
 
+def _guard(request: Request) -> Guard | None:
+    guard: Guard | None = request.scope.get("extensions", {}).get(GUARD)
+    return guard
+
+
+def _login_error(request: Request) -> SprawlError | None:
+    guard = _guard(request)
+    return None if guard is None else guard.error
+
+
 async def _read(endpoint: Endpoint, request: Request, context: Context, request_id: str) -> Call:
     peer = request.client.host if request.client is not None else ""
     if request.method not in SAFE_METHODS:
         check_origin(request.headers, context.cors_origins)
-    if endpoint.guard == "local":
+    if (guard := _guard(request)) is not None:
+        if guard.error is not None and endpoint.permission != "public":
+            raise guard.error
+        authorize(guard.principal, endpoint.permission, request.path_params, context.delivery)
+    elif endpoint.guard == "local":
         check_local(peer, request.headers)
     body = await request.body()
     if len(body) > COLD_BODY_BYTES_MAX:
@@ -213,6 +224,7 @@ async def _read(endpoint: Endpoint, request: Request, context: Context, request_
         headers=request.headers,
         body=body,
         peer=peer,
+        guard=guard,
         request_id=request_id,
         response_body=request.scope.get("extensions", {}).get(BODY),
     )

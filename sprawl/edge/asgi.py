@@ -22,6 +22,8 @@ Application = Callable[
 Clock = Callable[[], int]
 BODY: Final = "sprawl.body"
 """The ASGI scope extension that holds the response's ``interfaces.Body``."""
+GUARD: Final = "sprawl.guard"
+"""The ASGI scope extension that holds the connection's ``interfaces.Guard``, or None."""
 
 _log: Final = logging.getLogger("sprawl.edge")
 
@@ -125,7 +127,7 @@ class _Exchange:
             "headers": request.headers,
             "client": self._connection.peer,
             "server": server,
-            "extensions": {BODY: self},
+            "extensions": {BODY: self, GUARD: self._connection.guard},
         }
 
     @property

@@ -65,7 +65,8 @@ def _record(endpoint: Endpoint, call: Call, outcome: str, **result: object) -> N
     body = _known_fields(endpoint, call.body)
     if _is_routine(endpoint, body):
         return
-    fields = audit.request_fields(None, call.peer, call.method, call.url_path)
+    user = None if call.principal is None else call.principal.name
+    fields = audit.request_fields(user, call.peer, call.method, call.url_path)
     fields |= result | {"node": call.view.node_id, "request_id": call.request_id}
     for parameter in endpoint.parameters:
         if parameter.where == "query" and parameter.name in call.query:

@@ -19,13 +19,15 @@ from sprawl.client.http import Connection
 from sprawl.delivery.groups import Groups
 from sprawl.delivery.push.manager import PushManager
 from sprawl.delivery.subscriptions import Subscriptions as Delivery
-from sprawl.edge.interfaces import Body
+from sprawl.edge.interfaces import Body, Guard
+from sprawl.edge.loopback import Connect
 from sprawl.edge.node_view import NodeView
 from sprawl.edge.peers import Peers, Upgrade
 from sprawl.metrics.cloud import cloud_counters, cloud_gauges
 from sprawl.metrics.disk import disk_counters, disk_gauges
 from sprawl.predictor.predictor import Predictor
 from sprawl.security.authenticator import RuleAuthenticator
+from sprawl.security.principal import Principal
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,7 +65,9 @@ class Context:
     upgrade: Upgrade | None = None
     predictor: Predictor | None = None
     authenticator: RuleAuthenticator | None = None
-    # Opens a loopback connection.
+    # Opens a loopback connection with a client's address and rights.
+    connect_as: Connect | None = None
+    # Opens a loopback connection with all rights.
     connect: Callable[[], Connection] | None = None
     # Creates a topic on the node that leads its slot.
     make_topic: Callable[[str], Awaitable[None]] | None = None
@@ -116,7 +120,13 @@ class Call(Struct, frozen=True, kw_only=True):
     peer: str
     request_id: str
     response_body: Body | None = None
+    guard: Guard | None = None
     warnings: list[str] = []
+
+    @property
+    def principal(self) -> Principal | None:
+        """The caller, or None if authentication is off."""
+        return None if self.guard is None else self.guard.principal
 
     @property
     def engine(self) -> Engine:

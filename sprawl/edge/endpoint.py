@@ -6,6 +6,7 @@ from typing import Any, Literal
 from msgspec import Struct
 
 from sprawl.edge.call import Handler
+from sprawl.edge.permissions import Permission
 from sprawl.edge.problems import ErrorFormat
 
 
@@ -28,7 +29,8 @@ class Endpoint:
         request: Type of the request body, or None if the endpoint takes no body.
         responses: Type of the response body by status code. None means no body.
         errors: Codes from ``errors.REGISTRY``, besides those that any endpoint can return.
-        guard: ``local`` restricts the endpoint to clients on the node's own host.
+        permission: What the caller needs if authentication is on. None denies everyone.
+        guard: With authentication off, ``local`` allows only clients on the node's own host.
         ports: ``both`` also serves the endpoint on the health port.
     """
 
@@ -46,6 +48,7 @@ class Endpoint:
     errors: tuple[str, ...] = ()
     since: str = "0.1.0"
     error_format: ErrorFormat = "problem"
+    permission: Permission | None = None
     guard: Literal["none", "local"] = "none"
     ports: Literal["main", "both"] = "main"
 

@@ -25,14 +25,19 @@ async def reroute_on_first_use(call: Call) -> Response | None:
     This happens only while no subscription or consumer group exists. Returns the slot leader's
     response, or None if this node should handle the request itself.
     """
-    upgrade, connect = call.context.upgrade, call.context.connect
+    upgrade, connect = call.context.upgrade, call.context.connect_as
     if upgrade is None or connect is None or not await upgrade.begin_if_unused():
         return None
     # The request was routed here because this node is the coordinator.
     target = f"{quote(call.url_path)}?{call.raw_query.decode('latin-1')}"
-    request = Request(call.method, target, (("Content-Type", "application/json"),), call.body)
+    fields = [("Content-Type", "application/json")]
+    if call.guard is None and (credential := call.headers.get("authorization")):
+        # The leader may have authentication on while this node does not yet.
+        fields.append(("Authorization", credential))
+    request = Request(call.method, target, tuple(fields), call.body)
     for _ in range(_TRIES_COUNT):
-        response = await request_leader(connect(), request, "the leader of its slot")
+        connection = connect((call.peer, 0), call.guard)
+        response = await request_leader(connection, request, "the leader of its slot")
         if response.status != _UNAVAILABLE:
             break
     headers = {name: response.headers[name] for name in response.headers.keys() & _RELAYED_HEADERS}

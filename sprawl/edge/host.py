@@ -16,20 +16,21 @@ from starlette.responses import Response
 from sprawl.broker.acks import Acks
 from sprawl.broker.engine import Engine
 from sprawl.broker.pull import Pulls
+from sprawl.broker.subscription_access import require_consume
 from sprawl.delivery.subscriptions import Subscriptions
-from sprawl.edge.app import request_ids
 from sprawl.edge.asgi import AsgiHost
 from sprawl.edge.heads import DateCache, head
 from sprawl.edge.ignored_input import WARNING_HEADER, encode_warnings, ignored, unused_headers
 from sprawl.edge.interfaces import ColdRequest, Connection, Spawn, Watcher
 from sprawl.edge.loopback import Connect
 from sprawl.edge.origin import check_origin
-from sprawl.edge.problems import error_response
+from sprawl.edge.problems import error_response, request_ids
 from sprawl.edge.pull_fast_path import PullFastPath
 from sprawl.edge.subscription_socket import SubscriptionSocket
 from sprawl.edge.topic_socket import TopicSocket
 from sprawl.edge.websocket import WebSocket, WebSocketApplication
-from sprawl.errors import InvalidRequest, SprawlError, Unavailable
+from sprawl.errors import InvalidRequest, NotAllowed, SprawlError, Unavailable
+from sprawl.security.rights import require_read
 
 SUBPROTOCOLS: Final = ("sprawl.json", "sprawl.binary")
 """Message formats for clients that cannot set ``Accept``. The default is JSON."""
@@ -62,6 +63,7 @@ class Dispatcher:
         self._cors_origins = cors_origins
         self._is_health_port = is_health_port
         self._engine = engine
+        self._subscriptions = subscriptions
         self._pulls = pulls
         self._acks = acks
         self._spawn = spawn
@@ -114,15 +116,20 @@ class Dispatcher:
         path = request.path.partition("?")[0]
         topic, subscription = _STREAM.fullmatch(path), _PULL.fullmatch(path)
         try:
-            if topic is not None:
-                self._open(
-                    protocol, request, partial(self._reader, unquote(topic[1]), protocol.peer)
-                )
+            if self._is_health_port:
+                self._asgi.request(protocol, request)
+            elif topic is not None:
+                self._open(protocol, request, partial(self._reader, unquote(topic[1]), protocol))
             elif subscription is not None:
-                self._open(protocol, request, partial(self._consumer, unquote(subscription[1])))
+                name = unquote(subscription[1])
+                if protocol.guard is not None:
+                    require_consume(protocol.guard.principal, self._subscriptions, name)
+                self._open(protocol, request, partial(self._consumer, name))
             else:
                 self._asgi.request(protocol, request)
         except SprawlError as error:
+            if protocol.guard is not None and isinstance(error, NotAllowed):
+                protocol.guard.record_denial(request.method, path, error)
             self._reject(protocol, request, error)
 
     def keep_alive(self) -> None:
@@ -167,12 +174,14 @@ class Dispatcher:
     def _reader(
         self,
         topic: str,
-        peer: tuple[str, int],
+        protocol: Connection,
         request: ColdRequest,
         headers: dict[str, str],
     ) -> WebSocketApplication:
         assert self._watcher is not None, "attach is called before the port opens"
         assert self._connect is not None, "attach is called before the port opens"
+        if protocol.guard is not None:
+            require_read(protocol.guard.principal, topic)
         is_binary = _wants_binary(headers)
         reader = self._engine.reader(
             topic,
@@ -185,7 +194,8 @@ class Dispatcher:
             self._engine,
             reader,
             topic,
-            peer,
+            protocol.peer,
+            guard=protocol.guard,
             watcher=self._watcher,
             connect=self._connect,
             call_soon=self._loop.call_soon,

@@ -11,7 +11,9 @@ from typing import Any, Protocol
 
 from sprawl._native import Page
 from sprawl.edge.caps import ConnectionCaps
+from sprawl.errors import SprawlError
 from sprawl.log.reads import Want
+from sprawl.security.principal import Principal
 
 Spawn = Callable[[str, Coroutine[Any, Any, None]], "asyncio.Task[None]"]
 """Starts a named task under the node's supervision."""
@@ -82,8 +84,27 @@ class Body(Protocol):
         """Mark the stream as interrupted, so that a forwarding node resumes it elsewhere."""
 
 
+class Guard(Protocol):
+    """The caller of a connection's current request."""
+
+    principal: Principal
+    error: SprawlError | None
+    """The reason that the caller is not authenticated. It may then only use public routes."""
+
+    @property
+    def identity(self) -> str:
+        """The principal, encoded for a forwarding stream."""
+
+    def record_denial(self, method: str, path: str, error: SprawlError) -> None:
+        """Write a denial to the audit log."""
+
+
 class Connection(Protocol):
     """A client connection, as seen by Python request handlers."""
+
+    @property
+    def guard(self) -> Guard | None:
+        """The caller, or None if authentication is off."""
 
     @property
     def peer(self) -> tuple[str, int]:
@@ -187,7 +208,9 @@ class Stream(Protocol):
 class OpenStream(Protocol):
     """Opens a forwarding stream to another node or to this one."""
 
-    def __call__(self, node_id: str, address: str, port: int, hops: int, sink: Sink) -> Stream:
+    def __call__(
+        self, node_id: str, address: str, port: int, hops: int, sink: Sink, identity: str = ""
+    ) -> Stream:
         """Open a stream for the client at ``address``. ``hops`` is the hop count on arrival."""
 
 
@@ -241,6 +264,9 @@ class Listener(Watcher, Protocol):
 
     def use_client_address(self, client_address: Callable[[str, int], str]) -> None:
         """Identify each direct client by ``client_address(socket_address, now_ns)``."""
+
+    def use_guards(self, new_guard: Callable[..., Guard | None]) -> None:
+        """Restrict connections. ``new_guard`` has the signature of ``Gate.new_guard``."""
 
     def use_forwarder(self, open_stream: OpenStream) -> None:
         """Set the function that opens forwarding streams to other nodes."""

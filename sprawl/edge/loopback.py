@@ -5,19 +5,24 @@ the client on whose behalf they are made.
 """
 
 import asyncio
-from collections.abc import Callable, Iterable
-from typing import Any, Final
+from collections.abc import Iterable
+from typing import Any, Final, Protocol
 
 from sprawl.client.address import Address
 from sprawl.client.http import Connection
-from sprawl.edge.interfaces import Listener, Stream
+from sprawl.edge.interfaces import Guard, Listener, Stream
 from sprawl.errors import Unavailable
 
-Connect = Callable[[tuple[str, int]], Connection]
-"""Opens a loopback connection on behalf of the client with this address and port."""
+
+class Connect(Protocol):
+    """Opens loopback connections."""
+
+    def __call__(self, peer: tuple[str, int], guard: Guard | None = None) -> Connection:
+        """Connect on behalf of the client at ``peer``, with the rights that ``guard`` gives it."""
+
 
 NO_CLIENT: Final = ("", 0)
-"""The client address of requests that the node makes on its own behalf."""
+"""The client address of requests that the node makes on its own behalf, with all rights."""
 
 LOCAL_CLIENT: Final = ("127.0.0.1", 0)
 """The address with which the node passes the host-only check while authentication is off."""
@@ -33,13 +38,14 @@ def loopback_connector(listener: Listener, node_id: str) -> Connect:
     """
     address = Address(url=f"node {node_id}", host="localhost", port=80, prefix="", tls=None)
 
-    def connect(peer: tuple[str, int]) -> Connection:
+    def connect(peer: tuple[str, int], guard: Guard | None = None) -> Connection:
         open_stream = listener.open_stream
         if open_stream is None:
             raise Unavailable("this node has no cluster yet", code="no_leader", retry_after_s=1)
         connection = Connection(address)
         transport = _Transport(connection)
-        transport.stream = open_stream(node_id, *peer, _HOPS, transport)
+        identity = "" if guard is None else guard.identity
+        transport.stream = open_stream(node_id, *peer, _HOPS, transport, identity)
         connection.connection_made(transport)
         return connection
 

@@ -1,5 +1,7 @@
 """Convert errors to HTTP responses: RFC 9457 problems for ``/v1``, or the legacy format."""
 
+import itertools
+from collections.abc import Iterator
 from typing import Literal
 
 import orjson
@@ -9,6 +11,11 @@ from sprawl.errors import InternalError, SprawlError, Timeout, Unavailable
 
 ErrorFormat = Literal["problem", "legacy", "legacy-error-first", "legacy-success-first"]
 """The layout of an error body. The last two add ``"success": false`` after or before ``error``."""
+
+
+def request_ids(node_id: str) -> Iterator[str]:
+    """Generate request ids that link an error response to the node's log."""
+    return (f"{node_id[:8]}-{number}" for number in itertools.count(1))
 
 
 def error_response(
@@ -29,6 +36,8 @@ def error_response(
     headers: dict[str, str] = {}
     if allow is not None:
         headers["Allow"] = allow
+    if error.status == 401:
+        headers["WWW-Authenticate"] = 'Bearer realm="sprawl"'
     retry_after_s = error.retry_after_s
     if retry_after_s is None and error.status in (429, 503):
         retry_after_s = 1

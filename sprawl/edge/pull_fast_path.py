@@ -1,7 +1,7 @@
 """Serve plain JSON pull and ack requests without ASGI or a task.
 
 This module only decodes requests and writes responses; the operations are in ``sprawl.broker``.
-An unusual or invalid request is passed to the ASGI application before any state changes.
+An unusual or denied request is passed to the ASGI application before any state changes.
 """
 
 import asyncio
@@ -11,6 +11,7 @@ from typing import Final
 from sprawl.broker.acks import Acks
 from sprawl.broker.pending_pull import PendingPull, PullScheduler
 from sprawl.broker.pull import Pulls
+from sprawl.broker.subscription_access import may_consume
 from sprawl.delivery.live import LiveSubscription, PulledBatch, PullOptions
 from sprawl.delivery.subscriptions import Subscriptions
 from sprawl.edge.consumer_requests import encode_pull_response, open_consumer
@@ -59,6 +60,9 @@ class PullFastPath:
             return False
         name, verb = call
         if name not in self._subscriptions:
+            return False
+        guard = connection.guard
+        if guard is not None and not may_consume(guard.principal, self._subscriptions, name):
             return False
         if verb == "ack":
             # Run after the requests that arrived with it, usually the next pull and a publish.

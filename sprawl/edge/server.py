@@ -34,8 +34,9 @@ from sprawl.edge.asgi import AsgiHost
 from sprawl.edge.call import Context, ListenerStats
 from sprawl.edge.caps import ConnectionCaps
 from sprawl.edge.cors import CorsConnection, with_preflights
+from sprawl.edge.gate import Gate
 from sprawl.edge.host import Dispatcher
-from sprawl.edge.interfaces import Listener, NewListener, Spawn
+from sprawl.edge.interfaces import Guard, Listener, NewListener, Spawn
 from sprawl.edge.legacy.node import status_of
 from sprawl.edge.legacy.subscriptions import log_delivery
 from sprawl.edge.loopback import LOCAL_CLIENT, NO_CLIENT, loopback_connector
@@ -114,6 +115,7 @@ class EdgeServer:
         self._acceptor: TlsAcceptor | None = None
         self._addresses = LocalAddresses()
         self._authenticator = authenticator
+        self._gate = Gate(authenticator, view.node_id, view.now_ns)
         self._health_caps = ConnectionCaps(HEALTH_CONNECTIONS_MAX, HEALTH_CONNECTIONS_MAX)
         self._reserve = Reserve(lambda: bytes(status_of(view).body), view.now_ns)
         self._ports: list[_Port] = []
@@ -165,6 +167,8 @@ class EdgeServer:
             self._spawn("edge.keep-alive", self._keep_alive()),
             self._spawn("edge.dead-letters", self._scan_dead_letters()),
         ]
+        if self._gate.sessions is not None:
+            self._timers.append(self._spawn("edge.sessions", self._gate.sessions.run()))
         if self._certificate is not None:
             self._timers.append(self._spawn("edge.certificate", self._certificate.watch()))
 
@@ -253,6 +257,7 @@ class EdgeServer:
             peers=self._peers,
             upgrade=self._upgrade,
             connect=self._connect,
+            connect_as=self._connect,
             predictor=self._predictor,
             authenticator=self._authenticator,
             make_topic=self._make_topic,
@@ -282,6 +287,7 @@ class EdgeServer:
         listener = self._new_listener(
             self._engine, host, self._loop, caps=caps, is_hot=not is_health_port
         )
+        listener.use_guards(self._gate.new_guard)
         host.attach(listener, loopback_connector(listener, self._view.node_id))
         port = _Port(listener, host)
         self._ports.append(port)
@@ -337,8 +343,10 @@ class EdgeServer:
     async def _make_topic(self, name: str) -> None:
         await create_remote_topic(self._engine, self._connect(), name)
 
-    def _connect(self, client: tuple[str, int] = NO_CLIENT) -> Connection:
-        return loopback_connector(self._ports[0].listener, self._view.node_id)(client)
+    def _connect(
+        self, client: tuple[str, int] = NO_CLIENT, guard: Guard | None = None
+    ) -> Connection:
+        return loopback_connector(self._ports[0].listener, self._view.node_id)(client, guard)
 
     def _on_delivery(self, delivery: Delivery) -> None:
         # The subscription may have moved to another node and been deleted there.

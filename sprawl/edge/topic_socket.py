@@ -21,12 +21,13 @@ from sprawl._native import Credit
 from sprawl.broker.engine import Engine, Reader
 from sprawl.client.http import Connection, Request, Response
 from sprawl.edge.credit import grant
-from sprawl.edge.interfaces import Watcher
+from sprawl.edge.interfaces import Guard, Watcher
 from sprawl.edge.loopback import Connect
 from sprawl.edge.validation import parse, unknown_field
 from sprawl.edge.websocket import WebSocket
-from sprawl.errors import InvalidRequest, NotAvailable, SprawlError
+from sprawl.errors import InvalidRequest, NotAllowed, NotAvailable, SprawlError
 from sprawl.limits import PENDING_INPUT_BYTES_MAX, WRITE_BUFFER_BYTES_MAX
+from sprawl.security.rights import require_publish
 
 _PULL_BYTES_MAX: Final = 256 * 1024
 _PULL_MESSAGES_MAX: Final = 1_000
@@ -54,7 +55,9 @@ class TopicSocket:
         connect: Connect,
         call_soon: Callable[[Callable[[], None]], object],
         now_ns: Callable[[], int],
+        guard: Guard | None = None,
     ) -> None:
+        self._guard = guard
         self._engine = engine
         self._reader = reader
         self._topic = topic
@@ -106,6 +109,8 @@ class TopicSocket:
         try:
             self._execute(message)
         except SprawlError as error:
+            if self._guard is not None and isinstance(error, NotAllowed):
+                self._guard.record_denial("GET", f"/v1/topics/{self._topic}/messages", error)
             self._respond("problem", error.problem)
 
     def binary(self, message: bytes) -> None:
@@ -147,6 +152,8 @@ class TopicSocket:
             raise unknown_field(name[:64], ["credit", "publish"])
 
     def _publish(self, value: object) -> None:
+        if self._guard is not None:
+            require_publish(self._guard.principal, self._topic)
         line = orjson.dumps(value)
         if self._is_forwarding or not self._engine.leads_topic(self._topic):
             self._forward_queue.append(line)
@@ -183,7 +190,7 @@ class TopicSocket:
         self._is_forwarding = True
         self._forward_queue_bytes -= sum(map(len, lines))
         if self._loopback is None or not self._loopback.is_open:
-            self._loopback = self._connect(self._peer)
+            self._loopback = self._connect(self._peer, self._guard)
         target = f"/v1/topics/{quote(self._topic, safe='')}/messages"
         reply = self._loopback.send(Request("POST", target, _LINES, b"\n".join(lines)))
         reply.add_done_callback(partial(self._on_forwarded, len(lines)))

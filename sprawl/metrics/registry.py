@@ -203,7 +203,6 @@ _TIMES_TO_LOSS: Final = Metric(
     "seconds",
 )
 
-# Always 0 in this version, so that operators can alert on unauthenticated nodes.
 _CLIENT_AUTHENTICATION: Final = Metric(
     "sprawl_client_authentication_enabled", "gauge", "1 if clients must authenticate"
 )
@@ -307,6 +306,8 @@ def families(
     uptime_s: float,
     scaling: ScalingStats | None = None,
     times_to_loss_s: Mapping[str, float] | None = None,
+    *,
+    authenticates: bool = False,
 ) -> Iterator[Family]:
     """Yield all metric families in exposition order.
 
@@ -317,7 +318,7 @@ def families(
     labels = tuple(node.items())
     yield Family(Metric("sprawl_node", "info", "node identity"), (Sample("_info", labels, 1),))
     yield _single(Metric("sprawl_uptime_seconds", "gauge", "time since start", "seconds"), uptime_s)
-    yield _single(_CLIENT_AUTHENTICATION, 0)
+    yield _single(_CLIENT_AUTHENTICATION, int(authenticates))
     yield from _counters(_section(stats, "counters"))
     yield from _gauges(_section(stats, "gauges"))
     at_risk = (times_to_loss_s or {}).items()

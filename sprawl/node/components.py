@@ -30,7 +30,12 @@ from sprawl.node.authentication import Authentication
 from sprawl.node.directory import Directory
 from sprawl.node.node_clock import NodeClock
 from sprawl.node.object_store import object_store
-from sprawl.node.peers import accepted_secrets, cluster_certificates, cluster_secrets
+from sprawl.node.peers import (
+    accepted_secrets,
+    cluster_certificates,
+    cluster_secrets,
+    fallback_secrets,
+)
 from sprawl.node.tasks import Tasks
 from sprawl.node.tls import load_certificate
 from sprawl.node.view import LiveView
@@ -438,7 +443,7 @@ class _LazyCluster:
         self._records = records
         self._caps = caps
         self._authenticator = authenticator
-        self._secrets = cluster_secrets(settings)
+        self._secrets = cluster_secrets(settings) or fallback_secrets(settings)
         self._certificates = cluster_certificates(settings)
         self._listener: Listening | None = None
         self._cluster: Cluster | None = None

@@ -23,7 +23,7 @@ from sprawl.node.authentication import check_authentication
 from sprawl.node.directory import Directory, inspect_directory, open_directory
 from sprawl.node.heap import use_single_arena
 from sprawl.node.object_store import object_store
-from sprawl.node.peers import secret_warnings
+from sprawl.node.peers import check_peer_authentication, secret_warnings
 from sprawl.node.ports import bind_ports
 from sprawl.node.process import freeze_imports
 from sprawl.node.siblings import sibling_warnings
@@ -41,6 +41,7 @@ def launch(loaded: Loaded, reload: Callable[[], Loaded]) -> int:
         # Validate the settings before any side effect.
         object_store(settings)
     check_authentication(settings)
+    check_peer_authentication(settings)
     use_single_arena()
     clock = SystemClock()
     load_certificate(settings, clock)  # Fail before any side effect.

@@ -71,6 +71,27 @@ def cluster_secrets(settings: Settings) -> tuple[bytes, ...]:
     return tuple(secret.encode() for secret in secrets if secret)
 
 
+def check_peer_authentication(settings: Settings) -> None:
+    """Raise SettingsError if joining the cluster would bypass client authentication."""
+    if (
+        settings.auth_file
+        and (settings.seeds or settings.insecure)
+        and not cluster_secrets(settings)
+    ):
+        raise SettingsError(
+            "-authFile with -seeds or -insecure needs a cluster secret, or anyone could join and "
+            "read all messages; set the same SPRAWL_CLUSTER_SECRET on every node"
+        )
+
+
+def fallback_secrets(settings: Settings) -> tuple[bytes, ...]:
+    """Return the secrets of a node that has none configured.
+
+    With client authentication it is a random one, so that no local process can join as a peer.
+    """
+    return (os.urandom(32).hex().encode(),) if settings.auth_file else ()
+
+
 def accepted_secrets(secrets: tuple[bytes, ...]) -> tuple[bytes, ...]:
     """Return ``secrets``, followed by each of them with and without a UTF-8 byte order mark.
 

@@ -31,6 +31,8 @@ class Principal:
     quotas: Quotas = Quotas()
     expires_at_s: float | None = None
     """Unix time at which the credential expires."""
+    describe: tuple[str, ...] = ()
+    """Patterns of further topics whose names and statistics it may see, but not their messages."""
 
 
 class Authenticator(Protocol):

@@ -101,6 +101,7 @@ class PlainConnection:
     def __init__(self, peer: str = "127.0.0.1") -> None:
         self.peer = (peer, 40_000)
         self.is_forwarded = False
+        self.guard = None
         self.written = bytearray()
         self.finished: bool | None = None
         self.is_closed = False

@@ -50,6 +50,7 @@ fn serve<'a>(pieces: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
                 // Drain the output as a client would, or the connection stays full forever.
                 Step::Full => all.append(&mut out),
                 Step::Split(_) => panic!("a node that leads all slots never forwards"),
+                Step::Authenticate(_) | Step::Deny(_) => panic!("authentication is off"),
                 Step::Upgrade(_) => {
                     edge.take_rest(&mut connection);
                     is_open = false;

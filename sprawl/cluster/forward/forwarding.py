@@ -52,11 +52,14 @@ class Forwarding:
         """The number of open streams, incoming and outgoing."""
         return sum(streams.count for streams in self._peers.values())
 
-    def open(self, node_id: str, address: str, port: int, hops: int, sink: Sink) -> Stream:
+    def open(
+        self, node_id: str, address: str, port: int, hops: int, sink: Sink, identity: str = ""
+    ) -> Stream:
         """Open a stream that forwards the connection of the client at ``address`` and ``port``.
 
         ``hops`` is how often its requests will have been forwarded on arrival, and ``sink``
         receives the responses. ``sink.cut`` is called if no link to ``node_id`` comes up in time.
+        ``identity`` is the client's encoded principal, if it has one.
         """
         may_relay = node_id not in self._peers and hops < FORWARD_HOPS_MAX
         relay = self.relays.get(node_id) if may_relay else None
@@ -68,7 +71,8 @@ class Forwarding:
         if streams is None:
             streams = self._unlinked[node_id] = self._new_streams(node_id)
             self._loop.call_later(self._link_wait_s, self._expire_waiting, node_id, streams)
-        stream = streams.open(address, port, hops, self._table_epoch(), sink)
+        client = f"{address}\0{identity}" if identity else address
+        stream = streams.open(client, port, hops, self._table_epoch(), sink)
         stream.is_relayed = relay is not None
         return stream
 
@@ -130,10 +134,11 @@ class Forwarding:
                 streams.give_back(frame)
                 return
 
-    def _accept(self, address: str, port: int, hops: int, _epoch: int, stream: Stream) -> None:
+    def _accept(self, caller: str, port: int, hops: int, _epoch: int, stream: Stream) -> None:
         # The epoch is unused: if the sender's table is newer, Raft is already delivering it.
         protocol = cast("asyncio.Protocol", self._new_protocol())
-        client = Client(address, port, hops)
+        address, _, identity = caller.partition("\0")
+        client = Client(address, port, hops, identity)
         protocol.connection_made(VirtualTransport(client, stream, protocol, self._loop))
 
     def _failed(self, error: Exception) -> None:

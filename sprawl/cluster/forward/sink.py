@@ -13,6 +13,8 @@ class Client(NamedTuple):
     port: int
     hops: int
     """How many times its requests have been forwarded on arrival."""
+    identity: str = ""
+    """Its encoded principal, or empty if the forwarding node does not authenticate clients."""
 
 
 class Sink(Protocol):

@@ -21,7 +21,11 @@ class VirtualTransport(asyncio.Transport):
         protocol: asyncio.Protocol,
         loop: asyncio.AbstractEventLoop,
     ) -> None:
-        self._about: Final = {"peername": (client.address, client.port), "hops": client.hops}
+        self._about: Final = {
+            "peername": (client.address, client.port),
+            "hops": client.hops,
+            "identity": client.identity,
+        }
         super().__init__(self._about)
         self._stream = stream
         self._protocol = protocol

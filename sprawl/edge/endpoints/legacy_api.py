@@ -27,6 +27,7 @@ def endpoints() -> Iterator[Endpoint]:
         "original_publish",
         "Publish one message.",
         legacy.OriginalReceipt,
+        permission="publish",
         implementation="native",
         request=legacy.OriginalPublish,
         errors=("bad_json", "missing_field", *PUBLISH_ERRORS[2:]),
@@ -37,6 +38,7 @@ def endpoints() -> Iterator[Endpoint]:
         "original_subscribe",
         "Subscribe to topics. `pull` in the response is the path to pull from.",
         legacy.OriginalSubscription,
+        permission="consume",
         handler=subscriptions.subscribe,
         request=legacy.OriginalSubscribe,
         errors=("bad_json", "missing_field", "invalid_topic", "too_many_requests"),
@@ -47,6 +49,7 @@ def endpoints() -> Iterator[Endpoint]:
         "original_unsubscribe",
         "Delete a subscription.",
         legacy.OriginalUnsubscribed,
+        permission="consume",
         handler=subscriptions.unsubscribe,
         request=legacy.OriginalUnsubscribe,
         errors=("bad_json", "missing_field", "subscription_not_found", "forbidden"),
@@ -57,6 +60,7 @@ def endpoints() -> Iterator[Endpoint]:
         "original_delete_subscription",
         "Delete a subscription.",
         legacy.OriginalUnsubscribed,
+        permission="consume",
         handler=subscriptions.delete,
         errors=("subscription_not_found", "forbidden"),
     )
@@ -77,6 +81,7 @@ def endpoints() -> Iterator[Endpoint]:
             name,
             "Create or replace a consumer group.",
             legacy.OriginalGroup,
+            permission="consume",
             handler=groups.put,
             request=legacy.OriginalPutGroup,
             responses={200: legacy.OriginalGroup, 201: legacy.OriginalGroup},
@@ -88,6 +93,7 @@ def endpoints() -> Iterator[Endpoint]:
         "original_groups",
         "List consumer groups.",
         legacy.OriginalGroups,
+        permission="authenticated",
         handler=groups.page,
     )
     yield legacy_endpoint(
@@ -96,6 +102,7 @@ def endpoints() -> Iterator[Endpoint]:
         "original_group",
         "Show a consumer group.",
         legacy.OriginalGroup,
+        permission="consume",
         handler=groups.get,
         errors=("group_not_found",),
     )
@@ -105,6 +112,7 @@ def endpoints() -> Iterator[Endpoint]:
         "original_delete_group",
         "Delete a consumer group.",
         legacy.OriginalGroupDeleted,
+        permission="consume",
         handler=groups.delete,
         errors=("group_not_found",),
     )
@@ -118,6 +126,7 @@ def endpoints() -> Iterator[Endpoint]:
             name,
             "Commit an offset; without a generation, reset it.",
             legacy.OriginalOffset,
+            permission="consume",
             handler=groups.commit,
             request=legacy.OriginalCommit,
             errors=(*group_errors, "group_not_found", "stale_generation"),
@@ -128,6 +137,7 @@ def endpoints() -> Iterator[Endpoint]:
         "original_offset",
         "Get a group's committed offset.",
         legacy.OriginalOffset,
+        permission="consume",
         handler=groups.offset,
         parameters=(PARTITION,),
         errors=("offset_not_found", "invalid_parameter"),
@@ -138,6 +148,7 @@ def endpoints() -> Iterator[Endpoint]:
         "original_get_message",
         "Get a message by id.",
         legacy.OriginalMessage,
+        permission="read",
         handler=legacy_messages.get,
         errors=("message_not_found", "message_expired"),
     )
@@ -147,6 +158,7 @@ def endpoints() -> Iterator[Endpoint]:
         "original_topics",
         "List topics.",
         legacy.OriginalTopics,
+        permission="authenticated",
         handler=legacy_topics.page,
         parameters=(
             Parameter(
@@ -162,6 +174,7 @@ def endpoints() -> Iterator[Endpoint]:
         "original_topic",
         "Show a topic.",
         legacy.OriginalTopic,
+        permission="describe",
         handler=legacy_topics.get,
         errors=("invalid_topic", "topic_not_found"),
     )
@@ -173,6 +186,7 @@ def endpoints() -> Iterator[Endpoint]:
             name,
             "Check the node's health.",
             legacy.Health,
+            permission="public",
             handler=node.health,
             parameters=detailed,
             ports="both",
@@ -183,6 +197,7 @@ def endpoints() -> Iterator[Endpoint]:
         "ready",
         "Check whether the node accepts publishes.",
         legacy.Ready,
+        permission="public",
         handler=node.ready,
         errors=("starting", "draining", "no_quorum"),
         ports="both",
@@ -193,6 +208,7 @@ def endpoints() -> Iterator[Endpoint]:
         "status",
         "Show the node's identity and cluster.",
         legacy.Status,
+        permission="public",
         handler=node.status,
     )
     yield legacy_endpoint(
@@ -201,12 +217,19 @@ def endpoints() -> Iterator[Endpoint]:
         "metrics",
         "Get metrics as JSON, Prometheus text or OpenMetrics.",
         legacy.Metrics,
+        permission="monitor",
         handler=metrics.get,
         response_types=("application/json", "text/plain", "application/openmetrics-text"),
         ports="both",
     )
     yield legacy_endpoint(
-        "GET", "/store", "store", "Show storage usage by tier.", legacy.Store, handler=store.get
+        "GET",
+        "/store",
+        "store",
+        "Show storage usage by tier.",
+        legacy.Store,
+        permission="monitor",
+        handler=store.get,
     )
     yield legacy_endpoint(
         "GET",
@@ -214,6 +237,7 @@ def endpoints() -> Iterator[Endpoint]:
         "store_tiers",
         "List the enabled tiers.",
         legacy.StoreTiers,
+        permission="monitor",
         handler=store.tiers,
     )
     yield legacy_endpoint(
@@ -222,6 +246,7 @@ def endpoints() -> Iterator[Endpoint]:
         "set_store_tier",
         "Move a topic's messages to a tier.",
         legacy.SetTierDone,
+        permission="admin",
         handler=store.set_tier,
         request=legacy.SetTier,
         errors=(
@@ -239,6 +264,7 @@ def endpoints() -> Iterator[Endpoint]:
         "compact_store",
         "Apply retention and reclaim disk space.",
         legacy.Compacted,
+        permission="admin",
         handler=store.compact_now,
         errors=("operation_in_progress", "not_available"),
         error_format="legacy-success-first",
@@ -249,6 +275,7 @@ def endpoints() -> Iterator[Endpoint]:
         "dht",
         "Show which nodes store each topic.",
         legacy.Dht,
+        permission="monitor",
         handler=node.dht,
         parameters=detailed,
     )

@@ -6,7 +6,8 @@ from sprawl.edge import openapi
 from sprawl.edge.endpoint import Endpoint, Parameter
 from sprawl.edge.schemas import responses
 from sprawl.edge.schemas.fields import JsonObject
-from sprawl.edge.v1 import backup, cluster
+from sprawl.edge.schemas.whoami import Caller
+from sprawl.edge.v1 import backup, cluster, whoami
 from sprawl.edge.v1 import node as v1_node
 from sprawl.edge.v1 import tiers as v1_tiers
 from sprawl.log.backup_protocol import BackupRequest
@@ -19,6 +20,7 @@ def endpoints() -> Iterator[Endpoint]:
         path="/v1/node",
         name="get_node",
         summary="Show this node's state.",
+        permission="monitor",
         handler=v1_node.get,
         responses={200: responses.Node},
     )
@@ -26,7 +28,8 @@ def endpoints() -> Iterator[Endpoint]:
         method="POST",
         path="/v1/node/clock:accept",
         name="accept_clock",
-        summary="Adopt the wall clock as node time unconditionally. Local clients only.",
+        summary="Adopt the wall clock as node time unconditionally. Host-only without authentication.",
+        permission="admin",
         handler=v1_node.accept_clock,
         responses={200: responses.Clock},
         errors=("forbidden",),
@@ -37,6 +40,7 @@ def endpoints() -> Iterator[Endpoint]:
         path="/v1/cluster",
         name="get_cluster",
         summary="List the cluster members known to this node.",
+        permission="authenticated",
         handler=cluster.get,
         parameters=(
             Parameter(
@@ -52,6 +56,7 @@ def endpoints() -> Iterator[Endpoint]:
         path="/v1/slots",
         name="get_slots",
         summary="List the leader and replicas of each slot.",
+        permission="authenticated",
         handler=cluster.slots,
         parameters=(
             Parameter(
@@ -66,7 +71,8 @@ def endpoints() -> Iterator[Endpoint]:
         method="POST",
         path="/v1/cluster:rebalance",
         name="rebalance",
-        summary="Transfer leadership of busy slots to less loaded nodes. Local clients only.",
+        summary="Transfer leadership of busy slots to less loaded nodes. Host-only without authentication.",
+        permission="admin",
         handler=cluster.rebalance,
         parameters=(Parameter("dry_run", bool, "Show the first step without applying it."),),
         responses={200: responses.Rebalance},
@@ -77,7 +83,8 @@ def endpoints() -> Iterator[Endpoint]:
         method="POST",
         path="/v1/cluster:upgrade",
         name="finish_upgrade",
-        summary="Finalize an upgrade, which prevents a downgrade. Local clients only.",
+        summary="Finalize an upgrade, which prevents a downgrade. Host-only without authentication.",
+        permission="admin",
         handler=cluster.upgrade,
         responses={200: responses.Upgrade},
         errors=("forbidden", "older_version", "last_replica", "no_leader"),
@@ -87,7 +94,8 @@ def endpoints() -> Iterator[Endpoint]:
         method="POST",
         path="/v1/cluster/members/{id}:remove",
         name="remove_member",
-        summary="Remove a member permanently. Local clients only.",
+        summary="Remove a member permanently. Host-only without authentication.",
+        permission="admin",
         handler=cluster.remove,
         parameters=(
             Parameter(
@@ -112,7 +120,8 @@ def endpoints() -> Iterator[Endpoint]:
         method="POST",
         path="/v1/cluster/members/{id}:drain",
         name="drain_member",
-        summary="Transfer leadership away from a member until it restarts. Local clients only.",
+        summary="Transfer leadership away from a member until it restarts. Host-only without authentication.",
+        permission="admin",
         handler=cluster.drain,
         responses={200: responses.MemberMarked},
         errors=("member_not_found", "last_replica", "unavailable", "publish_timeout"),
@@ -122,7 +131,8 @@ def endpoints() -> Iterator[Endpoint]:
         method="POST",
         path="/v1/node/backup",
         name="run_backup_step",
-        summary="Run one step of `sprawlctl backup create`. Local clients only.",
+        summary="Run one step of `sprawlctl backup create`. Host-only without authentication.",
+        permission="admin",
         handler=backup.run_step,
         request=BackupRequest,
         responses={200: str},
@@ -141,6 +151,7 @@ def endpoints() -> Iterator[Endpoint]:
         path="/v1/tiers",
         name="get_tiers",
         summary="Show the usage and state of each enabled tier.",
+        permission="monitor",
         handler=v1_tiers.get,
         responses={200: responses.Tiers},
     )
@@ -148,7 +159,8 @@ def endpoints() -> Iterator[Endpoint]:
         method="POST",
         path="/v1/tiers/cloud:fork",
         name="fork_cloud_tier",
-        summary="Start copying a fenced cloud tier to a new prefix. Local clients only.",
+        summary="Start copying a fenced cloud tier to a new prefix. Host-only without authentication.",
+        permission="admin",
         handler=v1_tiers.fork,
         responses={200: responses.ForkStarted},
         errors=("invalid_parameter", "not_available", "unavailable"),
@@ -159,6 +171,16 @@ def endpoints() -> Iterator[Endpoint]:
         path="/openapi.json",
         name="get_openapi",
         summary="Get the OpenAPI document.",
+        permission="authenticated",
         handler=openapi.get,
         responses={200: JsonObject},
+    )
+    yield Endpoint(
+        method="GET",
+        path="/v1/whoami",
+        name="whoami",
+        summary="Show the caller's name, rights and quotas.",
+        permission="authenticated",
+        handler=whoami.get,
+        responses={200: Caller},
     )

@@ -25,6 +25,7 @@ def endpoints() -> Iterator[Endpoint]:
         "ai",
         "Show an overview of the load predictor.",
         legacy.PredictorOverview,
+        permission="monitor",
         handler=predictor.overview,
     )
     yield legacy_endpoint(
@@ -33,6 +34,7 @@ def endpoints() -> Iterator[Endpoint]:
         "ai_status",
         "Show the predictor's status.",
         legacy.PredictorStatus,
+        permission="monitor",
         handler=predictor.status,
     )
     for method in ("GET", "POST"):
@@ -42,6 +44,7 @@ def endpoints() -> Iterator[Endpoint]:
             f"{'' if method == 'GET' else 'post_'}ai_predictions",
             "Forecast this node's use of a resource for each minute of the next hour.",
             legacy.Prediction,
+            permission="monitor",
             handler=predictor.predictions,
             request=legacy.Predict if method == "POST" else None,
             parameters=(Parameter("resource", _Resource, "The resource to forecast."),),
@@ -60,6 +63,7 @@ def endpoints() -> Iterator[Endpoint]:
         "ai_train",
         "Train models for the named resources, or for all.",
         legacy.Trained,
+        permission="admin",
         handler=predictor.train,
         parameters=(Parameter("resource", str, "Comma-separated resource names."),),
         request=legacy.Train,
@@ -81,6 +85,7 @@ def endpoints() -> Iterator[Endpoint]:
             f"{'' if method == 'GET' else 'post_'}ai_anomalies",
             "List load anomalies, newest first.",
             legacy.Anomalies,
+            permission="monitor",
             handler=predictor.anomalies,
         )
     for path, name in (("/ai", "ai"), ("/api/v1/ai", "api_v1_ai")):
@@ -90,6 +95,7 @@ def endpoints() -> Iterator[Endpoint]:
             f"{name}_thresholds",
             "Show the scaling thresholds.",
             legacy.Thresholds,
+            permission="monitor",
             handler=thresholds.get,
             errors=("not_available",),
         )
@@ -100,6 +106,7 @@ def endpoints() -> Iterator[Endpoint]:
                 f"{method.lower()}_{name}_thresholds",
                 "Update scaling thresholds atomically.",
                 legacy.ThresholdsDone,
+                permission="admin",
                 handler=thresholds.put,
                 request=legacy.ThresholdsChange,
                 errors=("bad_json", "invalid_member", "not_available"),
@@ -110,6 +117,7 @@ def endpoints() -> Iterator[Endpoint]:
             f"{name}_thresholds_reload",
             "Reload the thresholds file.",
             legacy.ThresholdsDone,
+            permission="admin",
             handler=thresholds.reload,
             errors=("not_found", "bad_json", "invalid_member", "unavailable", "not_available"),
         )
@@ -119,5 +127,6 @@ def endpoints() -> Iterator[Endpoint]:
         "ai_recommendations",
         "List scaling recommendations.",
         legacy.Recommendations,
+        permission="monitor",
         handler=predictor.recommendations,
     )

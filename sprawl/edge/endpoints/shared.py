@@ -21,6 +21,8 @@ PAGE: Final = (
     Parameter("page_token", str, "The `next_page_token` of the previous page."),
 )
 
+TICKET: Final = Parameter("ticket", str, "A credential for clients that cannot send headers.")
+
 PARTITION: Final = Parameter(
     "partition", integer(0, PARTITIONS_MAX - 1), "Select a single partition."
 )

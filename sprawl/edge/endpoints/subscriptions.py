@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 from sprawl.edge.endpoint import Endpoint, Parameter
-from sprawl.edge.endpoints.shared import PAGE, integer
+from sprawl.edge.endpoints.shared import PAGE, TICKET, integer
 from sprawl.edge.schemas import requests, responses
 from sprawl.edge.v1 import subscriptions as v1_subscriptions
 from sprawl.limits import (
@@ -21,6 +21,7 @@ def endpoints() -> Iterator[Endpoint]:
         path="/v1/subscriptions",
         name="list_subscriptions",
         summary="List subscriptions, ordered by name.",
+        permission="authenticated",
         handler=v1_subscriptions.page,
         parameters=(Parameter("prefix", str, "Return only names with this prefix."), *PAGE),
         responses={200: responses.SubscriptionPage},
@@ -31,6 +32,7 @@ def endpoints() -> Iterator[Endpoint]:
         path=one,
         name="put_subscription",
         summary="Create a subscription. The request is idempotent.",
+        permission="consume",
         parameters=(Parameter("replace", bool, "Update the subscription if it exists."),),
         handler=v1_subscriptions.put,
         request=requests.SubscriptionConfig,
@@ -55,6 +57,7 @@ def endpoints() -> Iterator[Endpoint]:
         path=one,
         name="get_subscription",
         summary="Show a subscription and its backlog.",
+        permission="describe",
         handler=v1_subscriptions.get,
         responses={200: responses.Subscription},
         errors=("subscription_not_found",),
@@ -63,7 +66,8 @@ def endpoints() -> Iterator[Endpoint]:
         method="DELETE",
         path=one,
         name="delete_subscription",
-        summary="Delete a subscription. Local clients only.",
+        summary="Delete a subscription. Host-only without authentication.",
+        permission="own",
         handler=v1_subscriptions.delete,
         responses={204: None},
         errors=("subscription_not_found", "forbidden"),
@@ -74,6 +78,7 @@ def endpoints() -> Iterator[Endpoint]:
         path=f"{one}:pull",
         name="pull",
         summary="Lease messages, after acknowledging any in `ack_ids`.",
+        permission="consume",
         handler=v1_subscriptions.pull,
         request=requests.Pull,
         responses={200: responses.Deliveries},
@@ -90,11 +95,13 @@ def endpoints() -> Iterator[Endpoint]:
         path=f"{one}:pull",
         name="stream_subscription",
         summary="Stream messages as server-sent events, as NDJSON or over a WebSocket.",
+        permission="consume",
         handler=v1_subscriptions.stream,
         parameters=(
             Parameter("max", integer(1, PULL_MESSAGES_MAX), "Maximum unacknowledged messages."),
             Parameter("max_bytes", integer(1, READ_BYTES_MAX), "Maximum unacknowledged bytes."),
             Parameter("lease_s", integer(1, LEASE_S_MAX), "Lease in seconds; also `5m`."),
+            TICKET,
         ),
         responses={200: responses.Deliveries},
         response_types=("text/event-stream", "application/x-ndjson"),
@@ -110,6 +117,7 @@ def endpoints() -> Iterator[Endpoint]:
         path=f"{one}:seek",
         name="seek",
         summary="Move to an offset, time or cursor, cancelling leases in the affected partitions.",
+        permission="manage",
         handler=v1_subscriptions.seek,
         request=requests.Seek,
         responses={200: responses.Subscription},
@@ -134,6 +142,7 @@ def endpoints() -> Iterator[Endpoint]:
             path=f"{one}:{verb}",
             name=verb,
             summary=summary,
+            permission="manage",
             handler=handler,
             request=requests.Nothing,
             responses={200: responses.Subscription},
@@ -150,6 +159,7 @@ def endpoints() -> Iterator[Endpoint]:
             path=f"{one}:{verb}",
             name=verb,
             summary=summary,
+            permission="consume",
             handler=handler,
             request=requests.ACK_REQUESTS[verb],
             responses={200: responses.Verdicts},

@@ -6,7 +6,7 @@ from typing import Annotated, Final, Literal
 from msgspec import Meta
 
 from sprawl.edge.endpoint import Endpoint, Parameter
-from sprawl.edge.endpoints.shared import PAGE, PARTITION, PUBLISH_ERRORS, integer
+from sprawl.edge.endpoints.shared import PAGE, PARTITION, PUBLISH_ERRORS, TICKET, integer
 from sprawl.edge.schemas import requests, responses
 from sprawl.edge.schemas.dead_letters import TopicPurge
 from sprawl.edge.schemas.fields import Binary
@@ -44,6 +44,7 @@ _READ: Final = (
         bool,
         "NDJSON and WebSocket: send a cursor after each group of messages.",
     ),
+    TICKET,
     Parameter("last_event_id", str, "Same as the `Last-Event-ID` header."),
     Parameter("Last-Event-ID", str, "Cursor to resume from, in any format.", "header"),
 )
@@ -110,6 +111,7 @@ def endpoints() -> Iterator[Endpoint]:
         path="/v1/topics",
         name="list_topics",
         summary="List topics in creation order.",
+        permission="authenticated",
         handler=topics.page,
         parameters=(
             Parameter("prefix", str, "Return only names with this prefix."),
@@ -123,7 +125,8 @@ def endpoints() -> Iterator[Endpoint]:
         method="POST",
         path=f"{topic}:undelete",
         name="undelete_topic",
-        summary="Restore a deleted topic during its grace period. Local clients only.",
+        summary="Restore a deleted topic during its grace period. Host-only without authentication.",
+        permission="admin",
         handler=topics.undelete,
         parameters=(
             Parameter("topic_id", str, "The topic to restore; by default the last one deleted."),
@@ -147,7 +150,8 @@ def endpoints() -> Iterator[Endpoint]:
         method="POST",
         path=f"{topic}:purge",
         name="purge_topic",
-        summary="Remove a topic's messages, keeping its settings and offsets. Local clients only.",
+        summary="Remove a topic's messages, keeping its settings and offsets. Host-only without authentication.",
+        permission="admin",
         handler=topics.purge,
         request=TopicPurge,
         responses={200: responses.Topic, 202: responses.Topic},
@@ -171,6 +175,7 @@ def endpoints() -> Iterator[Endpoint]:
             "Create or update a topic. `replicas` is a minimum: every topic has three, or one per "
             "storage node in a smaller cluster. The response lists them."
         ),
+        permission="admin",
         handler=topics.put,
         request=requests.TopicConfig,
         responses={200: responses.Topic, 201: responses.Topic},
@@ -191,6 +196,7 @@ def endpoints() -> Iterator[Endpoint]:
         path=topic,
         name="get_topic",
         summary="Show a topic and its partitions.",
+        permission="describe",
         handler=topics.get,
         parameters=(
             Parameter(
@@ -206,7 +212,8 @@ def endpoints() -> Iterator[Endpoint]:
         method="DELETE",
         path=topic,
         name="delete_topic",
-        summary="Delete a topic. Local clients only.",
+        summary="Delete a topic. Host-only without authentication.",
+        permission="admin",
         handler=topics.delete,
         responses={204: None},
         errors=("invalid_topic", "topic_not_found", "forbidden"),
@@ -217,6 +224,7 @@ def endpoints() -> Iterator[Endpoint]:
         path=stream,
         name="publish",
         summary="Publish one message (raw), or a batch (JSON, NDJSON, RecordBatch v2).",
+        permission="publish",
         implementation="native",
         parameters=_PUBLISH,
         request=Binary,
@@ -232,6 +240,7 @@ def endpoints() -> Iterator[Endpoint]:
         summary="Read messages as a page, as an event stream or over a WebSocket. Lost offsets"
         " are reported as `gaps` in a JSON page, `Sprawl-Gap: partition;from-to;reason, …` with"
         " batches, and a `gap` in a stream.",
+        permission="read",
         implementation="native",
         parameters=_READ,
         responses={200: responses.Messages},
@@ -253,6 +262,7 @@ def endpoints() -> Iterator[Endpoint]:
         path=stream,
         name="check_read",
         summary="Check whether a read would succeed.",
+        permission="read",
         handler=messages.head,
         parameters=_READ,
         responses={200: None},
@@ -263,6 +273,7 @@ def endpoints() -> Iterator[Endpoint]:
         path="/v1/messages/{id}",
         name="get_message",
         summary="Get a message from any tier by id. A publisher's id returns the newest match.",
+        permission="read",
         handler=messages.get,
         parameters=(
             Parameter(

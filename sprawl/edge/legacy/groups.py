@@ -2,6 +2,7 @@
 
 from starlette.responses import Response
 
+from sprawl.broker import subscription_access
 from sprawl.broker.group_offsets import commit_offset, reset_offset
 from sprawl.broker.topic_name import check_topic_name
 from sprawl.delivery.groups import Committed, Group, Groups, Place, subscription_of
@@ -20,6 +21,7 @@ from sprawl.limits import (
     PARTITIONS_MAX,
     SUBSCRIPTION_TOPICS_MAX,
 )
+from sprawl.security import rights
 
 
 async def put(call: Call) -> Response:
@@ -35,6 +37,7 @@ async def put(call: Call) -> Response:
         raise missing("Missing required field: topic")
     for topic in topics:
         check_topic_name(topic)
+    rights.require_read(call.principal, *topics)
     consumers = _texts(fields, "members", GROUP_MEMBERS_MAX)
     metadata = fields.get("metadata")
     if len(call.body) > GROUP_METADATA_BYTES_MAX:
@@ -61,14 +64,24 @@ def page(call: Call) -> Response:
     """List all consumer groups, ordered by name."""
     delivery = call.context.delivery
     found = (*call.context.groups, *delivery.registry.groups(delivery.table.slots))
-    groups = [_describe(call, group) for group in sorted(found, key=lambda group: group.name)]
+    visible = (
+        group
+        for group in found
+        if rights.may_describe_subscription(call.principal, group.name, group.topics)
+    )
+    groups = [_describe(call, group) for group in sorted(visible, key=lambda group: group.name)]
     return json_response({"count": len(groups), "groups": groups})
 
 
 async def delete(call: Call) -> Response:
     """Delete a consumer group."""
     name = call.path["group"]
-    _groups(call, name).delete(name)
+    groups = _groups(call, name)
+    if not rights.may_consume(call.principal, name, groups.committed_topics(name)):
+        raise rights.forbidden(
+            call.principal, f"delete the offsets of consumer group {name[:256]!r}"
+        )
+    groups.delete(name)
     await call.wait_durable()
     return json_response({"group_id": name, "id": name, "status": "deleted"})
 
@@ -87,7 +100,11 @@ async def commit(call: Call) -> Response:
     place = (group, topic, _number(fields, "partition", PARTITIONS_MAX - 1) or 0)
     generation = _number(fields, "generation", OFFSET_MAX)
     delivery, groups = call.context.delivery, call.context.groups
+    rights.require_read(call.principal, topic)
+    subscription_access.require_group(call.principal, groups, group)
     if generation is None:
+        if subscription_of(group) in delivery:
+            subscription_access.require_manage(call.principal, delivery, subscription_of(group))
         if (response := await reroute_on_first_use(call)) is not None:
             return response
         committed = await reset_offset(call.engine, delivery, groups, place, offset)
@@ -106,13 +123,15 @@ async def commit(call: Call) -> Response:
 def offset(call: Call) -> Response:
     """Return a group's committed offset for one partition."""
     partition = integer(call.query, "partition", 0, 0, PARTITIONS_MAX - 1)
+    rights.require_read(call.principal, call.path["topic"])
     place = (call.path["group"], call.path["topic"], partition)
     return json_response(_offset(place, _groups(call, place[0]).committed(place)))
 
 
 def _groups(call: Call, name: str) -> Groups:
-    """Return this node's consumer groups. Raises Unavailable unless it leads group ``name``."""
+    """Return this node's consumer groups. Raises unless it leads ``name`` and the caller may use it."""
     call.context.delivery.check_here(subscription_of(name))
+    subscription_access.require_group(call.principal, call.context.groups, name)
     return call.context.groups
 
 

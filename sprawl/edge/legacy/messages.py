@@ -10,7 +10,7 @@ from sprawl.edge.formats import json_response, rfc3339, text_or_base64
 async def get(call: Call) -> Response:
     """Return one message by its broker-assigned or publisher-assigned id."""
     asked = call.path["id"]
-    found = await await_message(call.engine, call.context.disk, asked)
+    found = await await_message(call.engine, call.context.disk, asked, call.principal)
     stored = found.stored
     return json_response(
         {

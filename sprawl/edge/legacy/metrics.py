@@ -1,5 +1,7 @@
 """Handler for ``GET /metrics``."""
 
+from collections.abc import Mapping
+
 from starlette.responses import Response
 
 from sprawl.broker.store_report import store_report
@@ -13,6 +15,7 @@ from sprawl.metrics.exposition import (
     prometheus,
 )
 from sprawl.metrics.registry import counter, families, gauge, histogram
+from sprawl.security import rights
 
 _JSON, _TEXT, _OPEN = "application/json", "text/plain", "application/openmetrics-text"
 
@@ -36,11 +39,25 @@ def get(call: Call) -> Response:
         node,
         view.uptime_s(),
         scaling,
-        call.context.delivery.losses.times_s(),
+        _times_to_loss_s(call),
+        authenticates=call.context.authenticator is not None,
     )
     if form == _OPEN:
         return Response(openmetrics(report), headers={"Content-Type": OPENMETRICS_TYPE})
     return Response(prometheus(report), headers={"Content-Type": PROMETHEUS_TYPE})
+
+
+def _times_to_loss_s(call: Call) -> Mapping[str, float]:
+    delivery = call.context.delivery
+    times_s = delivery.losses.times_s()
+    if not times_s or rights.is_admin(call.principal):
+        return times_s
+    return {
+        live.name: times_s[live.name]
+        for live in delivery.table.loaded
+        if live.name in times_s
+        and rights.may_describe_subscription(call.principal, live.name, live.config.topics)
+    }
 
 
 def _json(call: Call) -> dict[str, object]:
@@ -64,7 +81,7 @@ def _json(call: Call) -> dict[str, object]:
         "messages_received": received,
         "messages_stored": stored,
         "storage_type": view.storage_type,
-        "topics": list(report.names),
+        "topics": rights.visible_topics(call.principal, report.names),
     }
     if report.is_truncated:
         storage["topics_truncated"] = True

@@ -17,6 +17,7 @@ from sprawl.edge.query import flag
 from sprawl.errors import error_for
 from sprawl.limits import RING_WEIGHT, SLOTS_COUNT, TOPIC_NAMES_LISTED_MAX
 from sprawl.metrics.registry import SystemSample
+from sprawl.security import rights
 
 WARNING_PERCENT = 90.0
 
@@ -40,7 +41,7 @@ def health(call: Call) -> Response:
         "uptime_seconds": round(uptime_s, 3),
         "version": view.version,
     }
-    if flag(call.query, "detailed"):
+    if flag(call.query, "detailed") and rights.may_monitor(call.principal):
         fields |= _details(call, sample)
     return json_response(fields, 503 if status == "critical" else 200)
 
@@ -96,7 +97,10 @@ async def dht(call: Call) -> Response:
     slots = cluster.slots()
     known = islice(all_topics(call.engine), TOPIC_NAMES_LISTED_MAX)
     partitions = {topic["name"]: topic["partitions"] for topic in known}
-    replicas = {name: _nodes_of(name, partitions.get(name, 1), slots) for name in names}
+    replicas = {
+        name: _nodes_of(name, partitions.get(name, 1), slots)
+        for name in rights.visible_topics(call.principal, names)
+    }
     hashed = {sha256(name.encode()).hexdigest(): nodes for name, nodes in replicas.items()}
     fields: dict[str, object] = {
         "node_id": view.node_id,

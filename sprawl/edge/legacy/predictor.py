@@ -17,6 +17,7 @@ from sprawl.limits import PREDICTOR_POINTS_MIN, PREDICTOR_STEPS_COUNT
 from sprawl.predictor.forecast import Forecast, ModelInfo
 from sprawl.predictor.predictor import Predictor
 from sprawl.predictor.resources import RESOURCES
+from sprawl.security import rights
 
 # How long a training request waits for enough samples just after startup.
 _POINTS_TIMEOUT_S: Final = 5.0
@@ -116,6 +117,7 @@ def anomalies(call: Call) -> Response:
             "reason": anomaly.reason,
         }
         for anomaly in found
+        if not anomaly.topic or rights.may_describe(call.principal, anomaly.topic)
     ]
     return json_response({"anomalies": entries, "enabled": predictor is not None})
 

@@ -11,6 +11,7 @@ from sprawl.edge.legacy.bodies import missing, parse_fields, text_field
 from sprawl.edge.schemas.legacy import SetTier
 from sprawl.errors import InvalidRequest, NotAvailable, Unavailable, error_for
 from sprawl.limits import COMPACT_WAIT_S
+from sprawl.security import rights
 
 
 def get(call: Call) -> Response:
@@ -21,7 +22,7 @@ def get(call: Call) -> Response:
     )
     disk: dict[str, object] = {"enabled": False, "path": view.disk_path} | _off()
     if report.disk is not None:
-        disk = {"enabled": True, "path": view.disk_path} | _tier(report, report.disk)
+        disk = {"enabled": True, "path": view.disk_path} | _tier(call, report, report.disk)
     cloud: dict[str, object] = {"enabled": False, "endpoint": "", "bucket": "", "degraded": False}
     if report.cloud is None or call.context.cloud is None:
         cloud |= _off()
@@ -32,13 +33,13 @@ def get(call: Call) -> Response:
             "endpoint": stats.endpoint,
             "bucket": stats.bucket,
             "degraded": stats.is_degraded,
-        } | _tier(report, report.cloud)
+        } | _tier(call, report, report.cloud)
         if stats.error:
             cloud["last_error"] = stats.error
     return json_response(
         {
             "storage_type": view.storage_type,
-            "memory": {"enabled": True} | _tier(report, report.memory),
+            "memory": {"enabled": True} | _tier(call, report, report.memory),
             "disk": disk,
             "cloud": cloud,
             "storage_type_effective": view.storage_type_effective,
@@ -106,14 +107,14 @@ async def compact_now(call: Call) -> Response:
     )
 
 
-def _tier(report: StoreReport, tier: TierReport) -> dict[str, object]:
+def _tier(call: Call, report: StoreReport, tier: TierReport) -> dict[str, object]:
     fields: dict[str, object] = {
         "messages": tier.message_count,
         "message_count": tier.message_count,
         "bytes_used": tier.used_bytes,
         "used_bytes": tier.used_bytes,
         "capacity_bytes": tier.capacity_bytes,
-        "topics": list(tier.topics),
+        "topics": rights.visible_topics(call.principal, tier.topics),
         "oldest_message": rfc3339_or_none(tier.oldest_ns),
         "newest_message": rfc3339_or_none(tier.newest_ns),
         "stored_messages": tier.stored_count,

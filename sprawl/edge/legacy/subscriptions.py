@@ -5,6 +5,7 @@ from typing import Final
 
 from starlette.responses import Response
 
+from sprawl.broker import subscription_access
 from sprawl.broker.legacy_subscriptions import Delivery
 from sprawl.broker.temporary_subscriptions import TemporarySubscriptions
 from sprawl.broker.topic_name import check_topic_name, is_pattern
@@ -19,6 +20,7 @@ from sprawl.edge.legacy.groups import check_group_name
 from sprawl.edge.schemas.legacy import OriginalSubscribe, OriginalUnsubscribe
 from sprawl.errors import InvalidRequest
 from sprawl.limits import SUBSCRIPTION_TOPICS_MAX
+from sprawl.security import rights
 
 _log: Final = logging.getLogger("sprawl.subscribe")
 
@@ -39,6 +41,9 @@ async def subscribe(call: Call) -> Response:
         check_group_name(group)
         subscription_id = subscription_of(group)
     topics = _topics(fields)
+    rights.require_read(call.principal, *topics)
+    if group:
+        subscription_access.require_group(call.principal, call.context.groups, group)
     for topic in topics:
         if _needs_remote_creation(call, topic) and call.context.make_topic is not None:
             await call.context.make_topic(topic)
@@ -93,7 +98,12 @@ async def _unsubscribe(call: Call, subscription_id: str) -> Response:
 def _operations(call: Call) -> TemporarySubscriptions:
     context = call.context
     return TemporarySubscriptions(
-        context.engine, context.delivery, context.subscriptions, context.groups, context.pushing
+        context.engine,
+        context.delivery,
+        context.subscriptions,
+        context.groups,
+        context.pushing,
+        call.principal,
     )
 
 

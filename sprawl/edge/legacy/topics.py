@@ -12,6 +12,7 @@ from sprawl.edge.call import Call
 from sprawl.edge.formats import json_response, rfc3339_or_none
 from sprawl.edge.query import integer
 from sprawl.limits import TOPICS_LEGACY_PAGE_MAX, TOPICS_PAGE_MAX
+from sprawl.security import rights
 
 
 def page(call: Call) -> Response:
@@ -24,6 +25,7 @@ def page(call: Call) -> Response:
         wanted = min(TOPICS_PAGE_MAX, limit - len(topics))
         part, token = topics_page(call.engine, "", wanted, token)
         topics += part
+    topics = [topic for topic in topics if rights.may_describe(call.principal, topic["name"])]
     fields: dict[str, object] = {
         "count": len(topics),
         "topics": _describe(call, topics),

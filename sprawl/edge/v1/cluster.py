@@ -16,6 +16,7 @@ from sprawl.edge.query import flag
 from sprawl.errors import NotAvailable
 from sprawl.limits import SLOTS_COUNT
 from sprawl.model import start_of
+from sprawl.security import rights
 
 
 async def get(call: Call) -> Response:
@@ -41,6 +42,8 @@ async def _loads(call: Call) -> Mapping[str, Load] | None:
     """Fetch each member's load if the request has ``?load``, else return None."""
     if not flag(call.query, "load"):
         return None
+    if not rights.may_monitor(call.principal):
+        raise rights.forbidden(call.principal, "see the load of nodes without the monitor right")
     return await _peers(call).loads()
 
 

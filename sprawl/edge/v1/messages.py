@@ -14,7 +14,7 @@ from sprawl.edge.query import choice
 async def get(call: Call) -> Response:
     """Return one message by id, in the same format as a topic read."""
     form = choice(call.query, "value", "text", ("text", "base64", "json"))
-    found = await await_message(call.engine, call.context.disk, call.path["id"])
+    found = await await_message(call.engine, call.context.disk, call.path["id"], call.principal)
     return json_response(_describe(found, form))
 
 

@@ -1,11 +1,14 @@
 """Handlers for ``/v1/subscriptions``. Changes and acks are durable before the response."""
 
+from functools import partial
+
 import orjson
 from msgspec import UNSET
 from starlette.background import BackgroundTask
 from starlette.responses import Response
 
 from sprawl._native import topic_id_text
+from sprawl.broker import subscription_access
 from sprawl.broker.acks import AckCommand
 from sprawl.broker.cursor_check import reject_diverged_cursor
 from sprawl.broker.subscription_admin import (
@@ -15,7 +18,7 @@ from sprawl.broker.subscription_admin import (
     seek_subscription,
 )
 from sprawl.broker.topic_name import check_topic_name
-from sprawl.delivery.config import check_name, read_config
+from sprawl.delivery.config import SubscriptionConfig, check_name, read_config
 from sprawl.delivery.live import LiveSubscription
 from sprawl.delivery.stats import SubscriptionStats
 from sprawl.delivery.subscriptions import Offsets
@@ -36,6 +39,7 @@ from sprawl.limits import (
     READ_BYTES_MAX,
     SUBSCRIPTIONS_PAGE_MAX,
 )
+from sprawl.security import rights
 
 
 async def put(call: Call) -> Response:
@@ -47,6 +51,15 @@ async def put(call: Call) -> Response:
     if "dead_letter" in fields:
         check_topic_name(config.dead_letter, location="/dead_letter")
     replaces = flag(call.query, "replace")
+    authorize = partial(
+        subscription_access.require_put,
+        call.principal,
+        call.engine,
+        call.context.delivery,
+        name,
+        config,
+    )
+    authorize()
     if config.push is not None:
         await call.context.pushing.check(name, config.push)
     if (response := await reroute_on_first_use(call)) is not None:
@@ -57,7 +70,13 @@ async def put(call: Call) -> Response:
         reason = "it applies only to added topics; use seek to move the subscription"
         call.warnings.append(ignored("field", "from", reason))
     is_new = await put_subscription(
-        call.engine, call.context.delivery, call.context.pushing, name, config, replaces=replaces
+        call.engine,
+        call.context.delivery,
+        call.context.pushing,
+        name,
+        config,
+        replaces=replaces,
+        authorize=authorize,
     )
     return await _describe_when_durable(call, 201 if is_new else 200)
 
@@ -71,8 +90,13 @@ def page(call: Call) -> Response:
     """Return one page of subscriptions, ordered by name."""
     limit = integer(call.query, "limit", SUBSCRIPTIONS_PAGE_MAX, 1, SUBSCRIPTIONS_PAGE_MAX)
     prefix, token = call.query.get("prefix", ""), call.query.get("page_token", "")
-    found, next_token = call.context.delivery.page(prefix, limit, token)
-    listed = [{"name": one.name, **one.config.document()} for one in found]
+    found, next_token = call.context.delivery.page(
+        prefix,
+        limit,
+        token,
+        lambda one: rights.may_describe_subscription(call.principal, one.name, one.config.topics),
+    )
+    listed = [{"name": one.name, **_config(call, one.name, one.config)} for one in found]
     return json_response({"subscriptions": listed, "next_page_token": next_token})
 
 
@@ -144,6 +168,8 @@ async def seek(call: Call) -> Response:
     if isinstance(start, str) and call.path["name"] in call.context.delivery:
         await _check_cursor(call, start)
     await flush_dead_letters(call.context.delivery, call.path["name"], start)
+    # The subscription may have been replaced during the waits.
+    subscription_access.require_manage(call.principal, call.context.delivery, call.path["name"])
     await seek_subscription(call.engine, call.context.delivery, call.path["name"], start)
     return await _describe_when_durable(call)
 
@@ -225,20 +251,28 @@ async def _execute_ack(call: Call, model: type[requests.Ack]) -> Response:
 
 async def _describe(call: Call, status: int = 200) -> Response:
     live = call.context.delivery.table.get(call.path["name"])
+    subscription_access.require_describe(call.principal, call.context.delivery, live.name)
     standings = await call.context.delivery.stats(live)
-    details = _details(live, standings, call.view.now_ns())
-    endpoint = call.context.pushing.circuit_status(live.name)
+    details = _details(call, live, standings, call.view.now_ns())
+    # The status can quote the webhook's address.
+    endpoint = (
+        call.context.pushing.circuit_status(live.name) if rights.is_admin(call.principal) else None
+    )
     return json_response(details if endpoint is None else details | {"endpoint": endpoint}, status)
 
 
+def _config(call: Call, name: str, config: SubscriptionConfig) -> dict[str, object]:
+    return subscription_access.visible_config(call.principal, name, config).document()
+
+
 def _details(
-    live: LiveSubscription, standings: SubscriptionStats, now_ns: int
+    call: Call, live: LiveSubscription, standings: SubscriptionStats, now_ns: int
 ) -> dict[str, object]:
     oldest_ns, until_ns = standings.oldest_ns, standings.until_ns
     return {
         "name": live.name,
         "paused": live.is_paused,
-        "config": live.config.document(),
+        "config": _config(call, live.name, live.config),
         "backlog": standings.backlog,
         "backlog_bytes": standings.backlog_bytes,
         "backlog_s": 0 if oldest_ns is None else _seconds(now_ns - oldest_ns),

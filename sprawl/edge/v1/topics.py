@@ -5,7 +5,7 @@ from starlette.responses import Response
 
 from sprawl.broker.delete_topic import delete_topic, undelete_topic
 from sprawl.broker.engine import PartitionInfo, TierUsage, TopicInfo, TopicSummary, UsageByTier
-from sprawl.broker.find_topic import find_topic, topics_page
+from sprawl.broker.find_topic import find_topic, visible_topics_page
 from sprawl.broker.purge_topic import await_removal, purge_topic
 from sprawl.broker.put_topic import put_topic
 from sprawl.cluster.view import ClusterView, SlotView
@@ -49,7 +49,9 @@ def page(call: Call) -> Response:
     limit = integer(call.query, "limit", TOPICS_PAGE_DEFAULT, 1, TOPICS_PAGE_MAX)
     prefix, token = call.query.get("prefix", ""), call.query.get("page_token", "")
     deleted = flag(call.query, "deleted")
-    topics, next_token = topics_page(call.engine, prefix, limit, token, deleted=deleted)
+    topics, next_token = visible_topics_page(
+        call.engine, call.principal, prefix, limit, token, deleted=deleted
+    )
     fields = {"topics": [_summary(topic) for topic in topics], "next_page_token": next_token}
     return json_response(fields)
 

@@ -9,6 +9,7 @@ use super::proxy::upstream::Upstream;
 use super::publish_options::PublishOptions;
 use super::reader::Reader;
 use super::request::Request;
+use super::session::{Credential, Denied, Session, Verdict};
 use super::warnings::Warnings;
 use crate::http::chunked::Decoder;
 use crate::http::head;
@@ -69,6 +70,10 @@ pub enum Step {
     Full,
     /// Send each sub-request to its leader, write the merged response, then call [`Edge::resume`].
     Split(Box<Split>),
+    /// Pass the verdict on this credential to [`Connection::set_verdict`], then call [`Edge::resume`].
+    Authenticate(Box<Credential>),
+    /// Write an error response, then close or call [`Edge::resume`].
+    Deny(Box<Denied>),
     /// Close when everything is written.
     Close,
 }
@@ -82,6 +87,8 @@ pub(super) enum State {
     Lines(Box<Lines>),
     /// Inside an NDJSON body that is relayed to another node. The flag is keep-alive.
     Relay(Box<(RemainingBody, bool)>),
+    /// Inside the body of a denied request. The flag is keep-alive.
+    Discard(Box<(RemainingBody, bool)>),
     /// All further bytes are tunnelled to another node.
     Spliced,
     /// The driver is producing a response.
@@ -125,6 +132,23 @@ impl Lines {
 pub(super) enum RemainingBody {
     Length(u64),
     Chunked(Decoder),
+}
+
+impl RemainingBody {
+    /// Returns the bytes of `input` that belong to the body and whether it ends there, or `None` after
+    /// a framing error.
+    pub(super) fn skip(&mut self, input: &[u8]) -> Option<(usize, bool)> {
+        match self {
+            Self::Length(left) => {
+                let take = usize::try_from(*left).unwrap_or(usize::MAX).min(input.len());
+                *left -= take as u64;
+                Some((take, *left == 0))
+            }
+            Self::Chunked(decoder) => {
+                decoder.skip(input).ok().map(|progress| (progress.consumed, progress.done))
+            }
+        }
+    }
 }
 
 /// The part of a request that is being received.
@@ -178,6 +202,8 @@ pub struct Connection {
     pub(super) closes: bool,
     /// Whether the last publish used the legacy API.
     pub(super) is_legacy: bool,
+    /// `None` if requests need no credential.
+    pub(super) session: Option<Box<Session>>,
     pub(super) state: State,
 }
 
@@ -209,6 +235,7 @@ impl Connection {
             awaits_topic_ns: None,
             closes: false,
             is_legacy: false,
+            session: None,
             state: State::Request,
         }
     }
@@ -223,6 +250,29 @@ impl Connection {
     #[must_use]
     pub fn forwarded(self, hops: u8) -> Self {
         Self { hops, ..self }
+    }
+
+    /// Enables access checks, and sets the verdict on the connection's last credential.
+    pub fn set_verdict(&mut self, verdict: Verdict) {
+        self.session.get_or_insert_default().verdict = verdict;
+    }
+
+    /// Charges input that was just processed to the publish quota, if it belongs to a chunked publish
+    /// or a WebSocket. Returns how long to stop reading.
+    pub fn charge_upload(&mut self, bytes: u64, now_ns: i64) -> i64 {
+        let wait_ns = self.session.as_mut().map_or(0, |session| session.charge_upload(bytes, now_ns));
+        // The next request is rejected instead of delayed.
+        if matches!(self.state, State::Request) {
+            0
+        } else {
+            wait_ns
+        }
+    }
+
+    /// Returns true if no request that has passed the access checks can still send or receive messages.
+    #[must_use]
+    pub fn is_between_requests(&self) -> bool {
+        matches!(self.state, State::Request) && !self.is_forwarding()
     }
 
     /// Returns the number of buffered input bytes.
@@ -246,7 +296,7 @@ impl Connection {
             }
             State::Request if self.buffer.is_empty() => RequestPhase::Nothing,
             State::Request if self.needed == 0 => RequestPhase::Head,
-            State::Request | State::Chunked { .. } => RequestPhase::Body,
+            State::Request | State::Chunked { .. } | State::Discard(_) => RequestPhase::Body,
             // An NDJSON stream may stay idle indefinitely.
             State::Lines(_) | State::Relay(_) | State::Spliced | State::Pending | State::Closed => {
                 RequestPhase::Nothing

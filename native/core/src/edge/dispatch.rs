@@ -3,6 +3,7 @@
 use super::connection::{Connection, Served, State, Step};
 use super::encode::write_event_id;
 use super::exchange::Exchange;
+use super::guard;
 use super::ndjson::{check_lines_count, streams_lines};
 use super::proxy::retry;
 use super::request::Request;
@@ -38,6 +39,13 @@ impl Edge {
         if connection.holds() && !is_publish {
             connection.is_blocked = true;
             return Ok(Served::Incomplete);
+        }
+        if connection.session.is_some() {
+            if let Some(served) =
+                guard::check(connection, &head, fast_route.as_ref(), &input[head.consumed..], now_ns)
+            {
+                return Ok(served);
+            }
         }
         let bound = if fast_route.is_some() { BODY_BYTES_MAX } else { COLD_BODY_BYTES_MAX };
         let is_lines = matches!(fast_route, Some(FastRoute::Publish(_)))
@@ -200,6 +208,11 @@ impl Edge {
         let State::Chunked { head, body, .. } = done else { return Ok(Served::Incomplete) };
         let head = head::parse(&head).map_err(HttpError::problem)?.expect("it was parsed before");
         let fast_route = route(&head).filter(|_| connection.is_hot);
+        if matches!(fast_route, Some(FastRoute::LegacyPublish)) {
+            if let Some(denied) = guard::check_chunked(connection, &head, &body, progress.consumed) {
+                return Ok(denied);
+            }
+        }
         Ok(self.dispatch(connection, &head, fast_route, &body, progress.consumed, now_ns, out))
     }
 }

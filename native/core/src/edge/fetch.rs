@@ -134,6 +134,7 @@ impl Fetch {
                 "follow" => fetch.follow = boolean(name, value)?,
                 "read" if matches!(value, "leader" | "follower") => {}
                 "read" => return Err(bad(name, value, "leader or follower")),
+                "ticket" => {}
                 "last_event_id" => resume = Some(value.to_owned()),
                 _ => match name.strip_prefix("header.") {
                     Some(header) if !header.is_empty() => {

@@ -387,19 +387,10 @@ impl Edge {
     pub(super) fn relay(connection: &mut Connection, input: &[u8]) -> Served {
         let State::Relay(relay) = &mut connection.state else { return Served::Incomplete };
         let (rest, keep_alive) = &mut **relay;
-        let (consumed, ends) = match rest {
-            RemainingBody::Length(left) => {
-                let take = usize::try_from(*left).unwrap_or(usize::MAX).min(input.len());
-                *left -= take as u64;
-                (take, *left == 0)
-            }
-            RemainingBody::Chunked(decoder) => {
-                let progress = decoder.skip(input);
-                // The leader detects the same framing error and closes the connection.
-                *keep_alive &= progress.is_ok();
-                progress.map_or((input.len(), true), |progress| (progress.consumed, progress.done))
-            }
-        };
+        let skipped = rest.skip(input);
+        // The leader detects the same framing error and closes the connection.
+        *keep_alive &= skipped.is_some();
+        let (consumed, ends) = skipped.unwrap_or((input.len(), true));
         let keep_alive = *keep_alive;
         send_upstream(connection, &input[..consumed]);
         if ends {

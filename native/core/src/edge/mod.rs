@@ -8,10 +8,10 @@
 //! A request passes through these modules. Each depends only on those listed after it.
 //!
 //! 1. `upstream_events`, `receive`: entry points for the driver
-//! 2. `dispatch`, `ndjson`: request framing and limits
+//! 2. `dispatch`, `ndjson`, `guard`: request framing, limits and access checks
 //! 3. `forward`, `routing`, `publish_routing`, `subscription_routing`: which node serves it
 //! 4. `publish`, `read`, `lookup`: local handlers
-//! 5. `state`, `connection`, `proxy`: shared, per-connection and per-upstream state
+//! 5. `state`, `connection`, `session`, `proxy`: shared, per-connection and per-upstream state
 //! 6. `fetch`, `reader`, `encode`: reading and encoding messages
 //!
 //! See `docs/design/http.md`.
@@ -26,6 +26,7 @@ pub mod encode_cache;
 mod exchange;
 pub mod fetch;
 mod forward;
+mod guard;
 pub mod lookup;
 mod ndjson;
 pub mod page;
@@ -40,6 +41,7 @@ mod receive;
 mod request;
 mod route;
 mod routing;
+mod session;
 mod state;
 mod stats;
 mod subscription_routing;
@@ -53,6 +55,7 @@ pub use proxy::split::{Split, SubRequest};
 pub use publish_options::{level, PublishOptions};
 pub use read::Progress;
 pub use request::Request;
+pub use session::{Credential, Denied, Verdict};
 pub use state::Edge;
 pub use stats::Stats;
 pub use warnings::Warnings;

@@ -2,6 +2,7 @@
 
 use super::connection::{Connection, Served, State, Step};
 use super::dispatch::{body_budget_exceeded, SMALL_BODY_BYTES};
+use super::guard;
 use super::proxy::upstream::Upstream;
 use super::state::Edge;
 use crate::http::response::{self, ErrorContext};
@@ -117,7 +118,10 @@ impl Edge {
     /// Ends a connection whose request did not arrive in time.
     pub fn time_out(&mut self, connection: &mut Connection, now_ns: i64, out: &mut Vec<u8>) {
         let problem = Problem::new(Code::RequestTimeout, "timed out waiting for the rest of the request");
-        self.write_final_error(connection, &connection.buffer, &problem, now_ns, out);
+        // A denied request already has its response.
+        if !matches!(connection.state, State::Discard(_)) {
+            self.write_final_error(connection, &connection.buffer, &problem, now_ns, out);
+        }
         self.end(connection);
     }
 
@@ -174,6 +178,7 @@ impl Edge {
                 State::Chunked { .. } => self.collect(connection, &input[at..], now_ns, out),
                 State::Lines(_) => Ok(self.lines(connection, &input[at..], now_ns, out)),
                 State::Relay(_) => Ok(Self::relay(connection, &input[at..])),
+                State::Discard(_) => Ok(guard::discard(connection, &input[at..])),
                 State::Spliced => Ok(Self::splice(connection, &input[at..])),
                 State::Pending | State::Closed => break,
             };
@@ -196,8 +201,8 @@ impl Edge {
                     at += consumed;
                     match (&next, &connection.state) {
                         (Step::Close, _) => connection.state = State::Closed,
-                        // The NDJSON stream continues after these results.
-                        (Step::Split(_), State::Lines(_)) => connection.is_full = true,
+                        // The request's body continues after the driver has written its output.
+                        (Step::Split(_), State::Lines(_)) | (Step::Deny(_), _) => connection.is_full = true,
                         _ => connection.state = State::Pending,
                     }
                     step = next;
@@ -266,7 +271,9 @@ impl Edge {
             State::Lines(_) => {
                 self.break_lines(&problem, out);
             }
-            State::Relay(_) | State::Spliced | State::Pending | State::Closed => return None,
+            State::Relay(_) | State::Discard(_) | State::Spliced | State::Pending | State::Closed => {
+                return None
+            }
         }
         self.end(connection);
         Some(Step::Close)

@@ -1,0 +1,138 @@
+//! The topic rights and rate quotas of an authenticated caller, independent of any protocol.
+
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::Arc;
+
+const SECOND_NS: i64 = 1_000_000_000;
+
+/// Returns true if every topic that `requested` names or matches also matches the pattern `granted`.
+///
+/// `requested` is not validated, so the caller must still reject a malformed name. No pattern covers
+/// an internal topic.
+#[must_use]
+pub fn pattern_covers(granted: &[u8], requested: &[u8]) -> bool {
+    if requested.starts_with(b"$") || requested.starts_with(b"~redrive.") {
+        return false;
+    }
+    let mut tokens = requested.split(|&byte| byte == b'.');
+    for allowed in granted.split(|&byte| byte == b'.') {
+        match (allowed, tokens.next()) {
+            (b">", Some(_)) => return true,
+            (_, None | Some(b">")) => return false,
+            (_, Some(token)) if allowed != b"*" && allowed != token => return false,
+            _ => {}
+        }
+    }
+    tokens.next().is_none()
+}
+
+/// A token bucket that holds one second of traffic, stored as the time at which it is full again.
+#[derive(Debug, Default)]
+struct Bucket(AtomicI64);
+
+impl Bucket {
+    /// Returns the time until one unit is available. A `rate` of 0 is unlimited.
+    fn wait_ns(&self, rate: u64, now_ns: i64) -> i64 {
+        if rate == 0 {
+            return 0;
+        }
+        self.after(rate, 1, now_ns).saturating_sub(now_ns).saturating_sub(SECOND_NS).max(0)
+    }
+
+    fn charge(&self, rate: u64, amount: u64, now_ns: i64) {
+        if rate > 0 {
+            self.0.store(self.after(rate, amount, now_ns), Ordering::Relaxed);
+        }
+    }
+
+    fn after(&self, rate: u64, amount: u64, now_ns: i64) -> i64 {
+        let cost_ns = amount.saturating_mul(SECOND_NS.unsigned_abs()) / rate;
+        self.0.load(Ordering::Relaxed).max(now_ns).saturating_add(i64::try_from(cost_ns).unwrap_or(i64::MAX))
+    }
+}
+
+/// The quota usage that all connections of one principal share.
+#[derive(Debug, Default)]
+pub struct Usage {
+    requests: Bucket,
+    publish_bytes: Bucket,
+}
+
+/// The reason for rejecting a request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Denial {
+    /// The credential is missing or was not accepted.
+    Credential,
+    /// The caller may not publish to this topic. The name is empty if it may publish to none.
+    Publish(String),
+    /// The caller may not read this topic or pattern.
+    Read(String),
+    /// The request quota is exhausted for this many nanoseconds.
+    RequestRate(i64),
+    /// The publish quota is exhausted for this many nanoseconds.
+    PublishRate(i64),
+}
+
+/// The rights and quotas of one principal. A rate of 0 is unlimited.
+#[derive(Debug, Default)]
+pub struct Grant {
+    /// Whether all topics are allowed.
+    pub is_admin: bool,
+    /// Patterns of the topics that it may publish to.
+    pub publish: Vec<String>,
+    /// Patterns of the topics that it may read.
+    pub read: Vec<String>,
+    /// The request quota.
+    pub requests_per_s: u64,
+    /// The publish quota.
+    pub publish_bytes_per_s: u64,
+    /// The usage of both quotas.
+    pub usage: Arc<Usage>,
+}
+
+impl Grant {
+    /// Returns true if the principal may publish to `topic`.
+    #[must_use]
+    pub fn may_publish(&self, topic: &str) -> bool {
+        self.allows(&self.publish, topic)
+    }
+
+    /// Returns true if the principal may read every topic that `pattern` can match.
+    #[must_use]
+    pub fn may_read(&self, pattern: &str) -> bool {
+        self.allows(&self.read, pattern)
+    }
+
+    fn allows(&self, patterns: &[String], requested: &str) -> bool {
+        self.is_admin
+            || patterns.iter().any(|granted| pattern_covers(granted.as_bytes(), requested.as_bytes()))
+    }
+
+    /// Charges one request, and the size of a publish. A publish may overdraw its quota, so that a
+    /// large batch eventually passes.
+    ///
+    /// # Errors
+    /// The exhausted quota. Nothing is charged.
+    pub fn charge_request(&self, publish_bytes: Option<u64>, now_ns: i64) -> Result<(), Denial> {
+        let wait_ns = self.usage.requests.wait_ns(self.requests_per_s, now_ns);
+        if wait_ns > 0 {
+            return Err(Denial::RequestRate(wait_ns));
+        }
+        if let Some(bytes) = publish_bytes {
+            let wait_ns = self.usage.publish_bytes.wait_ns(self.publish_bytes_per_s, now_ns);
+            if wait_ns > 0 {
+                return Err(Denial::PublishRate(wait_ns));
+            }
+            self.usage.publish_bytes.charge(self.publish_bytes_per_s, bytes, now_ns);
+        }
+        self.usage.requests.charge(self.requests_per_s, 1, now_ns);
+        Ok(())
+    }
+
+    /// Charges bytes of a streaming publish, and returns how long to wait before reading more.
+    #[must_use]
+    pub fn charge_upload(&self, bytes: u64, now_ns: i64) -> i64 {
+        self.usage.publish_bytes.charge(self.publish_bytes_per_s, bytes, now_ns);
+        self.usage.publish_bytes.wait_ns(self.publish_bytes_per_s, now_ns)
+    }
+}

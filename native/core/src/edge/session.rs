@@ -1,0 +1,96 @@
+//! The authentication state of one connection.
+
+use super::request::Request;
+use crate::access::{Denial, Grant};
+use std::sync::Arc;
+
+/// A credential as the client sent it.
+#[derive(Clone, Default)]
+pub struct Credential {
+    /// Whether `value` is the `ticket` parameter instead of the `Authorization` header.
+    pub is_ticket: bool,
+    /// The raw value, or empty if the request has no credential.
+    pub value: Vec<u8>,
+}
+
+impl std::fmt::Debug for Credential {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.debug_struct("Credential").finish_non_exhaustive()
+    }
+}
+
+/// The driver's decision about a connection's credential.
+#[derive(Debug, Default)]
+pub enum Verdict {
+    /// The next request must be authenticated.
+    #[default]
+    Unknown,
+    /// The request has no valid credential, and may only use public routes.
+    Anonymous,
+    /// The request is denied and the connection closed.
+    Rejected,
+    /// Requests with the same credential have these rights.
+    Granted(Arc<Grant>),
+    /// A peer authenticated the client and applies its quotas. Credentials in requests are ignored.
+    Forwarded(Arc<Grant>),
+}
+
+/// A request to which the driver must respond with an error.
+#[derive(Debug)]
+pub struct Denied {
+    /// The request, without its body.
+    pub request: Request,
+    /// The reason.
+    pub denial: Denial,
+    /// Whether to close the connection right after the response.
+    pub closes: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Session {
+    credential: Credential,
+    /// The number of the request that presented the credential.
+    presented: u64,
+    pub(super) verdict: Verdict,
+    /// The number of the last request that was charged to the quotas.
+    pub(super) charged: Option<u64>,
+    /// Whether the last request is a publish of unknown size.
+    pub(super) is_uploading: bool,
+    /// Whether input that is not charged yet belongs to such a publish.
+    pub(super) has_uploaded: bool,
+}
+
+impl Session {
+    /// Records the credential that the driver is about to authenticate.
+    pub(super) fn begin(&mut self, credential: Credential, number: u64) {
+        *self = Self { credential, presented: number, ..Self::default() };
+    }
+
+    /// Returns true if the verdict applies to request `number` with this credential.
+    pub(super) fn is_current(&self, is_ticket: bool, value: &[u8], number: u64) -> bool {
+        let is_same =
+            || is_ticket == self.credential.is_ticket && is_same_secret(value, &self.credential.value);
+        match self.verdict {
+            Verdict::Unknown => false,
+            Verdict::Forwarded(_) => true,
+            Verdict::Granted(_) if !is_ticket => is_same(),
+            // A ticket expires long before the stream that it opened, and a failure may be temporary.
+            _ => number == self.presented && is_same(),
+        }
+    }
+
+    /// Charges input bytes if they belong to a publish of unknown size. Returns the time to wait.
+    pub(super) fn charge_upload(&mut self, bytes: u64, now_ns: i64) -> i64 {
+        let has_uploaded = std::mem::replace(&mut self.has_uploaded, self.is_uploading);
+        match &self.verdict {
+            Verdict::Granted(grant) if has_uploaded => grant.charge_upload(bytes, now_ns),
+            _ => 0,
+        }
+    }
+}
+
+/// Compares without stopping at the first difference, because a proxy may send the requests of
+/// different clients over one connection.
+fn is_same_secret(a: &[u8], b: &[u8]) -> bool {
+    a.len() == b.len() && std::hint::black_box(a.iter().zip(b).fold(0, |bits, (a, b)| bits | (a ^ b))) == 0
+}

@@ -1,0 +1,151 @@
+"""Cache authentication results, and bound the failed logins of each client address.
+
+An address that has used up its failures is not locked out. Its cached credentials still pass at
+once, and its other credentials queue to be verified at a fixed rate.
+"""
+
+import asyncio
+import time
+from collections import deque
+from collections.abc import Callable
+from ipaddress import ip_network
+from typing import Final, Literal, NamedTuple
+
+from sprawl.errors import NotAllowed, RateLimited, SprawlError
+from sprawl.limits import (
+    FAILED_LOGINS_BURST,
+    FAILED_LOGINS_PER_S,
+    LOGIN_CACHE_MAX,
+    THROTTLED_LOGINS_PER_S,
+)
+from sprawl.security.principal import Authenticator, Principal
+
+
+class Credential(NamedTuple):
+    """A bearer token, a ticket, or the name in a verified client certificate."""
+
+    kind: Literal["token", "ticket", "certificate"]
+    value: str
+
+    def __repr__(self) -> str:
+        return f"Credential({self.kind})"
+
+
+class Attempt(NamedTuple):
+    """A login. ``done`` receives its result, unless it ``is_abandoned`` while it is queued."""
+
+    credential: Credential
+    done: Callable[[Principal | SprawlError], None]
+    is_abandoned: Callable[[], bool]
+
+
+def has_expired(principal: Principal) -> bool:
+    """Return True if the principal's credential has expired."""
+    return principal.expires_at_s is not None and principal.expires_at_s <= time.time()
+
+
+def invalid_credential(credential: Credential) -> NotAllowed:
+    """Build the 401 error for a credential that was not accepted."""
+    detail = f"the {credential.kind} is unknown, revoked or expired"
+    return NotAllowed(detail, code="unauthenticated")
+
+
+class Logins:
+    """Authenticates the credentials that clients present."""
+
+    def __init__(self, authenticator: Authenticator) -> None:
+        self._authenticator: Final = authenticator
+        self._loop: Final = asyncio.get_running_loop()
+        self._accepted: Final[dict[Credential, Principal]] = {}
+        # Repeating one of these is not a new guess, so a misconfigured client keeps getting 401.
+        self._rejected: Final[set[Credential]] = set()
+        # The time at which each address has its full burst of failures again.
+        self._recovered_s: Final[dict[str, float]] = {}
+        self._queues: Final[dict[str, deque[Attempt]]] = {}
+
+    def submit(self, address: str, attempt: Attempt) -> None:
+        """Authenticate a credential, immediately unless ``address`` has failed too often."""
+        if attempt.credential in self._rejected:
+            attempt.done(invalid_credential(attempt.credential))
+            return
+        if (principal := self._cached(attempt.credential)) is not None:
+            attempt.done(principal)
+            return
+        source = _source(address)
+        if source in self._queues:
+            self._queues[source].append(attempt)
+        elif self._is_throttled(source):
+            self._queues[source] = deque([attempt])
+            self._schedule(source)
+        else:
+            self._complete(source, attempt)
+
+    def recheck(self, credential: Credential) -> Principal | None:
+        """Return the current principal of a credential that is in use, or None if it is invalid."""
+        return self._cached(credential) or self._verify(credential, redeemed=True)
+
+    def forget_results(self) -> None:
+        """Discard all cached results, because the rules have changed."""
+        self._accepted.clear()
+        self.forget_rejections()
+
+    def forget_rejections(self) -> None:
+        """Discard cached rejections. Call this periodically: a JWT can become valid with time."""
+        self._rejected.clear()
+
+    def _cached(self, credential: Credential) -> Principal | None:
+        principal = self._accepted.get(credential)
+        return None if principal is None or has_expired(principal) else principal
+
+    def _verify(self, credential: Credential, *, redeemed: bool = False) -> Principal | None:
+        if credential.kind == "ticket":
+            return self._authenticator.authenticate_ticket(credential.value, redeemed=redeemed)
+        if credential.kind == "token":
+            principal = self._authenticator.authenticate_token(credential.value)
+        else:
+            principal = self._authenticator.authenticate_certificate(credential.value)
+        if principal is not None:
+            if len(self._accepted) >= LOGIN_CACHE_MAX:
+                del self._accepted[next(iter(self._accepted))]
+            self._accepted[credential] = principal
+        return principal
+
+    def _complete(self, source: str, attempt: Attempt) -> None:
+        principal = self._verify(attempt.credential)
+        attempt.done(principal or self._count_failure(source, attempt.credential))
+
+    def _count_failure(self, source: str, credential: Credential) -> SprawlError:
+        error = invalid_credential(credential)
+        if self._is_throttled(source):
+            return RateLimited(f"too many failed logins; {error.detail}", retry_after_s=1)
+        if len(self._rejected) < LOGIN_CACHE_MAX:
+            self._rejected.add(credential)
+        recovered_s = max(self._recovered_s.pop(source, 0), self._loop.time())
+        if len(self._recovered_s) >= LOGIN_CACHE_MAX:
+            del self._recovered_s[next(iter(self._recovered_s))]
+        self._recovered_s[source] = recovered_s + 1 / FAILED_LOGINS_PER_S
+        return error
+
+    def _is_throttled(self, source: str) -> bool:
+        debt_s = self._recovered_s.get(source, 0) - self._loop.time()
+        return debt_s * FAILED_LOGINS_PER_S > FAILED_LOGINS_BURST - 1
+
+    def _schedule(self, source: str) -> None:
+        self._loop.call_later(1 / THROTTLED_LOGINS_PER_S, self._serve_queue, source)
+
+    def _serve_queue(self, source: str) -> None:
+        queue = self._queues[source]
+        while queue and queue[0].is_abandoned():
+            queue.popleft()
+        if queue:
+            self._schedule(source)
+            self._complete(source, queue.popleft())
+        else:
+            del self._queues[source]
+
+
+def _source(address: str) -> str:
+    """Return the key for counting failures: an IPv4 address or an IPv6 /64 prefix."""
+    if ":" not in address or "." in address:
+        return address
+    return str(ip_network((address.partition("%")[0], 64), strict=False))

@@ -1,0 +1,110 @@
+"""Decide what a principal may do, independent of the client protocol.
+
+A principal of None means that authentication is off, which allows everything. A topic argument may
+be a pattern, and is then allowed only if one granted pattern covers all that it can match.
+"""
+
+from collections.abc import Iterable
+from fnmatch import fnmatchcase
+from typing import Final
+
+from sprawl._native import pattern_covers
+from sprawl.errors import NotAllowed
+from sprawl.security.principal import Principal
+
+ANONYMOUS: Final = Principal(name="")
+"""A caller without a valid credential. It has no rights."""
+
+NODE: Final = Principal(name="$node", admin=True)
+"""A node that makes a request on its own behalf, for example to store a dead letter."""
+
+
+def is_admin(principal: Principal | None) -> bool:
+    """Return True if the caller may do everything."""
+    return principal is None or principal.admin
+
+
+def may_monitor(principal: Principal | None) -> bool:
+    """Return True if the caller may see metrics and the state of nodes."""
+    return principal is None or principal.admin or principal.monitor
+
+
+def may_publish(principal: Principal | None, topic: str) -> bool:
+    """Return True if the caller may publish to ``topic``."""
+    return principal is None or principal.admin or _covers(principal.publish, topic)
+
+
+def may_read(principal: Principal | None, topic: str) -> bool:
+    """Return True if the caller may read the messages of ``topic``."""
+    return principal is None or principal.admin or _covers(principal.read, topic)
+
+
+def may_describe(principal: Principal | None, topic: str) -> bool:
+    """Return True if the caller may see the name, settings and statistics of ``topic``."""
+    if principal is None or principal.admin:
+        return True
+    return _covers(principal.describe + principal.read + principal.publish, topic)
+
+
+def visible_topics(principal: Principal | None, topics: Iterable[str]) -> list[str]:
+    """Return the topic names that the caller may see."""
+    return [topic for topic in topics if may_describe(principal, topic)]
+
+
+def owns_subscription(principal: Principal | None, name: str) -> bool:
+    """Return True if the caller was explicitly granted this subscription or group name."""
+    if principal is None or principal.admin:
+        return True
+    return any(_matches_name(pattern, name) for pattern in principal.subscriptions)
+
+
+def may_consume(principal: Principal | None, name: str, topics: Iterable[str]) -> bool:
+    """Return True if the caller may use the subscription or group ``name`` over ``topics``."""
+    if principal is None or principal.admin:
+        return True
+    return _allows_subscription(principal, principal.read, name, topics)
+
+
+def may_describe_subscription(
+    principal: Principal | None, name: str, topics: Iterable[str]
+) -> bool:
+    """Return True if the caller may see the subscription or group ``name`` over ``topics``."""
+    if principal is None or principal.admin:
+        return True
+    return _allows_subscription(principal, principal.describe + principal.read, name, topics)
+
+
+def forbidden(principal: Principal | None, action: str) -> NotAllowed:
+    """Build the 403 error. ``action`` may only contain names that the caller itself supplied."""
+    assert principal is not None, "nothing is forbidden while authentication is off"
+    return NotAllowed(f"{principal.name!r} is not allowed to {action}")
+
+
+def require_publish(principal: Principal | None, topic: str) -> None:
+    """Raise NotAllowed unless the caller may publish to ``topic``."""
+    if not may_publish(principal, topic):
+        raise forbidden(principal, f"publish to {topic[:256]!r}")
+
+
+def require_read(principal: Principal | None, *topics: str) -> None:
+    """Raise NotAllowed unless the caller may read all ``topics``, which it has named itself."""
+    for topic in topics:
+        if not may_read(principal, topic):
+            raise forbidden(principal, f"read {topic[:256]!r}")
+
+
+def _covers(patterns: tuple[str, ...], topic: str) -> bool:
+    return any(pattern_covers(granted, topic) for granted in patterns)
+
+
+def _allows_subscription(
+    principal: Principal, patterns: tuple[str, ...], name: str, topics: Iterable[str]
+) -> bool:
+    if principal.subscriptions and not owns_subscription(principal, name):
+        return False
+    return bool(patterns) and all(_covers(patterns, topic) for topic in topics)
+
+
+def _matches_name(pattern: str, name: str) -> bool:
+    # Only * is special. Group names may contain the other characters that fnmatch interprets.
+    return fnmatchcase(name, pattern.replace("[", "[[]").replace("?", "[?]"))

@@ -1,0 +1,109 @@
+"""Track which connections use which credential, to apply quotas, revocation and expiry."""
+
+import asyncio
+import time
+from collections.abc import Hashable
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple, Protocol
+
+from sprawl._native import Grant, QuotaUsage
+from sprawl.errors import RateLimited
+from sprawl.limits import QUOTA_IDLE_S, SESSION_CHECK_S
+from sprawl.security.logins import Credential, Logins, has_expired
+from sprawl.security.principal import Authenticator, Principal
+
+# Sessions rechecked per event loop iteration. Each may need a signature verification.
+_RECHECK_BATCH: Final = 32
+
+
+class Revocable(Hashable, Protocol):
+    """A client connection of any protocol."""
+
+    def revoke(self) -> None:
+        """Stop using the rights that the connection was granted."""
+
+
+@dataclass(slots=True)
+class _Account:
+    """The quota usage of all principals with one name."""
+
+    usage: QuotaUsage = field(default_factory=QuotaUsage)
+    connections_count: int = 0
+    closed_at_s: float = 0
+
+
+class _Session(NamedTuple):
+    credential: Credential
+    principal: Principal
+
+
+def grant_for(principal: Principal, usage: QuotaUsage) -> Grant:
+    """Convert a principal to the form in which the engine checks publishes and reads."""
+    quotas = principal.quotas
+    rates = quotas.requests_per_s, quotas.publish_bytes_per_s
+    return Grant(principal.admin, principal.publish, principal.read, *rates, usage)
+
+
+class Sessions:
+    """The authenticated client connections of a node."""
+
+    def __init__(self, authenticator: Authenticator) -> None:
+        self.logins: Final = Logins(authenticator)
+        self._sessions: Final[dict[Revocable, _Session]] = {}
+        self._accounts: Final[dict[str, _Account]] = {}
+        self._has_changed = False
+        authenticator.on_change(self._on_change)
+
+    def open(self, connection: Revocable, credential: Credential, principal: Principal) -> Grant:
+        """Register a connection. Raises RateLimited at the principal's connection quota."""
+        account = self._accounts.setdefault(principal.name, _Account())
+        if 0 < principal.quotas.connections <= account.connections_count:
+            raise RateLimited(
+                f"{principal.name!r} has reached its quota of "
+                f"{principal.quotas.connections} connections to this node",
+                retry_after_s=1,
+            )
+        account.connections_count += 1
+        self._sessions[connection] = _Session(credential, principal)
+        return grant_for(principal, account.usage)
+
+    def close(self, connection: Revocable) -> None:
+        """Unregister a connection, if it is registered."""
+        if (session := self._sessions.pop(connection, None)) is not None:
+            account = self._accounts[session.principal.name]
+            account.connections_count -= 1
+            account.closed_at_s = time.monotonic()
+
+    async def run(self) -> None:
+        """Revoke the sessions whose credential has expired or changed, until cancelled."""
+        while True:
+            await asyncio.sleep(SESSION_CHECK_S)
+            self.logins.forget_rejections()
+            self._drop_idle_accounts()
+            await self._recheck()
+
+    def _on_change(self) -> None:
+        self.logins.forget_results()
+        self._has_changed = True
+
+    async def _recheck(self) -> None:
+        has_changed, self._has_changed = self._has_changed, False
+        due = [
+            connection
+            for connection, session in self._sessions.items()
+            if has_changed or has_expired(session.principal)
+        ]
+        for number, connection in enumerate(due, 1):
+            session = self._sessions.get(connection)
+            if session and self.logins.recheck(session.credential) != session.principal:
+                self.close(connection)
+                connection.revoke()
+            if number % _RECHECK_BATCH == 0:
+                await asyncio.sleep(0)
+
+    def _drop_idle_accounts(self) -> None:
+        # An account outlives its connections, or reconnecting would reset the rate quotas.
+        before_s = time.monotonic() - QUOTA_IDLE_S
+        for name, account in list(self._accounts.items()):
+            if not account.connections_count and account.closed_at_s < before_s:
+                del self._accounts[name]

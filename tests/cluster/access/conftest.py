@@ -1,0 +1,108 @@
+"""Nodes with authentication on. Each test runs against one node and through each of three."""
+
+from contextlib import ExitStack, closing
+
+import httpx
+import pytest
+from websockets.sync.client import connect
+
+from sprawl.security.auth_file import create_token
+from sprawl.security.principal import Principal, Quotas
+from tests.cluster.conftest import Nodes, unrefused, until
+
+ORDERS = ("orders.*",)
+PRINCIPALS = (
+    Principal("admin", admin=True),
+    Principal("nobody"),
+    Principal("monitor", monitor=True),
+    Principal("observer", describe=ORDERS),
+    Principal("producer", publish=ORDERS),
+    Principal("consumer", read=ORDERS),
+    Principal("owner", read=ORDERS, subscriptions=("team-*",)),
+    Principal("app", read=ORDERS, publish=ORDERS, monitor=True),
+    Principal("outsider", read=("other.>",), publish=("other.>",), subscriptions=("*",)),
+    Principal("few-requests", publish=ORDERS, quotas=Quotas(requests_per_s=2)),
+    Principal("few-bytes", publish=ORDERS, quotas=Quotas(publish_bytes_per_s=100)),
+    Principal("slow-stream", publish=ORDERS, read=ORDERS, quotas=Quotas(publish_bytes_per_s=1_000)),
+    Principal("one-connection", publish=ORDERS, quotas=Quotas(connections=1)),
+)
+
+
+class Secured:
+    """Running nodes and their tokens. All roles share connections, as they would behind a proxy."""
+
+    def __init__(self, path, http):
+        self.path = path
+        self.http = http
+        self.nodes = []
+        self.tokens = {principal.name: create_token(path, principal) for principal in PRINCIPALS}
+        self.tokens["invalid"] = "sprawl_invalid"
+
+    def headers(self, role):
+        return {} if role is None else {"Authorization": f"Bearer {self.tokens[role]}"}
+
+    def call(self, role, method, path, node=None, headers=(), **more):
+        url = (node or self.nodes[-1]).url + path
+        headers = self.headers(role) | dict(headers)
+        return unrefused(lambda: self.http.request(method, url, headers=headers, **more))
+
+    def ok(self, role, method, path, **more):
+        response = self.call(role, method, path, **more)
+        assert response.is_success, response.text
+        return response.json() if response.content else None
+
+    def publish(self, topic, payload="x", **more):
+        return self.ok("admin", "POST", f"/v1/topics/{topic}/messages", content=payload, **more)
+
+    def subscribe(self, role, name, *topics, **config):
+        body = {"topics": topics, "from": "earliest", **config}
+        return self.call(role, "PUT", f"/v1/subscriptions/{name}?replace=true", json=body)
+
+    def websocket(self, role, path, node):
+        url = node.url.replace("http", "ws") + path
+        return connect(url, additional_headers=self.headers(role), proxy=None)
+
+    def head(self, role, line, *fields):
+        credential = (f"{name}: {value}" for name, value in self.headers(role).items())
+        return "\r\n".join((f"{line} HTTP/1.1", "Host: h", *credential, *fields, "", "")).encode()
+
+    def add(self, principal):
+        self.tokens[principal.name] = create_token(self.path, principal)
+        until(
+            lambda: all(
+                self.call(principal.name, "GET", "/v1/whoami", node).is_success
+                for node in self.nodes
+            )
+        )
+
+    def is_replicated(self):
+        try:
+            views = [self.ok("admin", "GET", "/v1/cluster", node=node) for node in self.nodes]
+        except httpx.TransportError:
+            return False
+        wanted = [(4_096, True)] * len(self.nodes)
+        return all([(m["replicas"], m["voter"]) for m in v["members"]] == wanted for v in views)
+
+
+@pytest.fixture(scope="package", params=[1, 3], ids=["one-node", "three-nodes"])
+def secured(request, tmp_path_factory):
+    folder = tmp_path_factory.mktemp("access")
+    with ExitStack() as stack:
+        nodes = stack.enter_context(closing(Nodes(folder)))
+        made = Secured(folder / "auth", stack.enter_context(httpx.Client(timeout=60)))
+        settings = {"SPRAWL_AUTH_FILE": str(made.path)}
+        if request.param > 1:
+            settings["SPRAWL_CLUSTER_SECRET"] = "s" * 32
+        for number in range(request.param):
+            made.nodes.append(nodes.start(f"n{number}", *made.nodes[:1], **settings))
+        until(made.is_replicated)
+        # A cluster reroutes the request for its first subscription.
+        assert made.subscribe("owner", "team-a", "orders.eu").status_code == 201
+        assert made.subscribe("admin", "secret-sub", "secret.pay").status_code == 201
+        made.publish("orders.eu")
+        made.publish("secret.pay")
+        yield made
+        for node in made.nodes:
+            log = node.log.read_text()
+            assert "Traceback" not in log
+            assert not any(token in log for token in made.tokens.values())

@@ -1,0 +1,44 @@
+"""Pattern containment and the default of denying."""
+
+from itertools import product
+
+import pytest
+
+from sprawl._native import pattern_matches, valid_pattern
+from sprawl.edge.permissions import authorize
+from sprawl.errors import NotAllowed
+from sprawl.security import rights
+from sprawl.security.principal import Principal
+
+
+def names(tokens, length_max):
+    return [".".join(p) for n in range(1, length_max + 1) for p in product(tokens, repeat=n)]
+
+
+def test_a_pattern_is_allowed_exactly_if_all_its_topics_are():
+    topics = names("abc", 4)
+    matches = {
+        pattern: {topic for topic in topics if pattern_matches(pattern, topic)}
+        for pattern in filter(valid_pattern, names("ab*>", 3))
+    }
+    for granted, requested in product(matches, repeat=2):
+        is_allowed = rights.may_read(Principal("p", read=(granted,)), requested)
+        assert is_allowed == (matches[requested] <= matches[granted]), (granted, requested)
+
+
+@pytest.mark.parametrize("topic", ["$sys.config", "~redrive.1"])
+def test_wildcards_do_not_cover_internal_topics(topic):
+    assert not rights.may_describe(Principal("p", read=(">",), publish=("*.*",)), topic)
+
+
+@pytest.mark.parametrize(
+    ("pattern", "name", "expected"),
+    [("a-*", "a-b.c", True), ("a", "ab", False), ("a?", "ab", False), ("[a]", "[a]", True)],
+)
+def test_only_the_asterisk_is_special_in_subscription_rights(pattern, name, expected):
+    assert rights.owns_subscription(Principal("p", subscriptions=(pattern,)), name) == expected
+
+
+def test_a_route_without_a_permission_denies_even_an_admin():
+    with pytest.raises(NotAllowed, match="declares no permission"):
+        authorize(Principal("root", admin=True), None, {}, None)
