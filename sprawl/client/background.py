@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from typing import Any, Protocol, TypeVar
 
 from sprawl.client import forking
+from sprawl.client.exit_flush import InlineExecutor
 from sprawl.errors import Closed
 
 try:
@@ -16,6 +17,18 @@ except ModuleNotFoundError:  # sprawl-client does not depend on uvloop, because 
     from asyncio import new_event_loop  # type: ignore[assignment]
 
 _T = TypeVar("_T")
+
+
+class _ResolverExecutor(concurrent.futures.ThreadPoolExecutor):
+    """Resolves host names for an asyncio loop, also during the flush at interpreter exit."""
+
+    def submit(
+        self, fn: Callable[..., _T], /, *args: Any, **kwargs: Any
+    ) -> concurrent.futures.Future[_T]:
+        try:
+            return super().submit(fn, *args, **kwargs)
+        except RuntimeError:  # Thread pools reject work once the interpreter is shutting down.
+            return InlineExecutor().submit(fn, *args, **kwargs)
 
 
 class LoopCaller(Protocol):
@@ -47,7 +60,9 @@ class BackgroundLoop:
         forking.register(self)
 
     def _start(self) -> asyncio.AbstractEventLoop:
-        loop = new_event_loop()
+        loop: asyncio.AbstractEventLoop = new_event_loop()
+        if isinstance(loop, asyncio.BaseEventLoop):  # uvloop has its own resolver threads.
+            loop.set_default_executor(_ResolverExecutor())
         self._thread = threading.Thread(
             target=_run, args=(loop, self._keep_alive), name="sprawl client", daemon=True
         )

@@ -26,6 +26,9 @@ from sprawl.errors import InvalidRequest, TooLarge
 
 __all__ = [
     "CODECS",
+    "CONTENT_TYPE",
+    "IDEMPOTENCY_KEY",
+    "TTL",
     "cursor_decode",
     "cursor_encode",
     "decode_batches",

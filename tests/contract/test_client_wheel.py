@@ -166,18 +166,33 @@ def test_client_imports_only_what_its_wheel_provides():
 
 
 @pytest.mark.long
-def test_client_unit_tests_pass_without_the_extensions(tmp_path):
-    """Run them in the checkout, hiding the extensions from the client only."""
-    program = """
-import sys, pytest
+def test_client_suites_pass_without_the_extensions_and_uvloop(tmp_path):
+    """Hide both from the client only, in every process that the suites start."""
+    (tmp_path / "sitecustomize.py").write_text("""
+import sys
 sys.modules["sprawl._native"] = sys.modules["uvloop"] = None
-from sprawl.client import backend, sync
-assert not backend.IS_NATIVE
+import sprawl.client.sync
 del sys.modules["sprawl._native"], sys.modules["uvloop"]
-sys.exit(pytest.main(sys.argv[1:]))
+""")
+    options = {"cwd": ROOT, "PYTHONPATH": str(tmp_path), "SPRAWL_TESTS": "short"}
+    probe = "from sprawl.client.backend import IS_NATIVE; print(IS_NATIVE)"
+    assert run(sys.executable, "-c", probe, **options) == "False"
+    suites = [
+        f"tests/contract/test_client_{name}.py" for name in ("integrity", "lifecycle", "json")
+    ]
+    command = [sys.executable, "-m", "pytest", "--assert=plain", f"--basetemp={tmp_path / 'tmp'}"]
+    run(*command, "tests/unit/client", *suites, **options)
+
+
+def test_exit_flush_resolves_host_names_without_uvloop(node, client_only):
+    topic = f"wheel-{uuid.uuid4().hex}"
+    program = f"""
+from sprawl.client.sync import Client
+Client("http://localhost:{node.port}").producer(linger_ms=60_000).publish({topic!r}, "kept")
 """
-    options = ["-q", f"--basetemp={tmp_path}", "--assert=plain", "tests/unit/client"]
-    run(sys.executable, "-c", program, *options, cwd=ROOT, SPRAWL_TESTS="short")
+    client_only.python("-c", program)
+    with Client(node.url) as client:
+        assert [message.text for message in client.read(topic, follow=False)] == ["kept"]
 
 
 @pytest.mark.long
