@@ -30,7 +30,7 @@ class Listener:
         """The function that opens a stream to another node, or None outside a cluster."""
 
     @property
-    def factory(self) -> Callable[[], asyncio.BaseProtocol]:
+    def factory(self) -> Callable[[], asyncio.Protocol]:
         """The protocol factory for new connections."""
 
     @property

@@ -69,9 +69,6 @@ cdef class TlsConnection:
             self.protocol.data_received(parts[0] if len(parts) == 1 else b"".join(parts))
         if not is_open:
             self.close()
-            # The client has left, so do not wait for it to read a backlog.
-            if self.transport.get_write_buffer_size():
-                self.abort()
         elif self.outgoing.pending:
             # OpenSSL responded to a control message. Reading does not pause for such output.
             if self.is_closed or self.transport.get_write_buffer_size():

@@ -249,7 +249,7 @@ class Listener(Watcher, Protocol):
     """The compiled side of one listening port."""
 
     @property
-    def factory(self) -> Callable[[], asyncio.BaseProtocol]:
+    def factory(self) -> Callable[[], asyncio.Protocol]:
         """The asyncio protocol factory for new connections."""
 
     def use_disk(

@@ -110,10 +110,10 @@ def secret_warnings(settings: Settings) -> tuple[str, ...]:
         for secret in cluster_secrets(settings)
         if len(secret) < CLUSTER_SECRET_BYTES_MIN
     ]
-    files = [settings.cluster_secret_file] if settings.cluster_secret_file else []
+    files = [file for file in (settings.cluster_secret_file, settings.tls_key) if file]
     if settings.cluster_tls_dir:
         files.append(f"{settings.cluster_tls_dir}/tls.key")
-    for file in files:
+    for file in dict.fromkeys(files):
         # A missing file is reported by the code that loads it.
         with suppress(OSError):
             mode = stat.S_IMODE(Path(file).stat().st_mode)
