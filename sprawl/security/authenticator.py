@@ -8,6 +8,7 @@ from sprawl.clock import SECOND_NS, Clock
 from sprawl.errors import InvalidRequest, NotAllowed
 from sprawl.security.claims import matches, merge_rights
 from sprawl.security.principal import Principal
+from sprawl.security.rights import may_consume, may_read
 from sprawl.security.rules import NO_SUBSCRIPTIONS, Rule, hash_token, rules_digest
 from sprawl.security.tickets import Identity, Ticket, sign_ticket, verify_ticket
 
@@ -154,6 +155,6 @@ def _fingerprint(rule: Rule) -> str:
 
 
 def _may_issue(issuer: Principal, ticket: Ticket) -> bool:
-    return all(issuer.admin or topic in issuer.read for topic in ticket.topics) and (
-        not ticket.subscription or not issuer.subscriptions
-    )
+    if ticket.subscription:
+        return may_consume(issuer, ticket.subscription, ticket.topics)
+    return all(may_read(issuer, topic) for topic in ticket.topics)

@@ -40,6 +40,7 @@ def merge_rights(subject: str, expires_at_s: float, rules: Sequence[Principal]) 
         monitor=any(rule.monitor for rule in rules),
         publish=_expand((pattern for rule in rules for pattern in rule.publish), subject),
         read=_expand((pattern for rule in rules for pattern in rule.read), subject),
+        describe=_expand((pattern for rule in rules for pattern in rule.describe), subject),
         subscriptions=(_expand(subscriptions, subject) or NO_SUBSCRIPTIONS)
         if subscriptions
         else (),

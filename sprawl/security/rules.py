@@ -27,7 +27,7 @@ NO_SUBSCRIPTIONS: Final = ("!",)
 QUOTA_MAX: Final = 2**32 - 1
 NAME_CHARS_MAX: Final = 255
 
-_LISTS: Final = ("publish", "read", "subscription")
+_LISTS: Final = ("publish", "read", "describe", "subscription")
 _FLAGS: Final = ("admin", "monitor")
 _QUOTAS: Final = {
     "request-rate": "requests_per_s",
@@ -59,7 +59,7 @@ class Rule:
         """Yield the options as they are written in the file, except for the hash."""
         principal = self.principal
         yield from (flag for flag in _FLAGS if getattr(principal, flag))
-        lists = (principal.publish, principal.read, principal.subscriptions)
+        lists = (principal.publish, principal.read, principal.describe, principal.subscriptions)
         for option, patterns in zip(_LISTS, lists, strict=True):
             if patterns:
                 yield f"{option}={','.join(patterns)}"
@@ -112,7 +112,7 @@ def check_rule(rule: Rule) -> None:
     if rule.kind == "jwt" and not all(rule.name.partition("=")):
         raise ValueError(f"expected CLAIM=VALUE after jwt, not {rule.name!r}")
     subject = "sub" if rule.kind == "jwt" else SUBJECT
-    for pattern in (*rule.principal.publish, *rule.principal.read):
+    for pattern in (*rule.principal.publish, *rule.principal.read, *rule.principal.describe):
         if not is_topic_pattern(pattern.replace(SUBJECT, subject)):
             raise ValueError(
                 f"{pattern!r} is not a topic or pattern such as orders, orders.* or orders.>"
@@ -154,7 +154,7 @@ def _parse_rule(words: list[str]) -> Rule:
         raise ValueError("a token needs sha256= with 64 hex digits; use sprawlctl token create")
     if kind != "token" and sha256:
         raise ValueError("sha256 applies only to tokens")
-    publish, read, subscriptions = (
+    publish, read, describe, subscriptions = (
         tuple(sorted({item.strip() for item in options[name].split(",")}))
         if name in options
         else ()
@@ -167,6 +167,7 @@ def _parse_rule(words: list[str]) -> Rule:
         monitor=_parse_flag("monitor", options),
         publish=publish,
         read=read,
+        describe=describe,
         subscriptions=subscriptions,
         quotas=Quotas(**quotas),
         expires_at_s=parse_time(options["expires"]) if "expires" in options else None,

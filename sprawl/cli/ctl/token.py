@@ -81,6 +81,13 @@ def token() -> None:
     help="Allow reading and subscribing to these topics. Repeatable.",
 )
 @click.option(
+    "--describe",
+    multiple=True,
+    callback=_patterns,
+    metavar="PATTERN",
+    help="Allow seeing these topics and their statistics, but no messages. Repeatable.",
+)
+@click.option(
     "--subscription",
     multiple=True,
     callback=_patterns,
@@ -108,6 +115,7 @@ def create(
     monitor: bool,
     publish: tuple[str, ...],
     read: tuple[str, ...],
+    describe: tuple[str, ...],
     subscription: tuple[str, ...],
     expires: int | None,
     request_rate: int,
@@ -124,13 +132,14 @@ def create(
         monitor=monitor,
         publish=publish,
         read=read,
+        describe=describe,
         subscriptions=subscription,
         quotas=Quotas(request_rate, publish_rate, connections),
         expires_at_s=expires,
     )
     with _warn_if_readers_lose_access(path):
         out.line(create_token(path, principal))
-    if not (admin or monitor or publish or read):
+    if not (admin or monitor or publish or read or describe):
         out.print_stderr(
             "warning: the token has no rights; see --publish, --read, --monitor and --admin"
         )

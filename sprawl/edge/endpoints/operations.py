@@ -6,8 +6,9 @@ from sprawl.edge import openapi
 from sprawl.edge.endpoint import Endpoint, Parameter
 from sprawl.edge.schemas import responses
 from sprawl.edge.schemas.fields import JsonObject
+from sprawl.edge.schemas.tickets import IssuedTicket, TicketRequest
 from sprawl.edge.schemas.whoami import Caller
-from sprawl.edge.v1 import backup, cluster, whoami
+from sprawl.edge.v1 import backup, cluster, tickets, whoami
 from sprawl.edge.v1 import node as v1_node
 from sprawl.edge.v1 import tiers as v1_tiers
 from sprawl.log.backup_protocol import BackupRequest
@@ -183,4 +184,25 @@ def endpoints() -> Iterator[Endpoint]:
         permission="authenticated",
         handler=whoami.get,
         responses={200: Caller},
+    )
+    yield Endpoint(
+        method="POST",
+        path="/v1/tickets",
+        name="create_ticket",
+        summary="Issue a short-lived ticket with which a browser can open streams.",
+        permission="authenticated",
+        handler=tickets.create,
+        request=TicketRequest,
+        responses={201: IssuedTicket},
+        errors=(
+            "bad_json",
+            "invalid_member",
+            "missing_member",
+            "invalid_parameter",
+            "invalid_topic",
+            "forbidden",
+            "unsupported_media_type",
+            "not_available",
+            "starting",
+        ),
     )

@@ -95,11 +95,11 @@ def test_the_digest_depends_only_on_the_meaning():
 
 def test_create_prints_only_the_token_and_stores_its_hash(file, token):
     quotas = "--request-rate 5 --publish-rate 1KiB --connections 2"
-    status, out, err = token(f"create shop --publish a.>,b --read c --expires 1d {quotas}")
+    status, out, err = token(f"create shop --publish a.>,b --describe c --expires 1d {quotas}")
     (secret,), (rule,) = out.splitlines(), read_rules(file)
     assert (status, err, file.stat().st_mode & 0o777) == (0, "", 0o600)
     assert rule.sha256 == hash_token(secret) and secret not in file.read_text()
-    assert rule.principal.quotas == Quotas(5, 1024, 2)
+    assert (rule.principal.describe, rule.principal.quotas) == (("c",), Quotas(5, 1024, 2))
     assert rule.principal.expires_at_s == pytest.approx(time.time() + 86_400, abs=300)
     listed = token("list -o json")[1]
     assert json.loads(listed)[0]["publish"] == ["a.>", "b"]

@@ -1,0 +1,42 @@
+"""The handler for ``/v1/tickets``."""
+
+from msgspec import UNSET
+from starlette.responses import Response
+
+from sprawl.broker.topic_name import check_topic_name, is_pattern
+from sprawl.delivery.config import check_name
+from sprawl.edge.call import Call
+from sprawl.edge.formats import json_response, rfc3339
+from sprawl.edge.schemas.tickets import TicketRequest
+from sprawl.edge.validation import decode
+from sprawl.errors import InvalidRequest, NotAvailable, Unavailable
+
+
+def create(call: Call) -> Response:
+    """Issue a ticket for a subset of the caller's read rights."""
+    request = decode(call.body, TicketRequest)
+    authenticator = call.context.authenticator
+    if authenticator is None or call.principal is None:
+        raise NotAvailable("authentication is off, so no ticket is needed; see -authFile")
+    if request.topics is UNSET or not request.topics:
+        raise InvalidRequest(
+            "topics is required: list the topics or patterns that the ticket may read",
+            code="missing_member",
+            location="/topics",
+        )
+    for index, topic in enumerate(request.topics):
+        if not is_pattern(topic):
+            check_topic_name(topic, location=f"/topics/{index}")
+    if request.subscription:
+        check_name(request.subscription)
+    if call.view.state == "starting":
+        # The node may not have the cluster's signing key yet.
+        raise Unavailable("the node is starting", code="starting", retry_after_s=1)
+    token = call.headers.get("authorization", "").strip()[len("Bearer") :].strip()
+    ticket, expires_at_s = authenticator.issue_ticket(
+        call.principal, token, request.topics, request.subscription, request.ttl_s
+    )
+    expires = rfc3339(int(expires_at_s * 1_000) * 1_000_000)
+    response = json_response({"ticket": ticket, "expires": expires}, 201)
+    response.headers["Cache-Control"] = "no-store"
+    return response
