@@ -10,8 +10,8 @@ from typing import Any, Final, Protocol
 
 from sprawl.client.address import Address
 from sprawl.client.http import Connection
-from sprawl.edge.interfaces import Guard, Listener, Stream
-from sprawl.errors import Unavailable
+from sprawl.cluster.forward.forwarding import Forwarding
+from sprawl.edge.interfaces import Guard, Listener, OpenStream, Stream
 
 
 class Connect(Protocol):
@@ -34,14 +34,12 @@ def loopback_connector(listener: Listener, node_id: str) -> Connect:
     """Return a factory of in-process HTTP connections from this node to itself.
 
     Their requests are forwarded to the right leader. The factory takes the client's address and
-    port, and raises Unavailable until the node has a cluster.
+    port.
     """
     address = Address(url=f"node {node_id}", host="localhost", port=80, prefix="", tls=None)
 
     def connect(peer: tuple[str, int], guard: Guard | None = None) -> Connection:
-        open_stream = listener.open_stream
-        if open_stream is None:
-            raise Unavailable("this node has no cluster yet", code="no_leader", retry_after_s=1)
+        open_stream = listener.open_stream or _without_peers(listener, node_id)
         connection = Connection(address)
         transport = _Transport(connection)
         identity = "" if guard is None else guard.identity
@@ -50,6 +48,11 @@ def loopback_connector(listener: Listener, node_id: str) -> Connect:
         return connection
 
     return connect
+
+
+def _without_peers(listener: Listener, node_id: str) -> OpenStream:
+    """Return a way to open streams on a standalone node, which has no forwarder."""
+    return Forwarding(node_id, lambda _peer, _frame: False, listener.factory).open
 
 
 class _Transport(asyncio.Transport):
