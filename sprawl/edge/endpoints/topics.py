@@ -229,7 +229,11 @@ def endpoints() -> Iterator[Endpoint]:
         parameters=_PUBLISH,
         request=Binary,
         request_types=_PUBLISH_TYPES,
-        responses={200: responses.Results, 201: responses.Receipt},
+        responses={
+            200: responses.ResultsOrReceipt,
+            201: responses.Receipt,
+            202: responses.ResultsOrReceipt,
+        },
         response_types=("application/json", "application/x-ndjson"),
         errors=(*PUBLISH_ERRORS, "sequence_gap", "sequence_too_old", "producer_fenced"),
     )
