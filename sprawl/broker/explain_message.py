@@ -11,6 +11,8 @@ from sprawl.delivery.config import SubscriptionConfig
 from sprawl.delivery.redrive_topics import is_redrive_topic, subscription_id_of
 from sprawl.delivery.subscriptions import Subscriptions
 from sprawl.limits import SUBSCRIPTIONS_PAGE_MAX
+from sprawl.security.principal import Principal
+from sprawl.security.rights import may_describe_subscription
 
 ExpiryCause = Literal["ttl", "retention"]
 
@@ -34,18 +36,26 @@ def expiry_of(
     return min(ends, default=None)
 
 
-async def subscribers_of(delivery: Subscriptions, topic: str) -> list[str]:
-    """Return the names of the cluster's subscriptions that read a topic, in order."""
+async def subscribers_of(
+    delivery: Subscriptions, topic: str, principal: Principal | None
+) -> list[str]:
+    """Return the names of the topic's subscriptions that the caller may see, in order."""
     if is_redrive_topic(topic):
         number = subscription_id_of(topic)
         owner = delivery.table.find(number) or delivery.registry.get(number)
-        return [] if owner is None else [owner.name]
+        is_visible = owner and may_describe_subscription(principal, owner.name, owner.config.topics)
+        return [owner.name] if owner and is_visible else []
     aliases = {topic, _RESTORED_SUFFIX.sub("", topic)}
     names: list[str] = []
     token: str | None = ""
     while token is not None:
         page, token = delivery.page("", SUBSCRIPTIONS_PAGE_MAX, token)
-        names += [one.name for one in page if _reads(one.config, aliases)]
+        names += [
+            one.name
+            for one in page
+            if _reads(one.config, aliases)
+            and may_describe_subscription(principal, one.name, one.config.topics)
+        ]
         await asyncio.sleep(0)
     return names
 

@@ -10,6 +10,7 @@ from typing import Literal
 
 from sprawl.broker.engine import Engine
 from sprawl.broker.topic_name import check_topic_name
+from sprawl.delivery.redrive_topics import reject_redrive_topic
 from sprawl.errors import InvalidRequest, NotAvailable, Unavailable
 
 Durability = Literal["default", "memory", "disk", "quorum", "quorum-disk", "cloud"]
@@ -25,7 +26,7 @@ def put_topic(
     count would shrink, NotAvailable for compaction, and Unavailable while the cluster is enabling
     ``quorum`` durability.
     """
-    check_topic_name(name)
+    reject_redrive_topic(check_topic_name(name))
     if config.get("compaction") is True:
         raise NotAvailable(
             "topic compaction is not supported in this version", location="/compaction"

@@ -7,7 +7,9 @@ client publishes to them, and never matches them with a wildcard.
 import re
 from typing import Final, NamedTuple
 
-_NAME: Final = re.compile(r"~redrive\.[0-9a-f]{19}")
+from sprawl.errors import InvalidRequest
+
+_NAME: Final = re.compile(r"~redrive\.[0-9a-fA-F]{19}")
 
 
 class RedriveTopics(NamedTuple):
@@ -26,6 +28,13 @@ def redrive_topics(slot: int, subscription_id: int) -> RedriveTopics:
 def is_redrive_topic(name: str) -> bool:
     """Return True if ``name`` is private to a subscription."""
     return _NAME.match(name) is not None
+
+
+def reject_redrive_topic(name: str, *, location: str = "") -> None:
+    """Raise InvalidRequest for a private topic. ``location`` points to the request field."""
+    if is_redrive_topic(name):
+        detail = f"topic {name} is reserved for redrives"
+        raise InvalidRequest(detail, code="invalid_topic", location=location)
 
 
 def subscription_id_of(name: str) -> int:

@@ -85,13 +85,13 @@ class JobRunner:
     async def run(self) -> None:
         """Run jobs and remove settled copies, until the task is cancelled."""
         while True:
-            self._started.clear()
             try:
                 async with self._locked() as ledger:
                     pause_s = await self._step(ledger)
             except SprawlError as error:
                 _log.debug("will retry the redrive of %s: %s", self._live.name, error.detail)
                 pause_s = _RETRY_S
+            self._started.clear()
             await _wait(self._started, pause_s)
 
     @asynccontextmanager

@@ -21,7 +21,7 @@ from sprawl.client.message import Message
 from sprawl.delivery.live import LiveSubscription, not_leader_error
 from sprawl.delivery.redrive_topics import redrive_topics
 from sprawl.delivery.subscriptions import Subscriptions
-from sprawl.errors import error_for
+from sprawl.errors import InternalError, error_for
 
 _COPIES_CONFIG: Final[dict[str, object]] = {"discard": "new", "dedup_window_s": 0}
 _CHECKPOINTS_CONFIG: Final[dict[str, object]] = {**_COPIES_CONFIG, "retention": {"count": 2}}
@@ -56,7 +56,10 @@ class RedriveStore:
         """Read the ledger, including the effect of writes whose outcome was unknown."""
         await self.sync()
         saved = [one.data async for one in self._read(self._topics.checkpoints, 0)]
-        ledger = msgspec.msgpack.decode(saved[-1], type=Ledger) if saved else Ledger()
+        try:
+            ledger = msgspec.msgpack.decode(saved[-1], type=Ledger) if saved else Ledger()
+        except msgspec.DecodeError as error:
+            raise InternalError(f"cannot decode the redrive checkpoint: {error}") from error
         async for copy in self._read(self._topics.copies, ledger.copies_end):
             ledger.replay(copy.headers[LETTER])
         return ledger

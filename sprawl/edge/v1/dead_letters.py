@@ -16,6 +16,7 @@ from sprawl.edge.schemas.dead_letters import DeadLetterRequest
 from sprawl.edge.validation import decode
 from sprawl.errors import NotFound, Timeout, Unavailable
 from sprawl.limits import READ_LIMIT_MAX
+from sprawl.security import rights
 
 _PAGE_DEFAULT: Final = 100
 # A small job finishes within this time, which saves its caller from polling.
@@ -90,4 +91,8 @@ async def _start(call: Call, action: Action) -> Response:
 
 
 def _subscription(call: Call) -> LiveSubscription:
-    return call.context.delivery.table.get(call.path["name"])
+    live = call.context.delivery.table.get(call.path["name"])
+    # Dead letters may come from topics that the subscription no longer reads.
+    if not rights.may_read(call.principal, live.config.dead_letter):
+        raise rights.forbidden(call.principal, "read the subscription's dead-letter topic")
+    return live

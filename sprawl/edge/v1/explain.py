@@ -22,7 +22,7 @@ _REQUESTS_AT_ONCE: Final = 16
 
 async def message(call: Call) -> Response:
     """Return a message's location, expiry and state in each subscription."""
-    found = await await_message(call.engine, call.context.disk, call.path["id"])
+    found = await await_message(call.engine, call.context.disk, call.path["id"], call.principal)
     topic = find_topic(call.engine, found.stored["topic"])
     (slot,) = call.view.cluster.slots([topic["partitions"][found.partition]["slot"]])
     expires_ns, expires_by = expiry_of(call.engine, topic, found.stored) or (None, None)
@@ -55,7 +55,7 @@ async def delivery(call: Call) -> Response:
 
 
 async def _subscriptions(call: Call, topic: str) -> list[str]:
-    names = await subscribers_of(call.context.delivery, topic)
+    names = await subscribers_of(call.context.delivery, topic, call.principal)
     if (wanted := call.query.get("subscription")) is None:
         return names
     check_name(wanted)

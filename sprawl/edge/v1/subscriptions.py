@@ -20,6 +20,7 @@ from sprawl.broker.subscription_admin import (
 from sprawl.broker.topic_name import check_topic_name
 from sprawl.delivery.config import SubscriptionConfig, check_name, read_config
 from sprawl.delivery.live import LiveSubscription
+from sprawl.delivery.redrive_topics import reject_redrive_topic
 from sprawl.delivery.stats import SubscriptionStats
 from sprawl.delivery.subscriptions import Offsets
 from sprawl.edge.call import Call
@@ -50,6 +51,7 @@ async def put(call: Call) -> Response:
     config = read_config(name, fields)
     if "dead_letter" in fields:
         check_topic_name(config.dead_letter, location="/dead_letter")
+    reject_redrive_topic(config.dead_letter, location="/dead_letter")
     replaces = flag(call.query, "replace")
     authorize = partial(
         subscription_access.require_put,

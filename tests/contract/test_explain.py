@@ -1,0 +1,134 @@
+"""Explanations of messages on a real node."""
+
+from datetime import datetime
+from uuid import uuid4
+
+import httpx
+import pytest
+
+from sprawl.client.sync import Client
+from sprawl.errors import Expired, NotFound
+from tests.contract.test_queue_combinations import Queue
+from tests.contract.test_redrive import fail
+from tests.contract.tier_calls import put, to_disk, until
+
+
+@pytest.fixture
+def topic():
+    return f"t{uuid4().hex}"
+
+
+@pytest.fixture
+def client(node):
+    with Client(node.url) as client:
+        yield client
+
+
+def state_of(client, message_id, name):
+    (found,) = client.explain(message_id, subscription=name).subscriptions
+    return found
+
+
+def test_states_follow_a_message_through_its_life(node, client, topic):
+    queue = Queue(node, topic, lease_s=600)
+    first, second = (client.publish(topic, "job", key="k").id for _ in range(2))
+    assert state_of(client, first, topic).state == "waiting"
+    messages = queue.pull(max=1)
+    found = state_of(client, first, topic)
+    assert (found.state, found.attempts, found.until) == ("leased", 1, messages[0]["lease_until"])
+    for _ in ("unread", "scanned"):
+        found = state_of(client, second, topic)
+        assert (found.state, found.blocked_by) == ("blocked", first)
+        assert queue.pull() == []
+
+    fail(queue, messages, reason="bad {input}")
+    found, (letter,) = state_of(client, first, topic), queue.dead_letters()
+    assert (found.state, found.dead_letter, found.attempts) == ("dead_lettered", letter["id"], 1)
+    assert "bad {input}" in found.reason
+    queue.respond("nack", queue.pull(), delay_s=600, reason="busy")
+    found = state_of(client, second, topic)
+    assert (found.state, "busy" in found.reason, bool(found.until)) == ("delayed", True, True)
+
+    client.dead_letters(topic).redrive()
+    (copy,) = queue.pull()
+    found = state_of(client, first, topic)
+    assert (found.state, found.redriven) == ("leased", True)
+    assert (client.explain(copy["id"]).topic, state_of(client, copy["id"], topic).state) == (
+        topic,
+        "leased",
+    )
+    queue.respond("ack", [copy])
+    assert state_of(client, first, topic).state == "acknowledged"
+
+
+def test_each_subscription_has_its_own_reason(node, client, topic):
+    put(node, topic)
+    _, sent = (client.publish(topic, "job", idempotency_key=f"{topic}:{n}") for n in range(2))
+    configs = {
+        "done": {"ack": "none"},
+        "full": {"max_in_flight": 1},
+        "late": {"from": "latest"},
+        "picky": {"filter": {"headers": {"region": "eu"}}},
+    }
+    for name, config in configs.items():
+        Queue(node, f"{topic}-{name}", topics=[topic], **config).pull()
+    client.subscriptions().pause(Queue(node, f"{topic}-stopped", topics=[topic]).name)
+    explanation = client.explain(f"{topic}:1")
+    assert explanation.id == sent.id
+    found = [one for one in explanation.subscriptions if one.subscription.startswith(topic)]
+    assert [(one.state, one.reason.split()[-1]) for one in found] == [
+        ("acknowledged", "acknowledged"),
+        ("waiting", "max_in_flight"),
+        ("skipped", "latest"),
+        ("filtered", "region=eu"),
+        ("waiting", "paused"),
+    ]
+    client.subscriptions().seek(f"{topic}-full", "latest")
+    assert "seek" in state_of(client, sent.id, f"{topic}-full").reason
+
+
+@pytest.mark.parametrize(
+    ("config", "ttl_s", "cause"),
+    [
+        ({}, 600, "ttl"),
+        ({"ttl_s": 600}, None, "ttl"),
+        ({"retention": {"age_s": 600}}, 900, "retention"),
+    ],
+)
+def test_expiry(node, client, topic, config, ttl_s, cause):
+    put(node, topic, **config)
+    found = client.explain(client.publish(topic, "job", ttl_s=ttl_s).id)
+    left = datetime.fromisoformat(found.expires) - datetime.fromisoformat(found.timestamp)
+    assert (found.expires_by, left.total_seconds()) == (cause, pytest.approx(600, abs=60))
+    assert found.replicas == found.isr == [found.leader]
+
+
+def test_errors(node, client, topic):
+    queue, sent = Queue(node, topic), client.publish(topic, "job")
+    with pytest.raises(NotFound, match="subscription nobody"):
+        client.explain(sent.id, subscription="nobody")
+    foreign = client.publish(f"{topic}-other", "job").id
+    for wrong in ("nonsense", f"{sent.id[:-1]}7", f"{sent.id[:-1]}{'9' * 19}", foreign):
+        response = httpx.get(f"{node.url}{queue.path}/messages/{wrong}")
+        assert response.json()["code"] == "message_not_found"
+    client.topics().purge(topic)
+    with pytest.raises(Expired):
+        client.explain(sent.id)
+
+
+def test_states_are_known_after_a_restart_without_a_pull(start):
+    node = start()
+    with Client(node.url) as client:
+        ids = [client.publish("jobs", "early").id]
+        queue = Queue(node, "jobs", **{"from": "latest"})
+        ids += [client.publish("jobs", "job", key=key).id for key in "aab"]
+        first, last = queue.pull()
+        queue.respond("nack", [first], delay_s=600)
+        queue.respond("ack", [last])
+        to_disk(node, "jobs")
+        until("the message is on disk", lambda: client.explain(ids[0]).tier == "disk")
+        node.kill()
+        node.start()
+        states = [state_of(client, one, "jobs") for one in ids]
+    assert [one.state for one in states] == ["skipped", "delayed", "blocked", "acknowledged"]
+    assert states[2].blocked_by == ids[1]
