@@ -75,7 +75,7 @@ class _Pending:
 
     def settle(self, error: SprawlError) -> None:
         """Fail the records with a copy of ``error`` that says whether they may have been stored."""
-        own, sent = copy(error), self.future
+        own, sent = copy(error).with_traceback(error.__traceback__), self.future
         has_response = sent is None or (
             sent.done() and not sent.cancelled() and not sent.exception()
         )

@@ -74,7 +74,7 @@ async def test_messages_that_failed_together_have_short_tracebacks(
         frames.append([entry.name for entry in caught.traceback])
     assert len({tuple(names) for names in frames}) == 1
     # The traceback still includes the origin of the error.
-    assert frames[0][-1] not in {"__await__", "result"}
+    assert frames[0][-1] == "placed_of"
     await producer.close()
 
 
