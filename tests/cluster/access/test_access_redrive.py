@@ -15,7 +15,7 @@ def test_explain_hides_other_topics_and_subscriptions(secured):
         assert "secret-x" not in states
     assert secured.call("consumer", "GET", f"{path}?subscription=secret-x").status_code == 404
     denied = secured.call("outsider", "GET", path)
-    assert (denied.status_code, "orders" in denied.text) == (404, False)
+    assert (denied.status_code, "orders" in denied.text) == (403, False)
 
 
 def test_dead_letter_routes_need_to_read_the_dead_letter_topic(secured):
