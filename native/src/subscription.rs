@@ -647,6 +647,11 @@ impl Subscription {
         Some((state.name, state.attempts, state.until_ns, state.blocker, state.unreplayed))
     }
 
+    fn count_unread_delayed(&self, now_ns: i64) -> u64 {
+        let inner = self.engine.get().lock();
+        self.lock().subscription.count_unread_delayed(&inner.edge.log, now_ns)
+    }
+
     fn is_delayed(&self, place: Place, offset: u64, due_ns: i64) -> bool {
         self.lock().subscription.is_delayed(place, offset, due_ns)
     }

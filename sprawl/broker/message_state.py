@@ -30,6 +30,11 @@ async def inspect_message(
     name, attempts, until_ns, blocker, unreplayed = native
     if (header := _missing_header(live, found)) is not None:
         return MessageState("filtered", detail=header)
+    if (due_ns := found.stored["due_ns"]) is not None:
+        if live.native.is_delayed(place, request.offset, due_ns):
+            name = "unread"
+        if name in {"unread", "full", "retry"} and due_ns > live.now_ns():
+            name, until_ns = "delayed", due_ns
     for offset in unreplayed:
         if await _has_key(engine, disk, f"{prefix}-{offset}", key):
             earlier = live.native.message_state(place, offset, key)
@@ -65,5 +70,6 @@ async def _has_key(engine: Engine, disk: DiskWaits, message_id: str, key: bytes 
 
 
 def _key(found: FoundMessage) -> bytes | None:
-    key = found.stored["key"]
+    """Return the key that orders a message. A delayed message has none."""
+    key = found.stored["key"] if found.stored["due_ns"] is None else None
     return key.encode() if isinstance(key, str) else key

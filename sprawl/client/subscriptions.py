@@ -87,7 +87,7 @@ class SubscriptionDetails(msgspec.Struct, frozen=True):
 
     Attributes:
         backlog: Number of unsettled messages.
-        delayed: Messages of the backlog that consumers have passed because they are not due.
+        delayed: Messages of the backlog that are not due yet; a lower bound if consumers lag.
         time_to_loss_s: Time until a TTL, retention or the memory limit removes an unsettled
             message, or None if no loss is expected.
         lost: Unsettled messages removed by retention or corruption.

@@ -289,6 +289,10 @@ class LiveSubscription:
             positioned=self.positioned,
         )
 
+    def now_ns(self) -> int:
+        """Return the node time."""
+        return self._now_ns()
+
     def mark_busy(self) -> None:
         """Schedule the subscription for maintenance in the next tick."""
         self._busy.add(self)

@@ -19,6 +19,9 @@ class Served(Protocol):
     native: Subscription
     loss: Loss | None
 
+    def now_ns(self) -> int:
+        """Return the node time."""
+
 
 class PartitionSummary(NamedTuple):
     """The serializable subset of one partition's ``PartitionStats``."""
@@ -128,6 +131,7 @@ async def collect_stats(live: Served) -> SubscriptionStats:
     """Collect statistics for the local partitions, yielding to the event loop between batches."""
     native = live.native
     standings = SubscriptionStats(partitions_count=native.partitions_count)
+    standings.delayed = native.count_unread_delayed(live.now_ns())
     for first in range(0, standings.partitions_count, PARTITION_STATS_AT_ONCE):
         if first:
             await asyncio.sleep(0)

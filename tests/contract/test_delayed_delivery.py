@@ -143,6 +143,16 @@ def test_streams_and_webhooks_wake_when_a_message_is_due(broker):
         assert receiver.texts == ["soon"] and arrivals[0] >= due_s
 
 
+def test_stats_and_explain_report_a_delay_before_and_after_a_pull(broker):
+    queue = Queue(broker, "explained")
+    queue.publish("first")
+    receipt = send(queue, {"Sprawl-Delay": "1h", "Sprawl-Key": "a"}, content="x").json()
+    for _ in range(2):
+        (found,) = ask(broker, f"/v1/messages/{receipt['id']}:explain")["subscriptions"]
+        assert (found["state"], queue.stat("delayed")) == ("delayed", 1), found
+        queue.pull(max=9)
+
+
 def test_a_dead_letter_is_not_delayed_again(broker):
     queue = Queue(broker, "failed")
     queue.publish("x", delay_s=0.01)

@@ -17,7 +17,14 @@ PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")])
 
 @pytest.mark.needs("curl")
 @pytest.mark.parametrize(
-    "page", ["README.md", "docs/work-queues.md", "docs/guarantees.md", "docs/operations.md"]
+    "page",
+    [
+        "README.md",
+        "docs/work-queues.md",
+        "docs/delayed-delivery.md",
+        "docs/guarantees.md",
+        "docs/operations.md",
+    ],
 )
 def test_console_examples_print_the_documented_output(page, tmp_path, nursery):
     console = "".join(blocks_of((ROOT / page).read_text(), "console"))

@@ -124,6 +124,11 @@ impl Resumed {
 }
 
 impl Progress {
+    /// Returns the first offset that was never scanned, not even before a restore.
+    pub(crate) fn unread_from(&self) -> u64 {
+        self.next.max(self.resumed.end)
+    }
+
     /// Returns the numbers of restored leases on replayed and on not yet replayed records.
     #[must_use]
     pub fn inherited_counts(&self) -> (usize, usize) {

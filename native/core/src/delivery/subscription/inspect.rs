@@ -1,10 +1,38 @@
-//! Looks up the delivery state of one message.
+//! Looks up the delivery state of messages without changing it.
 
 use super::{Place, Subscription};
 use crate::delivery::progress::RecordState;
+use crate::limits::{PARTITIONS_MAX, READ_SCAN_BYTES_MAX};
+use crate::log::Log;
+use crate::{batch, delay};
 use xxhash_rust::xxh3::xxh3_64;
 
 impl Subscription {
+    /// Counts the records that are not due and that no pull has scanned yet. Reads only from memory,
+    /// and within the budget of one pull.
+    #[must_use]
+    pub fn count_unread_delayed(&self, log: &Log, now_ns: i64) -> u64 {
+        let (mut count, mut scanned_bytes, mut scratch) = (0, 0, Vec::new());
+        let sources = self.sources.iter().take(PARTITIONS_MAX as usize).filter(|_| !self.policy.drops_oldest);
+        for source in sources.filter(|source| !log.is_deleted(source.topic, source.topic_id)) {
+            let part = log.part(source.part);
+            let from = source.progress.unread_from().max(part.low).max(part.memory_low());
+            for batch in log.batches(source.part, from) {
+                if scanned_bytes >= READ_SCAN_BYTES_MAX {
+                    return count;
+                }
+                for record in batch::records(batch.bytes, &mut scratch).into_iter().flatten().flatten() {
+                    let is_delayed = delay::due_ns(record.headers, batch.envelope.append_ns) > Some(now_ns);
+                    count +=
+                        u64::from(is_delayed && record.offset as u64 >= from && self.filter.takes(&record));
+                }
+                scanned_bytes += batch.bytes.len() + scratch.len();
+                scratch.clear();
+            }
+        }
+        count
+    }
+
     /// Returns `true` if a record with this due time is pending. [`Subscription::state_of`] cannot
     /// tell that from a settled record.
     #[must_use]

@@ -1,0 +1,52 @@
+"""Delayed delivery on three nodes: remote shards, failover and an unfinished upgrade."""
+
+import pytest
+
+from tests.cluster.conftest import ask, publish, unrefused, until, until_all_vote
+from tests.cluster.test_delivery import NAMES, topic_of
+from tests.contract.test_delayed_delivery import HOUR_S, receive
+from tests.contract.test_queue_combinations import Queue
+from tests.contract.tier_calls import publish_lines, put
+
+pytestmark = pytest.mark.long
+
+
+def start_three(nodes, *programs):
+    for name, program in zip(("one", "two", "three"), programs, strict=True):
+        node = nodes.make(name, *nodes.all[:1])
+        node.program = program
+        node.start()
+    until_all_vote(nodes.all)
+    return nodes.all
+
+
+def leaders(node):
+    return {row["leader"] for row in ask(node, "/v1/slots")["slots"]}
+
+
+def test_pending_messages_survive_the_loss_of_their_leader(nodes):
+    one, two, three = start_three(nodes, *["spread"] * 3)
+    until(lambda: leaders(one) == set(NAMES))
+    topic = topic_of("two", "jobs")
+    put(one, topic)
+    queue = Queue(one, topic_of("three", "work"), topics=[topic])
+    delays = (HOUR_S, 15, 1, 0)
+    publish_lines(one, topic, [{"payload": str(s), "delay_s": s} for s in delays] * 5)
+    received = receive(queue, 10)
+    two.kill()
+    until(lambda: leaders(one) | leaders(three) <= {"one", "three"})
+    assert sorted(received + receive(queue, 5)) == sorted(["0", "1", "15"] * 5)
+    assert (queue.pull(), queue.stat("delayed"), queue.stat("backlog")) == ([], 5, 5)
+
+
+def test_delays_are_rejected_until_every_node_is_upgraded(nodes):
+    one, _, three = start_three(nodes, "sprawl", "sprawl", "former")
+
+    def publish_delayed():
+        return unrefused(lambda: publish(one, "jobs", "x", headers={"Sprawl-Delay": "1h"}))
+
+    assert publish_delayed().json()["code"] == "not_available"
+    three.stop()
+    three.program = "sprawl"
+    three.start()
+    until(lambda: publish_delayed().status_code == 201)
