@@ -170,7 +170,8 @@ cdef class Protocol(ConnectionCallbacks):
         else:
             self.handle_step(step)
         if self.is_metered:
-            self.guard.meter(len(data))
+            # The engine has already charged the input that it consumed.
+            self.guard.meter(0)
 
     def pause_writing(self):
         self.is_paused = True

@@ -41,8 +41,13 @@ def document(endpoints: Sequence[Endpoint], version: str) -> JsonObject:
             "license": {"name": "MIT", "identifier": "MIT"},
         },
         "servers": [{"url": "/"}],
+        # The empty requirement stands for a node with authentication off.
+        "security": [{"bearer": []}, {}],
         "paths": paths,
-        "components": {"schemas": schemas.generate()},
+        "components": {
+            "schemas": schemas.generate(),
+            "securitySchemes": {"bearer": {"type": "http", "scheme": "bearer"}},
+        },
     }
 
 
@@ -97,6 +102,7 @@ def _operation(endpoint: Endpoint, schemas: _Schemas) -> JsonObject:
         "tags": ["original" if endpoint.is_legacy else "v1"],
         "parameters": _parameters(endpoint, schemas),
         "responses": _responses(endpoint, schemas),
+        "x-permission": endpoint.permission,
         "x-since": endpoint.since,
     }
     if endpoint.request is not None:

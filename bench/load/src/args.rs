@@ -31,6 +31,7 @@ const KNOWN: &[&str] = &[
     "--publish",
     "--in-flight",
     "--topic",
+    "--token",
     "--deadline",
 ];
 

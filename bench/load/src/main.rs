@@ -35,6 +35,7 @@ Publish, closed loop (repeats a prepared request, with an in-flight window per c
   http-post     --path P --body raw|json-publish|constant-file [--file F] [--content-type T] [--pipeline K]
                 [--batch 100 --form binary|json|ndjson] [--rate R: open loop, R requests a second]
                 [--nap US: with --rate, sleep between polls instead of spinning]
+                [--token T: send it as a bearer token]
                 [--messages N: stop after N] (`{n}` in --path is a running number)
   nats-pub      --batch 100 --window 1000        one PING per batch ends it
   jetstream-pub --batch 100 --window 1000        acks counted on an inbox per connection

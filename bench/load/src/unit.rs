@@ -175,7 +175,12 @@ impl Unit {
         let kind = args.text("--content-type", kind);
         let host = args.text("--addr", "localhost");
         let number_at = path.find("{n}").map(|at| "POST ".len() + at);
-        let bytes = post(host, &path.replacen("{n}", "", 1), kind, &body);
+        let mut bytes = post(host, &path.replacen("{n}", "", 1), kind, &body);
+        if args.has("--token") {
+            let header = format!("Authorization: Bearer {}\r\n", args.text("--token", ""));
+            let at = bytes.len() - body.len() - "\r\n".len();
+            bytes.splice(at..at, header.into_bytes());
+        }
         let filler = b"x".repeat(size);
         let payload_at = if messages == 1 {
             memchr::memmem::find(&bytes, &filler)

@@ -23,6 +23,7 @@ PRINCIPALS = (
     Principal("outsider", read=("other.>",), publish=("other.>",), subscriptions=("*",)),
     Principal("few-requests", publish=ORDERS, quotas=Quotas(requests_per_s=2)),
     Principal("few-bytes", publish=ORDERS, quotas=Quotas(publish_bytes_per_s=100)),
+    Principal("few-chunks", publish=ORDERS, quotas=Quotas(publish_bytes_per_s=100)),
     Principal("slow-stream", publish=ORDERS, read=ORDERS, quotas=Quotas(publish_bytes_per_s=1_000)),
     Principal("one-connection", publish=ORDERS, quotas=Quotas(connections=1)),
 )

@@ -91,6 +91,15 @@ def test_a_large_publish_overdraws_the_byte_quota(secured):
     secured.ok("few-bytes", "GET", "/v1/whoami")
 
 
+def test_a_pipelined_chunked_publish_is_charged(secured):
+    upload = secured.head("few-chunks", POST, UPLOAD[1]) + b"4000\r\n%b\r\n0\r\n\r\n" % bytes(
+        0x4000
+    )
+    probe = secured.head(None, "GET /status")
+    with dial(secured.nodes[-1], probe + upload + probe + upload) as connection:
+        assert statuses(connection, 4) == [200, 201, 200, 429]
+
+
 def test_a_websocket_over_the_byte_quota_is_paused(secured):
     with secured.websocket("slow-stream", MESSAGES, secured.nodes[-1]) as stream:
         stream.close_timeout = 0

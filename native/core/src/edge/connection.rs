@@ -260,9 +260,9 @@ impl Connection {
     /// Charges input that was just processed to the publish quota, if it belongs to a chunked publish
     /// or a WebSocket. Returns how long to stop reading.
     pub fn charge_upload(&mut self, bytes: u64, now_ns: i64) -> i64 {
-        let wait_ns = self.session.as_mut().map_or(0, |session| session.charge_upload(bytes, now_ns));
-        // The next request is rejected instead of delayed.
-        if matches!(self.state, State::Request) {
+        let wait_ns = self.session.as_ref().map_or(0, |session| session.charge_upload(bytes, now_ns));
+        // A buffered body overdraws the quota, and the next request is rejected instead of delayed.
+        if matches!(self.state, State::Request | State::Chunked { .. } | State::Discard(_)) {
             0
         } else {
             wait_ns

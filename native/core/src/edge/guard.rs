@@ -131,7 +131,6 @@ fn admit(
         session.charged = Some(number);
         session.is_uploading =
             (publishes && is_unbounded) || (head.upgrade_websocket && fast_route.is_some());
-        session.has_uploaded |= session.is_uploading;
     }
     Ok(())
 }

@@ -173,6 +173,8 @@ impl Edge {
                 break;
             }
             let before = out.len();
+            let is_metered = connection.session.is_some()
+                && !matches!(connection.state, State::Request | State::Discard(_));
             let served = match &mut connection.state {
                 State::Request => self.serve(connection, &input[at..], now_ns, out),
                 State::Chunked { .. } => self.collect(connection, &input[at..], now_ns, out),
@@ -182,6 +184,9 @@ impl Edge {
                 State::Spliced => Ok(Self::splice(connection, &input[at..])),
                 State::Pending | State::Closed => break,
             };
+            if let (true, Ok(Served::Next(consumed) | Served::Step(consumed, _))) = (is_metered, &served) {
+                connection.charge_upload(*consumed as u64, now_ns);
+            }
             let hold = self.take_hold();
             if hold > 0 {
                 *mark = both(*mark, hold);

@@ -56,8 +56,6 @@ pub(super) struct Session {
     pub(super) charged: Option<u64>,
     /// Whether the last request is a publish of unknown size.
     pub(super) is_uploading: bool,
-    /// Whether input that is not charged yet belongs to such a publish.
-    pub(super) has_uploaded: bool,
 }
 
 impl Session {
@@ -80,10 +78,9 @@ impl Session {
     }
 
     /// Charges input bytes if they belong to a publish of unknown size. Returns the time to wait.
-    pub(super) fn charge_upload(&mut self, bytes: u64, now_ns: i64) -> i64 {
-        let has_uploaded = std::mem::replace(&mut self.has_uploaded, self.is_uploading);
+    pub(super) fn charge_upload(&self, bytes: u64, now_ns: i64) -> i64 {
         match &self.verdict {
-            Verdict::Granted(grant) if has_uploaded => grant.charge_upload(bytes, now_ns),
+            Verdict::Granted(grant) if self.is_uploading => grant.charge_upload(bytes, now_ns),
             _ => 0,
         }
     }

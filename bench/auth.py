@@ -1,0 +1,75 @@
+"""``python -m bench.auth [name …]``: compare publish throughput with and without token checks.
+
+Each benchmark alternates between two memory-only nodes, one of them with ``-authFile``, and reports
+the median ratio of their rates. The token is not an admin's, and its last pattern is the one that
+matches. The target is 0.95 or more.
+"""
+
+import sys
+from contextlib import ExitStack
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from statistics import median
+
+from bench.disk import Benchmark, run_benchmarks
+from bench.peers.measure import Missing, load_command, run_load
+from bench.peers.process import Server
+from bench.peers.systems import sprawl, sprawl_binary
+from sprawl.security.auth_file import create_token
+from sprawl.security.principal import Principal
+from tests.ports import free_port
+
+PUBLISHER = Principal("bench", publish=("audit.>", "billing.*", "orders.*"))
+PATH = ("--path", "/v1/topics/orders.eu/messages")
+LOADS = {
+    "single": ("--connections", "64", *PATH),
+    "legacy": ("--connections", "64", "--body", "json-publish", "--topic", "orders.eu"),
+    "batch": ("--connections", "4", "--form", "binary", "--batch", "100", "--pipeline", "4", *PATH),
+}
+
+
+def start(stack: ExitStack, folder: Path, settings: dict[str, str]) -> str:
+    """Start a node and return its address."""
+    binary, port = sprawl_binary(), free_port()
+    if binary is None:
+        raise Missing("no sprawl; make build first")
+    folder.mkdir()
+    launch = sprawl(binary, folder, port)
+    env = {**launch.env, "SPRAWL_STORAGE_MEMORY_MAX_SIZE": "256MiB", **settings}
+    stack.enter_context(Server(replace(launch, env=env), folder, 0))
+    return f"127.0.0.1:{port}"
+
+
+def compare(folder: Path, load: tuple[str, ...], pairs: int = 6) -> dict[str, float]:
+    """Measure both nodes ``pairs`` times for one second, swapping their order each time."""
+    token = create_token(folder / "auth.conf", PUBLISHER)
+    rates: dict[str, list[float]] = {"plain": [], "token": []}
+    with ExitStack() as stack:
+        plain = start(stack, folder / "plain", {})
+        secured = start(stack, folder / "token", {"SPRAWL_AUTH_FILE": str(folder / "auth.conf")})
+        commands = {
+            "plain": load_command(["http-post", *load], plain, 1),
+            "token": load_command(["http-post", *load, "--token", token], secured, 1),
+        }
+        for number in range(pairs):
+            for name in sorted(commands, reverse=number % 2 == 1):
+                report = run_load(commands[name])
+                assert not report["errors"], report
+                rates[name].append(report["rate"])
+    ratios = [checked / free for checked, free in zip(rates["token"], rates["plain"], strict=True)]
+    return {"value": median(ratios)} | {f"{name}_per_s": median(rates[name]) for name in rates}
+
+
+FIGURES: dict[str, Benchmark] = {
+    f"token-{name}": (
+        f"{name} publishes with a token",
+        "of the plain rate",
+        partial(compare, load=load),
+    )
+    for name, load in LOADS.items()
+}
+
+
+if __name__ == "__main__":
+    sys.exit(run_benchmarks("bench.auth", __doc__ or "", FIGURES))
