@@ -110,7 +110,7 @@ impl Filter {
         self.input = match head.framing {
             Framing::None => Input::Length(0),
             Framing::Length(length) => Input::Length(length),
-            Framing::Chunked => Input::Chunks(Box::new(Decoder::new())),
+            Framing::Chunked => Input::Chunks(Box::default()),
         };
         Some(head.consumed - buffered)
     }
