@@ -1164,11 +1164,18 @@ class Engine:
         """Return a topic's configuration and partitions, or None if it does not exist."""
 
     def topics_page(
-        self, prefix: str, after: tuple[int, int] | None, limit: int, *, deleted: bool = False
+        self,
+        prefix: str,
+        after: tuple[int, int] | None,
+        limit: int,
+        *,
+        deleted: bool = False,
+        search: str = "",
     ) -> tuple[list[TopicSummary], tuple[int, int] | None]:
         """Return a page of topics in creation order, and the next ``after`` or None at the end.
 
-        ``after`` is a (creation time, id) pair. Any page may be short.
+        ``after`` is a (creation time, id) pair. Names must contain ``search``, ignoring case. Any
+        page may be short.
         """
 
     leads_all: bool

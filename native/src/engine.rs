@@ -889,7 +889,7 @@ impl Engine {
         Ok(Some(answer))
     }
 
-    #[pyo3(signature = (prefix, after, limit, *, deleted = false))]
+    #[pyo3(signature = (prefix, after, limit, *, deleted = false, search = ""))]
     fn topics_page<'py>(
         &self,
         py: Python<'py>,
@@ -897,6 +897,7 @@ impl Engine {
         after: Option<Creation>,
         limit: usize,
         deleted: bool,
+        search: &str,
     ) -> PyResult<(Bound<'py, PyList>, Option<Creation>)> {
         // Limit the scan, so that a rare prefix among a million topics does not block the event
         // loop.
@@ -912,6 +913,10 @@ impl Engine {
             }
             last = Some((topic.created_ns, topic.id));
             if (topic.deleted_ns != 0) != deleted || !topic.name.starts_with(prefix.as_bytes()) {
+                continue;
+            }
+            let matches = |part: &[u8]| part.eq_ignore_ascii_case(search.as_bytes());
+            if !search.is_empty() && !topic.name.windows(search.len()).any(matches) {
                 continue;
             }
             let parts = topic.parts.as_slice();

@@ -184,7 +184,13 @@ class Engine(Protocol):
         """Return the topic, or None if it does not exist."""
 
     def topics_page(
-        self, prefix: str, after: tuple[int, int] | None, limit: int, *, deleted: bool = False
+        self,
+        prefix: str,
+        after: tuple[int, int] | None,
+        limit: int,
+        *,
+        deleted: bool = False,
+        search: str = "",
     ) -> tuple[list[TopicSummary], tuple[int, int] | None]:
         """Return a page of topics in creation order, and ``after`` for the next page or None.
 

@@ -34,10 +34,18 @@ def find_topic(engine: Engine, name: str) -> TopicInfo:
 
 
 def topics_page(
-    engine: Engine, prefix: str, limit: int, page_token: str, *, deleted: bool = False
+    engine: Engine,
+    prefix: str,
+    limit: int,
+    page_token: str,
+    *,
+    deleted: bool = False,
+    search: str = "",
 ) -> tuple[list[TopicSummary], str | None]:
     """Return up to ``limit`` topics after ``page_token`` (empty at first), and the next token."""
-    page, after = engine.topics_page(prefix, _decode_token(page_token), limit, deleted=deleted)
+    page, after = engine.topics_page(
+        prefix, _decode_token(page_token), limit, deleted=deleted, search=search
+    )
     if not prefix.startswith("~"):
         page = [topic for topic in page if not is_redrive_topic(topic["name"])]
     return page, None if after is None else _encode_token(after)
@@ -51,16 +59,19 @@ def visible_topics_page(
     page_token: str,
     *,
     deleted: bool = False,
+    search: str = "",
 ) -> tuple[list[TopicSummary], str | None]:
     """Like ``topics_page``, but omit the topics that the caller may not see.
 
     The scan is bounded, so a page can be short or empty even though another follows.
     """
     if rights.is_admin(principal):
-        return topics_page(engine, prefix, limit, page_token, deleted=deleted)
+        return topics_page(engine, prefix, limit, page_token, deleted=deleted, search=search)
     found: list[TopicSummary] = []
     for _ in range(_PAGES_SCANNED_MAX):
-        page, token = topics_page(engine, prefix, TOPICS_PAGE_MAX, page_token, deleted=deleted)
+        page, token = topics_page(
+            engine, prefix, TOPICS_PAGE_MAX, page_token, deleted=deleted, search=search
+        )
         found += (topic for topic in page if rights.may_describe(principal, topic["name"]))
         if len(found) > limit:
             last = found[limit - 1]

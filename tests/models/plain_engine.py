@@ -198,12 +198,22 @@ class PlainEngine:
         }
 
     def topics_page(
-        self, prefix: str, after: tuple[int, int] | None, limit: int, *, deleted: bool = False
+        self,
+        prefix: str,
+        after: tuple[int, int] | None,
+        limit: int,
+        *,
+        deleted: bool = False,
+        search: str = "",
     ) -> tuple[list[TopicSummary], tuple[int, int] | None]:
         # The clock may be frozen, so use insertion order as creation order.
         topics = self.deleted if deleted else self.topics
         numbered = [(n, t) for n, t in enumerate(topics.values(), 1) if not after or n > after[0]]
-        fitting = [(n, t) for n, t in numbered if t.name.startswith(prefix)]
+        fitting = [
+            (n, t)
+            for n, t in numbered
+            if t.name.startswith(prefix) and search.lower() in t.name.lower()
+        ]
         page = fitting[:limit]
         next_after = (page[-1][0], 0) if len(fitting) > limit else None
         return [self._summary(topic) for _, topic in page], next_after

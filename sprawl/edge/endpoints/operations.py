@@ -1,17 +1,22 @@
 """The ``/v1`` endpoints for nodes, the cluster and storage tiers."""
 
 from collections.abc import Iterator
+from typing import Annotated
+
+from msgspec import Meta
 
 from sprawl.edge import openapi
 from sprawl.edge.endpoint import Endpoint, Parameter
+from sprawl.edge.endpoints.shared import integer
 from sprawl.edge.schemas import responses
 from sprawl.edge.schemas.fields import JsonObject
 from sprawl.edge.schemas.tickets import IssuedTicket, TicketRequest
 from sprawl.edge.schemas.whoami import Caller
-from sprawl.edge.v1 import backup, cluster, tickets, whoami
+from sprawl.edge.v1 import backup, cluster, history, tickets, whoami
 from sprawl.edge.v1 import node as v1_node
 from sprawl.edge.v1 import tiers as v1_tiers
 from sprawl.log.backup_protocol import BackupRequest
+from sprawl.predictor.resources import RESOURCES
 
 
 def endpoints() -> Iterator[Endpoint]:
@@ -24,6 +29,29 @@ def endpoints() -> Iterator[Endpoint]:
         permission="monitor",
         handler=v1_node.get,
         responses={200: responses.Node},
+    )
+    yield Endpoint(
+        method="GET",
+        path="/v1/node/history",
+        name="get_load_history",
+        summary="Show this node's measured use of a resource over time.",
+        permission="monitor",
+        handler=history.get,
+        parameters=(
+            Parameter(
+                "resource",
+                Annotated[str, Meta(extra_json_schema={"enum": list(RESOURCES)})],
+                "Defaults to `message_rate`.",
+            ),
+            Parameter(
+                "step_s",
+                Annotated[int, Meta(extra_json_schema={"enum": list(history.STEPS_S)})],
+                "Seconds per value. Defaults to 60.",
+            ),
+            Parameter("count", integer(1, history.COUNT_MAX), "Number of values. Defaults to 60."),
+        ),
+        responses={200: responses.LoadHistory},
+        errors=("invalid_parameter", "not_available"),
     )
     yield Endpoint(
         method="POST",

@@ -115,6 +115,7 @@ def endpoints() -> Iterator[Endpoint]:
         handler=topics.page,
         parameters=(
             Parameter("prefix", str, "Return only names with this prefix."),
+            Parameter("search", str, "Return only names that contain this text, ignoring case."),
             Parameter("deleted", bool, "List deleted topics instead."),
             *PAGE,
         ),

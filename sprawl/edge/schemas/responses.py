@@ -68,6 +68,7 @@ class TopicSummary(TypedDict):
     oldest: NotRequired[Time | None]
     newest: NotRequired[Time | None]
     deleted: NotRequired[Time]
+    tiers: NotRequired[JsonObject]
 
 
 class TopicPage(TypedDict):
@@ -230,6 +231,17 @@ class Node(TypedDict):
     clock: NotRequired[Clock]
     ports: NotRequired[JsonObject]
     storage: NotRequired[JsonObject]
+
+
+class LoadHistory(TypedDict):
+    """A node's mean load in each step from `start`. A step without measurements is null."""
+
+    node_id: str
+    resource: str
+    unit: str
+    start: Time
+    step_s: Count
+    values: list[float | None]
 
 
 class MemberLoad(TypedDict):

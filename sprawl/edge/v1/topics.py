@@ -48,9 +48,9 @@ def page(call: Call) -> Response:
     """Return one page of topics, in creation order."""
     limit = integer(call.query, "limit", TOPICS_PAGE_DEFAULT, 1, TOPICS_PAGE_MAX)
     prefix, token = call.query.get("prefix", ""), call.query.get("page_token", "")
-    deleted = flag(call.query, "deleted")
+    deleted, search = flag(call.query, "deleted"), call.query.get("search", "").strip()
     topics, next_token = visible_topics_page(
-        call.engine, call.principal, prefix, limit, token, deleted=deleted
+        call.engine, call.principal, prefix, limit, token, deleted=deleted, search=search
     )
     fields = {"topics": [_summary(topic) for topic in topics], "next_page_token": next_token}
     return json_response(fields)
@@ -135,6 +135,7 @@ def _summary(topic: TopicSummary) -> dict[str, object]:
         "partitions": topic["partitions"],
         "messages": topic["records"],
         "bytes": topic["bytes"],
+        "tiers": _tiers(topic["tiers"]),
         "oldest": rfc3339_or_none(topic["oldest_ns"]),
         "newest": rfc3339_or_none(topic["newest_ns"]),
         "created": rfc3339(topic["created_ns"]),
