@@ -45,18 +45,22 @@ class Issuer:
         return self.override or (200, self.jwks())
 
     @contextmanager
-    def serving(self):
+    def serving(self, tls=None):
         issuer = self
 
         class Handler(BaseHTTPRequestHandler):
             def do_GET(self):
                 status, body = issuer.respond(self.path)
                 self.send_response_only(status)
+                if status == 302:
+                    self.send_header("Location", body.decode())
                 self.end_headers()
                 self.wfile.write(body)
 
         with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
-            self.url = f"http://127.0.0.1:{server.server_port}"
+            if tls:
+                server.socket = tls.wrap_socket(server.socket, server_side=True)
+            self.url = f"{'https' if tls else 'http'}://127.0.0.1:{server.server_port}"
             Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
             try:
                 yield self

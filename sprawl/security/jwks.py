@@ -57,7 +57,7 @@ def parse_keys(data: bytes) -> tuple[PublicKey, ...]:
 
 
 def _parse_key(entry: dict[str, Any]) -> PublicKey | None:
-    public = {name: entry[name] for name in _PUBLIC_FIELDS if name in entry}
+    public: dict[str, Any] = {name: entry[name] for name in _PUBLIC_FIELDS if name in entry}
     try:
         supported = _ALGORITHMS[entry["kty"], entry.get("crv")]
         key = jwt.PyJWK(public).key

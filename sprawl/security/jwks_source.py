@@ -8,7 +8,7 @@ from http.client import HTTPException
 from ipaddress import ip_address
 from pathlib import Path
 from threading import Thread
-from typing import Any, Final
+from typing import IO, Any, Final
 from urllib.error import HTTPError
 from urllib.parse import urlsplit
 from urllib.request import HTTPRedirectHandler, ProxyHandler, Request, build_opener
@@ -76,8 +76,12 @@ def _discover(issuer: str) -> str:
 
 
 class _CheckedRedirects(HTTPRedirectHandler):
-    def redirect_request(self, *arguments: Any, **options: Any) -> Request | None:
-        request = super().redirect_request(*arguments, **options)
+    def redirect_request(
+        self, req: Request, fp: IO[bytes], *arguments: Any, **options: Any
+    ) -> Request | None:
+        # urllib would read the body without a limit, and leak the socket if the check fails.
+        fp.close()
+        request = super().redirect_request(req, fp, *arguments, **options)
         if request is not None:
             check_url(request.full_url)
         return request

@@ -8,9 +8,6 @@ then remove the old one.
 from collections.abc import Sequence
 from typing import Final
 
-from cryptography.hazmat.primitives.hashes import SHA256
-from cryptography.hazmat.primitives.kdf.hkdf import HKDF
-
 KEY_BYTES: Final = 32
 # Without a secret, local peers use the same wire format and are authorized by address.
 _NO_SECRET: Final = b"sprawl: peers of this host"
@@ -28,6 +25,10 @@ class KeyRing:
 
         Keys for different purposes or contexts are independent and do not reveal the secret.
         """
+        # Imported late, because every sprawlctl command loads this package.
+        from cryptography.hazmat.primitives.hashes import SHA256
+        from cryptography.hazmat.primitives.kdf.hkdf import HKDF
+
         info = b"sprawl " + len(purpose).to_bytes(2) + purpose + context
         return tuple(
             HKDF(algorithm=SHA256(), length=KEY_BYTES, salt=None, info=info).derive(secret)

@@ -8,8 +8,6 @@ from collections.abc import Callable
 from ipaddress import IPv6Address, ip_address
 from typing import Final
 
-import psutil
-
 from sprawl.clock import SECOND_NS
 
 _STALE_NS: Final = 5 * SECOND_NS
@@ -17,6 +15,8 @@ _STALE_NS: Final = 5 * SECOND_NS
 
 def own_addresses() -> frozenset[str]:
     """Return all interface addresses, or an empty set if a sandbox denies access to them."""
+    import psutil
+
     families = {socket.AF_INET, socket.AF_INET6}
     try:
         interfaces = psutil.net_if_addrs()

@@ -1,6 +1,7 @@
 """Fetching an issuer's keys over HTTP."""
 
 import asyncio
+import ssl
 from contextlib import asynccontextmanager
 from functools import partial
 
@@ -9,9 +10,10 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 
 from sprawl.clock import SystemClock
 from sprawl.security.jwks import KeySet, parse_keys
-from sprawl.security.jwks_source import DOCUMENT_BYTES_MAX, fetch_jwks
+from sprawl.security.jwks_source import DOCUMENT_BYTES_MAX, check_url, fetch_jwks
 from sprawl.security.jwt_verifier import JwtVerifier
 from tests.issuer import Issuer
+from tests.tls import Authority
 
 
 @pytest.fixture
@@ -89,6 +91,30 @@ async def test_keys_survive_a_restart_during_an_outage(
         issuer.add_key("first")
         issuer.override = None
         await until(lambda: verify(token) is None)
+
+
+async def test_the_certificate_of_the_issuer_is_verified(tmp_path, monkeypatch):
+    authority, tls = Authority(tmp_path), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(*authority.issue("issuer"))
+    with Issuer().serving(tls) as issuer:
+        with pytest.raises(OSError, match="CERTIFICATE_VERIFY_FAILED"):
+            await fetch_jwks(issuer.url, "")
+        monkeypatch.setenv("SSL_CERT_FILE", str(authority.file))
+        assert await fetch_jwks(issuer.url, "") == issuer.jwks()
+
+
+async def test_a_redirect_is_followed_only_to_an_acceptable_url(issuer):
+    with Issuer().serving() as target:
+        issuer.override = 302, target.url.encode()
+        assert await fetch_jwks(issuer.url, "") == target.jwks()
+        issuer.override = 302, target.url.replace("http", "ftp").encode()
+        with pytest.raises(ValueError, match="not an https:// URL"):
+            await fetch_jwks(issuer.url, "")
+
+
+def test_plain_http_is_rejected_beyond_loopback():
+    with pytest.raises(ValueError, match="must use https"):
+        check_url("http://issuer.invalid/keys")
 
 
 async def test_discovery_requires_the_exact_issuer(issuer):
