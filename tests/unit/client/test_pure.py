@@ -207,6 +207,8 @@ CALLS = st.builds(
                 ("content_type", "text/plain"),
                 ("ttl_s", 5),
                 ("ttl_s", -1),
+                ("delay_s", 1.5),
+                ("at", "2020-01-01T00:00:00Z"),
                 ("idempotency_key", "once"),
             ]
         ),
