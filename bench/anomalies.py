@@ -1,31 +1,36 @@
-"""``python -m bench.anomalies``: compare the anomaly detector with two baselines.
+"""``python -m bench.anomalies --wsd DIR --microsoft DIR``: compare the detector with z-scores.
 
-Three real labelled series come from the sktime and aeon wheels, which are downloaded but not
-installed: hourly service traffic (Yahoo S5, 7 anomalies), a heartbeat (MIT-BIH, 1) and blood
-pressure (UCR 135 InternalBleeding16, 1). Each value counts as one minute.
+The directories are clones of two public data sets, labelled by their publishers:
 
-Three seeded synthetic series model 14 days of node load. Each has 28 injected anomalies that last 5
-to 20 minutes and deviate by 4 to 10 times the noise and at least half the load.
+- github.com/alumik/AnoTransfer-data has 210 per-minute web service series (WSD).
+- github.com/microsoft/cloud-monitoring-dataset has 60 per-minute and hourly series.
 
-An alarm is the first minute of a flagged run. It is a true positive from the start of an anomaly
-until 10 minutes after its end. The ``z-score`` baseline flags three standard deviations from the
-previous day's mean; ``original`` (the legacy API's rule) flags two from the previous three hours.
-Results go to ``perf/results/<date>-anomalies.json``.
+The detector was tuned on every seventh WSD series, four Microsoft domains and three synthetic
+loads. The rest is held out, except WSD series that share data with a tuning series. Without the
+directories, only the synthetic loads are evaluated.
+
+Each value counts as one minute. Labels at most 10 minutes apart form one incident. An alarm is true
+from the start of an incident until 10 minutes after its end. ``z-score`` raises an alarm at the
+start of each run of values more than five standard deviations from the previous day's mean.
+``z-score-grouped`` also groups its alarms as Sprawl does.
 """
 
 import argparse
+import csv
 import datetime as dt
 import json
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 import numpy as np
 
-from bench.forecast import RESULTS, rows
+from bench.forecast import RESULTS
 from bench.peers.machine import describe
 from sprawl.clock import SECOND_NS
-from sprawl.predictor.anomalies import Detector
+from sprawl.predictor.anomalies import INCIDENT_GAP_MINUTES, Detector
 from sprawl.predictor.models import Flags, Floats
 from sprawl.predictor.resources import RESOURCES
 
@@ -34,6 +39,12 @@ DAYS = 14
 INJECTED_COUNT = 28
 LATE = 10
 SEED = 11
+TUNING_DOMAINS = {
+    "application-crash-rate-1",
+    "consumer-purchase-rate",
+    "ecommerce-api-incoming-rps",
+    "mongodb-application-rps",
+}
 
 Alarms = Callable[["Labelled"], list[int]]
 
@@ -42,32 +53,54 @@ Alarms = Callable[["Labelled"], list[int]]
 class Labelled:
     """A series with anomaly labels and the detector thresholds ``least`` and ``share``."""
 
-    name: str
+    group: str
     values: Floats
     is_unusual: Flags
     least: float = 0.0
     share: float = 0.0
 
     def spans(self) -> list[tuple[int, int]]:
-        """Return the anomalies as half-open index ranges."""
-        edges = np.flatnonzero(np.diff(np.concatenate([[0], self.is_unusual, [0]])))
-        return [(int(a), int(b)) for a, b in edges.reshape(-1, 2)]
+        """Return the incidents as half-open index ranges."""
+        marked = np.flatnonzero(self.is_unusual)
+        runs = np.split(marked, np.flatnonzero(np.diff(marked) > LATE) + 1)
+        return [(int(run[0]), int(run[-1]) + 1) for run in runs if run.size]
 
 
-def real() -> Iterator[Labelled]:
-    """Yield the public series with their published labels."""
-    for name, package, file in (
-        ("yahoo", "sktime", "sktime/datasets/data/yahoo/yahoo.csv"),
-        ("heartbeat", "sktime", "sktime/datasets/data/mitdb/mitdb.csv"),
-        (
-            "pressure",
-            "aeon",
-            "aeon/datasets/data/KDD-TSAD_135/135_UCR_Anomaly_InternalBleeding16_TEST.csv",
-        ),
-    ):
-        table = rows(package, file)
-        values, labels = np.array([[float(cell) for cell in row[-2:]] for row in table]).T
-        yield Labelled(name, values, labels > 0)
+def read_series(path: Path, group: str) -> Labelled:
+    """Read a CSV file of timestamp, value and label, skipping rows with empty cells."""
+    with path.open(newline="") as file:
+        _, *rows = csv.reader(file)
+    values, labels = np.array([row[1:3] for row in rows if all(row)], dtype=float).T
+    return Labelled(group, values, labels > 0)
+
+
+def microsoft(clone: Path) -> Iterator[Labelled]:
+    """Yield the Microsoft series, split by domain."""
+    for domain in sorted((clone / "data").iterdir()):
+        split = "tuning" if domain.name in TUNING_DOMAINS else "held out"
+        for path in sorted(domain.glob("*.csv")):
+            yield read_series(path, f"Microsoft, {split}")
+
+
+def wsd(clone: Path) -> Iterator[Labelled]:
+    """Yield the WSD series. Some overlap, so those that repeat tuning data are left out."""
+    paths = [clone / "real-world" / f"{number}.csv" for number in range(210)]
+    tuned: set[int] = set()
+    for path in paths[::7]:
+        series = read_series(path, "WSD, tuning")
+        tuned.update(_fingerprints(series, step=1))
+        yield series
+    for path in paths:
+        series = read_series(path, "WSD, held out")
+        if path not in paths[::7] and tuned.isdisjoint(_fingerprints(series, step=60)):
+            yield series
+
+
+def _fingerprints(series: Labelled, step: int) -> Iterator[int]:
+    """Yield a hash of each hour of values that is not nearly constant."""
+    values = series.values.round(3).tolist()
+    hours = (tuple(values[start : start + 60]) for start in range(0, len(values) - 60, step))
+    return (hash(hour) for hour in hours if len(set(hour)) > 5)
 
 
 def synthetic() -> Iterator[Labelled]:
@@ -90,93 +123,90 @@ def synthetic() -> Iterator[Labelled]:
             values[span] += size if rng.random() < 0.7 else -min(size, 0.9 * load[start])
             labels[span] = True
         row = RESOURCES[resource]
-        yield Labelled(resource, values, labels, row.least, row.share)
+        yield Labelled("synthetic, tuning", values, labels, row.least, row.share)
 
 
 def sprawl_alarms(series: Labelled) -> list[int]:
     """Return the minutes at which Sprawl's detector raises an alarm."""
-    detector = Detector(series.name, least=series.least, share=series.share)
+    detector = Detector(series.group, least=series.least, share=series.share)
     detected = (detector.take(float(v), at * SECOND_NS) for at, v in enumerate(series.values))
     return [at for at, anomaly in enumerate(detected) if anomaly is not None]
 
 
-def deviations(count: int, distance: float) -> Alarms:
-    """Build a rule that flags z-scores above ``distance`` over the last ``count`` values."""
-
-    def alarms(series: Labelled) -> list[int]:
-        sums, squares = (
-            np.concatenate([[0.0], np.cumsum(powers)])
-            for powers in (series.values, series.values**2)
-        )
-        ends = np.arange(30, len(series.values))
-        begins = np.maximum(ends - count, 0)
-        means = (sums[ends] - sums[begins]) / (ends - begins)
-        spread = np.sqrt(
-            np.maximum((squares[ends] - squares[begins]) / (ends - begins) - means**2, 0)
-        )
-        is_far = np.abs(series.values[ends] - means) > distance * spread
-        return [int(at) for at in ends[is_far & ~np.concatenate([[False], is_far[:-1]])]]
-
-    return alarms
+def z_score_alarms(series: Labelled, gap: int) -> list[int]:
+    """Return the minutes with a z-score above 5 and no other in the ``gap`` minutes before."""
+    values = series.values - series.values[0]
+    sums, squares = (np.concatenate([[0.0], np.cumsum(powers)]) for powers in (values, values**2))
+    ends = np.arange(30, len(values))
+    begins = np.maximum(ends - DAY, 0)
+    means = (sums[ends] - sums[begins]) / (ends - begins)
+    variances = (squares[ends] - squares[begins]) / (ends - begins) - means**2
+    far = ends[np.abs(values[ends] - means) > 5 * np.sqrt(np.maximum(variances, 1e-18))]
+    return [int(at) for at in far[np.diff(far, prepend=-DAY) > gap]]
 
 
 RULES: Mapping[str, Alarms] = {
     "sprawl": sprawl_alarms,
-    "z-score": deviations(DAY, 3.0),
-    "original": deviations(180, 2.0),
+    "z-score": partial(z_score_alarms, gap=1),
+    "z-score-grouped": partial(z_score_alarms, gap=INCIDENT_GAP_MINUTES),
 }
 
 
-def score(series: Labelled, alarms: Sequence[int]) -> dict[str, float]:
-    """Compute the F1 score and the false alarms per day."""
+def score(series: Labelled, alarms: Sequence[int]) -> Counter[str]:
+    """Count the incidents found and the false alarms."""
     spans = series.spans()
     true = [[a <= at < b + LATE for a, b in spans] for at in alarms]
-    true_count = sum(any(row) for row in true)
-    found_count = sum(any(column) for column in zip(*true, strict=True))
-    precision, recall = true_count / max(len(alarms), 1), found_count / len(spans)
-    f1 = 2 * precision * recall / (precision + recall) if true_count else 0.0
-    false_count = len(alarms) - true_count
-    return {
-        "value": f1,
-        "found": found_count,
-        "anomalies": len(spans),
-        "false_per_day": false_count / (len(series.values) / DAY),
-    }
+    return Counter(
+        series=1,
+        minutes=len(series.values),
+        incidents=len(spans),
+        found=sum(any(column) for column in zip(*true, strict=True)),
+        false=sum(not any(row) for row in true),
+    )
 
 
 def main() -> None:
-    """Run the benchmark, then print and save the results."""
+    """Run the benchmark and print the results. Save them if both data sets were given."""
     parser = argparse.ArgumentParser(prog="bench.anomalies", description=__doc__)
+    parser.add_argument("--wsd", type=Path)
+    parser.add_argument("--microsoft", type=Path)
     parser.add_argument("--results", type=Path, default=RESULTS)
     options = parser.parse_args()
-    found = {
-        series.name: {name: score(series, rule(series)) for name, rule in RULES.items()}
-        for series in (*real(), *synthetic())
-    }
-    print(f"{'F1 (false alarms a day)':<26}" + "".join(f"{name:>18}" for name in RULES))
-    for name, figures in found.items():
-        cells = (f"{row['value']:.2f} ({row['false_per_day']:.1f})" for row in figures.values())
-        anomalies = f"{name}, {figures['sprawl']['anomalies']} anomalies"
-        print(f"{anomalies:<26}" + "".join(f"{cell:>18}" for cell in cells))
+    found: dict[str, dict[str, Counter[str]]] = defaultdict(lambda: defaultdict(Counter))
+    for series in (
+        *synthetic(),
+        *(microsoft(options.microsoft) if options.microsoft else ()),
+        *(wsd(options.wsd) if options.wsd else ()),
+    ):
+        for name, rule in RULES.items():
+            counts = score(series, rule(series))
+            found[series.group][name].update(counts)
+            if series.group.endswith("held out"):
+                found["all held out"][name].update(counts)
+    print(f"{'found / false alarms':<52}" + "".join(f"{name:>18}" for name in RULES))
+    for group, rules in sorted(found.items()):
+        title = "{}: {series} series, {incidents} incidents".format(group, **rules["sprawl"])
+        cells = (f"{row['found']} / {row['false']}" for row in rules.values())
+        print(f"{title:<52}" + "".join(f"{cell:>18}" for cell in cells))
+    if not (options.wsd and options.microsoft):
+        return
     systems = {}
-    for name in RULES:
-        rows = [figures[name] for figures in found.values()]
-        mean = {key: float(np.mean([row[key] for row in rows])) for key in rows[0]}
-        systems[name] = {"median": mean, "samples": [mean]}
-    cells = (
-        f"{s['median']['value']:.2f} ({s['median']['false_per_day']:.1f})" for s in systems.values()
-    )
-    print(f"{'mean':<26}" + "".join(f"{cell:>18}" for cell in cells))
+    for name, row in found["all held out"].items():
+        sample = {
+            "value": row["found"] / row["incidents"],
+            "false_per_day": row["false"] * DAY / row["minutes"],
+        }
+        systems[name] = {"median": sample, "samples": [sample]}
     now = dt.datetime.now(dt.UTC)
     document = {
         "row": "anomalies",
-        "title": "F1 of alarms on labelled series",
+        "title": "Recall of incidents in held-out series",
         "unit": "ratio",
         "systems": systems,
         "series": found,
         "date": now.isoformat(timespec="seconds"),
         "rounds": 1,
-        "reproduce": "python -m bench.anomalies",
+        "reproduce": "python -m bench.anomalies --wsd DIR --microsoft DIR",
         "machine": describe(["sprawl"]),
     }
     options.results.mkdir(parents=True, exist_ok=True)

@@ -26,6 +26,8 @@ Flags = npt.NDArray[np.bool_]
 Kind = Literal["naive", "drift", "seasonal-naive", "holt", "ridge"]
 Middle = Literal["mean", "median"]
 
+# Caps a diverging forecast in log space, so that its errors stay finite even as float32.
+_LOG_MAX: Final = 80.0
 _PENALTIES: Final = (1e-4, 1e-3, 1e-2, 0.1, 1.0, 10.0)
 # The default when there is no validation data.
 _PENALTY: Final = 0.1
@@ -143,7 +145,7 @@ def transform(series: Floats, offset: float | None) -> Floats:
 
 def inverse_transform(values: Floats, offset: float | None) -> Floats:
     """Undo ``transform``."""
-    return values if offset is None else np.exp(values) - offset
+    return values if offset is None else np.exp(np.minimum(values, _LOG_MAX)) - offset
 
 
 def baseline_candidates(count: int, horizon: int, seasons: Sequence[int]) -> list[Candidate]:

@@ -60,3 +60,27 @@ def test_gaps_and_a_flat_start_are_not_anomalies() -> None:
 
 def test_no_anomalies_are_reported_during_warmup() -> None:
     assert found([100.0] * 20 + [math.pi * 1000]) == []
+
+
+def test_alarms_close_together_form_one_incident():
+    values = noise(2_000)
+    for minute in (1_000, 1_004, 1_019, 1_035, 1_200):
+        values[minute] = 900
+    assert found(values) == [1_000, 1_200]
+
+
+def test_routine_spikes_are_learned_but_a_larger_or_longer_one_is_reported():
+    values, rng = noise(6_000), random.Random(3)
+    for start in range(0, 5_000, 100):
+        values[start + rng.randrange(90)] = 400 + rng.gauss(0, 5)
+    values[5_200] = 3_000
+    values[5_500:5_510] = [250] * 10
+    alarms = found(values)
+    assert len([minute for minute in alarms if 1_440 < minute < 5_000]) < 15
+    assert alarms[-2:] == [5_200, 5_501]
+
+
+def test_outage_within_the_daily_range_is_reported():
+    values = [v + 900 * (1 + math.sin(m / 1_440 * math.tau)) for m, v in enumerate(noise(4_000))]
+    values[3_240:3_245] = [150] * 5
+    assert [minute for minute in found(values) if minute > 1_440] == [3_240]
