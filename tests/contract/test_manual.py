@@ -21,6 +21,7 @@ PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")])
     [
         "README.md",
         "docs/work-queues.md",
+        "docs/dead-letters.md",
         "docs/delayed-delivery.md",
         "docs/guarantees.md",
         "docs/operations.md",

@@ -37,6 +37,17 @@ def test_purge_is_durable_and_keeps_settings_offsets_and_subscriptions(start):
     assert queue.stat("lost") == 0
 
 
+def test_purge_removes_pending_delays_and_retries(node, topic):
+    queue = Queue(node, topic)
+    queue.publish("delayed", "a", delay_s=600)
+    queue.publish("retried", "b")
+    queue.respond("nack", queue.pull(), delay_s=600)
+    post(node, f"/v1/topics/{topic}:purge", {}).raise_for_status()
+    queue.publish("new", "b")
+    assert [message["payload"] for message in queue.pull()] == ["new"]
+    assert [queue.stat(name) for name in ("backlog", "delayed", "waiting", "lost")] == [1, 0, 0, 0]
+
+
 def test_partial_purge_never_moves_back_and_retention_continues(node, topic):
     publish(node, topic, 5)
     for below in (2, 1):

@@ -17,6 +17,7 @@ from sprawl.delivery.live import LiveSubscription, PulledBatch, PullOptions
 from sprawl.delivery.records import (
     Records,
     by_slot,
+    config_record,
     is_config,
     read_records,
     slot_of_subscription,
@@ -871,7 +872,9 @@ async def test_unshardable_subscription_does_not_block_others(
     log = await start(is_sharded=False)
     await filled(log, "b1", dead_letter="long" * 20)
     log.owner.subscribe("mail", "jobs.*")
-    size = max(len(value) for key, value in log.records()[WORK].items() if is_config(key))
+    # The limit applies to a record without its optional fields.
+    config = log.owner.all.table.get("work").config
+    size = len(config_record(0, "work", config, is_paused=False)[1])
     monkeypatch.setattr("sprawl.delivery.records.TOPIC_STATE_BYTES_MAX", size)
     await finish(log)
     await log.settle()
