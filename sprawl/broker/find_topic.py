@@ -75,9 +75,9 @@ def visible_topics_page(
         found += (topic for topic in page if rights.may_describe(principal, topic["name"]))
         if len(found) > limit:
             last = found[limit - 1]
-            return found[:limit], _encode_token(
-                (last["created_ns"], topic_id_parse(last["topic_id"]))
-            )
+            topic_id = topic_id_parse(last["topic_id"])
+            assert topic_id is not None, "the engine formats valid ids"
+            return found[:limit], _encode_token((last["created_ns"], topic_id))
         if token is None:
             break
         page_token = token

@@ -17,7 +17,7 @@ from sprawl.edge.interfaces import Guard, Listener, OpenStream, Stream
 class Connect(Protocol):
     """Opens loopback connections."""
 
-    def __call__(self, peer: tuple[str, int], guard: Guard | None = None) -> Connection:
+    def __call__(self, peer: tuple[str, int], guard: Guard | None = None, /) -> Connection:
         """Connect on behalf of the client at ``peer``, with the rights that ``guard`` gives it."""
 
 

@@ -85,11 +85,15 @@ class Secured:
         return all([(m["replicas"], m["voter"]) for m in v["members"]] == wanted for v in views)
 
 
-@pytest.fixture(scope="package", params=[1, 3], ids=["one-node", "three-nodes"])
-def secured(request, tmp_path_factory):
+@pytest.fixture(
+    scope="package",
+    params=[1, pytest.param(3, marks=pytest.mark.long)],
+    ids=["one-node", "three-nodes"],
+)
+def secured(request, tmp_path_factory, nursery):
     folder = tmp_path_factory.mktemp("access")
     with ExitStack() as stack:
-        nodes = stack.enter_context(closing(Nodes(folder)))
+        nodes = stack.enter_context(closing(Nodes(folder, nursery)))
         made = Secured(folder / "auth", stack.enter_context(httpx.Client(timeout=60)))
         settings = {"SPRAWL_AUTH_FILE": str(made.path)}
         if request.param > 1:

@@ -2,12 +2,15 @@
 
 import httpx
 import pytest
+from websockets.exceptions import ConnectionClosed
 
 from sprawl.limits import FAILED_LOGINS_BURST
+from sprawl.security.auth_file import revoke_token
 from tests.cluster.access.conftest import Secured
 from tests.cluster.access.test_access_connections import dial, statuses
 from tests.cluster.conftest import until
 from tests.faults.node import StartFailed
+from tests.tls import TlsNode
 
 SECRET = {"SPRAWL_CLUSTER_SECRET": "s" * 32}
 
@@ -60,3 +63,42 @@ def test_rules_hold_if_either_node_of_a_forwarded_request_has_them(nodes, own, a
     unrestricted = own.nodes[authenticating == "leader"]
     caller = own.ok(None, "GET", "/v1/whoami", node=unrestricted)
     assert (caller["authentication"], caller["name"], caller["admin"]) == (False, None, True)
+
+
+@pytest.mark.long
+def test_a_certificate_identity_crosses_the_peer_link(nodes, own, tmp_path, nursery):
+    own.path.write_text(own.path.read_text() + "certificate worker read=orders.*\n")
+    settings = SECRET | {"SPRAWL_AUTH_FILE": str(own.path)}
+    leader = nodes.start("leader", **settings)
+    settings |= {"SPRAWL_CLUSTER_SEEDS": f"127.0.0.1:{leader.bind_port}"}
+    with TlsNode(tmp_path, nursery, SPRAWL_TLS_CLIENT_CA=tmp_path / "ca.crt", **settings) as proxy:
+        proxy.start()
+        context = proxy.ca.context()
+        context.load_cert_chain(*proxy.ca.issue("worker"))
+        with httpx.Client(verify=context, timeout=60) as own.http:
+            own.nodes.append(proxy)
+            assert own.subscribe(None, "mine", "orders.eu").status_code == 201
+            assert own.subscribe(None, "theirs", "secret.pay").status_code == 403
+    until(lambda: "cert:worker" in leader.log.read_text())
+
+
+@pytest.mark.long
+def test_a_stream_keeps_its_rights_across_a_failover(nodes, own):
+    for name in "abc":
+        own.nodes.append(nodes.start(name, *own.nodes, SPRAWL_AUTH_FILE=str(own.path), **SECRET))
+    until(own.is_replicated)
+    own.publish("orders.eu", "before")
+    with own.websocket("consumer", "/v1/topics/orders.eu/messages", own.nodes[-1]) as stream:
+        stream.send('{"credit":{"messages":10,"bytes":100000}}')
+        assert "before" in stream.recv(30)
+        own.nodes[0].kill()
+        until(
+            lambda: own.ok("admin", "GET", "/v1/topics/orders.eu")["partitions"][0]["leader"] != "a"
+        )
+        own.publish("orders.eu", "after")
+        assert "after" in stream.recv(30)
+        stream.send('{"publish":{"payload":"x"}}')
+        assert '"forbidden"' in stream.recv(30)
+        revoke_token(own.path, "consumer")
+        with pytest.raises(ConnectionClosed):
+            stream.recv(20)

@@ -1,5 +1,7 @@
 """Every route of the endpoint table, called with every role."""
 
+from itertools import product
+
 import pytest
 from websockets.exceptions import InvalidStatus
 
@@ -51,10 +53,10 @@ def test_routes_that_can_destroy_messages_need_an_admin():
     assert {e.permission for e in ENDPOINTS if e.guard == "local"} <= {"admin", "own"}
 
 
-@pytest.mark.parametrize("role", sorted(ALLOWED["public"], key=str))
-def test_every_route_enforces_its_permission(secured, role):
+@pytest.mark.parametrize("secured", [1, 3], ids=["one-node", "three-nodes"], indirect=True)
+def test_every_route_enforces_its_permission(secured):
     wrong = []
-    for endpoint in ENDPOINTS:
+    for role, endpoint in product(ALLOWED["public"], ENDPOINTS):
         names_resource = "{topic}" in endpoint.path or "{name}" in endpoint.path
         if role == "outsider" and (not names_resource or endpoint.name == "original_put_offset"):
             # These depend on the body, which test_access_rules covers.
@@ -70,7 +72,7 @@ def test_every_route_enforces_its_permission(secured, role):
                 response = secured.call(role, endpoint.method, path, node, content=body)
             status = response.status_code
             if (status if status in (401, 403, 500) else None) != expected_denial(endpoint, role):
-                wrong.append((endpoint.name, node.name, status))
+                wrong.append((role, endpoint.name, node.name, status))
             assert ("www-authenticate" in response.headers) == (status == 401)
     assert wrong == []
 
