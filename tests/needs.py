@@ -52,6 +52,22 @@ def java() -> str | None:
     return _working("java") if _working("javac") else None
 
 
+def _jars(name: str) -> str | None:
+    command = [_ROOT / "scripts/jars.sh", "find", name]
+    found = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+    return found.stdout.strip() if found.returncode == 0 and shutil.which("java") else None
+
+
+def apache_kafka() -> str | None:
+    """Directory of the jars of Apache Kafka's broker, client and tools."""
+    return _jars("kafka")
+
+
+def kcat() -> str | None:
+    """Path of kcat."""
+    return shutil.which("kcat")
+
+
 def nodejs() -> str | None:
     """Path of Node.js."""
     return _working("node")
@@ -349,6 +365,8 @@ FINDERS: dict[str, tuple[Callable[[], str | None], str]] = {
     "curl": (curl, "no curl on PATH (Debian: apt install curl)"),
     "nginx": (nginx, "no nginx (Debian: apt install nginx-light)"),
     "java": (java, "no JDK on PATH (Debian: apt install default-jdk-headless)"),
+    "apache-kafka": (apache_kafka, "no Apache Kafka (scripts/jars.sh install kafka)"),
+    "kcat": (kcat, "no kcat on PATH (Debian: apt install kcat)"),
     "nodejs": (nodejs, "no node on PATH (Debian: apt install nodejs)"),
     "chromedriver": (chromedriver, "no chromedriver on PATH (Debian: apt install chromium-driver)"),
     "openapi-python-client": (
