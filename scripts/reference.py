@@ -12,6 +12,7 @@ import click
 from sprawl import errors, limits
 from sprawl.cli.ctl.app import root
 from sprawl.edge.endpoints import ENDPOINTS
+from sprawl.metrics.labeled import labeled_families
 from sprawl.metrics.registry import COUNTERS, GAUGES, STAGES, SystemSample, families
 from sprawl.settings.table import IGNORED, TABLE
 
@@ -158,10 +159,11 @@ def metrics() -> str:
         "histograms": dict.fromkeys(STAGES, ()),
     }
     sample = SystemSample(**dict.fromkeys(SystemSample.__struct_fields__, 0))
+    exported = (*families(stats, sample, {}, 0), *labeled_families({}, {}, {}))
     suffixes = {"counter": "_total", "info": "_info"}
     rows = sorted(
         (code(metric.name + suffixes.get(metric.kind, "")), metric.kind, metric.help)
-        for metric in (family.metric for family in families(stats, sample, {}, 0))
+        for metric in (family.metric for family in exported)
     )
     return (
         "# Metrics\n\n`GET /metrics` on the health port returns these metrics for one node."

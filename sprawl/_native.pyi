@@ -1212,6 +1212,15 @@ class Engine:
     def memory_times(self) -> tuple[int, int] | None:
         """Return the append times of the first and last batch in memory, or None if it is empty."""
 
+    def topic_traffic(self, now_ns: int) -> list[tuple[str | None, int, int]]:
+        """Return the messages and bytes published per topic. None stands for all other topics."""
+
+    def publish_latency(self) -> tuple[list[int], int]:
+        """Return the log2 bucket counts and the sum of publish durations, in nanoseconds."""
+
+    def complete_publishes(self, count: int, started_ns: int, now_ns: int) -> None:
+        """Record the latency of ``publish_json`` calls that had to wait for a commit."""
+
     def stats(self) -> Stats:
         """Return the engine's counters and gauges."""
 
@@ -1737,10 +1746,17 @@ class Subscription:
     def backlog(self, first: int, count: int) -> int:
         """Return the number of unsettled messages in ``count`` partitions from index ``first``."""
 
+    def measure_lag(self, first: int, cost_max: int) -> tuple[int, int, int, int]:
+        """Measure partitions from index ``first``, at the cost of about ``cost_max`` visits.
+
+        Returns their backlog, its earliest due time (2**63 - 1 if none), the next index and the cost.
+        """
+
     def take_counts(self) -> list[int]:
         """Return the counter increments since the last call.
 
-        The order is delivered, acked, nacked, expired, dead, lost, dropped, blocked pulls.
+        The order is delivered, acked, nacked, expired, dead, lost, dropped, blocked pulls,
+        redelivered.
         """
 
 @final

@@ -327,6 +327,10 @@ TOPICS_LEGACY_PAGE_MAX: Final = 10_000
 # Topic names listed inside `/metrics`, `/store` and `/dht`; the count beside the list is the true
 # one.
 TOPIC_NAMES_LISTED_MAX: Final = 1_000
+# Subscriptions with a metric label of their own on one node, and the backlog age at which another
+# subscription takes over a label.
+SUBSCRIPTION_SERIES_MAX: Final = 500
+SUBSCRIPTION_SERIES_AGE_S: Final = 60
 # Idempotency keys remembered, whole node; at the bound a new one is 429.
 DEDUP_KEYS_MAX: Final = 1_000_000
 # Seconds for which a topic may have idempotency keys remembered.
@@ -657,6 +661,8 @@ OLDEST_PAUSE_S: Final = 10
 CLEANED_PIECES_COUNT: Final = 64
 # Index values scanned per second for windows to clean.
 CLEAN_VALUES_MAX: Final = 64
+# Usage of the data volume, by any program, at which `doctor` reports a nearly full disk.
+VOLUME_WARN_PERCENT: Final = 90
 # Disk usage at which the node warns, considers every window for cleaning, rejects publishes with
 # 507, and rejects `discard=old` publishes with 503 until old data is dropped.
 DISK_WARN_PERCENT: Final = 80
@@ -699,6 +705,8 @@ CLOUD_MANIFEST_APPLY_S: Final = 5
 # the polling interval.
 CLOUD_LOCAL_OUTAGE_S: Final = 60
 CLOUD_OUTAGE_POLL_S: Final = 5
+# Interval at which a node checks that it can still reach the bucket.
+CLOUD_PROBE_INTERVAL_S: Final = 15
 # Times in a row that an object may read back different before the step counts as failed.
 CLOUD_MISMATCHES_MAX: Final = 3
 # Interval between scans for orphaned objects, and the grace period before deletion.

@@ -16,6 +16,7 @@ use sprawl_core::disk::{self, PartitionEntries, PartitionEntry, SlotEntries};
 use sprawl_core::edge::admission::{Address, Admission};
 use sprawl_core::edge::encode::Form;
 use sprawl_core::edge::fetch::Fetch;
+use sprawl_core::edge::latency::Publishes;
 use sprawl_core::edge::lookup::Lookup;
 use sprawl_core::edge::{Edge, PendingRead, PublishOptions};
 use sprawl_core::http::response;
@@ -223,6 +224,7 @@ impl Engine {
     fn end_tick(&self, now_ns: i64) -> (Vec<u32>, Vec<u32>, bool) {
         let mut inner = self.lock();
         inner.shared.clear();
+        inner.edge.publish_latency.end_tick(now_ns);
         let woken = inner.edge.log.end_tick(now_ns);
         let born = inner.edge.log.take_created_topics();
         (woken, born, inner.edge.log.has_commit())
@@ -231,6 +233,21 @@ impl Engine {
     fn topic_names(&self, topics: Vec<u32>) -> Vec<String> {
         let inner = self.lock();
         topics.into_iter().map(|topic| inner.edge.log.topics().get(topic).name_str().into()).collect()
+    }
+
+    fn topic_traffic(&self, now_ns: i64) -> Vec<(Option<String>, u64, u64)> {
+        let (named, other) = self.lock().edge.log.topic_traffic(now_ns);
+        let named = named.into_iter().map(|(name, total)| (Some(name), total));
+        named.chain([(None, other)]).map(|(name, total)| (name, total.records, total.bytes)).collect()
+    }
+
+    fn publish_latency(&self) -> (Vec<u64>, u128) {
+        let latency = &self.lock().edge.publish_latency;
+        (latency.counts.to_vec(), latency.sum_ns)
+    }
+
+    fn complete_publishes(&self, count: u64, started_ns: i64, now_ns: i64) {
+        self.lock().edge.publish_latency.complete(Publishes { started_ns, count }, now_ns);
     }
 
     fn busiest(
@@ -758,9 +775,13 @@ impl Engine {
         let mut inner = self.lock();
         let mut out = std::mem::take(&mut inner.out);
         let from = address.map(Address::parse);
+        let accepted = inner.edge.log.accepted_count();
         inner.edge.publish_line(topic, line, &PublishOptions::default(), from, now_ns, &mut out);
         inner.out = out;
         let mark = inner.edge.take_hold();
+        if mark == 0 && inner.edge.log.accepted_count() != accepted {
+            inner.edge.publish_latency.complete_with_tick(Publishes { started_ns: now_ns, count: 1 });
+        }
         (inner.take_out(py).expect("a line has a result"), mark)
     }
 

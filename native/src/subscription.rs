@@ -716,6 +716,12 @@ impl Subscription {
         state.subscription.partition_stats(log, first, count).map(convert).collect()
     }
 
+    fn measure_lag(&self, first: usize, cost_max: usize) -> (u64, i64, usize, usize) {
+        let inner = self.engine.get().lock();
+        let lag = self.lock().subscription.measure_lag(&inner.edge.log, first, cost_max);
+        (lag.backlog, lag.due_ns, lag.next, lag.cost)
+    }
+
     fn backlog(&self, first: usize, count: usize) -> u64 {
         let inner = self.engine.get().lock();
         self.lock().subscription.backlog(&inner.edge.log, first, count)
@@ -746,7 +752,7 @@ impl Subscription {
         self.lock().subscription.take_stalled()
     }
 
-    fn take_counts(&self) -> [u64; 8] {
+    fn take_counts(&self) -> [u64; 9] {
         let mut state = self.lock();
         let new = state.subscription.counts();
         let old = std::mem::replace(&mut state.reported, new);
@@ -759,6 +765,7 @@ impl Subscription {
             new.totals.lost - old.totals.lost,
             new.totals.dropped - old.totals.dropped,
             new.blocked - old.blocked,
+            new.redelivered - old.redelivered,
         ]
     }
 

@@ -281,5 +281,14 @@ class Engine(Protocol):
     def memory_times(self) -> tuple[int, int] | None:
         """Return the append times of the oldest and newest batch in memory, or None if empty."""
 
+    def topic_traffic(self, now_ns: int) -> list[tuple[str | None, int, int]]:
+        """Return the messages and bytes published per topic. None stands for all other topics."""
+
+    def publish_latency(self) -> tuple[list[int], int]:
+        """Return the log2 bucket counts and the sum of publish durations, in nanoseconds."""
+
+    def complete_publishes(self, count: int, started_ns: int, now_ns: int) -> None:
+        """Record the latency of ``publish_json`` calls that had to wait for a commit."""
+
     def stats(self) -> Stats:
         """Return the engine's counters, gauges and histograms."""

@@ -3,7 +3,8 @@
 It is a msgpack array. Add new fields at the end, so that all versions can read each other.
 """
 
-from typing import Annotated, Final
+from collections.abc import Mapping
+from typing import Annotated, Final, NamedTuple
 
 import msgspec
 from msgspec import Meta, Struct
@@ -51,6 +52,9 @@ class Load(Struct, frozen=True, array_like=True):
             clock is wrong.
         is_store_unreachable: The node gives up its slots because only its peers can use the object store.
         rules_digest: Identifies the access rules in use. Empty without authentication.
+        disk_state: The state of the disk tier, as in ``DiskStats``. Empty without that tier.
+        bucket_state: ``unreachable``, ``fenced`` or ``failing`` if there is a ``bucket_error``.
+        lagging_followers: The followers that stay far behind this node.
     """
 
     uptime_s: Figure
@@ -72,6 +76,17 @@ class Load(Struct, frozen=True, array_like=True):
     is_stuck: bool = False
     is_store_unreachable: bool = False
     rules_digest: str = ""
+    disk_state: str = ""
+    bucket_state: str = ""
+    bucket_error: str = ""
+    lagging_followers: tuple[str, ...] = ()
+
+
+class Reports(NamedTuple):
+    """Each node's most recent load, and the nodes that are connected and respond to polls."""
+
+    loads: Mapping[str, Load]
+    responsive: frozenset[str]
 
 
 _decoder: Final = msgspec.msgpack.Decoder(Load)

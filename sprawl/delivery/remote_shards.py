@@ -109,6 +109,8 @@ class RemoteShards:
         # ack a lost response. Maps node and that id to the real consumer until the data is sent.
         self._unsent: Final[dict[str | None, dict[int, int]]] = {}
         self._turn = 0
+        # Slots whose current leader ``start_idle`` has contacted.
+        self._started: Slots = 0
         self._coordination: Final = Coordination(live.native, router.node_id, now_ns)
 
     @property
@@ -162,11 +164,29 @@ class RemoteShards:
 
     def invalidate(self, slots: Slots) -> None:
         """Poll slots again after a leader change, which may undo uncommitted acks."""
+        self._started &= ~slots
         if slots & (self._remote_slots | slots_of(self._live.native.slots)):
             self._coordination.invalidate()
         if moved := slots & self._remote_slots:
             self._marked |= moved
             self._live.wake()
+
+    def start_idle(self) -> int:
+        """Make each partition leader load its shard. Return the number of requests sent."""
+        pending = self._remote_slots & ~self._started
+        if not pending:
+            return 0
+        leaders = self._router.leaders(pending)
+        for node_id, slots in leaders.items():
+            self._started |= slots
+            self._router.spawn(self._start(node_id, slots))
+        return len(leaders)
+
+    async def _start(self, node_id: str | None, slots: Slots) -> None:
+        try:
+            await self._request(node_id, slots, Poll())
+        except SprawlError:
+            self._started &= ~slots
 
     async def _mark_without_stalled(self, node_id: str | None, slots: Slots) -> None:
         """Disconnect the consumers stalled at a leader, then include ``slots`` in the next pull.

@@ -83,7 +83,7 @@ class Context:
             "connections": ports.connections_count,
             "clock_suspect": int(self.view.clock_state().is_suspect),
         }
-        stages = dict(ports.stages)
+        stages = {**ports.stages, "publish": self.engine.publish_latency()}
         if self.tier is not None:
             disk = self.tier.stats()
             stages["commit"] = (list(disk.commit_counts), disk.commit_sum_ns)
@@ -93,6 +93,8 @@ class Context:
             cloud = self.cloud.stats()
             counters |= cloud_counters(cloud)
             gauges |= cloud_gauges(cloud)
+            overdue_s = int(cloud.lag_s) - self.view.disk_to_cloud_age_s
+            gauges["cloud_overdue_seconds"] = max(0, overdue_s)
         return {
             "counters": counters,
             "gauges": gauges,

@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 from typing import Protocol
 
 from sprawl.cluster.balance import Plan
-from sprawl.cluster.load import Load
+from sprawl.cluster.load import Load, Reports
 
 
 class Peers(Protocol):
@@ -29,6 +29,12 @@ class Peers(Protocol):
 
     async def loads(self) -> Mapping[str, Load]:
         """Return each member's current load by node id, omitting members that time out."""
+
+    def reports(self) -> Reports:
+        """Return the members' most recent load reports without contacting them."""
+
+    def follower_lags(self) -> Mapping[str, int]:
+        """Return the number of this node's log entries that each connected follower lacks."""
 
     async def remove(self, node_id: str, *, is_forced: bool = False) -> None:
         """Remove a member permanently.

@@ -76,6 +76,8 @@ class TopicSocket:
         self._unsynced: deque[tuple[int, bytes]] = deque()
         self._reached: set[int] = set()
         self._unsynced_bytes = 0
+        # The number and the start time of the local publishes that wait for each sequence.
+        self._timings: dict[int, tuple[int, int]] = {}
         # Messages to forward, interleaved with ready responses that must follow their receipts.
         self._forward_queue: deque[bytes | tuple[str, object]] = deque()
         self._forward_queue_bytes = 0
@@ -162,7 +164,11 @@ class TopicSocket:
                 self.socket.set_backpressure(True)
             self._forward()
             return
-        reply, mark = self._engine.publish_json(self._topic, line, self._now_ns(), self._peer[0])
+        now_ns = self._now_ns()
+        reply, mark = self._engine.publish_json(self._topic, line, now_ns, self._peer[0])
+        if mark:
+            count, started_ns = self._timings.get(mark) or (0, now_ns)
+            self._timings[mark] = count + 1, started_ns
         self._send_result(reply, mark)
 
     def _send_result(self, reply: bytes, mark: int = 0) -> None:
@@ -242,6 +248,8 @@ class TopicSocket:
             self._watcher.when_synced(due, partial(self._synced, due))
 
     def _synced(self, mark: int, is_durable: bool) -> None:
+        if timing := self._timings.pop(mark, None):
+            self._engine.complete_publishes(*timing, self._now_ns())
         if not is_durable:
             self.socket.close(_TRY_AGAIN_LATER, "the leader changed")
             return

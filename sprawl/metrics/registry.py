@@ -12,11 +12,12 @@ from msgspec import Struct
 
 Kind = Literal["counter", "gauge", "histogram", "info"]
 
-STAGES: Final = ("receive", "tick", "deliver", "commit")
+STAGES: Final = ("receive", "tick", "deliver", "commit", "publish")
 """Stages that have a latency histogram.
 
 ``receive`` is one socket read (parse, append, respond), ``tick`` the end of a tick (seal batches,
 wake readers), ``deliver`` one round of writes to a reader, and ``commit`` one disk commit.
+``publish`` is one request on its leader, including the wait for fsync and replication.
 """
 
 
@@ -159,6 +160,12 @@ GAUGES: Final[Mapping[str, tuple[str, str]]] = {
     "cloud_stored_bytes": ("bytes of segments in the cloud", "bytes"),
     "cloud_waiting_windows": ("sealed log windows awaiting upload", ""),
     "cloud_lag_seconds": ("age of the oldest sealed log window awaiting upload", "seconds"),
+    "cloud_overdue_seconds": ("time by which the oldest pending upload is late", "seconds"),
+    "cluster_members": ("members of the cluster", ""),
+    "cluster_unavailable_members": ("members that are down or do not respond to this node", ""),
+    "cluster_has_quorum": ("1 if this node is connected to a quorum", ""),
+    "under_replicated_slots": ("slots of the cluster that lack an in-sync replica", ""),
+    "leaderless_slots": ("slots of the cluster without a leader that this node can reach", ""),
     "held_answers_bytes": ("bytes of responses waiting for a commit", "bytes"),
     "unsent_bytes": ("bytes of large responses not yet sent to clients", "bytes"),
     "dedup_keys": ("idempotency keys tracked for deduplication", ""),

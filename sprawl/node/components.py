@@ -22,7 +22,7 @@ from sprawl.broker.find_topic import listed_topics
 from sprawl.clock import Clock
 from sprawl.cluster.alone import has_joined, is_alone
 from sprawl.cluster.balance import Meter, Plan
-from sprawl.cluster.load import Load
+from sprawl.cluster.load import Load, Reports
 from sprawl.cluster.rates import Rates
 from sprawl.errors import Conflict, NotFound, StartError, Unavailable
 from sprawl.metrics.registry import SystemSample, counter
@@ -588,7 +588,18 @@ class _LazyCluster:
             }
         return await self._cluster.admin.loads()
 
+    def reports(self) -> Reports:
+        """Return the members' most recent load reports without contacting them."""
+        if self._cluster is None:
+            return Reports({self._view.node_id: self._load()}, frozenset({self._view.node_id}))
+        return self._cluster.reports()
+
+    def follower_lags(self) -> Mapping[str, int]:
+        """Return the number of this node's log entries that each connected follower lacks."""
+        return {} if self._cluster is None else self._cluster.follower_lags()
+
     def _load(self) -> Load:
+        bucket_state, bucket_error = ("", "") if self._cloud is None else self._cloud.fault()
         stats, sample, rates = self._engine.stats(), self._view.system(), self._meter.rates
         return Load(
             uptime_s=round(self._view.uptime_s(), 3),
@@ -605,6 +616,10 @@ class _LazyCluster:
             delivered_per_s=rates.delivered_per_s,
             is_in_sync=self._engine.is_in_sync and self._view.state == "ready",
             rules_digest="" if self._authenticator is None else self._authenticator.digest,
+            disk_state="" if self._storage is None else self._storage.disk_state,
+            bucket_state=bucket_state,
+            bucket_error=bucket_error,
+            lagging_followers=() if self._cluster is None else self._cluster.lagging_followers(),
         )
 
     async def evict_memory(self) -> None:

@@ -140,6 +140,11 @@ class ReplicaStorage:
         return self._engine.head_lsn()
 
     @property
+    def disk_state(self) -> str:
+        """The state of the disk tier. Empty for a memory-only log, which is normally full."""
+        return "" if self.is_volatile else self._disk.stats().state
+
+    @property
     def is_stuck(self) -> bool:
         """Whether the disk has stopped accepting writes."""
         return self._disk.is_stuck

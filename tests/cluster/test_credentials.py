@@ -178,4 +178,6 @@ def test_doctor_names_the_nodes_whose_rules_differ(nodes, file, admin, capsys):
         assert text in output
     nodes.all[2].stop()
     copy.write_text(f"# A copy.\n{file.read_text()}")
+    nodes.all[2].settings["SPRAWL_AUTH_FILE"] = str(file)
+    nodes.all[2].start()
     until(lambda: doctor()[0] == 0)

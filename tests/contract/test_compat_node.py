@@ -83,7 +83,8 @@ def test_health_response_format_on_both_ports(
     assert re.fullmatch(
         rf'\{{"cluster_size":1,"nodeId":"{node_id}","node_id":"{node_id}","status":"(ok|warning)",'
         rf'"timestamp":"{TIME}","uptime":"(\d+h)?(\d+m)?[\d.]+(s|ms)","uptime_seconds":{NUMBER},'
-        r'"version":"\d+\.\d+\.\d+"\}\n',
+        r'"version":"\d+\.\d+\.\d+","problems":\[\],'
+        r'"slots":\{"total":4096,"under_replicated":0,"leaderless":0\}\}\n',
         response.text,
     )
 

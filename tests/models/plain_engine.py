@@ -307,6 +307,18 @@ class PlainEngine:
         ]
         return (min(times), max(times)) if times else None
 
+    def topic_traffic(self, now_ns: int) -> list[tuple[str | None, int, int]]:
+        return [
+            (name, len(topic.messages), sum(len(one["payload"]) for one in topic.messages))
+            for name, topic in self.topics.items()
+        ]
+
+    def publish_latency(self) -> tuple[list[int], int]:
+        return [], 0
+
+    def complete_publishes(self, count: int, started_ns: int, now_ns: int) -> None:
+        """Ignore the durations: this model has no latency."""
+
     def stats(self) -> Stats:
         held = [m for topic in self.topics.values() for m in topic.messages]
         size = sum(len(message["payload"]) for message in held)

@@ -15,9 +15,10 @@ from sprawl.cli.ctl.commands import RootGroup, resolve
 from sprawl.cli.ctl.completion import completion
 from sprawl.cli.ctl.diagnose import diagnose
 from sprawl.cli.ctl.dlq import dlq
+from sprawl.cli.ctl.doctor import doctor, health
 from sprawl.cli.ctl.key import key
 from sprawl.cli.ctl.message import message
-from sprawl.cli.ctl.node import doctor, health, node
+from sprawl.cli.ctl.node import node
 from sprawl.cli.ctl.output import print_stderr
 from sprawl.cli.ctl.pub import pub
 from sprawl.cli.ctl.publish import publish

@@ -1,4 +1,4 @@
-"""``sprawlctl node``, ``health`` and ``doctor``: check node status and manage node clocks."""
+"""``sprawlctl node``: show node status and manage node clocks."""
 
 from collections.abc import Mapping
 
@@ -8,10 +8,9 @@ from sprawl.cli.ctl import exits
 from sprawl.cli.ctl import output as out
 from sprawl.cli.ctl.options import nodes_option, output_option
 from sprawl.cli.ctl.responses import query_nodes, read
-from sprawl.cli.ctl.rules_check import compare_rules
 from sprawl.cli.ctl.run import run
 from sprawl.client import Client
-from sprawl.errors import BadAnswer, SprawlError
+from sprawl.errors import BadAnswer
 
 
 @click.group(invoke_without_command=True)
@@ -72,50 +71,3 @@ async def _get_object(url: str, path: str) -> Mapping[str, object]:
     async with Client(url) as client:
         response = await client.get(path)
     return response if isinstance(response, dict) else {"answer": response}
-
-
-@click.command()
-@nodes_option
-@output_option
-def health(nodes: tuple[str, ...], output: str) -> None:
-    """Check the health of each node; exit 1 if one is unhealthy."""
-    run(_run_checks(nodes, {"health": "/health"}, output))
-
-
-@click.command()
-@nodes_option
-@output_option
-def doctor(nodes: tuple[str, ...], output: str) -> None:
-    """Check the essential endpoints of each node, and that all members have the same rules."""
-    checks = {"health": "/health", "node": "/v1/node", "topics": "/v1/topics", "store": "/store"}
-    run(_run_checks(nodes, checks, output, with_rules=True))
-
-
-async def _run_checks(
-    nodes: tuple[str, ...], checks: Mapping[str, str], output: str, *, with_rules: bool = False
-) -> int:
-    rows: list[dict[str, object]] = []
-    status = exits.OK
-    for url in nodes:
-        async with Client(url, tries_max=1, timeout_s=10) as client:
-            for name, path in checks.items():
-                row: dict[str, object] = {"node": url, "check": name}
-                try:
-                    response = await client.get(path)
-                except SprawlError as error:
-                    row |= {"status": "failed", "detail": error.detail}
-                    status = status or exits.status_of(error)
-                else:
-                    reported = response.get("status", "ok") if isinstance(response, dict) else "ok"
-                    row |= {"status": reported, "detail": ""}
-                rows.append(row)
-            if with_rules and rows[-1]["status"] != "failed":
-                row = {"node": url, "check": "rules"}
-                try:
-                    if summary := await compare_rules(client):
-                        rows.append(row | {"status": "ok", "detail": summary})
-                except SprawlError as error:
-                    rows.append(row | {"status": "failed", "detail": error.detail})
-                    status = status or exits.status_of(error)
-    out.rows(rows, output)
-    return status

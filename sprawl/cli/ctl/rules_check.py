@@ -5,7 +5,6 @@ from collections import defaultdict
 from msgspec import Struct
 
 from sprawl.cli.ctl.responses import read
-from sprawl.client import Client
 from sprawl.errors import Conflict
 
 
@@ -22,9 +21,12 @@ class _Cluster(Struct):
     members: list[_Member]
 
 
-async def compare_rules(client: Client) -> str:
-    """Describe the members' rules, or return "" if none has any. Raises Conflict if they differ."""
-    members = read(await client.get("/v1/cluster?load=true"), _Cluster).members
+def compare_rules(cluster: object) -> str:
+    """Describe the rules in a ``/v1/cluster?load`` response, or return "" if there are none.
+
+    Raises Conflict if they differ between members.
+    """
+    members = read(cluster, _Cluster).members
     groups = defaultdict[str, list[str]](list)
     for member in members:
         if member.load is not None:

@@ -23,7 +23,7 @@ from sprawl.cluster.gossip import Gossip
 from sprawl.cluster.gossip import Member as GossipMember
 from sprawl.cluster.history_placement import HistoryPlacement
 from sprawl.cluster.links import Channel, Identity, Links
-from sprawl.cluster.load import Load
+from sprawl.cluster.load import Load, Reports
 from sprawl.cluster.membership.admin import Admin
 from sprawl.cluster.membership.cert_reload import watch_certificates
 from sprawl.cluster.membership.discovery import CALLER_NAME, Discovery
@@ -311,6 +311,18 @@ class Cluster:
         self._monitor.own_rates = rates
         if self._peers.gossip is not None and self._node.node_id in self._raft.state.storage_nodes:
             self._peers.gossip.report(encode_rates(rates))
+
+    def reports(self) -> Reports:
+        """Return the members' most recent load reports without contacting them."""
+        return self._monitor.latest(self._links.node_ids)
+
+    def follower_lags(self) -> Mapping[str, int]:
+        """Return the number of this node's log entries that each connected follower lacks."""
+        return {} if self._replication is None else self._replication.lag.entries_behind()
+
+    def lagging_followers(self) -> tuple[str, ...]:
+        """Return the followers that stay far behind this node."""
+        return () if self._replication is None else self._replication.lag.far_behind()
 
     @property
     def traffic_bytes(self) -> int:

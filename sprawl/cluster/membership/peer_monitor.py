@@ -5,7 +5,7 @@ A peer that does not respond keeps its last ``stuck`` status and is given no new
 
 import asyncio
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from typing import Final
 
@@ -14,7 +14,7 @@ from msgspec import structs
 from sprawl.clock import SECOND_NS
 from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.links.log_throttle import LogThrottle
-from sprawl.cluster.load import LOAD_REQUEST, Load, decode_load
+from sprawl.cluster.load import LOAD_REQUEST, Load, Reports, decode_load
 from sprawl.cluster.rates import Rates, decode_rates
 from sprawl.errors import ConnectionFailed, SprawlError, Unavailable
 from sprawl.limits import CLOCK_DIFFERENCE_S_MAX, CLOCK_STEP_S_MAX
@@ -23,6 +23,8 @@ _log: Final = logging.getLogger("sprawl.cluster")
 
 # Short, so that a hung peer shows up as missing instead of blocking the caller.
 _TIMEOUT_S: Final = 1.0
+# Consecutive polls that a connected peer may miss before it counts as unresponsive.
+_MISSED_POLLS_MAX: Final = 2
 
 
 class PeerMonitor:
@@ -59,6 +61,9 @@ class PeerMonitor:
         self._throttle: Final = LogThrottle()
         # True if this node's clock is far from that of most peers.
         self._is_clock_wrong = False
+        # For each connected peer, its last load and the number of polls that it has missed since.
+        self._latest: dict[str, Load] = {}
+        self._missed: dict[str, int] = {}
 
     def local_load(self) -> Load:
         """Return the load that this node reports to its peers."""
@@ -92,7 +97,16 @@ class PeerMonitor:
         for node_id, rates in self._rates().items():
             if node_id in loads:
                 loads[node_id] = structs.replace(loads[node_id], slots=rates.slots)
+        known, peers = self._latest | loads, links.node_ids
+        self._latest = {name: known[name] for name in peers if name in known}
+        self._missed = {name: self._missed.get(name, 0) + 1 for name in peers if name not in loads}
         return loads
+
+    def latest(self, connected: Iterable[str]) -> Reports:
+        """Return this node's current load and the results of the recent polls."""
+        responsive = (name for name in connected if self._missed.get(name, 0) <= _MISSED_POLLS_MAX)
+        loads = self._latest | {self._me: self.local_load()}
+        return Reports(loads, frozenset((self._me, *responsive)))
 
     def eligible_rates(self) -> dict[str, Rates]:
         """Return the message rates of the nodes that may be given slots, including this one.

@@ -26,6 +26,7 @@ from sprawl.cluster.control.commands import (
 from sprawl.cluster.control.state_machine import Outcome
 from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.replication.effects import ReadRange
+from sprawl.cluster.replication.lag import FollowerLag
 from sprawl.cluster.replication.replicator import Replicator
 from sprawl.cluster.replication.snapshot_rpc import (
     SnapshotSink,
@@ -420,6 +421,11 @@ class Replication:
     def is_stuck(self) -> bool:
         """Whether this node cannot lead: its disk is stalled or its log is being replaced."""
         return self._held.is_stuck or self._replicator.context.is_suspended
+
+    @property
+    def lag(self) -> FollowerLag:
+        """How far the followers are behind this node."""
+        return self._replicator.lag
 
     @property
     def is_sound(self) -> bool:

@@ -48,6 +48,20 @@ class FollowerLag:
         """Return whether a node is a follower that did not keep up during the last tick."""
         return self._lagging_ticks.get(node_id, 0) > 0
 
+    def entries_behind(self) -> dict[str, int]:
+        """Return the number of entries that each connected follower has not synced."""
+        peers = self._context.connected.items()
+        return {name: self._log.behind(peer) for name, peer in peers if name in self._lagging_ticks}
+
+    def far_behind(self) -> tuple[str, ...]:
+        """Return the connected followers that are far behind and have lagged for several seconds."""
+        return tuple(
+            name
+            for name, peer in self._context.connected.items()
+            if self._lagging_ticks.get(name, 0) >= limits.REPLICA_CATCH_UP_TICKS
+            and self._log.behind(peer) > REPLICA_BEHIND_MAX
+        )
+
     def eligible_replicas(self) -> set[str]:
         """Return the followers that have kept up recently enough to be assigned slots."""
         lagging = self._lagging_ticks.items()

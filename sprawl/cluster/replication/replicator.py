@@ -73,11 +73,11 @@ class Replicator:
         self.streams: Final = PeerStreams(context, log, effects)
         self.roles: Final = SlotRoles(context, log, now_ns)
         self._served = ServedSlots(context, log, effects)
-        self._lag = FollowerLag(context, log)
+        self.lag: Final = FollowerLag(context, log)
         self._elections = Elections(context, log, effects, proposals, health)
-        self._transfers = Transfers(context, log, proposals, self.roles, self._served, self._lag)
+        self._transfers = Transfers(context, log, proposals, self.roles, self._served, self.lag)
         self._placement = ReplicaPlacement(
-            context, log, proposals, health, self._lag, self._transfers
+            context, log, proposals, health, self.lag, self._transfers
         )
         self.leadership: Final = Leadership(
             context,
@@ -85,7 +85,7 @@ class Replicator:
             proposals=proposals,
             links=links,
             health=health,
-            lag=self._lag,
+            lag=self.lag,
             served=self._served,
             transfers=self._transfers,
             elections=self._elections,
@@ -142,7 +142,7 @@ class Replicator:
         lagging.
         """
         assignments = self.context.assignments
-        is_lagging = any(map(self._lag.is_lagging, assignments.storage_nodes))
+        is_lagging = any(map(self.lag.is_lagging, assignments.storage_nodes))
         return not (assignments.is_undersized or is_lagging or self.is_assigned(node_id))
 
     # --- Cluster metadata ---
@@ -283,7 +283,7 @@ class Replicator:
         if body.startswith(FETCH_HEADER):
             self.roles.add_fetcher(node_id)
         elif body.startswith(ACK_HEADER):
-            self._lag.record_ack(node_id)
+            self.lag.record_ack(node_id)
         peer = context.peer_number(node_id)
         woken, must_refetch, is_full, rejections = self._log.handle_message(
             peer, body, self._now_ns()
@@ -329,7 +329,7 @@ class Replicator:
         self.leadership.check_partition()
         self._elections.advance()
         self._expire_candidates()
-        self._lag.tick(self.roles.fetchers)
+        self.lag.tick(self.roles.fetchers)
         vacancies = context.assignments.vacancies
         if vacancies and context.table_age_ticks % limits.REPLICA_CATCH_UP_TICKS == 0:
             # These slots may stay leaderless for long, and their acks block all later acks.

@@ -1,12 +1,14 @@
 """Handler for ``GET /metrics``."""
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from functools import partial
 
 from starlette.responses import Response
 
 from sprawl.broker.store_report import store_report
 from sprawl.edge.accept import best
 from sprawl.edge.call import Call
+from sprawl.edge.cluster_health import health_gauges
 from sprawl.edge.formats import json_response, rfc3339_or_none
 from sprawl.metrics.exposition import (
     OPENMETRICS_TYPE,
@@ -14,7 +16,8 @@ from sprawl.metrics.exposition import (
     openmetrics,
     prometheus,
 )
-from sprawl.metrics.registry import counter, families, gauge, histogram
+from sprawl.metrics.labeled import OTHER, labeled_families
+from sprawl.metrics.registry import Family, counter, families, gauge, histogram
 from sprawl.security import rights
 
 _JSON, _TEXT, _OPEN = "application/json", "text/plain", "application/openmetrics-text"
@@ -29,22 +32,34 @@ def get(call: Call) -> Response:
     form = best(call.headers.get("accept", ""), offers)
     if form == _JSON:
         return json_response(_json(call))
-    view = call.view
-    node = {"node_id": view.node_id, "version": view.version}
-    predictor = call.context.predictor
-    scaling = None if predictor is None else predictor.scaling.advisor.stats(view.now_ns())
-    report = families(
-        call.context.stats(),
-        view.system(),
-        node,
-        view.uptime_s(),
-        scaling,
-        _times_to_loss_s(call),
-        authenticates=call.context.authenticator is not None,
-    )
     if form == _OPEN:
-        return Response(openmetrics(report), headers={"Content-Type": OPENMETRICS_TYPE})
-    return Response(prometheus(report), headers={"Content-Type": PROMETHEUS_TYPE})
+        return Response(openmetrics(_families(call)), headers={"Content-Type": OPENMETRICS_TYPE})
+    return Response(prometheus(_families(call)), headers={"Content-Type": PROMETHEUS_TYPE})
+
+
+def _families(call: Call) -> Iterator[Family]:
+    context, view = call.context, call.view
+    stats, predictor = context.stats(), context.predictor
+    stats["gauges"] |= health_gauges(context)
+    yield from families(
+        stats,
+        view.system(),
+        {"node_id": view.node_id, "version": view.version},
+        view.uptime_s(),
+        None if predictor is None else predictor.scaling.advisor.stats(view.now_ns()),
+        _times_to_loss_s(call),
+        authenticates=context.authenticator is not None,
+    )
+    topics = {
+        name or OTHER: (messages, size)
+        for name, messages, size in call.engine.topic_traffic(view.now_ns())
+        if name is None or rights.may_describe(call.principal, name)
+    }
+    yield from labeled_families(
+        topics,
+        context.delivery.metrics.scrape(partial(rights.may_describe_subscription, call.principal)),
+        {} if context.peers is None else context.peers.follower_lags(),
+    )
 
 
 def _times_to_loss_s(call: Call) -> Mapping[str, float]:

@@ -11,6 +11,7 @@ from sprawl._native import HashRing, slot_of
 from sprawl.broker.find_topic import all_topics, listed_topics
 from sprawl.cluster.view import ClusterView, SlotView
 from sprawl.edge.call import Call
+from sprawl.edge.cluster_health import health_fields
 from sprawl.edge.formats import go_duration, json_response, rfc3339
 from sprawl.edge.node_view import NodeView
 from sprawl.edge.query import flag
@@ -26,7 +27,8 @@ def health(call: Call) -> Response:
     """Report the node's health.
 
     The status is ``critical`` (503) if fewer than half of the Raft voters are alive, ``warning`` if
-    CPU or memory is nearly exhausted, and otherwise ``ok``.
+    CPU or memory is nearly exhausted, and otherwise ``ok``. A caller with the monitor right also
+    gets the problems of the whole cluster, which do not affect the status.
     """
     view = call.view
     sample, uptime_s = view.system(), view.uptime_s()
@@ -41,8 +43,11 @@ def health(call: Call) -> Response:
         "uptime_seconds": round(uptime_s, 3),
         "version": view.version,
     }
-    if flag(call.query, "detailed") and rights.may_monitor(call.principal):
-        fields |= _details(call, sample)
+    is_detailed = flag(call.query, "detailed")
+    if rights.may_monitor(call.principal):
+        fields |= health_fields(call.context)
+        if is_detailed:
+            fields |= _details(call, sample)
     return json_response(fields, 503 if status == "critical" else 200)
 
 

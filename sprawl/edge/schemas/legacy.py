@@ -8,6 +8,7 @@ from typing import Annotated, Any, Final, NotRequired, TypedDict
 from msgspec import UNSET, Meta, defstruct
 
 from sprawl.edge.schemas.fields import Count, JsonObject, Time, TopicName
+from sprawl.edge.schemas.health import HealthProblem, SlotHealth
 from sprawl.predictor.thresholds import ROWS, Row
 
 
@@ -191,6 +192,8 @@ class Health(TypedDict):
     uptime: str
     uptime_seconds: float
     version: str
+    problems: NotRequired[list[HealthProblem]]
+    slots: NotRequired[SlotHealth]
 
 
 class Ready(TypedDict):

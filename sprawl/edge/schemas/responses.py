@@ -5,6 +5,7 @@ from typing import Annotated, Any, Final, Literal, NotRequired, TypedDict
 from msgspec import Meta
 
 from sprawl.edge.schemas.fields import Count, JsonObject, Seconds, Time
+from sprawl.edge.schemas.health import HealthProblem, SlotHealth
 from sprawl.edge.schemas.requests import SubscriptionConfig, TopicConfig
 from sprawl.errors import REGISTRY
 
@@ -289,6 +290,8 @@ class Cluster(TypedDict):
     term: Count
     epoch: Count
     members: list[Member]
+    problems: NotRequired[list[HealthProblem]]
+    slots: NotRequired[SlotHealth]
 
 
 class SlotRange(TypedDict):

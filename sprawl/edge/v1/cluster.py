@@ -10,6 +10,7 @@ from starlette.responses import Response
 from sprawl.cluster.load import Load
 from sprawl.cluster.view import ClusterView
 from sprawl.edge.call import Call
+from sprawl.edge.cluster_health import health_fields
 from sprawl.edge.formats import json_response
 from sprawl.edge.peers import Peers
 from sprawl.edge.query import flag
@@ -22,7 +23,8 @@ from sprawl.security import rights
 async def get(call: Call) -> Response:
     """List the members with their Raft-recorded state and gossip liveness.
 
-    With ``?load``, includes each member's load, or null if it does not respond.
+    With ``?load``, includes the cluster's problems and each member's load, or null if it does not
+    respond.
     """
     loads = await _loads(call)
     cluster = call.view.cluster
@@ -34,6 +36,7 @@ async def get(call: Call) -> Response:
             "term": cluster.term,
             "epoch": cluster.table_epoch,
             "members": _members(cluster, loads, call.context.scheme),
+            **({} if loads is None else health_fields(call.context)),
         }
     )
 
@@ -89,6 +92,8 @@ def _describe(load: Load) -> dict[str, object]:
     members = structs.asdict(load)
     # These fields are internal to the peer protocol.
     del members["node_time_ns"], members["slots"], members["is_in_sync"]
+    del members["disk_state"], members["bucket_state"], members["bucket_error"]
+    del members["lagging_followers"]
     return members
 
 

@@ -18,6 +18,7 @@ from typing import Final
 
 from sprawl._native import SegmentManifest
 from sprawl.clock import SECOND_NS
+from sprawl.limits import CLOUD_PROBE_INTERVAL_S
 from sprawl.log.catalogue import Catalogue
 from sprawl.log.cloud import mover as plan
 from sprawl.log.cloud.admission import ReplicaAdmission
@@ -317,6 +318,14 @@ class CloudTier:
             damaged_count=self.reads.damaged_count,
         )
 
+    def fault(self) -> tuple[str, str]:
+        """Return ``fenced``, ``unreachable`` or ``failing`` and the error, or two empty strings."""
+        if reason := self._ownership.fence_reason:
+            return "fenced", reason
+        if self._health.error is None:
+            return "", ""
+        return "failing" if self.session.is_connected else "unreachable", self._health.error
+
     def _is_coordinator(self) -> bool:
         return self.recorder.epoch is not None
 
@@ -328,7 +337,15 @@ class CloudTier:
             self.expediter.run(),
             self._metadata.run(),
             self.fencing.run(),
+            self._probe_bucket(),
         )
+
+    async def _probe_bucket(self) -> None:
+        """Detect an outage even while there is nothing to upload or read."""
+        while True:
+            await asyncio.sleep(CLOUD_PROBE_INTERVAL_S)
+            if not self._ownership.fence_reason:
+                await self.session.check_connection()
 
     async def _resolve_permits(self) -> None:
         """On the coordinator, commit or clean up abandoned uploads every second."""

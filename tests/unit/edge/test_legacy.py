@@ -31,7 +31,8 @@ async def test_health_exact_body(client: httpx.AsyncClient) -> None:
     assert response.text == (
         '{"cluster_size":1,"nodeId":"N1","node_id":"N1","status":"ok",'
         f'"timestamp":"{NOW}","uptime":"3h21m15.2s","uptime_seconds":12075.2,'
-        '"version":"0.1.0"}\n'
+        '"version":"0.1.0","problems":[],'
+        '"slots":{"total":4096,"under_replicated":0,"leaderless":0}}\n'
     )
     assert response.headers["content-type"] == "application/json"
     assert (await client.get("/healthz")).text == response.text

@@ -11,6 +11,7 @@
 //! Persisted state lists offsets but no keys, so restoring it *replays* the log from the first
 //! listed offset. See `docs/design/delivery.md`.
 
+mod age;
 mod attempts;
 mod delayed;
 mod encoding;

@@ -61,6 +61,11 @@ impl Schedule {
         self.index.earliest().map_or(i64::MAX, |due| due.ns).min(self.unloaded_due_ns())
     }
 
+    /// Returns the due time of the record that [`Schedule::pop`] has just returned.
+    pub fn released_ns(&self) -> i64 {
+        self.watermark.ns
+    }
+
     /// Returns when the reload should start; [`i64::MAX`] if none is needed.
     pub fn reload_ns(&self) -> i64 {
         if self.unloaded.is_empty() {

@@ -13,6 +13,7 @@ mod growth;
 mod in_flight;
 mod inspect;
 mod isolation;
+mod lag;
 mod persistence;
 mod pull;
 mod redrive;
@@ -24,6 +25,7 @@ mod types;
 
 pub use super::scope::Place;
 pub use growth::KeyReport;
+pub use lag::Lag;
 pub use types::{
     AckAction, AckError, Counts, Dead, PartitionStats, Position, PullRequest, Pulled, RecordKind, Unsaved,
 };

@@ -1,6 +1,7 @@
 //! The state of one connection, and the steps that it asks the driver to take.
 
 use super::admission::Address;
+use super::latency::Publishes;
 use super::page::Want;
 use super::proxy::response::ResponseParser;
 use super::proxy::resume::ResumableStream;
@@ -162,6 +163,13 @@ pub enum RequestPhase {
     Body = 2,
 }
 
+/// Consecutive responses that wait for the same commit sequence.
+pub(super) struct HeldRun {
+    pub(super) mark: u64,
+    pub(super) bytes: usize,
+    pub(super) publishes: Publishes,
+}
+
 /// A connection's parser state.
 pub struct Connection {
     pub(super) id: u64,
@@ -185,9 +193,9 @@ pub struct Connection {
     pub(super) is_full: bool,
     /// Whether the fast path is enabled. It is off on the health port.
     pub(super) is_hot: bool,
-    /// Responses that wait for a commit. `marks` has the commit sequence and length of each run.
+    /// Responses that wait for a commit. `marks` divides them into runs.
     pub(super) held: Vec<u8>,
-    pub(super) marks: Vec<(u64, usize)>,
+    pub(super) marks: Vec<HeldRun>,
     /// The offset in the current call's output at which held responses begin.
     pub(super) held_from: Option<usize>,
     /// Whether the next request waits for held or forwarded responses.
@@ -320,14 +328,17 @@ impl Connection {
     }
 
     /// Moves the part of `out` that must wait for a commit to the held responses.
-    pub(super) fn hold_output(&mut self, out: &mut Vec<u8>, mark: u64) {
+    pub(super) fn hold_output(&mut self, out: &mut Vec<u8>, mark: u64, publishes: Publishes) {
         let from = if self.held.is_empty() { self.held_from.take() } else { Some(0) };
         self.held_from = None;
         let Some(from) = from.filter(|from| *from < out.len()) else { return };
         self.held.extend_from_slice(&out[from..]);
         match self.marks.last_mut() {
-            Some((last, length)) if mark == 0 || *last == mark => *length += out.len() - from,
-            _ => self.marks.push((mark, out.len() - from)),
+            Some(last) if mark == 0 || last.mark == mark => {
+                last.bytes += out.len() - from;
+                last.publishes.count += publishes.count;
+            }
+            _ => self.marks.push(HeldRun { mark, bytes: out.len() - from, publishes }),
         }
         out.truncate(from);
     }

@@ -3,6 +3,7 @@
 use super::connection::{Connection, Served, State, Step};
 use super::dispatch::{body_budget_exceeded, SMALL_BODY_BYTES};
 use super::guard;
+use super::latency::Publishes;
 use super::proxy::upstream::Upstream;
 use super::state::Edge;
 use crate::http::response::{self, ErrorContext};
@@ -23,10 +24,11 @@ impl Edge {
         out: &mut Vec<u8>,
     ) -> Step {
         self.stats.bytes_in += data.len() as u64;
+        let mut publishes = Publishes { started_ns: now_ns, count: 0 };
         let now_ns = self.log.advance(now_ns);
         let before = connection.held();
         let mut mark = 0;
-        let mut step = self.advance(connection, data, now_ns, &mut mark, out);
+        let mut step = self.advance(connection, data, now_ns, &mut mark, &mut publishes.count, out);
         self.bodies.spend(connection.held() as u64);
         self.bodies.give_back(before as u64);
         if self.bodies.left() < 0 && connection.held() > before.max(SMALL_BODY_BYTES) {
@@ -38,13 +40,15 @@ impl Edge {
         self.count_forwarded(connection);
         if connection.holds() {
             let before = connection.held.len();
-            connection.hold_output(out, mark);
+            connection.hold_output(out, mark, publishes);
             self.held_responses.spend((connection.held.len() - before) as u64);
             match step {
                 Step::Close => (connection.closes, step) = (true, Step::More),
                 Step::Full => step = Step::More,
                 _ => {}
             }
+        } else if publishes.count > 0 {
+            self.publish_latency.complete_with_tick(publishes);
         }
         self.stats.bytes_out += out.len() as u64;
         step
@@ -56,8 +60,12 @@ impl Edge {
         if connection.upstream.as_deref().is_some_and(Upstream::needs_resume) {
             return self.resume_stream(connection, now_ns, out);
         }
-        let count = connection.marks.iter().take_while(|(mark, _)| self.log.has_reached(*mark)).count();
-        let bytes: usize = connection.marks.drain(..count).map(|(_, bytes)| bytes).sum();
+        let count = connection.marks.iter().take_while(|run| self.log.has_reached(run.mark)).count();
+        let mut bytes = 0;
+        for run in connection.marks.drain(..count) {
+            bytes += run.bytes;
+            self.publish_latency.complete(run.publishes, now_ns);
+        }
         out.extend(connection.held.drain(..bytes));
         self.held_responses.give_back(bytes as u64);
         if connection.held.is_empty() {
@@ -80,6 +88,9 @@ impl Edge {
     pub fn give_up(&mut self, connection: &mut Connection, now_ns: i64, out: &mut Vec<u8>) {
         if connection.is_forwarding() {
             return self.time_out_upstream(connection, now_ns, out);
+        }
+        for run in &connection.marks {
+            self.publish_latency.complete(run.publishes, now_ns);
         }
         let is_legacy = connection.is_legacy;
         let problem = Problem::new(
@@ -131,6 +142,7 @@ impl Edge {
         data: &[u8],
         now_ns: i64,
         mark: &mut u64,
+        publishes: &mut u64,
         out: &mut Vec<u8>,
     ) -> Step {
         match connection.state {
@@ -173,6 +185,7 @@ impl Edge {
                 break;
             }
             let before = out.len();
+            let accepted = self.log.accepted_count();
             let is_metered = connection.session.is_some()
                 && !matches!(connection.state, State::Request | State::Discard(_));
             let served = match &mut connection.state {
@@ -187,6 +200,7 @@ impl Edge {
             if let (true, Ok(Served::Next(consumed) | Served::Step(consumed, _))) = (is_metered, &served) {
                 connection.charge_upload(*consumed as u64, now_ns);
             }
+            *publishes += u64::from(self.log.accepted_count() != accepted);
             let hold = self.take_hold();
             if hold > 0 {
                 *mark = both(*mark, hold);

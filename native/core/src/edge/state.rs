@@ -5,6 +5,7 @@ use super::connection::{Connection, State};
 use super::cors::Origins;
 use super::encode_cache::EncodeCache;
 use super::exchange::Exchange;
+use super::latency::PublishLatency;
 use super::proxy::replica_selection::ReplicaSelector;
 use super::stats::Stats;
 use super::time::Clock;
@@ -24,6 +25,8 @@ pub struct Edge {
     pub clock: Clock,
     /// Request and byte counters.
     pub stats: Stats,
+    /// Durations of the publishes that this node appended.
+    pub publish_latency: PublishLatency,
     /// Whether publishes are rejected because the node is shutting down.
     pub is_draining: bool,
     /// The error detail for rejected writes while the node cannot reach a quorum.
@@ -64,6 +67,7 @@ impl Edge {
             log,
             clock: Clock::default(),
             stats: Stats::default(),
+            publish_latency: PublishLatency::default(),
             is_draining: false,
             no_quorum: None,
             shows_committed: false,

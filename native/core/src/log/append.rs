@@ -182,6 +182,7 @@ impl Log {
         }
         self.counters.records += 1;
         self.counters.value_bytes += record.value.len() as u64;
+        self.traffic.add(topic, self.topics.get(topic), 1, record.value.len());
         Ok(stored(offset, append_ms, false))
     }
 
@@ -316,6 +317,7 @@ impl Log {
         }
         self.counters.records += u64::from(count);
         self.counters.value_bytes += bytes.len() as u64;
+        self.traffic.add(topic, self.topics.get(topic), count, bytes.len());
         Ok(BatchReceipt { first: Receipt { offset: base, append_ms, ..receipt.first }, ..receipt })
     }
 

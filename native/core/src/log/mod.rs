@@ -32,6 +32,7 @@ mod retention;
 mod stored;
 mod time;
 mod topic_record;
+mod traffic;
 mod undelete;
 pub mod visibility;
 
@@ -166,6 +167,7 @@ pub struct Log {
     routes: RouteCache,
     ends: ends::Ends,
     work: activity::SlotWork,
+    traffic: traffic::Traffic,
     /// Replication state. `None` until a slot is replicated.
     replicas: Option<Box<replica::Replicas>>,
     /// Whether the `quorum` level is enabled: all members support it, and nodes that do not can no
@@ -246,6 +248,7 @@ impl Log {
             routes: RouteCache::new(limits::ROUTES_COUNT_MAX),
             ends: ends::Ends::default(),
             work: activity::SlotWork::default(),
+            traffic: traffic::Traffic::default(),
             replicas: None,
             takes_quorum: false,
             has_members_without_delays: false,

@@ -23,7 +23,7 @@ impl Progress {
                 return Offer::Blocked;
             }
         }
-        let offer = self.open_delayed(policy, offset, now_ns);
+        let offer = self.open_delayed(policy, offset, due_ns, now_ns);
         if offer == Offer::Ready && due_ns > now_ns {
             // This also happens if the previous leader's clock was ahead.
             self.ready.remove(&offset);
@@ -33,9 +33,9 @@ impl Progress {
         offer
     }
 
-    fn open_delayed(&mut self, policy: &Policy, offset: u64, now_ns: i64) -> Offer {
+    fn open_delayed(&mut self, policy: &Policy, offset: u64, due_ns: i64, now_ns: i64) -> Offer {
         let offer = self.offer(policy, offset, 0, now_ns);
-        self.open.entry(offset).and_modify(|open| open.was_delayed = true);
+        self.open.entry(offset).and_modify(|open| (open.was_delayed, open.delayed_until_ns) = (true, due_ns));
         offer
     }
 
@@ -72,7 +72,7 @@ impl Progress {
         while !self.is_at_open_limit(policy) {
             let Some(offset) = schedule.pop(now_ns) else { break };
             let open = Open::new(0, Attempts::default(), Status::Ready, 0);
-            self.enter(offset, Open { was_delayed: true, ..open });
+            self.enter(offset, Open { was_delayed: true, delayed_until_ns: schedule.released_ns(), ..open });
         }
         // Overdue work waits for a pull or an acknowledgement, so it needs no timer.
         let deadlines = [schedule.due_ns(), schedule.reload_ns()];
@@ -119,7 +119,7 @@ impl Progress {
         let to = self.resumed.replay_from;
         while self.next < to {
             match self.resumed.listed.range(self.next..to).next() {
-                Some((&offset, _)) => _ = self.open_delayed(policy, offset, now_ns),
+                Some((&offset, _)) => _ = self.open_delayed(policy, offset, now_ns, now_ns),
                 None => self.advance(to),
             }
         }

@@ -79,6 +79,8 @@ pub(super) struct Open {
     pub is_refunded: bool,
     /// Whether it was published with a delay.
     pub was_delayed: bool,
+    /// The due time of such a record, or the time of the restore if that is not known.
+    pub delayed_until_ns: i64,
 }
 
 impl Open {
@@ -95,6 +97,7 @@ impl Open {
             is_in_order: false,
             is_refunded: false,
             was_delayed: false,
+            delayed_until_ns: 0,
         }
     }
 }

@@ -103,6 +103,7 @@ impl Subscription {
                 scanned_bytes,
                 lost: 0,
                 dropped: 0,
+                redelivered: 0,
                 gaps: &mut self.gaps,
                 unwritten: Unwritten::Nothing,
                 want: None,
@@ -115,6 +116,7 @@ impl Subscription {
             if added > 0 {
                 self.in_flight.add(request.consumer, place, added, (scan.out.len() - before) as u64);
             }
+            self.counts.redelivered += scan.redelivered;
             let (want, unwritten) = (scan.want, scan.unwritten);
             let totals = Totals { dead: 0, lost: scan.lost, dropped: scan.dropped };
             (delivered, scanned_bytes) = (scan.delivered, scan.scanned_bytes);

@@ -70,6 +70,7 @@ pub(super) struct Scan<'a> {
     pub scanned_bytes: usize,
     pub lost: u64,
     pub dropped: u64,
+    pub redelivered: u64,
     pub gaps: &'a mut Gaps,
     pub unwritten: Unwritten,
     pub want: Option<Want>,
@@ -486,5 +487,6 @@ impl Scan<'_> {
         self.sequence += 1;
         source.progress.record_delivery(offset, self.out.len() - before, self.sequence);
         self.delivered.messages += 1;
+        self.redelivered += u64::from(attempts.delivered > 1);
     }
 }

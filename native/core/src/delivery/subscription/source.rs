@@ -1,5 +1,6 @@
 //! The state and statistics of one locally served partition.
 
+use super::lag::UnreadScan;
 use super::types::PartitionStats;
 use crate::delivery::progress::Progress;
 use crate::delivery::scope::{PartitionRef, Place};
@@ -37,6 +38,7 @@ pub(super) struct Source {
     pub has_leases: bool,
     /// Offset of the current retention hold, if the subscription holds retention.
     pub held: u64,
+    pub unread: UnreadScan,
 }
 
 impl Source {
@@ -56,6 +58,7 @@ impl Source {
             is_written: false,
             has_leases: false,
             held: 0,
+            unread: UnreadScan::new(0),
         }
     }
 

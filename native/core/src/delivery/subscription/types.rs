@@ -93,6 +93,8 @@ pub struct Dead {
 pub struct Counts {
     /// Deliveries, including redeliveries.
     pub delivered: u64,
+    /// Deliveries of a record after its first.
+    pub redelivered: u64,
     /// Deliveries that are no longer in flight, whatever their outcome.
     pub released: u64,
     /// Records acknowledged explicitly or automatically.

@@ -1,0 +1,105 @@
+//! Measures the size and age of a backlog for metrics, in steps of bounded cost.
+//!
+//! A delayed record ages from its due time, and any other record from its append time.
+
+use super::source::Source;
+use super::Subscription;
+use crate::log::Log;
+use crate::{batch, delay};
+
+/// Scanned bytes that cost as much as visiting one partition.
+const BYTES_PER_COST: usize = 1_024;
+/// The cost of decoding one record, in scanned bytes.
+const RECORD_BYTES: usize = 64;
+/// Bytes after which the scan of a partition pauses until the next measurement.
+const SCAN_BYTES_MAX: usize = 256 * 1_024;
+
+/// The backlog in consecutive partitions.
+#[derive(Clone, Copy, Debug)]
+pub struct Lag {
+    /// Number of unsettled records.
+    pub backlog: u64,
+    /// The earliest time from which one of them is deliverable; [`i64::MAX`] if there is none.
+    pub due_ns: i64,
+    /// Index of the first partition that was not measured.
+    pub next: usize,
+    /// The work done, in partition visits.
+    pub cost: usize,
+}
+
+/// The earliest due time of the unread records `from..to`. It outlasts their eviction from memory.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct UnreadScan {
+    from: u64,
+    /// [`u64::MAX`] after a record without a delay, because no later record is due before it.
+    to: u64,
+    due_ns: i64,
+}
+
+impl UnreadScan {
+    pub fn new(from: u64) -> Self {
+        Self { from, to: from, due_ns: i64::MAX }
+    }
+
+    /// Continues through the records in memory, and returns the number of bytes scanned.
+    fn advance(&mut self, log: &Log, part: u32) -> usize {
+        let mut bytes = 0;
+        for batch in log.batches(part, self.to) {
+            let (append_ns, mut inflated) = (batch.envelope.append_ns, Vec::new());
+            let from = std::mem::replace(&mut self.to, batch.end());
+            for record in batch::records(batch.bytes, &mut inflated).into_iter().flatten().flatten() {
+                bytes += RECORD_BYTES;
+                if record.offset as u64 >= from {
+                    let due_ns = delay::due_ns(record.headers, append_ns);
+                    self.due_ns = self.due_ns.min(due_ns.unwrap_or(append_ns));
+                    if due_ns.is_none() {
+                        self.to = u64::MAX;
+                        break;
+                    }
+                }
+            }
+            bytes += inflated.len();
+            if self.to == u64::MAX || bytes >= SCAN_BYTES_MAX {
+                break;
+            }
+        }
+        bytes
+    }
+}
+
+impl Subscription {
+    /// Measures partitions from index `first` until the cost reaches `cost_max`.
+    pub fn measure_lag(&mut self, log: &Log, first: usize, cost_max: usize) -> Lag {
+        let mut lag = Lag { backlog: 0, due_ns: i64::MAX, next: first, cost: 0 };
+        while let Some(source) = self.sources.get_mut(lag.next).filter(|_| lag.cost < cost_max) {
+            lag.next += 1;
+            lag.cost += 1;
+            let backlog = if log.is_deleted(source.topic, source.topic_id) { 0 } else { source.backlog(log) };
+            if backlog > 0 {
+                lag.backlog += backlog;
+                lag.due_ns = lag.due_ns.min(oldest_due_ns(source, log, &mut lag.cost));
+            }
+        }
+        lag
+    }
+}
+
+fn oldest_due_ns(source: &mut Source, log: &Log, cost: &mut usize) -> i64 {
+    let (part, progress, unread) = (log.part(source.part), &source.progress, &mut source.unread);
+    let (due_ns, from) = progress.oldest_due(part.low);
+    let Some(from) = from else { return due_ns };
+    if unread.from != from {
+        *unread = UnreadScan::new(from);
+    }
+    if unread.to < part.memory_low() {
+        // The record is not in memory, so use a lower bound for its append time.
+        let tier = if unread.to < part.cold_end() { part.in_cloud() } else { part.moved };
+        let append_ns =
+            tier.oldest_ns.max(progress.position_ns()).max(log.topics().get(source.topic).created_ns);
+        return due_ns.min(unread.due_ns).min(append_ns);
+    }
+    if unread.to < part.visible {
+        *cost += unread.advance(log, source.part) / BYTES_PER_COST;
+    }
+    due_ns.min(unread.due_ns)
+}

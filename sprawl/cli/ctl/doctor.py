@@ -1,0 +1,127 @@
+"""``sprawlctl health`` and ``doctor``: check nodes and report the problems of their cluster."""
+
+from collections.abc import Awaitable
+from typing import Final
+
+import click
+from msgspec import Struct
+
+from sprawl.cli.ctl import exits
+from sprawl.cli.ctl import output as out
+from sprawl.cli.ctl.options import nodes_option, output_option
+from sprawl.cli.ctl.responses import read
+from sprawl.cli.ctl.rules_check import compare_rules
+from sprawl.cli.ctl.run import run
+from sprawl.client import Client
+from sprawl.errors import SprawlError
+
+_PATHS: Final = {"health": "/health", "node": "/v1/node", "topics": "/v1/topics", "store": "/store"}
+
+
+class _Problem(Struct, frozen=True):
+    code: str
+    severity: str
+    node_id: str | None
+    detail: str
+    action: str
+
+
+class _Cluster(Struct):
+    problems: list[_Problem] | None = None
+
+
+class _Report:
+    """The results of all checks. ``status`` is the exit status of the first failure."""
+
+    def __init__(self) -> None:
+        self.status = exits.OK
+        self._rows: list[dict[str, object]] = []
+        self._problems: dict[tuple[str, str | None], _Problem] = {}
+
+    def _add(self, url: str, check: str, status: object, detail: str = "") -> None:
+        self._rows.append({"node": url, "check": check, "status": status, "detail": detail})
+
+    def _fail(self, url: str, check: str, error: SprawlError) -> None:
+        self._add(url, check, "failed", error.detail)
+        self.status = self.status or exits.status_of(error)
+
+    async def check_endpoint(self, url: str, check: str, request: Awaitable[object]) -> None:
+        try:
+            body = await request
+        except SprawlError as error:
+            self._fail(url, check, error)
+        else:
+            self._add(url, check, body.get("status", "ok") if isinstance(body, dict) else "ok")
+
+    async def check_cluster(self, url: str, client: Client) -> None:
+        try:
+            response = await client.get("/v1/cluster?load=true")
+            problems = read(response, _Cluster).problems
+        except SprawlError as error:
+            self._fail(url, "cluster", error)
+            return
+        if problems is None:
+            self._add(url, "cluster", "unknown", "the node is too old to report problems")
+        elif problems:
+            self._add(url, "cluster", "failed", ", ".join(dict.fromkeys(p.code for p in problems)))
+            self._problems |= {(one.code, one.node_id): one for one in problems}
+            self.status = self.status or exits.FAILED
+        else:
+            self._add(url, "cluster", "ok")
+        try:
+            if summary := compare_rules(response):
+                self._add(url, "rules", "ok", summary)
+        except SprawlError as error:
+            self._fail(url, "rules", error)
+
+    def print(self, output: str) -> None:
+        problems = self._problems.values()
+        if output != "table":
+            out.rows([*self._rows, *map(_problem_row, problems)], output)
+            return
+        out.rows(self._rows, output)
+        for one in problems:
+            place = "" if one.node_id is None else f" on {one.node_id}"
+            out.line(f"\n{one.severity.upper()} {one.code}{place}: {one.detail}\n  {one.action}")
+
+
+def _problem_row(problem: _Problem) -> dict[str, object]:
+    return {
+        "node": problem.node_id,
+        "check": problem.code,
+        "status": problem.severity,
+        "detail": problem.detail,
+        "action": problem.action,
+    }
+
+
+@click.command()
+@nodes_option
+@output_option
+def health(nodes: tuple[str, ...], output: str) -> None:
+    """Check the health of each node; exit 1 if one is unhealthy."""
+    run(_run_checks(nodes, output, is_thorough=False))
+
+
+@click.command()
+@nodes_option
+@output_option
+def doctor(nodes: tuple[str, ...], output: str) -> None:
+    """Check the whole cluster; exit 1 on a problem and say what to do.
+
+    One node's URL is enough. It finds dead nodes, under-replicated or leaderless slots, nearly full
+    disks, an unreachable bucket, and members with different access rules.
+    """
+    run(_run_checks(nodes, output, is_thorough=True))
+
+
+async def _run_checks(nodes: tuple[str, ...], output: str, *, is_thorough: bool) -> int:
+    report = _Report()
+    for url in nodes:
+        async with Client(url, tries_max=1, timeout_s=10) as client:
+            for check in _PATHS if is_thorough else ("health",):
+                await report.check_endpoint(url, check, client.get(_PATHS[check]))
+            if is_thorough:
+                await report.check_cluster(url, client)
+    report.print(output)
+    return report.status

@@ -1,0 +1,159 @@
+"""Derive the problems of the whole cluster from the cluster view and the members' load reports.
+
+It performs no I/O, and no problem names a topic or a subscription.
+"""
+
+from collections.abc import Iterator, Mapping
+from typing import Final, Literal, NamedTuple
+
+from sprawl.cluster.addresses import format_address
+from sprawl.cluster.load import Load, Reports
+from sprawl.cluster.view import ClusterView, MemberView
+from sprawl.limits import REPLICAS_WANTED_COUNT, SLOTS_COUNT, VOLUME_WARN_PERCENT
+
+Severity = Literal["critical", "warning"]
+
+_FREE_SPACE: Final = (
+    "Free or add disk space, raise SPRAWL_STORAGE_DISK_MAX_SIZE if it is set, or shorten retention."
+)
+
+PROBLEMS: Final[Mapping[str, tuple[Severity, str]]] = {
+    "no_quorum": ("critical", "Start the missing nodes or restore the network between them."),
+    "leaderless_slots": (
+        "critical",
+        "Wait a few seconds for failover. If this persists, start the nodes that are down.",
+    ),
+    "node_down": (
+        "critical",
+        "Restart the node. If it is lost for good, run: sprawlctl cluster remove {node_id}",
+    ),
+    "node_unresponsive": (
+        "critical",
+        "Check that the node is running, is not overloaded, and is reachable on its cluster port.",
+    ),
+    "disk_full": ("critical", _FREE_SPACE),
+    "bucket_unreachable": (
+        "critical",
+        "Check the object store, the bucket and the node's S3 endpoint and credentials.",
+    ),
+    "bucket_fenced": (
+        "critical",
+        "Another cluster owns the bucket prefix. Retire this one, or run: sprawlctl tier fork",
+    ),
+    "node_stalled": ("warning", "Check the node's log, disk and clock."),
+    "under_replicated_slots": (
+        "warning",
+        "Restore the affected nodes and let them catch up before you stop another node.",
+    ),
+    "replica_lagging": ("warning", "If it does not catch up, check the node's disk and network."),
+    "disk_nearly_full": ("warning", _FREE_SPACE),
+    "disk_corrupt": ("warning", "Check the disk. GET /v1/tiers on the node lists the ranges."),
+    "uploads_failing": ("warning", "Check the node's log and the permissions on the bucket."),
+}
+"""The severity and the remedy of each problem code, most urgent first."""
+
+_DISK_STATES: Final = {
+    "warning": ("disk_nearly_full", "the disk tier is close to its size limit"),
+    "refusing": ("disk_full", "the disk tier is at its size limit and rejects publishes"),
+    "full": ("disk_full", "the file system is full"),
+    "damaged": ("disk_corrupt", "part of the log is unreadable"),
+}
+_BUCKET_STATES: Final = {
+    "unreachable": "bucket_unreachable",
+    "fenced": "bucket_fenced",
+    "failing": "uploads_failing",
+}
+
+
+class Problem(NamedTuple):
+    """A condition that needs an operator. ``node_id`` is None if it concerns no single node."""
+
+    code: str
+    severity: Severity
+    node_id: str | None
+    detail: str
+    action: str
+
+
+class SlotHealth(NamedTuple):
+    """The number of slots in the cluster, and how many lack a replica or a leader."""
+
+    total: int
+    under_replicated: int
+    leaderless: int
+
+
+class Diagnosis(NamedTuple):
+    """The health of the cluster as one node sees it. The most urgent problem is first."""
+
+    problems: list[Problem]
+    slots: SlotHealth
+    unavailable_count: int
+
+
+def diagnose(cluster: ClusterView, reports: Reports, missing_quorum: str | None) -> Diagnosis:
+    """Find the problems of all members. ``missing_quorum`` is why this node has no quorum."""
+    outages = {m.node_id: found for m in cluster.members if (found := _outage(m, reports))}
+    available = set(cluster.node_ids) - outages.keys()
+    loads = {name: load for name, load in reports.loads.items() if name in available}
+    lagging = available & {name for load in loads.values() for name in load.lagging_followers}
+    stalled = {name for name, load in loads.items() if load.is_stuck}
+    slots = _count_slots(cluster, available, available - lagging - stalled)
+    problems = [
+        *outages.values(),
+        *(problem for name, load in loads.items() for problem in _node_problems(name, load)),
+        *(_problem("replica_lagging", "the node is far behind a leader", name) for name in lagging),
+    ]
+    if missing_quorum or cluster.leader_id is None:
+        problems.append(_problem("no_quorum", missing_quorum or "no cluster leader is known"))
+    if slots.leaderless:
+        detail = f"{slots.leaderless} of {slots.total} slots have no reachable leader"
+        problems.append(_problem("leaderless_slots", detail))
+    if slots.under_replicated:
+        detail = f"{slots.under_replicated} of {slots.total} slots lack an in-sync replica"
+        problems.append(_problem("under_replicated_slots", detail))
+    problems.sort(key=lambda problem: (list(PROBLEMS).index(problem.code), problem.node_id or ""))
+    return Diagnosis(problems, slots, len(outages))
+
+
+def _problem(code: str, detail: str, node_id: str | None = None) -> Problem:
+    severity, action = PROBLEMS[code]
+    return Problem(code, severity, node_id, detail, action.format(node_id=node_id))
+
+
+def _outage(member: MemberView, reports: Reports) -> Problem | None:
+    node = f"the node at {format_address(member.host, member.port)}"
+    if member.liveness in ("dead", "left"):
+        return _problem("node_down", f"{node} is down", member.node_id)
+    if member.node_id not in reports.responsive:
+        return _problem("node_unresponsive", f"{node} does not respond", member.node_id)
+    return None
+
+
+def _node_problems(node_id: str, load: Load) -> Iterator[Problem]:
+    if load.is_stuck:
+        detail = "the node cannot lead: its disk hangs, its clock is wrong or it is resynchronizing"
+        yield _problem("node_stalled", detail, node_id)
+    if load.disk_state in _DISK_STATES:
+        yield _problem(*_DISK_STATES[load.disk_state], node_id)
+    if load.disk_state in ("ok", "damaged") and load.disk_percent >= VOLUME_WARN_PERCENT:
+        detail = f"the data volume is {load.disk_percent:.0f}% full"
+        yield _problem("disk_nearly_full", detail, node_id)
+    if load.bucket_state in _BUCKET_STATES:
+        yield _problem(_BUCKET_STATES[load.bucket_state], load.bucket_error, node_id)
+
+
+def _count_slots(cluster: ClusterView, available: set[str], healthy: set[str]) -> SlotHealth:
+    if cluster.table is None:
+        return SlotHealth(SLOTS_COUNT, 0, 0 if cluster.leader_id else SLOTS_COUNT)
+    names, groups = cluster.table.members, cluster.table.groups()
+    storage_nodes = {index for (_, _, replicas, _), _ in groups for index in replicas}
+    wanted = min(REPLICAS_WANTED_COUNT, len(storage_nodes))
+    under_replicated = leaderless = 0
+    for (leader, _, replicas, in_sync), slots in groups:
+        synced = {names[index] for bit, index in enumerate(replicas) if in_sync >> bit & 1}
+        if len(synced & healthy) < wanted:
+            under_replicated += len(slots)
+        if leader is None or names[leader] not in available:
+            leaderless += len(slots)
+    return SlotHealth(SLOTS_COUNT, under_replicated, leaderless)

@@ -1,0 +1,78 @@
+"""The metrics that have a ``topic``, ``subscription`` or ``follower`` label."""
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Final, NamedTuple
+
+from sprawl.metrics.registry import Family, Metric, Sample
+
+OTHER: Final = "(other)"
+"""The label of all topics or subscriptions beyond the limit. It is not a valid name."""
+
+
+class SubscriptionValues(NamedTuple):
+    """The values of one subscription's metrics, in the order of their definitions."""
+
+    backlog: int
+    in_flight: int
+    oldest_age_s: float
+    delivered: int
+    acked: int
+    redelivered: int
+    dead_lettered: int
+
+
+_TOPIC: Final = (
+    Metric("sprawl_topic_published_messages", "counter", "messages appended as leader, by topic"),
+    Metric(
+        "sprawl_topic_published_bytes",
+        "counter",
+        "payload or binary batch bytes appended as leader, by topic",
+        "bytes",
+    ),
+)
+_SUBSCRIPTION: Final = (
+    Metric(
+        "sprawl_subscription_backlog_messages",
+        "gauge",
+        "unacknowledged messages, including delayed ones, by subscription",
+    ),
+    Metric("sprawl_subscription_in_flight_messages", "gauge", "leased messages, by subscription"),
+    Metric(
+        "sprawl_subscription_oldest_unacked_age_seconds",
+        "gauge",
+        "time since the oldest unacknowledged message was published or became due, by subscription",
+        "seconds",
+    ),
+    Metric("sprawl_subscription_delivered_messages", "counter", "all deliveries, by subscription"),
+    Metric("sprawl_subscription_acked_messages", "counter", "acknowledgements, by subscription"),
+    Metric("sprawl_subscription_redelivered_messages", "counter", "redeliveries, by subscription"),
+    Metric(
+        "sprawl_subscription_dead_lettered_messages", "counter", "dead letters, by subscription"
+    ),
+)
+_REPLICATION_LAG: Final = Metric(
+    "sprawl_replication_lag_entries",
+    "gauge",
+    "log entries of this leader that a connected follower has not synced, by follower",
+)
+
+
+def labeled_families(
+    topics: Mapping[str, tuple[int, int]],
+    subscriptions: Mapping[str, SubscriptionValues],
+    follower_lags: Mapping[str, int],
+) -> Iterator[Family]:
+    """Yield the labeled families. ``topics`` maps a name to its message and byte counts."""
+    yield from _families(_TOPIC, "topic", topics)
+    yield from _families(_SUBSCRIPTION, "subscription", subscriptions)
+    lags = {node_id: (entries,) for node_id, entries in follower_lags.items()}
+    yield from _families((_REPLICATION_LAG,), "follower", lags)
+
+
+def _families(
+    metrics: Sequence[Metric], label: str, rows: Mapping[str, Sequence[float]]
+) -> Iterator[Family]:
+    labeled = [(((label, name),), values) for name, values in rows.items()]
+    for column, metric in enumerate(metrics):
+        suffix = "_total" if metric.kind == "counter" else ""
+        yield Family(metric, tuple(Sample(suffix, labels, row[column]) for labels, row in labeled))
