@@ -47,6 +47,16 @@ def nginx() -> str | None:
     return shutil.which("nginx") or shutil.which("/usr/sbin/nginx")
 
 
+def prometheus() -> str | None:
+    """Path of the Prometheus server."""
+    return _working("prometheus")
+
+
+def promtool() -> str | None:
+    """Path of promtool, which tests alert rules."""
+    return _working("promtool")
+
+
 def java() -> str | None:
     """Path of a Java launcher that comes with a compiler, so it can run a source file."""
     return _working("java") if _working("javac") else None
@@ -364,6 +374,8 @@ FINDERS: dict[str, tuple[Callable[[], str | None], str]] = {
     "chromium": (chromium, "no working chromium on PATH (Debian: apt install chromium)"),
     "curl": (curl, "no curl on PATH (Debian: apt install curl)"),
     "nginx": (nginx, "no nginx (Debian: apt install nginx-light)"),
+    "prometheus": (prometheus, "no prometheus on PATH (Debian: apt install prometheus)"),
+    "promtool": (promtool, "no promtool on PATH (Debian: apt install promtool)"),
     "java": (java, "no JDK on PATH (Debian: apt install default-jdk-headless)"),
     "apache-kafka": (apache_kafka, "no Apache Kafka (scripts/jars.sh install kafka)"),
     "kcat": (kcat, "no kcat on PATH (Debian: apt install kcat)"),
