@@ -1725,6 +1725,9 @@ class Subscription:
         ``suspect``, ``dead`` or ``settled``.
         """
 
+    def count_unread_delayed(self, now_ns: int) -> int:
+        """Count the delayed messages that no pull has scanned, within a small part of memory."""
+
     def is_delayed(self, place: tuple[int, int], offset: int, due_ns: int) -> bool:
         """Return True if a delayed message is pending, which ``message_state`` reports as settled."""
 
