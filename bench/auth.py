@@ -29,9 +29,11 @@ LOADS = {
 }
 
 
-def start(stack: ExitStack, folder: Path, settings: dict[str, str]) -> str:
+def start(
+    stack: ExitStack, folder: Path, settings: dict[str, str], binary: str | None = None
+) -> str:
     """Start a node and return its address."""
-    binary, port = sprawl_binary(), free_port()
+    binary, port = binary or sprawl_binary(), free_port()
     if binary is None:
         raise Missing("no sprawl; make build first")
     folder.mkdir()
@@ -44,7 +46,6 @@ def start(stack: ExitStack, folder: Path, settings: dict[str, str]) -> str:
 def compare(folder: Path, load: tuple[str, ...], pairs: int = 6) -> dict[str, float]:
     """Measure both nodes ``pairs`` times for one second, swapping their order each time."""
     token = create_token(folder / "auth.conf", PUBLISHER)
-    rates: dict[str, list[float]] = {"plain": [], "token": []}
     with ExitStack() as stack:
         plain = start(stack, folder / "plain", {})
         secured = start(stack, folder / "token", {"SPRAWL_AUTH_FILE": str(folder / "auth.conf")})
@@ -52,12 +53,18 @@ def compare(folder: Path, load: tuple[str, ...], pairs: int = 6) -> dict[str, fl
             "plain": load_command(["http-post", *load], plain, 1),
             "token": load_command(["http-post", *load, "--token", token], secured, 1),
         }
-        for number in range(pairs):
-            for name in sorted(commands, reverse=number % 2 == 1):
-                report = run_load(commands[name])
-                assert not report["errors"], report
-                rates[name].append(report["rate"])
-    ratios = [checked / free for checked, free in zip(rates["token"], rates["plain"], strict=True)]
+        return alternate(commands, pairs)
+
+
+def alternate(commands: dict[str, list[str]], pairs: int) -> dict[str, float]:
+    """Run two loads in alternating order. ``value`` is the second's rate divided by the first's."""
+    rates: dict[str, list[float]] = {name: [] for name in commands}
+    for number in range(pairs):
+        for name in sorted(commands, reverse=number % 2 == 1):
+            report = run_load(commands[name])
+            assert not report["errors"], report
+            rates[name].append(report["rate"])
+    ratios = [second / first for first, second in zip(*rates.values(), strict=True)]
     return {"value": median(ratios)} | {f"{name}_per_s": median(rates[name]) for name in rates}
 
 

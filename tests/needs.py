@@ -375,7 +375,7 @@ FINDERS: dict[str, tuple[Callable[[], str | None], str]] = {
     "curl": (curl, "no curl on PATH (Debian: apt install curl)"),
     "nginx": (nginx, "no nginx (Debian: apt install nginx-light)"),
     "prometheus": (prometheus, "no prometheus on PATH (Debian: apt install prometheus)"),
-    "promtool": (promtool, "no promtool on PATH (Debian: apt install promtool)"),
+    "promtool": (promtool, "no promtool on PATH (Debian: apt install prometheus)"),
     "java": (java, "no JDK on PATH (Debian: apt install default-jdk-headless)"),
     "apache-kafka": (apache_kafka, "no Apache Kafka (scripts/jars.sh install kafka)"),
     "kcat": (kcat, "no kcat on PATH (Debian: apt install kcat)"),

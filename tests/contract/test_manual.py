@@ -24,7 +24,7 @@ PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")])
         "docs/dead-letters.md",
         "docs/delayed-delivery.md",
         "docs/guarantees.md",
-        "docs/operations.md",
+        "docs/monitoring.md",
     ],
 )
 def test_console_examples_print_the_documented_output(page, tmp_path, nursery):

@@ -1,0 +1,128 @@
+# Prometheus alert rules. Use one scrape job per cluster, with a name that starts with "sprawl".
+groups:
+  - name: sprawl
+    rules:
+      - alert: SprawlNodeDown
+        expr: up{job=~"sprawl.*"} == 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Prometheus cannot scrape {{ $labels.instance }}."
+          description: Check that the node is running and that the scrape token is valid.
+
+      - alert: SprawlMemberUnavailable
+        expr: max by (job) (sprawl_cluster_unavailable_members) > 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A cluster member is down or unreachable."
+          description: Run sprawlctl doctor, then restart or remove the node that it names.
+
+      - alert: SprawlNoQuorum
+        expr: sprawl_cluster_has_quorum == 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} has no quorum and rejects publishes."
+          description: Start the missing nodes or restore the network between them.
+
+      - alert: SprawlLeaderlessSlots
+        expr: max by (job) (sprawl_leaderless_slots) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Some slots have no reachable leader."
+          description: Run sprawlctl doctor and start the nodes that are down.
+
+      - alert: SprawlUnderReplicatedSlots
+        expr: max by (job) (sprawl_under_replicated_slots) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Some slots lack an in-sync replica."
+          description: Run sprawlctl doctor. Do not stop another node.
+
+      - alert: SprawlReplicationLag
+        expr: sum by (job, follower) (sprawl_replication_lag_entries) > 10000
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Follower {{ $labels.follower }} is far behind its leaders."
+          description: Check its disk and network.
+
+      - alert: SprawlDiskNearlyFull
+        expr: sprawl_disk_used_bytes / sprawl_disk_bytes_max >= 0.8 or (sprawl_system_disk_percent >= 90 and sprawl_disk_bytes_max)
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is nearly full."
+          description: Add space or shorten retention.
+
+      - alert: SprawlDiskFull
+        expr: sprawl_disk_refuses == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} rejects publishes for lack of disk space."
+          description: Add space or shorten retention.
+
+      - alert: SprawlCloudTierDegraded
+        expr: sprawl_cloud_degraded == 1
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} cannot use the bucket."
+          description: Run sprawlctl doctor to see the error.
+
+      - alert: SprawlUploadLag
+        expr: sprawl_cloud_overdue_seconds > 900
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Uploads of {{ $labels.instance }} are more than 15 minutes late."
+          description: Check the object store and the upload rate limit.
+
+      - alert: SprawlPublishLatencyHigh
+        expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(sprawl_publish_seconds_bucket[5m]))) > 0.5
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The p99 publish latency of {{ $labels.instance }} exceeds 500 ms."
+          description: Check its disk and its followers.
+
+      - alert: SprawlBacklogOld
+        expr: max by (job, subscription) (sprawl_subscription_oldest_unacked_age_seconds) > 900
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A message of {{ $labels.subscription }} has waited for more than 15 minutes."
+          description: Check that the subscription has working consumers and is not paused.
+
+      - alert: SprawlDeadLetters
+        expr: sum by (job, subscription) (increase(sprawl_subscription_dead_lettered_messages_total[10m])) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.subscription }} has dead-lettered messages."
+          description: Inspect them with sprawlctl dlq ls.
+
+      - alert: SprawlMessageLossImminent
+        expr: min by (job, subscription) (sprawl_subscription_time_to_loss_seconds) < 600
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Unacknowledged messages of {{ $labels.subscription }} will expire within 10 minutes."
+          description: Add consumers or extend retention.

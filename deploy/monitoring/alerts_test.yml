@@ -1,0 +1,147 @@
+# Run with: promtool test rules alerts_test.yml
+# Each cluster is healthy for ten minutes before its fault begins.
+rule_files: [alerts.yml]
+tests:
+  - name: a node dies; the survivors raise each cluster alert once
+    interval: 1m
+    input_series:
+      - series: 'up{job="sprawl", instance="a"}'
+        values: 1x9 0x20
+      - series: 'sprawl_cluster_unavailable_members{job="sprawl", instance="b"}'
+        values: 0x9 1x20
+      - series: 'sprawl_cluster_unavailable_members{job="sprawl", instance="c"}'
+        values: 0x9 1x20
+      - series: 'sprawl_under_replicated_slots{job="sprawl", instance="b"}'
+        values: 0x9 4096x20
+      - series: 'sprawl_under_replicated_slots{job="sprawl", instance="c"}'
+        values: 0x9 4096x20
+    promql_expr_test:
+      - {expr: ALERTS, eval_time: 9m, exp_samples: []}
+      - expr: sum without (alertstate, job, severity) (ALERTS{alertstate="firing"})
+        eval_time: 25m
+        exp_samples:
+          - {labels: '{alertname="SprawlNodeDown", instance="a"}', value: 1}
+          - {labels: '{alertname="SprawlMemberUnavailable"}', value: 1}
+          - {labels: '{alertname="SprawlUnderReplicatedSlots"}', value: 1}
+
+  - name: the quorum is lost
+    interval: 1m
+    input_series:
+      - series: 'sprawl_cluster_has_quorum{job="sprawl", instance="a"}'
+        values: 1x9 0x20
+      - series: 'sprawl_leaderless_slots{job="sprawl", instance="a"}'
+        values: 0x9 2730x20
+    promql_expr_test:
+      - {expr: ALERTS, eval_time: 9m, exp_samples: []}
+      - expr: sum without (alertstate, job, severity) (ALERTS{alertstate="firing"})
+        eval_time: 25m
+        exp_samples:
+          - {labels: '{alertname="SprawlNoQuorum", instance="a"}', value: 1}
+          - {labels: '{alertname="SprawlLeaderlessSlots"}', value: 1}
+
+  - name: a follower lags behind two leaders
+    interval: 1m
+    input_series:
+      - series: 'sprawl_replication_lag_entries{job="sprawl", instance="a", follower="c"}'
+        values: 50x9 6000x20
+      - series: 'sprawl_replication_lag_entries{job="sprawl", instance="b", follower="c"}'
+        values: 50x9 6000x20
+    promql_expr_test:
+      - {expr: ALERTS, eval_time: 9m, exp_samples: []}
+      - expr: sum without (alertstate, job, severity) (ALERTS{alertstate="firing"})
+        eval_time: 25m
+        exp_samples:
+          - {labels: '{alertname="SprawlReplicationLag", follower="c"}', value: 1}
+
+  - name: disks fill up; node c has no disk tier
+    interval: 1m
+    input_series:
+      - series: 'sprawl_disk_used_bytes{job="sprawl", instance="a"}'
+        values: 79x9 96x20
+      - series: 'sprawl_disk_bytes_max{job="sprawl", instance="a"}'
+        values: 100x9 100x20
+      - series: 'sprawl_disk_refuses{job="sprawl", instance="a"}'
+        values: 0x9 1x20
+      - series: 'sprawl_disk_bytes_max{job="sprawl", instance="b"}'
+        values: 100x9 100x20
+      - series: 'sprawl_system_disk_percent{job="sprawl", instance="b"}'
+        values: 89x9 91x20
+      - series: 'sprawl_system_disk_percent{job="sprawl", instance="c"}'
+        values: 99x9 99x20
+    promql_expr_test:
+      - {expr: ALERTS, eval_time: 9m, exp_samples: []}
+      - expr: sum without (alertstate, job, severity) (ALERTS{alertstate="firing"})
+        eval_time: 25m
+        exp_samples:
+          - {labels: '{alertname="SprawlDiskNearlyFull", instance="a"}', value: 1}
+          - {labels: '{alertname="SprawlDiskNearlyFull", instance="b"}', value: 1}
+          - {labels: '{alertname="SprawlDiskFull", instance="a"}', value: 1}
+
+  - name: the bucket is unreachable
+    interval: 1m
+    input_series:
+      - series: 'sprawl_cloud_degraded{job="sprawl", instance="a"}'
+        values: 0x9 1x20
+      - series: 'sprawl_cloud_overdue_seconds{job="sprawl", instance="a"}'
+        values: 30x9 1000x20
+    promql_expr_test:
+      - {expr: ALERTS, eval_time: 9m, exp_samples: []}
+      - expr: sum without (alertstate, job, severity) (ALERTS{alertstate="firing"})
+        eval_time: 25m
+        exp_samples:
+          - {labels: '{alertname="SprawlCloudTierDegraded", instance="a"}', value: 1}
+          - {labels: '{alertname="SprawlUploadLag", instance="a"}', value: 1}
+
+  - name: publishes become slow
+    interval: 1m
+    input_series:
+      - series: 'sprawl_publish_seconds_bucket{job="sprawl", instance="a", le="0.01"}'
+        values: 0+100x9 900x20
+      - series: 'sprawl_publish_seconds_bucket{job="sprawl", instance="a", le="1"}'
+        values: 0+100x30
+      - series: 'sprawl_publish_seconds_bucket{job="sprawl", instance="a", le="+Inf"}'
+        values: 0+100x30
+    promql_expr_test:
+      - {expr: ALERTS, eval_time: 9m, exp_samples: []}
+      - expr: sum without (alertstate, job, severity) (ALERTS{alertstate="firing"})
+        eval_time: 25m
+        exp_samples:
+          - {labels: '{alertname="SprawlPublishLatencyHigh", instance="a"}', value: 1}
+
+  - name: consumers fail; a backlog that is not due has no age
+    interval: 1m
+    input_series:
+      - series: 'sprawl_subscription_oldest_unacked_age_seconds{job="sprawl", instance="a", subscription="work"}'
+        values: 5x9 1000x20
+      - series: 'sprawl_subscription_oldest_unacked_age_seconds{job="sprawl", instance="b", subscription="work"}'
+        values: 0x9 0x20
+      - series: 'sprawl_subscription_oldest_unacked_age_seconds{job="sprawl", instance="a", subscription="later"}'
+        values: 0x9 0x20
+      - series: 'sprawl_subscription_backlog_messages{job="sprawl", instance="a", subscription="later"}'
+        values: 9000x9 9000x20
+      - series: 'sprawl_subscription_dead_lettered_messages_total{job="sprawl", instance="a", subscription="work"}'
+        values: 7x9 8+1x20
+      - series: 'sprawl_subscription_time_to_loss_seconds{job="sprawl", instance="a", subscription="work"}'
+        values: 3000x9 300x20
+    promql_expr_test:
+      - {expr: ALERTS, eval_time: 9m, exp_samples: []}
+      - expr: sum without (alertstate, job, severity) (ALERTS{alertstate="firing"})
+        eval_time: 25m
+        exp_samples:
+          - {labels: '{alertname="SprawlBacklogOld", subscription="work"}', value: 1}
+          - {labels: '{alertname="SprawlDeadLetters", subscription="work"}', value: 1}
+          - {labels: '{alertname="SprawlMessageLossImminent", subscription="work"}', value: 1}
+
+  - name: a quick restart raises no alert
+    interval: 1m
+    input_series:
+      - series: 'up{job="sprawl", instance="a"}'
+        values: 1x9 0 1x20
+      - series: 'sprawl_leaderless_slots{job="sprawl", instance="b"}'
+        values: 0x9 1365 0x20
+      - series: 'sprawl_under_replicated_slots{job="sprawl", instance="b"}'
+        values: 0x9 4096x2 0x20
+    promql_expr_test:
+      - expr: count_over_time(ALERTS{alertstate="firing"}[25m])
+        eval_time: 25m
+        exp_samples: []

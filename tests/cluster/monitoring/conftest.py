@@ -1,0 +1,49 @@
+"""Shared nodes and helpers for the tests of metrics and health."""
+
+from contextlib import closing
+
+import httpx
+import pytest
+from prometheus_client.openmetrics.parser import text_string_to_metric_families
+
+from tests.cluster.conftest import Nodes, ask, unrefused, until, until_all_vote
+
+
+def start_cluster(nodes, *settings):
+    """Start one node for each mapping of settings, and wait until the cluster is healthy."""
+    for number, own in enumerate(settings):
+        nodes.start(f"n{number}", *nodes.all[:1], **own)
+    until_all_vote(nodes.all)
+    until(lambda: all(m["replicas"] == 4_096 for m in ask(nodes.all[0], "/v1/cluster")["members"]))
+    until(lambda: not any(ask(node, "/health")["problems"] for node in nodes.all))
+    return nodes.all
+
+
+@pytest.fixture(scope="package", params=[1, 3], ids=["one-node", "three-nodes"])
+def cluster(request, tmp_path_factory):
+    with closing(Nodes(tmp_path_factory.mktemp("monitoring"))) as nodes:
+        yield start_cluster(nodes, *[{}] * request.param)
+        assert not any("Traceback" in node.log.read_text() for node in nodes.all)
+
+
+def call(node, method, path, **more):
+    response = unrefused(lambda: httpx.request(method, node.url + path, timeout=60, **more))
+    assert response.is_success, response.text
+    return response
+
+
+def values(nodes, name, **labels):
+    """Scrape the nodes and return the matching values of a metric."""
+    accept = {"Accept": "application/openmetrics-text"}
+    texts = (call(node, "GET", "/metrics", headers=accept).text for node in nodes)
+    return [
+        sample.value
+        for text in texts
+        for family in text_string_to_metric_families(text)
+        for sample in family.samples
+        if sample.name == f"sprawl_{name}" and labels.items() <= sample.labels.items()
+    ]
+
+
+def total(nodes, name, **labels):
+    return sum(values(nodes, name, **labels))

@@ -1,0 +1,41 @@
+"""Slot health follows each slot's own replicas, and only available nodes' reports count."""
+
+import pytest
+
+from sprawl._native import SlotTable
+from sprawl.cluster.diagnosis import diagnose
+from sprawl.cluster.load import Load, Reports
+from sprawl.cluster.view import ClusterView, MemberView
+
+CLUSTER = ClusterView(
+    members=tuple(MemberView(node_id=name, host=name, port=1, http_port=2) for name in "abcd"),
+    leader_id="a",
+    table=SlotTable(list("abcd"), [(0, 1, [0, 1, 2], 7)] * 4_000 + [(3, 1, [3, 0, 1], 7)] * 96, 1),
+)
+DEGRADED = ("under_replicated_slots", None)
+
+
+def check(responsive="abcd", disk_percent=0, **fields):
+    load = Load(0, 0, 0, disk_percent, 0, 0, 0, 0, 0, **fields)
+    found = diagnose(CLUSTER, Reports({"d": load}, frozenset(responsive)), None)
+    return [(one.code, one.node_id) for one in found.problems], found.slots
+
+
+@pytest.mark.parametrize(
+    ("report", "expected", "under_replicated"),
+    [
+        ({"disk_percent": 99}, [], 0),
+        ({"disk_percent": 91, "disk_state": "ok"}, [("disk_nearly_full", "d")], 0),
+        ({"disk_percent": 99, "disk_state": "refusing"}, [("disk_full", "d")], 0),
+        ({"bucket_state": "fenced"}, [("bucket_fenced", "d")], 0),
+        ({"is_stuck": True}, [("node_stalled", "d"), DEGRADED], 96),
+        ({"lagging_followers": ("c",)}, [DEGRADED, ("replica_lagging", "c")], 4_000),
+    ],
+)
+def test_reported_state(report, expected, under_replicated):
+    assert check(**report) == (expected, (4_096, under_replicated, 0))
+
+
+def test_unresponsive_node_affects_only_its_slots():
+    expected = [("leaderless_slots", None), ("node_unresponsive", "d"), DEGRADED]
+    assert check("abc", disk_state="full") == (expected, (4_096, 96, 96))
