@@ -86,6 +86,7 @@ _RECORDS: Final = (
     Record("older_version", 409, False, "Older version"),
     Record("no_majority", 409, False, "No majority"),
     Record("stale_generation", 409, False, "Stale generation"),
+    Record("group_not_empty", 409, False, "Consumer group has members"),
     Record("operation_in_progress", 409, False, "Operation already in progress"),
     Record("not_enough_points", 409, True, "Not enough points"),
     Record("message_expired", 410, False, "Message expired"),

@@ -46,10 +46,10 @@ class PartitionPage(NamedTuple):
 
 
 class ClusterApi:
-    """Sends requests with the node's own rights. Error responses are raised as SprawlError."""
+    """Sends requests over loopback connections. Error responses are raised as SprawlError."""
 
     def __init__(self, connect: Callable[[], Connection]) -> None:
-        """``connect`` opens a loopback connection that may use administrative routes."""
+        """``connect`` opens a loopback connection with the rights of the node or of a client."""
         self._connect: Final = connect
 
     async def get(self, path: str, query: dict[str, str | int] | None = None) -> Any:
@@ -60,6 +60,14 @@ class ClusterApi:
     async def post(self, path: str, body: object) -> None:
         """Send a POST request with a JSON body."""
         await self._send(Request("POST", path, _JSON, orjson.dumps(body)))
+
+    async def put(self, target: str, body: object) -> Any:
+        """Send a PUT request with a JSON body and return its JSON response."""
+        return orjson.loads((await self._send(Request("PUT", target, _JSON, orjson.dumps(body)))).body)
+
+    async def delete(self, path: str) -> None:
+        """Send a DELETE request."""
+        await self._send(Request("DELETE", path))
 
     async def offsets(self, topic: str) -> TopicOffsets:
         """Ask each partition's leader for its offsets, because other replicas may lag."""

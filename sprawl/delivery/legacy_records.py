@@ -28,7 +28,7 @@ from sprawl.model import SHARDED_MARKER_KEY, SLOTTED_MARKER_KEY
 MARK_KEY: Final = b"m\0\0"
 """Key of the marker that a slot's legacy records have been copied."""
 
-LEGACY_PREFIXES: Final = (b"s", b"p", b"g", b"c", b"o", b"i")
+LEGACY_PREFIXES: Final = (b"s", b"p", b"g", b"c", b"o", b"i", b"d", b"e")
 """Key prefixes of legacy records."""
 
 

@@ -114,7 +114,7 @@ def endpoints() -> Iterator[Endpoint]:
         legacy.OriginalGroupDeleted,
         permission="consume",
         handler=groups.delete,
-        errors=("group_not_found",),
+        errors=("group_not_found", "group_not_empty"),
     )
     for method, path, name in (
         ("POST", "/offsets", "original_commit"),
@@ -129,7 +129,7 @@ def endpoints() -> Iterator[Endpoint]:
             permission="consume",
             handler=groups.commit,
             request=legacy.OriginalCommit,
-            errors=(*group_errors, "group_not_found", "stale_generation"),
+            errors=(*group_errors, "group_not_found", "stale_generation", "group_not_empty"),
         )
     yield legacy_endpoint(
         "GET",
