@@ -1,7 +1,8 @@
 # Each target calls one script in scripts/. `make help` lists the targets.
-.PHONY: help run test test-long lint build bench perf sim faults fuzz wheel image docs
+.PHONY: help run demo test test-long lint build bench perf sim faults fuzz wheel image docs
 help:      ; @sed -n 's/^\([a-z-]*\):\( *\); .* \{2,\}# /  make \1\2 /p' Makefile
 run:       ; @exec scripts/run.sh    # set up, then start a node with default settings
+demo:      ; @exec scripts/demo.sh   # start three nodes with traffic and print the URL of the console
 test:      ; @scripts/test.sh        # set up, then run the tests; T='-k name' passes options to pytest
 test-long: ; @scripts/test-long.sh   # run the long scenarios, the simulation and the short fault matrix
 lint:      ; @scripts/lint.sh        # check formatting, ruff, imports, types, stubs and clippy

@@ -20,6 +20,7 @@ from starlette.types import Receive, Scope, Send
 from sprawl.edge.asgi import BODY, GUARD
 from sprawl.edge.audit import is_audited, run_audited
 from sprawl.edge.call import Call, Context
+from sprawl.edge.console import console_response
 from sprawl.edge.endpoint import Endpoint
 from sprawl.edge.endpoints import ENDPOINTS
 from sprawl.edge.ignored_input import (
@@ -126,6 +127,9 @@ class Application:
 
     async def _unknown(self, scope: Scope, receive: Receive, send: Send) -> None:
         request = Request(scope, receive)
+        if not self._context.is_health_port and (static := await console_response(request)):
+            await static(scope, receive, send)
+            return
         path: str = scope["path"]
         error_format: ErrorFormat = "problem" if path.startswith("/v1") else "legacy"
         error = _login_error(request) or NotFound(f"no endpoint matches {path[:256]!r}")

@@ -21,7 +21,7 @@ def banner_lines(view: LiveView) -> list[str]:
     ctl = _command("sprawlctl") + node_option
     addresses = (
         f"  {scheme.upper()} {settings.http_addr}:{view.http_port} · health {health} · "
-        f"cluster {settings.bind_addr}:{view.bind_port}"
+        f"cluster {settings.bind_addr}:{view.bind_port} · console {http}/console/"
     )
     lines = [
         f"Sprawl {view.version}, node {view.node_id}, start {start_of(view.boot_counter)}",

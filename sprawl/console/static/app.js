@@ -1,0 +1,48 @@
+// The entry point: identifies the caller, then shows the view that the URL names.
+import { Empty, Loaded, Notice } from "./components/feedback.js";
+import { Shell } from "./components/shell.js";
+import { get } from "./lib/api.js";
+import { html, render, useErrorBoundary, useEvent } from "./lib/preact.js";
+import { useResource } from "./lib/resource.js";
+import { Caller } from "./lib/rights.js";
+import { useRoute } from "./lib/router.js";
+import { Explain } from "./views/explain.js";
+import { Login } from "./views/login.js";
+import { Overview } from "./views/overview.js";
+import { Subscription } from "./views/subscription.js";
+import { Subscriptions } from "./views/subscriptions.js";
+import { Topic } from "./views/topic.js";
+import { Topics } from "./views/topics.js";
+
+function NotFound() {
+  return html`<${Empty} title="Page not found"><a href="#/">Go to the overview</a><//>`;
+}
+
+function viewFor({ section, name }) {
+  if (!section) return Overview;
+  if (section === "topics") return name ? Topic : Topics;
+  if (section === "subscriptions") return name ? Subscription : Subscriptions;
+  return section === "messages" ? Explain : NotFound;
+}
+
+function Page({ route }) {
+  const [error] = useErrorBoundary((cause) => console.error(cause));
+  if (error) return html`<${Notice} tone="bad">This page failed to render: ${error.message}<//>`;
+  return html`<${viewFor(route)} ...${route} />`;
+}
+
+function App() {
+  const route = useRoute();
+  const caller = useResource((signal) => get("v1/whoami", {}, signal), [], 30_000);
+  useEvent("sprawl:unauthorized", caller.reload);
+  if (caller.error?.status === 401) return html`<${Login} error=${caller.error} />`;
+  if (!caller.data) return html`<main class="centered"><${Loaded} resource=${caller} /></main>`;
+  return html`
+    <${Caller.Provider} value=${caller.data}>
+      <${Shell} route=${route}>
+        <${Page} key=${`${route.section}/${route.name}`} route=${route} />
+      <//>
+    <//>`;
+}
+
+render(html`<${App} />`, document.getElementById("app"));

@@ -1,0 +1,48 @@
+// Modal dialogs. The native element traps the focus and closes on Escape.
+import { html, useLayoutEffect, useRef, useState } from "../lib/preact.js";
+import { useAction } from "../lib/resource.js";
+import { Failure } from "./feedback.js";
+import { Field, submit } from "./form.js";
+
+export function Dialog({ title, onClose, children }) {
+  const dialog = useRef();
+  useLayoutEffect(() => dialog.current.showModal(), []);
+  return html`
+    <dialog ref=${dialog} aria-label=${title} onClose=${onClose}><h2>${title}</h2>${children}</dialog>`;
+}
+
+export const closeDialog = (event) => event.target.closest("dialog").close();
+
+function ActionForm({ label, danger, confirmName, action, children }) {
+  const form = useRef();
+  const [typed, setTyped] = useState("");
+  const { run, busy, error } = useAction(async (values) => {
+    await action(values);
+    form.current?.closest("dialog").close();
+  });
+  const isBlocked = busy || (confirmName && typed.trim() !== confirmName);
+  return html`
+    <form ref=${form} class="stack" onSubmit=${submit(run)}>
+      ${children}
+      ${confirmName && html`
+        <${Field} label=${html`Type <code>${confirmName}</code> to confirm`} name="confirm"
+          onInput=${(event) => setTyped(event.target.value)} />`}
+      <${Failure} error=${error} />
+      <div class="actions">
+        <button type="button" onClick=${closeDialog}>Cancel</button>
+        <button class="primary ${danger ? "danger" : ""}" disabled=${isBlocked}>${label}</button>
+      </div>
+    </form>`;
+}
+
+/** A button that asks before it calls `action(values)`. `confirmName` must be typed first. */
+export function DialogButton(props) {
+  const [isOpen, setOpen] = useState(false);
+  const kind = props.danger ? "danger" : props.primary ? "primary" : "";
+  return html`
+    <button class=${kind} onClick=${() => setOpen(true)}>${props.label}</button>
+    ${isOpen && html`
+      <${Dialog} title=${props.title ?? props.label} onClose=${() => setOpen(false)}>
+        <${ActionForm} ...${props} />
+      <//>`}`;
+}

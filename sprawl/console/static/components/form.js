@@ -1,0 +1,47 @@
+// Form controls. Inputs are uncontrolled, so that polling never disturbs typing.
+import { html, useEffect, useRef } from "../lib/preact.js";
+import { withQuery } from "../lib/router.js";
+
+const DEBOUNCE_MS = 200;
+
+/** Return a submit listener that passes the form's values to `handler`. */
+export const submit = (handler) => (event) => {
+  event.preventDefault();
+  handler(Object.fromEntries(new FormData(event.currentTarget)));
+};
+
+export function Field({ label, as = "input", ...props }) {
+  return html`
+    <label class="field">
+      <span>${label}</span><${as} autocomplete="off" spellcheck=${false} ...${props} />
+    </label>`;
+}
+
+/** Render a {value: label} object as options. */
+export const options = (labels) =>
+  Object.entries(labels).map(([value, label]) => html`<option value=${value}>${label}</option>`);
+
+export function PartitionField({ topic, ...props }) {
+  return html`<${Field} label="Partition" name="partition" type="number" min="0"
+    max=${topic.partitions.length - 1} placeholder="All" ...${props} />`;
+}
+
+/** A search box that is bound to the `q` query parameter. */
+export function Search({ label, value = "" }) {
+  const input = useRef();
+  const timer = useRef();
+  useEffect(() => () => clearTimeout(timer.current), []);
+  useEffect(() => {
+    if (!timer.current && input.current.value.trim() !== value) input.current.value = value;
+  }, [value]);
+  function search() {
+    timer.current = null;
+    location.replace(withQuery({ q: input.current.value.trim() }));
+  }
+  function onInput() {
+    clearTimeout(timer.current);
+    timer.current = setTimeout(search, DEBOUNCE_MS);
+  }
+  return html`<input ref=${input} type="search" aria-label=${label} placeholder=${label}
+    onInput=${onInput} />`;
+}

@@ -1,0 +1,77 @@
+// A table of messages whose rows expand to show the details.
+import { NONE, time } from "../lib/format.js";
+import { html, useState } from "../lib/preact.js";
+import { link } from "../lib/router.js";
+import { Facts, Fields } from "./page.js";
+import { Payload, Preview } from "./payload.js";
+import { cells, headings } from "./table.js";
+
+const POSITION = [
+  ["Partition", (message) => message.partition, "number"],
+  ["Offset", (message) => String(message.offset), "number mono"],
+];
+
+const keyOf = ({ key, key_base64 }) => key ?? (key_base64 ? `base64:${key_base64}` : NONE);
+const explainLink = ({ id }) => html`<a class="button" href=${link("messages", id)}>Explain</a>`;
+
+export function MessageDetails({ message, children }) {
+  const { headers = {} } = message;
+  return html`
+    <div class="message">
+      <${Payload} message=${message} />
+      <div>
+        <${Facts} items=${[
+          ["ID", html`<code>${message.id}</code>`],
+          ["Timestamp", html`<code>${message.timestamp}</code>`],
+          ["Key", html`<code>${keyOf(message)}</code>`],
+          ["Content type", message.content_type],
+        ]} />
+        ${Object.keys(headers).length > 0 && html`<h3>Headers</h3><${Fields} of=${headers} />`}
+        <div class="row">${children}</div>
+      </div>
+    </div>`;
+}
+
+function Row({ message, columns, actions, onOpen }) {
+  const [isOpen, setOpen] = useState(false);
+  function toggle() {
+    if (!isOpen) onOpen?.();
+    setOpen(!isOpen);
+  }
+  return html`
+    <tr class="expandable" onClick=${toggle}>
+      <td><button class="disclosure" aria-expanded=${isOpen}>${time(message.timestamp)}</button></td>
+      ${cells(columns, message)}
+      <td class="mono clip">${keyOf(message)}</td>
+      <td class="mono fill"><${Preview} message=${message} /></td>
+    </tr>
+    ${isOpen && html`
+      <tr class="expanded">
+        <td colspan=${columns.length + 3}>
+          <${MessageDetails} message=${message}>${actions(message)}<//>
+        </td>
+      </tr>`}`;
+}
+
+/** Show `messages`, or the children if there are none. `columns` are as in `Table`. */
+export function MessageTable({ messages, columns = POSITION, actions = explainLink, onOpen, children }) {
+  if (!messages.length) return children;
+  return html`
+    <div class="scroll">
+      <table>
+        <thead>
+          <tr>
+            <th>Time</th>
+            ${headings(columns)}
+            <th>Key</th>
+            <th>Value</th>
+          </tr>
+        </thead>
+        <tbody>
+          ${messages.map((message) => html`
+            <${Row} key="${message.partition}/${message.offset}/${message.id}"
+              ...${{ message, columns, actions, onOpen }} />`)}
+        </tbody>
+      </table>
+    </div>`;
+}

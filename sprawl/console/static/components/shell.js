@@ -1,0 +1,82 @@
+// The navigation around every page, and the warning shown when the serving node is down.
+import { get, savedToken, switchToken } from "../lib/api.js";
+import { supportsExactIntegers } from "../lib/json.js";
+import { html, useLayoutEffect, useRef } from "../lib/preact.js";
+import { useResource } from "../lib/resource.js";
+import { useRights } from "../lib/rights.js";
+import { link } from "../lib/router.js";
+import { toggleTheme, useTheme } from "../lib/theme.js";
+import { Notice } from "./feedback.js";
+import { Shortcuts } from "./shortcuts.js";
+
+const SECTIONS = new Map([
+  ["", "Overview"],
+  ["topics", "Topics"],
+  ["subscriptions", "Subscriptions"],
+  ["messages", "Find message"],
+]);
+const ICONS = {
+  overview: "M1.5 8.5h3L6.5 3l3 10 2-4.5h3",
+  topics: "M8 2l6 3-6 3-6-3zM2 8l6 3 6-3M2 11l6 3 6-3",
+  subscriptions: "M2 9l2-6h8l2 6v4H2zM2 9h3.5l1 1.5h3l1-1.5H14",
+  messages: "M7 2a5 5 0 100 10A5 5 0 007 2zM11 11l3 3",
+  theme: "M13.5 9.5a6 6 0 11-7-7 5 5 0 007 7z",
+  keyboard: "M1.5 4h13v8.5h-13zM5 10h6M4.5 7h.1M8 7h.1M11.5 7h.1",
+  exit: "M6 2.5H2.5v11H6M6.5 8H14M11 5l3 3-3 3",
+};
+
+const item = (icon, label) => html`
+  <svg viewBox="0 0 16 16" aria-hidden="true"><path d=${ICONS[icon]} /></svg><span>${label}</span>`;
+
+function Offline() {
+  const { data, error } = useResource((signal) => get("v1/cluster", {}, signal), [], 5000);
+  if (error?.status !== 0) return null;
+  const others = (data?.members ?? []).filter(({ url }) => url !== location.origin);
+  return html`
+    <${Notice} tone="warn">
+      <strong>Lost the connection to ${location.host}.</strong>
+      ${data?.members.length > 1 && html`
+        <span>Open this page on another node:</span>
+        ${others.map(({ url, node_id }) => html`<a href="${url}/console/${location.hash}">${node_id}</a>`)}`}
+    <//>`;
+}
+
+export function Shell({ route: { section, name }, children }) {
+  const { caller } = useRights();
+  const theme = useTheme();
+  const main = useRef();
+  useLayoutEffect(() => {
+    document.title = [name, SECTIONS.get(section), "Sprawl"].filter(Boolean).join(" · ");
+    main.current.focus();
+    scrollTo(0, 0);
+  }, [section, name]);
+  return html`
+    <div class="shell">
+      <aside>
+        <a class="brand" href="#/"><img src="icon.svg" alt="" />Sprawl</a>
+        <nav aria-label="Sections">
+          ${[...SECTIONS].map(([id, label]) => html`
+            <a class="nav" href=${link(id)} aria-current=${id === section ? "page" : null}>
+              ${item(id || "overview", label)}
+            </a>`)}
+        </nav>
+        <footer>
+          <button class="nav" onClick=${toggleTheme}>
+            ${item("theme", theme === "dark" ? "Light theme" : "Dark theme")}
+          </button>
+          <${Shortcuts}>${item("keyboard", "Shortcuts")}<//>
+          ${savedToken() && html`
+            <button class="nav" onClick=${() => switchToken(null)}>${item("exit", "Sign out")}</button>`}
+          <p class="wide-only">
+            ${caller.authentication ? `Signed in as ${caller.name}` : "Authentication is off"}
+          </p>
+        </footer>
+      </aside>
+      <main ref=${main} tabindex="-1">
+        ${!supportsExactIntegers && html`
+          <${Notice} tone="warn">This browser rounds offsets above 2^53. Use a newer version.<//>`}
+        <${Offline} />
+        ${children}
+      </main>
+    </div>`;
+}

@@ -1,0 +1,10 @@
+// Table columns for the bytes in each storage tier.
+import { bytes, sentence } from "../lib/format.js";
+
+export const TIERS = ["memory", "disk", "cloud"];
+
+export const TIER_COLUMNS = TIERS.map((tier) => [
+  sentence(tier),
+  (row) => bytes(row.tiers?.[tier]?.bytes),
+  "number",
+]);

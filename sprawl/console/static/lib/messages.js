@@ -1,0 +1,60 @@
+// Reads pages of messages. Reading never leases or acknowledges them.
+import { get, request, topicPath } from "./api.js";
+
+export const PAGE_SIZE = 50;
+const REQUESTS_MAX = 50;
+const NEWEST_BYTES_MAX = 8 << 20;
+
+/** Read one response. A cursor goes in a header, because it can exceed the request line limit. */
+export function read(topic, { from, ...query }, signal) {
+  const position = from.startsWith("cursor:")
+    ? { query, headers: { "Last-Event-ID": from.slice("cursor:".length) } }
+    : { query: { ...query, from } };
+  return request("GET", `${topicPath(topic)}/messages`, { ...position, signal });
+}
+
+/** Call `load({from, limit})` until a page is full. `next` is the following page's `from`. */
+export async function fillPage(load, from, size = PAGE_SIZE) {
+  const page = { messages: [], gaps: [], next: from };
+  for (let sent = 0; sent < REQUESTS_MAX && page.next && page.messages.length < size; sent++) {
+    const response = await load({ from: page.next, limit: size - page.messages.length });
+    page.messages.push(...response.messages);
+    page.gaps.push(...(response.gaps ?? []));
+    page.next = response.up_to_date ? null : `cursor:${response.cursor}`;
+  }
+  return page;
+}
+
+export function newestFirst(a, b) {
+  return Date.parse(b.timestamp) - Date.parse(a.timestamp) || (b.offset > a.offset ? 1 : -1);
+}
+
+async function readEnd(topic, { partition, low_offset, high_offset }, size, signal) {
+  const load = (query) => read(topic, { ...query, partition }, signal);
+  const offset = BigInt(high_offset) - BigInt(size);
+  try {
+    return await fillPage(load, offset > low_offset ? `offset:${offset}` : "earliest", size);
+  } catch (error) {
+    // Retention may have passed the offset in the meantime.
+    if (error.status === 410) return fillPage(load, "earliest", size);
+    throw error;
+  }
+}
+
+/** Read the newest messages of a topic, or of one partition. Large messages shorten the page. */
+export async function readNewest(name, partition, signal) {
+  const topic = await get(topicPath(name), { leader_of: partition }, signal);
+  // The newest N messages are in the N most recently written partitions.
+  const partitions = topic.partitions
+    .filter((one) => one.high_offset > one.low_offset)
+    .filter((one) => !partition || one.partition === Number(partition))
+    .sort((a, b) => new Date(b.newest) - new Date(a.newest))
+    .slice(0, PAGE_SIZE);
+  const rowBytes = (partitions.length * Number(topic.bytes)) / Math.max(1, Number(topic.messages));
+  const size = Math.min(PAGE_SIZE, Math.ceil(NEWEST_BYTES_MAX / rowBytes));
+  const pages = await Promise.all(partitions.map((one) => readEnd(name, one, size, signal)));
+  return {
+    messages: pages.flatMap((page) => page.messages).sort(newestFirst).slice(0, size),
+    gaps: pages.flatMap((page) => page.gaps),
+  };
+}

@@ -1,0 +1,33 @@
+// Predicts what the caller may do, to hide controls that would fail. The node enforces the rights.
+import { createContext, useContext } from "./preact.js";
+
+export const Caller = createContext();
+
+function covers(pattern, topic) {
+  const [granted, wanted] = [pattern.split("."), topic.split(".")];
+  for (const [index, part] of wanted.entries()) {
+    if (granted[index] === ">") return true;
+    if (part === ">" || ![part, "*"].includes(granted[index])) return false;
+  }
+  return granted.length === wanted.length;
+}
+
+function matchesName(pattern, name) {
+  const literals = pattern.split("*").map((text) => text.replace(/\W/g, "\\$&"));
+  return new RegExp(`^${literals.join(".*")}$`).test(name);
+}
+
+export function useRights() {
+  const caller = useContext(Caller);
+  const { admin } = caller;
+  const allows = (patterns) => (topic) => admin || patterns.some((one) => covers(one, topic));
+  const read = allows(caller.read);
+  function subscription({ name, config }) {
+    const consume = config.topics.every(read);
+    const manage = admin || (consume && !config.push && !config.hold_retention);
+    const own = admin || (manage && caller.subscriptions.some((one) => matchesName(one, name)));
+    return { consume, manage, own, deadLetters: consume && read(config.dead_letter) };
+  }
+  const monitor = admin || caller.monitor;
+  return { caller, admin, monitor, read, publish: allows(caller.publish), subscription };
+}

@@ -1,0 +1,63 @@
+import { Badge, Loaded } from "../components/feedback.js";
+import { Card } from "../components/page.js";
+import { Table } from "../components/table.js";
+import { get } from "../lib/api.js";
+import { NONE, bytes, count, duration, sentence } from "../lib/format.js";
+import { html } from "../lib/preact.js";
+import { useResource } from "../lib/resource.js";
+
+function usage(percent) {
+  if (!Number.isFinite(percent)) return NONE;
+  return html`
+    <label class="usage">
+      <progress class=${percent >= 90 ? "high" : ""} max="100" value=${percent} />${Math.round(percent)}%
+    </label>`;
+}
+
+function status({ liveness, state }) {
+  if (liveness === "suspect") return html`<${Badge} tone="warn">Suspect<//>`;
+  if (liveness !== "alive") return html`<${Badge} tone="bad">Down<//>`;
+  return html`<${Badge} tone=${state === "active" ? "good" : "warn"}>${sentence(state)}<//>`;
+}
+
+const LOAD_COLUMNS = [
+  ["Msg/s", ({ load }) => count(load?.appended_per_s), "number"],
+  ["Memory", ({ load }) => bytes(load?.memory_bytes), "number"],
+  ["CPU", ({ load }) => usage(load?.cpu_percent)],
+  ["Disk", ({ load }) => usage(load?.disk_percent)],
+  ["Uptime", ({ load }) => duration(load?.uptime_s), "number"],
+];
+
+export function Nodes({ cluster, nodeId, withLoad }) {
+  const name = ({ node_id }) => html`
+    <strong>${node_id}</strong>
+    ${node_id === nodeId && html` <span class="tag">this node</span>`}
+    ${node_id === cluster.leader && html` <span class="tag">Raft leader</span>`}`;
+  const columns = [
+    ["Node", name],
+    ["Status", status],
+    ["Address", ({ url }) => html`<a href="${url}/console/">${url.split("//")[1]}</a>`],
+    ["Slots led", (member) => count(member.leads), "number"],
+    ...(withLoad ? LOAD_COLUMNS : []),
+  ];
+  const rows = cluster.members.toSorted((a, b) => a.node_id.localeCompare(b.node_id));
+  return html`<${Card} title="Nodes"><${Table} columns=${columns} rows=${rows} /><//>`;
+}
+
+const TIER_COLUMNS = [
+  ["Tier", ({ tier }) => html`<strong>${sentence(tier)}</strong>`],
+  ["Messages", (tier) => count(tier.stored_messages), "number"],
+  ["Size", (tier) => bytes(tier.stored_bytes), "number"],
+  ["Limit", (tier) => bytes(tier.capacity_bytes || null), "number"],
+  ["Used", (tier) => usage((100 * Number(tier.stored_bytes)) / Number(tier.capacity_bytes))],
+];
+
+export function Storage({ nodeId }) {
+  const storage = useResource((signal) => get("v1/tiers", {}, signal), [], 15_000);
+  return html`
+    <${Card} title="Storage" note=${nodeId}>
+      <${Loaded} resource=${storage}>
+        ${({ tiers }) => html`<${Table} columns=${TIER_COLUMNS} rows=${tiers} />`}
+      <//>
+    <//>`;
+}

@@ -1,0 +1,85 @@
+import { Chart } from "../components/chart.js";
+import { Loaded } from "../components/feedback.js";
+import { Card, Facts, Header, Stats } from "../components/page.js";
+import { get } from "../lib/api.js";
+import { bytes, count, sum, time } from "../lib/format.js";
+import { html } from "../lib/preact.js";
+import { POLL_MS, useResource } from "../lib/resource.js";
+import { useRights } from "../lib/rights.js";
+import { record } from "../lib/samples.js";
+import { Anomalies, Forecast } from "./overview-forecast.js";
+import { HealthBadge, Problems, useHealth } from "./overview-health.js";
+import { Nodes, Storage } from "./overview-nodes.js";
+
+const THROUGHPUT = [
+  { label: "Published", color: "accent", kind: "area" },
+  { label: "Delivered", color: "teal" },
+];
+
+const total = (cluster, field) => sum(cluster.members, (member) => member.load?.[field]);
+
+async function loadCluster(load, signal) {
+  const cluster = await get("v1/cluster", { load }, signal);
+  const rates = [total(cluster, "appended_per_s"), total(cluster, "delivered_per_s")];
+  return { ...cluster, history: record("throughput", rates) };
+}
+
+function Dashboard({ cluster }) {
+  const node = useResource((signal) => get("v1/node", {}, signal), [], 15_000);
+  const anomalies = useResource((signal) => get("ai/anomalies", {}, signal), [], 15_000);
+  const alive = cluster.members.filter((member) => member.liveness === "alive");
+  const nodeId = node.data?.node_id;
+  return html`
+    <${Stats} items=${[
+      ["Nodes up", alive.length, `of ${cluster.members.length}`],
+      ["Published", count(total(cluster, "appended_per_s")), "msg/s"],
+      ["Delivered", count(total(cluster, "delivered_per_s")), "msg/s"],
+      ["Data in", bytes(total(cluster, "appended_bytes_per_s")), "/s"],
+      ["Topics", count(node.data?.topics)],
+      ["Connections", count(total(cluster, "connections"))],
+    ]} />
+    <div class="columns">
+      <${Card} title="Throughput" note="messages per second, all nodes">
+        <${Chart} label="Throughput" data=${cluster.history} series=${THROUGHPUT} />
+      <//>
+      <${Forecast} nodeId=${nodeId} anomalies=${anomalies} />
+    </div>
+    <${Nodes} cluster=${cluster} nodeId=${nodeId} withLoad />
+    <div class="columns">
+      <${Storage} nodeId=${nodeId} />
+      <${Anomalies} nodeId=${nodeId} anomalies=${anomalies} />
+    </div>`;
+}
+
+function Access({ cluster }) {
+  const { caller } = useRights();
+  const patterns = (list) => (list.length ? html`<code>${list.join(", ")}</code>` : null);
+  return html`
+    <${Card} title="Your access" note="Load and forecasts need the monitor right"
+      actions=${html`<a class="button" href="#/topics">Browse topics</a>`}>
+      <${Facts} items=${[
+        ["Name", caller.name],
+        ["Read", patterns(caller.read)],
+        ["Publish", patterns(caller.publish)],
+        ["Describe", patterns(caller.describe)],
+        ["Own subscriptions", patterns(caller.subscriptions)],
+        ["Expires", caller.expires ? time(caller.expires) : "Never"],
+      ]} />
+    <//>
+    <${Nodes} cluster=${cluster} />`;
+}
+
+export function Overview() {
+  const { monitor } = useRights();
+  const cluster = useResource((signal) => loadCluster(monitor, signal), [monitor], POLL_MS);
+  const health = useHealth();
+  const badge = html`<${HealthBadge} health=${health} cluster=${cluster.data} />`;
+  return html`
+    <${Header} title="Overview" badge=${badge}>
+      ${cluster.data && html`<span class="muted">Version ${cluster.data.version}</span>`}
+    <//>
+    <${Problems} health=${health} />
+    <${Loaded} resource=${cluster}>
+      ${(data) => html`<${monitor ? Dashboard : Access} cluster=${data} />`}
+    <//>`;
+}

@@ -1,0 +1,85 @@
+import { DialogButton } from "../components/dialog.js";
+import { Empty, Failure, Loaded, Notice } from "../components/feedback.js";
+import { Field, options } from "../components/form.js";
+import { MessageTable } from "../components/messages.js";
+import { Card } from "../components/page.js";
+import { Pager } from "../components/table.js";
+import { find, get, post, request, subscriptionPath } from "../lib/api.js";
+import { ago, plural, sentence } from "../lib/format.js";
+import { fillPage } from "../lib/messages.js";
+import { html } from "../lib/preact.js";
+import { POLL_MS, useAction, useResource } from "../lib/resource.js";
+import { link, queryString } from "../lib/router.js";
+
+const CAUSES = { "": "Any", max_attempts: "Out of attempts", terminated: "Rejected by a consumer" };
+const TONES = { done: "good", failed: "bad", cancelled: "warn" };
+const header = (letter, name) => letter.headers[`dead-letter-${name}`];
+const COLUMNS = [
+  ["Reason", (letter) => header(letter, "reason") ?? CAUSES[header(letter, "cause")], "clip"],
+  ["Attempts", (letter) => header(letter, "attempts"), "number"],
+];
+
+function Job({ job, onCancel }) {
+  const cancel = useAction(onCancel);
+  const isRunning = job.state === "running";
+  return html`
+    <${Notice} tone=${TONES[job.state]}>
+      <strong>${sentence(job.action)} ${job.state}: ${plural(job.messages, "message")}</strong>
+      <span>${job.error ?? (job.finished && ago(job.finished))}</span>
+      ${isRunning && html`<progress aria-label="Progress" max=${job.total} value=${job.scanned} />`}
+      ${isRunning && onCancel && html`<button onClick=${cancel.run}>Stop</button>`}
+    <//>
+    <${Failure} error=${cancel.error} />`;
+}
+
+export function DeadLetters({ subscription: { name }, rights, query }) {
+  const path = subscriptionPath(name);
+  const job = useResource((signal) => find(`${path}:redrive`, signal), [], POLL_MS);
+  const letters = useResource(
+    (signal) => fillPage((page) => get(`${path}/dead-letters`, page, signal), query.page || "earliest"),
+    [query.page, job.data?.id, job.data?.state],
+  );
+  const start = (verb, body) => post(`${path}:${verb}`, body).then(job.reload);
+  const cancel = () => request("DELETE", `${path}:redrive`).then(job.reload);
+  const redrive = ({ cause, limit, rate }) => start("redrive", {
+    filter: cause ? { cause } : undefined,
+    limit: Number(limit) || undefined,
+    rate: Number(rate) || undefined,
+  });
+  const letterActions = (letter) => html`
+    <a class="button" href=${link("messages", header(letter, "origin")) + queryString({ subscription: name })}>
+      Explain
+    </a>
+    ${rights.manage && html`
+      <${DialogButton} label="Redrive message" action=${() => start("redrive", { filter: { ids: [letter.id] } })}>
+        <p>This delivers the message to <strong>${name}</strong> again.</p>
+      <//>`}`;
+  const actions = html`
+    <button onClick=${letters.reload}>Refresh</button>
+    ${rights.own && html`
+      <${DialogButton} danger label="Purge" title="Purge dead letters" confirmName=${name}
+        action=${() => start("purge-dead-letters")}>
+        <p>This discards all dead letters of the subscription. They can no longer be redriven.</p>
+      <//>`}
+    ${rights.manage && html`
+      <${DialogButton} primary label="Redrive" title="Redrive dead letters" action=${redrive}>
+        <p>This delivers them to <strong>${name}</strong> again, and to no other subscription.</p>
+        <${Field} as="select" label="Cause" name="cause">${options(CAUSES)}<//>
+        <${Field} label="Number of messages" name="limit" type="number" min="1" placeholder="All" />
+        <${Field} label="Messages per second" name="rate" type="number" min="1" placeholder="Unlimited" />
+      <//>`}`;
+  return html`
+    <${Failure} error=${job.error} />
+    ${job.data && html`<${Job} job=${job.data} onCancel=${rights.manage && cancel} />`}
+    <${Card} title="Dead letters" note="oldest first" actions=${actions}>
+      <${Loaded} resource=${letters}>
+        ${({ messages, next }) => html`
+          <${MessageTable} messages=${messages} columns=${COLUMNS} actions=${letterActions}>
+            <${Empty} title=${next || query.page ? "No dead letters on this page" : "No dead letters"}>
+              Messages appear here when a consumer rejects them or they run out of attempts.
+            <//>
+          <//>
+          <${Pager} query=${query} next=${next} />`}
+      <//>
+    <//>`;
+}

@@ -1,0 +1,108 @@
+import { Chart } from "../components/chart.js";
+import { DialogButton } from "../components/dialog.js";
+import { Empty, Failure, Loaded, Notice } from "../components/feedback.js";
+import { Card, Fields, Header, Stats, Tabs } from "../components/page.js";
+import { SubscriptionState, TopicLinks } from "../components/subscription-state.js";
+import { Table } from "../components/table.js";
+import { post, request, subscriptionPath } from "../lib/api.js";
+import { bytes, count, duration, plural } from "../lib/format.js";
+import { html } from "../lib/preact.js";
+import { POLL_MS, useAction, useResource } from "../lib/resource.js";
+import { useRights } from "../lib/rights.js";
+import { link, navigate, queryString } from "../lib/router.js";
+import { loadSubscription } from "../lib/subscriptions.js";
+import { DeadLetters } from "./subscription-dead-letters.js";
+import { Seek } from "./subscription-seek.js";
+
+const BACKLOG = [
+  { label: "Backlog", color: "accent", kind: "area" },
+  { label: "In flight", color: "teal" },
+];
+const AGE = [{ label: "Age", color: "violet", kind: "area" }];
+const LOSS_WARNING_S = 3600;
+
+function Backlog({ subscription, rights }) {
+  const { name, partitions, partitions_count, history: [times, backlog, inFlight, age] } = subscription;
+  function explain(one) {
+    const id = `${one.topic_id}-${one.partition}-${one.cursor}`;
+    return html`<a href=${link("messages", id) + queryString({ subscription: name })}>Explain</a>`;
+  }
+  const columns = [
+    ["Topic", ({ topic }) =>
+      topic.startsWith("~redrive.") ? "Redriven messages" : html`<${TopicLinks} topics=${[topic]} />`, "name"],
+    ["Partition", (one) => one.partition, "number"],
+    ["Position", (one) => String(one.cursor), "number mono"],
+    ["End", (one) => String(one.end), "number mono"],
+    ["Backlog", (one) => count(one.backlog), "number"],
+    ["In flight", (one) => count(one.in_flight), "number"],
+    ["Oldest message", (one) => rights.consume && one.backlog > 0 && explain(one), "number"],
+  ];
+  const note = partitions.length < partitions_count && `${partitions.length} of ${count(partitions_count)}`;
+  return html`
+    <div class="columns">
+      <${Card} title="Backlog" note="messages">
+        <${Chart} label="Backlog" data=${[times, backlog, inFlight]} series=${BACKLOG} />
+      <//>
+      <${Card} title="Oldest unacknowledged message">
+        <${Chart} label="Backlog age" data=${[times, age]} series=${AGE} format=${duration} />
+      <//>
+    </div>
+    <${Card} title="Partitions" note=${note}>
+      <${Table} columns=${columns} rows=${partitions}>
+        <${Empty} title=${partitions_count ? "No backlog" : "No matching topic exists yet"} />
+      <//>
+    <//>`;
+}
+
+function Settings({ subscription }) {
+  return html`<${Card}><${Fields} of=${subscription.config} /><//>`;
+}
+
+function Summary({ subscription: one }) {
+  return html`
+    ${one.endpoint?.failures > 0 && html`<${Notice} tone="warn">The webhook fails: ${one.endpoint.cause}<//>`}
+    ${one.lost > 0 && html`<${Notice} tone="warn">Lost ${plural(one.lost, "unacknowledged message")}.<//>`}
+    ${(one.time_to_loss_s ?? Infinity) < LOSS_WARNING_S && html`
+      <${Notice} tone="warn">Unacknowledged messages start to expire in ${duration(one.time_to_loss_s)}.<//>`}
+    <${Stats} items=${[
+      ["Backlog", count(one.backlog), bytes(one.backlog_bytes)],
+      ["Oldest", duration(one.backlog ? one.backlog_s : null)],
+      ["In flight", count(one.in_flight)],
+      ["Delayed", count(one.delayed)],
+      ["Dead-lettered", count(one.dead_letters)],
+      ["Consumers", count(one.consumers)],
+    ]} />`;
+}
+
+export function Subscription({ name, tab, query }) {
+  const resource = useResource((signal) => loadSubscription(name, signal), [name], POLL_MS);
+  const { data: subscription, reload } = resource;
+  const rightsTo = useRights().subscription;
+  const rights = subscription ? rightsTo(subscription) : {};
+  const path = subscriptionPath(name);
+  const toggle = useAction(() => post(`${path}:${subscription.paused ? "resume" : "pause"}`).then(reload));
+  const remove = () => request("DELETE", path).then(() => navigate(link("subscriptions")));
+  const tabs = [
+    ["backlog", "Backlog", Backlog],
+    rights.deadLetters && ["dead-letters", "Dead letters", DeadLetters],
+    ["settings", "Settings", Settings],
+  ];
+  const badge = subscription && html`<${SubscriptionState} subscription=${subscription} />`;
+  return html`
+    <${Header} section="subscriptions" title=${name} badge=${badge}>
+      ${rights.manage && html`
+        <button onClick=${toggle.run}>${subscription.paused ? "Resume" : "Pause"}</button>
+        <${Seek} subscription=${subscription} onDone=${reload} />`}
+      ${rights.own && html`
+        <${DialogButton} danger label="Delete" title="Delete subscription" confirmName=${name} action=${remove}>
+          <p>This disconnects its consumers and discards its progress. The topics keep their messages.</p>
+        <//>`}
+    <//>
+    <${Failure} error=${toggle.error} />
+    <${Loaded} resource=${resource}>
+      ${() => html`
+        <${Summary} subscription=${subscription} />
+        <${Tabs} base=${link("subscriptions", name)} tabs=${tabs} selected=${tab}
+          ...${{ subscription, rights, query }} />`}
+    <//>`;
+}

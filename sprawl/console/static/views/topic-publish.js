@@ -1,0 +1,80 @@
+import { Failure, Notice } from "../components/feedback.js";
+import { Field, PartitionField, options, submit } from "../components/form.js";
+import { Card } from "../components/page.js";
+import { ApiError, request, topicPath } from "../lib/api.js";
+import { syntaxError } from "../lib/json.js";
+import { html } from "../lib/preact.js";
+import { useAction } from "../lib/resource.js";
+import { useRights } from "../lib/rights.js";
+import { link } from "../lib/router.js";
+
+const FORMATS = { json: "JSON", payload: "Text", base64: "Base64" };
+
+function parseHeaders(text) {
+  const headers = new Map();
+  for (const line of text.split("\n").filter((one) => one.trim())) {
+    const [, name, value] = line.trim().match(/^([^:=]+?)\s*[:=]\s*(.*)$/) ?? [];
+    if (!name) throw new Error(`Header “${line}” must have the form name: value`);
+    if (headers.has(name)) throw new Error(`Header “${name}” is given twice`);
+    headers.set(name, value);
+  }
+  return Object.fromEntries(headers);
+}
+
+function encodeValue({ format, value }) {
+  if (format === "payload") return JSON.stringify(value);
+  if (format === "base64") return JSON.stringify(value.replace(/\s/g, ""));
+  const error = syntaxError(value.trim());
+  if (error) throw new Error(`The value is not valid JSON: ${error}`);
+  // Send the text as typed. Parsing and encoding it would round large numbers.
+  return value.trim();
+}
+
+/** Publish a batch of one, because HTTP headers cannot carry every key and message header. */
+async function publish(name, values) {
+  const metadata = JSON.stringify({
+    headers: parseHeaders(values.headers),
+    key: values.key || undefined,
+    ttl_s: Number(values.ttl) || undefined,
+    delay_s: Number(values.delay) || undefined,
+  });
+  const { results: [result] } = await request("POST", `${topicPath(name)}/messages`, {
+    query: { partition: values.partition },
+    headers: { "Content-Type": "application/vnd.sprawl.messages+json" },
+    body: `{"messages":[{"${values.format}":${encodeValue(values)},${metadata.slice(1)}]}`,
+  });
+  if (result.code) throw new ApiError(result.status, result);
+  return result;
+}
+
+export function Publish({ title, topic, reload }) {
+  const { read } = useRights();
+  const { run, busy, result, error } = useAction((values) => publish(topic.name, values).finally(reload));
+  function onKeyDown(event) {
+    if (event.key === "Enter" && (event.ctrlKey || event.metaKey)) event.currentTarget.requestSubmit();
+  }
+  return html`
+    <${Card} title=${title}>
+      <form class="stack padded" onSubmit=${submit(run)} onKeyDown=${onKeyDown}>
+        <div class="row">
+          <${Field} as="select" label="Format" name="format">${options(FORMATS)}<//>
+          <${Field} label="Key" name="key" placeholder="None" />
+          ${topic.partitions.length > 1 && html`<${PartitionField} topic=${topic} placeholder="Auto" />`}
+          <${Field} label="Delay (s)" name="delay" type="number" min="0" step="any" placeholder="None" />
+          <${Field} label="TTL (s)" name="ttl" type="number" min="1" placeholder="Default" />
+        </div>
+        <${Field} as="textarea" label="Value" name="value" rows="10" placeholder='{"total": 12}' />
+        <${Field} as="textarea" label="Headers, one per line" name="headers" rows="2" placeholder="region: eu" />
+        <div class="row">
+          <button class="primary" disabled=${busy}>Publish message</button>
+          <span class="muted wide-only"><kbd>Ctrl</kbd><kbd>Enter</kbd></span>
+        </div>
+        <${Failure} error=${error} />
+        ${result && html`
+          <${Notice} tone="good">
+            <strong>Published to partition ${result.partition} at offset ${String(result.offset)}</strong>
+            ${read(topic.name) && html`<a href=${link("messages", result.id)}>View message</a>`}
+          <//>`}
+      </form>
+    <//>`;
+}

@@ -1,0 +1,80 @@
+import { DialogButton } from "../components/dialog.js";
+import { Badge, Loaded } from "../components/feedback.js";
+import { Card, Fields, Header, Stats, Tabs } from "../components/page.js";
+import { Table } from "../components/table.js";
+import { TIERS, TIER_COLUMNS } from "../components/tiers.js";
+import { get, post, request, topicPath } from "../lib/api.js";
+import { bytes, count, sentence, sum } from "../lib/format.js";
+import { html } from "../lib/preact.js";
+import { useResource } from "../lib/resource.js";
+import { useRights } from "../lib/rights.js";
+import { link, navigate } from "../lib/router.js";
+import { Messages } from "./topic-messages.js";
+import { Publish } from "./topic-publish.js";
+import { LiveTail } from "./topic-tail.js";
+
+const PARTITION_COLUMNS = [
+  ["Partition", (one) => one.partition],
+  ["Leader", (one) => one.leader ?? html`<${Badge} tone="bad">No leader<//>`],
+  ["In sync", ({ isr, replicas }) => html`
+    <${Badge} tone=${isr.length < replicas.length ? "warn" : "good"}>${isr.length} of ${replicas.length}<//>`],
+  ["First offset", (one) => String(one.low_offset), "number mono"],
+  ["Next offset", (one) => String(one.high_offset), "number mono"],
+  ...TIER_COLUMNS,
+];
+
+function Partitions({ topic }) {
+  return html`<${Card}><${Table} columns=${PARTITION_COLUMNS} rows=${topic.partitions} /><//>`;
+}
+
+function Settings({ topic: { topic_id, created, config } }) {
+  return html`<${Card}><${Fields} of=${{ topic_id, created, ...config }} /><//>`;
+}
+
+function Totals({ topic: { partitions, ...topic } }) {
+  const size = (tier) =>
+    partitions[0].tiers[tier] ? bytes(sum(partitions, (one) => one.tiers[tier]?.bytes)) : "Off";
+  return html`<${Stats} items=${[
+    ["Messages", count(topic.messages)],
+    ["Partitions", count(partitions.length)],
+    ["Size", bytes(topic.bytes)],
+    ...TIERS.map((tier) => [`${sentence(tier)} tier`, size(tier)]),
+  ]} />`;
+}
+
+function Actions({ topic: { name, topic_id, messages }, reload }) {
+  const purge = () => post(`${topicPath(name)}:purge`, { topic_id }).then(reload);
+  const remove = () => request("DELETE", topicPath(name)).then(() => navigate(link("topics")));
+  return html`
+    <${DialogButton} danger label="Purge" title="Purge topic" confirmName=${name} action=${purge}>
+      <p>This permanently removes all messages (${count(messages)}), even unacknowledged ones.</p>
+    <//>
+    <${DialogButton} danger label="Delete" title="Delete topic" confirmName=${name} action=${remove}>
+      <p>For 24 hours, <code>sprawlctl topic undelete</code> can restore the topic and its messages.</p>
+    <//>`;
+}
+
+export function Topic({ name, tab, query }) {
+  const rights = useRights();
+  const resource = useResource((signal) => get(topicPath(name), {}, signal), [name], 3000);
+  const { data, error, reload } = resource;
+  const tabs = [
+    rights.read(name) && ["messages", "Messages", Messages],
+    rights.read(name) && ["tail", "Live tail", LiveTail],
+    rights.publish(name) && ["publish", "Publish", Publish],
+    ["partitions", "Partitions", Partitions],
+    ["settings", "Settings", Settings],
+  ];
+  return html`
+    <${Header} section="topics" title=${name}>
+      ${rights.admin && data && html`<${Actions} topic=${data} reload=${reload} />`}
+    <//>
+    <${Loaded} resource=${resource}>
+      ${(topic) => html`
+        <${Totals} topic=${topic} />
+        <${Tabs} key=${topic.topic_id} base=${link("topics", name)} tabs=${tabs} selected=${tab}
+          ...${{ topic, query, reload }} />`}
+    <//>
+    ${error?.status === 404 && rights.publish(name) && html`
+      <${Publish} title="Publish the first message" topic=${{ name, partitions: [] }} reload=${reload} />`}`;
+}

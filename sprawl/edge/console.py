@@ -1,0 +1,49 @@
+"""Serve the web console's files.
+
+They contain no cluster data and need no credential. They are not part of the API, so they are not
+in the endpoint table. Redirects are relative, to keep a proxy's path prefix.
+"""
+
+import asyncio
+from typing import Final
+
+from starlette.requests import Request
+from starlette.responses import RedirectResponse, Response
+
+from sprawl.console.assets import load_assets
+from sprawl.edge.accept import best
+
+_HEADERS: Final = {
+    "Content-Security-Policy": (
+        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; "
+        "connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; "
+        "require-trusted-types-for 'script'; trusted-types 'none'"
+    ),
+    "X-Content-Type-Options": "nosniff",
+    "Referrer-Policy": "same-origin",
+    # Revalidate every file, so that an upgrade never mixes old and new modules.
+    "Cache-Control": "no-cache",
+}
+
+
+async def console_response(request: Request) -> Response | None:
+    """Return a console file or a redirect to the console, or None for any other request."""
+    if request.method not in ("GET", "HEAD"):
+        return None
+    path: str = request.scope["raw_path"].decode("latin-1")
+    if path == "/console" or (path == "/" and _prefers_html(request)):
+        return RedirectResponse("console/", 302, {"Vary": "Accept"})
+    if not path.startswith("/console/"):
+        return None
+    assets = await asyncio.to_thread(load_assets)
+    asset = assets.get(path.removeprefix("/console/") or "index.html")
+    if asset is None:
+        return None
+    headers = {**_HEADERS, "ETag": asset.etag}
+    if asset.etag in request.headers.get("if-none-match", ""):
+        return Response(status_code=304, headers=headers)
+    return Response(asset.body, headers=headers, media_type=asset.media_type)
+
+
+def _prefers_html(request: Request) -> bool:
+    return best(request.headers.get("accept", ""), ("application/json", "text/html")) == "text/html"

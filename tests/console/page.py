@@ -1,0 +1,86 @@
+"""Drive the console through visible text and labels, waiting for each step."""
+
+import time
+
+TIMEOUT_S = 90
+
+
+def wait_for(condition, describe=str):
+    deadline = time.monotonic() + TIMEOUT_S
+    while not (result := condition()):
+        assert time.monotonic() < deadline, describe()
+        time.sleep(0.05)
+    return result
+
+
+class Page:
+    def __init__(self, browser):
+        self.browser = browser
+        self.script = browser.execute_script
+
+    def open(self, node, route=""):
+        self.browser.get(f"{node.url}/console/#/{route}")
+
+    def texts(self, selector):
+        script = "return [...document.querySelectorAll(arguments[0])].map(e => e.innerText.trim())"
+        return self.script(script, selector)
+
+    def text(self):
+        return "".join(self.texts("body"))
+
+    def wait(self, condition):
+        from selenium.common.exceptions import StaleElementReferenceException
+
+        def attempt():
+            try:
+                return condition()
+            except StaleElementReferenceException:
+                return False
+
+        return wait_for(attempt, self.text)
+
+    def expect(self, text, selector="body"):
+        self.wait(lambda: any(text in found for found in self.texts(selector)))
+
+    def values(self):
+        """Return the value column of a message table."""
+        return self.texts("td.fill")
+
+    def expect_values(self, values):
+        self.wait(lambda: self.values() == values)
+
+    def find(self, selector, text=None):
+        """Wait for an element, inside the dialog if one is open."""
+        script = """
+            const [selector, text] = arguments;
+            return [...(document.querySelector("dialog") ?? document).querySelectorAll(selector)]
+              .find(e => text === null || e.innerText.trim() === text);
+        """
+        return self.wait(lambda: self.script(script, selector, text))
+
+    def click(self, text, selector="a, button:enabled, option, td.fill"):
+        self.wait(lambda: self.find(selector, text).click() or True)
+
+    def fill(self, **values):
+        for name, value in values.items():
+            field = self.find(f"[name={name}]")
+            field.clear()
+            field.send_keys(value)
+
+    def submit(self, **values):
+        """Complete the open dialog."""
+        self.fill(**values)
+        self.click(None, "button.primary:enabled")
+        self.wait(lambda: not self.texts("dialog"))
+
+    def press(self, keys):
+        from selenium.webdriver import ActionChains
+
+        ActionChains(self.browser).send_keys(keys).perform()
+
+    def errors(self):
+        """Return the exceptions and policy violations since the last call."""
+        entries = self.browser.get_log("browser")
+        return [
+            e["message"] for e in entries if e["level"] == "SEVERE" and e["source"] != "network"
+        ]

@@ -1,0 +1,228 @@
+"""The console's views in Chromium, against one node."""
+
+import pytest
+
+from sprawl.security.rules import hash_token
+from sprawl.testing import Node
+from tests.console.api import Api
+
+pytestmark = pytest.mark.needs("chromium", "chromedriver", "selenium")
+
+ENTER, ESCAPE = "\ue007", "\ue00c"
+MARKUP = "<img src=x><b>é</b>"
+
+
+def test_a_published_message_is_shown_exactly_and_as_text(page, node, api):
+    api.ok("PUT", "topics/exact")
+    page.browser.get(node.url)
+    for label in ("Topics", "exact", "Publish"):
+        page.click(label)
+    value = f'{{"id":9007199254740993,"price":1.10,"note":"{MARKUP}"}}'
+    page.fill(value=value, key=MARKUP, headers=f"note: {MARKUP}")
+    page.click("Publish message")
+    page.expect("Published to partition 0 at offset 0")
+    (stored,) = api.ok("GET", "topics/exact/messages")["messages"]
+    assert (stored["payload"], stored["key"], stored["headers"]) == (
+        value,
+        MARKUP,
+        {"note": MARKUP},
+    )
+    page.click("Messages")
+    page.click(value)
+    page.expect(f'{{\n  "id": 9007199254740993,\n  "price": 1.10,\n  "note": "{MARKUP}"\n}}', "pre")
+    assert page.texts("main img, main b") == []
+
+
+@pytest.mark.long
+def test_offsets_above_2_to_the_53_are_exact(page, node, api):
+    offset = str(2**53 + 1)
+    api.publish("huge", ["only"])
+    api.ok("PUT", "subscriptions/huge", topics=["huge"])
+    page.open(node, "subscriptions/huge")
+    # No log is this long, so record the requests and raise the offset in the responses.
+    page.script(
+        """
+        const [original, offset] = [fetch, arguments[0]];
+        window.bodies = [];
+        window.fetch = async (url, init) => {
+          bodies.push(init.body);
+          const response = await original(url, init);
+          const text = await response.text();
+          return new Response(text.replace('"offset":0', `"offset":${offset}`), response);
+        };
+        """,
+        offset,
+    )
+    page.click("Seek")
+    page.click("Offset")
+    page.fill(offset=offset, confirm="huge" + ENTER)
+    page.wait(lambda: f'"offset":{offset}' in page.script("return bodies.join()"))
+    page.open(node, "topics/huge")
+    page.expect(offset, "td.number")
+
+
+@pytest.mark.long
+def test_browse_by_position_and_key(page, node, api):
+    values = [f"m{n}" for n in range(120)]
+    api.publish("browse", [{"payload": v, "key": f"a&b +{n % 60}"} for n, v in enumerate(values)])
+    (last,) = api.publish("browse", [{"base64": "/wBoaQ=="}])
+    binary = "binary ff 00 68 69"
+    page.open(node, "topics/browse")
+    page.expect_values([binary, *values[:70:-1]])
+    page.click(binary)
+    page.expect("..hi", "pre")
+    page.click("Offset")
+    page.fill(offset="10" + ENTER)
+    page.expect_values(values[10:60])
+    page.click("Next page")
+    page.browser.refresh()
+    page.expect_values(values[60:110])
+    page.click("Newest")
+    page.fill(key="a&b +7" + ENTER)
+    page.expect_values(["m7", "m67"])
+    page.open(node, f"topics/browse/messages?from=time:{last['timestamp']}")
+    page.expect_values([binary])
+    page.script("document.querySelector('[name=time]').value = '2020-01-01T00:00'")
+    page.click("Search")
+    page.expect_values(values[:50])
+    page.open(node, "topics/browse/messages?from=yesterday")
+    page.expect("invalid_parameter")
+
+
+@pytest.mark.long
+def test_a_wide_topic_with_large_values_can_be_browsed_and_tailed(page, node, api):
+    api.ok("PUT", "topics/wide", partitions=1024)
+    api.publish("wide", [{"payload": "old", "key": str(n)} for n in range(3000)])
+    page.open(node, "topics/wide/tail")
+    page.expect("Live", ".badge")
+    api.publish("wide", ["x" * 900_000])
+    page.click("x" * 240)
+    page.expect("First 64 KiB of 879 KiB")
+    page.expect("Paused", ".badge")
+    page.click("Messages")
+    page.expect_values(["x" * 240] + ["old"] * 49)
+
+
+@pytest.mark.long
+def test_destructive_topic_actions_need_the_name(page, node, api):
+    page.open(node, "topics")
+    page.click("Create topic")
+    page.submit(name=" scratch ", partitions="2")
+    page.expect("This topic is empty")
+    api.publish("scratch", ["kept"])
+    page.expect_values(["kept"])
+    page.click("Purge")
+    page.fill(confirm="wrong" + ENTER)
+    assert not page.find("button.primary").is_enabled()
+    assert api.ok("GET", "topics/scratch")["messages"] == 1
+    page.submit(confirm="scratch")
+    page.expect("This topic is empty")
+    page.click("Delete")
+    page.submit(confirm="scratch")
+    page.expect("Topics", "h1")
+    page.open(node, "topics/scratch")
+    page.expect("topic_not_found")
+
+
+@pytest.mark.long
+def test_operate_a_subscription(page, node, api):
+    path = "subscriptions/workers"
+
+    def pull():
+        return api.ok("POST", f"{path}:pull", wait_s=20)["messages"]
+
+    api.publish("jobs", ["a", "b", "c"])
+    page.open(node, "subscriptions")
+    page.click("Create subscription")
+    page.submit(name="workers", topics="jobs")
+    page.click("Pause")
+    page.expect("Paused", ".badge")
+    assert api.ok("GET", path)["paused"]
+    page.click("Resume")
+    page.click("Explain")
+    page.expect("Waiting", ".badge")
+    api.ok("POST", f"{path}:term", ack_ids=[m["ack_id"] for m in pull()], reason=MARKUP)
+    page.expect("Dead-lettered", ".badge")
+    page.wait(lambda: len(api.ok("GET", f"{path}/dead-letters")["messages"]) == 3)
+    page.open(node, f"{path}/dead-letters")
+    page.expect(MARKUP, "td")
+    page.click("b")
+    page.click("Redrive message")
+    page.submit()
+    page.expect_values(["a", "c"])
+    assert [m["payload"] for m in pull()] == ["b"]
+    page.click("Redrive")
+    page.submit(limit="1")
+    page.expect_values(["c"])
+    page.click("Purge")
+    page.submit(confirm="workers")
+    page.expect("No dead letters")
+    page.click("Seek")
+    page.click("Offset")
+    page.submit(offset="2", confirm="workers")
+    page.wait(lambda: "c" in [m["payload"] for m in pull()])
+    page.click("Delete")
+    page.submit(confirm="workers")
+    assert api.get(f"/v1/{path}").status_code == 404
+
+
+@pytest.mark.long
+def test_overview_theme_and_keyboard(page, node, api):
+    api.publish("by-keyboard", ["found"])
+    page.open(node)
+    page.find("[aria-label=Forecast] canvas")
+    page.click("Dark theme")
+    page.browser.refresh()
+    page.click("Light theme")
+    page.press("?")
+    page.expect("Keyboard shortcuts", "dialog")
+    page.press(ESCAPE)
+    page.wait(lambda: not page.texts("dialog"))
+    page.press("gt")
+    page.expect("Topics", "h1")
+    page.press("/KEYB")
+    page.wait(
+        lambda: "q=KEYB" in page.browser.current_url and page.texts("td.name") == ["by-keyboard"]
+    )
+    page.press(ESCAPE + "j" + ENTER)
+    page.expect_values(["found"])
+    page.open(node, "%zz")
+    page.expect("Page not found")
+
+
+@pytest.mark.long
+def test_a_restricted_token_sees_only_what_it_may_use(page, tmp_path):
+    rules = tmp_path / "auth.conf"
+    admin = f"token ops admin sha256={hash_token('sprawl_ops')}\n"
+    shop = f"token shop read=shop.> publish=shop.new sha256={hash_token('sprawl_shop')}\n"
+    rules.write_text(admin + shop)
+    with Node(tmp_path, authFile=rules) as node, Api(node, "sprawl_ops") as api:
+        for topic in ("shop.orders", "secret.orders"):
+            api.publish(topic, ["hello"])
+        page.open(node, "topics?q=orders")
+        page.fill(token="wrong" + ENTER)
+        page.find("[role=alert]")
+        page.fill(token=" Bearer sprawl_shop " + ENTER)
+        page.wait(lambda: page.texts("td.name") == ["shop.orders"])
+        page.click("shop.orders")
+        page.expect_values(["hello"])
+        assert not {"Publish", "Delete", "Purge"} & set(page.texts("a, button"))
+        page.click("Live tail")
+        page.expect("Live", ".badge")
+        api.publish("shop.orders", ["again"])
+        page.expect_values(["again", "hello"])
+        page.open(node, "topics/shop.new")
+        page.fill(value="1")
+        page.click("Publish message")
+        page.expect_values(["1"])
+        page.open(node, "topics/secret.orders")
+        page.expect("not allowed")
+        page.click("Overview")
+        page.expect("Your access")
+        assert page.texts("[role=alert]") == []
+        rules.write_text(admin)
+        page.fill(token="sprawl_ops" + ENTER)
+        page.expect("The predictor is off")
+        page.click("Sign out")
+        page.expect("Sign in to Sprawl")
+        assert page.script("return sessionStorage.length") == 0
