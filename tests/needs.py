@@ -73,6 +73,36 @@ def apache_kafka() -> str | None:
     return _jars("kafka")
 
 
+def flink() -> str | None:
+    """Directory of Flink's jars."""
+    return _jars("flink") if java() else None
+
+
+def quixstreams() -> str | None:
+    """Path of Quix Streams, which also installs confluent-kafka."""
+    return _importable("quixstreams")
+
+
+def _kafka_driver(name: str) -> str | None:
+    path = _ROOT / "build/kafka-clients" / name
+    return str(path) if path.exists() else None
+
+
+def kafka_java() -> str | None:
+    """Directory of the compiled driver of Kafka's Java client."""
+    return _kafka_driver("java") if apache_kafka() else None
+
+
+def franz_go() -> str | None:
+    """Path of the franz-go driver."""
+    return _kafka_driver("franz-go")
+
+
+def kafkajs() -> str | None:
+    """Path of the KafkaJS driver."""
+    return _kafka_driver("driver.mjs")
+
+
 def kcat() -> str | None:
     """Path of kcat."""
     return shutil.which("kcat")
@@ -378,6 +408,11 @@ FINDERS: dict[str, tuple[Callable[[], str | None], str]] = {
     "promtool": (promtool, "no promtool on PATH (Debian: apt install prometheus)"),
     "java": (java, "no JDK on PATH (Debian: apt install default-jdk-headless)"),
     "apache-kafka": (apache_kafka, "no Apache Kafka (scripts/jars.sh install kafka)"),
+    "flink": (flink, "no Flink (scripts/jars.sh install flink)"),
+    "quixstreams": (quixstreams, "no Quix Streams (pip install -e '.[streams]')"),
+    "kafka-java": (kafka_java, "no driver for Kafka's Java client (scripts/kafka-clients.sh)"),
+    "franz-go": (franz_go, "no franz-go driver (scripts/kafka-clients.sh)"),
+    "kafkajs": (kafkajs, "no KafkaJS driver (scripts/kafka-clients.sh)"),
     "kcat": (kcat, "no kcat on PATH (Debian: apt install kcat)"),
     "nodejs": (nodejs, "no node on PATH (Debian: apt install nodejs)"),
     "chromedriver": (chromedriver, "no chromedriver on PATH (Debian: apt install chromium-driver)"),

@@ -1,0 +1,21 @@
+#!/usr/bin/env bash
+# Builds the Java, franz-go and KafkaJS drivers of tests/kafka/clients into build/kafka-clients.
+set -euo pipefail
+. "$(dirname "$0")/lib.sh"
+
+for program in javac go npm kcat; do
+  command -v "$program" >/dev/null || die "The Kafka client tests need $program, which is not on PATH." \
+    "  Debian, Ubuntu:  sudo apt install default-jdk-headless maven npm kcat" \
+    "  Go:              https://go.dev/dl"
+done
+
+source=tests/kafka/clients
+target=$PWD/build/kafka-clients
+jars=$(scripts/jars.sh install kafka)
+say "building the Kafka client drivers"
+mkdir -p "$target"
+javac -proc:none -cp "$jars/*" -d "$target/java" "$source/Driver.java"
+go build -C "$source/go" -buildvcs=false -o "$target/franz-go"
+cp "$source"/js/{package.json,package-lock.json} "$target"
+(cd "$target" && npm ci --ignore-scripts --no-audit --no-fund)
+cp "$source/js/driver.mjs" "$target"

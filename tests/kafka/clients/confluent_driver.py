@@ -1,0 +1,42 @@
+"""Drive confluent-kafka. ``drivers.py`` describes the commands."""
+
+import sys
+from contextlib import closing
+
+from confluent_kafka import Consumer, Producer
+
+from tests.kafka.clients.records import Consumed, Record
+
+
+def produce(brokers, topic, codec, *flags):
+    def report(error, message):
+        assert error is None, error
+        sys.stdout.write(f"{message.partition()}\t{message.offset()}\n")
+
+    config = {"bootstrap.servers": brokers, "enable.idempotence": "idempotent" in flags}
+    if codec != "default":
+        config["compression.type"] = codec
+    producer = Producer(config)
+    for timestamp, key, value, headers in map(Record.decode, sys.stdin.buffer):
+        producer.produce(
+            topic, value, key, timestamp=timestamp, headers=[*headers], on_delivery=report
+        )
+        producer.poll(0)
+    producer.flush()
+
+
+def consume(brokers, topic, group, count):
+    config = {"bootstrap.servers": brokers, "group.id": group, "auto.offset.reset": "earliest"}
+    with closing(Consumer(config)) as consumer:
+        consumer.subscribe([topic])
+        for _ in range(int(count)):
+            message = consumer.poll()
+            assert message.error() is None, message.error()
+            headers = message.headers() or ()
+            record = Record(message.timestamp()[1], message.key(), message.value(), headers)
+            consumed = Consumed(message.partition(), message.offset(), record)
+            sys.stdout.buffer.write(consumed.encode())
+
+
+if __name__ == "__main__":
+    {"produce": produce, "consume": consume}[sys.argv[1]](*sys.argv[2:])
