@@ -23,7 +23,7 @@ BODY_BYTES_MAX: Final = 16 * MIB
 BATCH_RECORDS_MAX: Final = 10_000
 # Bytes that a compressed batch may inflate to.
 INFLATED_BYTES_MAX: Final = 64 * MIB
-# Inflated bytes per compressed byte.
+# Compression ratio of a large WebSocket frame, or of a batch while older nodes are in the cluster.
 INFLATED_RATIO_MAX: Final = 100
 # Total decompressed bytes of one request body. Decompression blocks the event loop.
 BODY_INFLATED_BYTES_MAX: Final = 128 * MIB

@@ -21,10 +21,12 @@ use sprawl_core::edge::lookup::Lookup;
 use sprawl_core::edge::{Edge, PendingRead, PublishOptions};
 use sprawl_core::http::response;
 use sprawl_core::ids;
+use sprawl_core::log::cleanup::CleanupPolicy;
 use sprawl_core::log::durable::{Level, Room};
 use sprawl_core::log::partition::{Moved, Tier};
 use sprawl_core::log::topics::{Config, Creation};
 use sprawl_core::log::{ColdRange, Log, NewRecord, Overdue, Put, Setup, StoredBatch, TopicRecord, Work};
+use sprawl_core::partitioner::Partitioner;
 use sprawl_core::problem::{Code, Problem};
 use sprawl_core::segment::{Manifest, PartitionRange};
 use sprawl_core::slots::SlotTable;
@@ -841,6 +843,14 @@ impl Engine {
         // A topic may keep its current level even if the node no longer offers it.
         let kept_level = durability(&old, log);
         let asked_level: String = member(config, "durability", kept_level.to_owned())?;
+        let compacts = old.cleanup_policy.compacts();
+        let implied_policy = match member(config, "compaction", compacts)? {
+            same if same == compacts => old.cleanup_policy,
+            true => CleanupPolicy::Compact,
+            false => CleanupPolicy::Delete,
+        };
+        let cleanup_policy =
+            choice(config, "cleanup_policy", &CleanupPolicy::ALL, CleanupPolicy::as_str, implied_policy)?;
         let new = Config {
             partitions: member(config, "partitions", old.partitions)?,
             level: if asked_level == kept_level { old.level } else { level(&asked_level, log.levels())? },
@@ -852,6 +862,17 @@ impl Engine {
             discard_old,
             dedup_window_s: member(config, "dedup_window_s", old.dedup_window_s)?,
             message_bytes_max: member(config, "max_message_bytes", old.message_bytes_max)?,
+            partitioner: choice(
+                config,
+                "partitioner",
+                &Partitioner::ALL,
+                Partitioner::as_str,
+                old.partitioner,
+            )?,
+            cleanup_policy,
+            was_compacted: old.is_sparse() && !cleanup_policy.compacts(),
+            tombstone_retention_s: member(config, "tombstone_retention_s", old.tombstone_retention_s)?,
+            min_compaction_lag_s: member(config, "min_compaction_lag_s", old.min_compaction_lag_s)?,
             purged_below: old.purged_below,
         };
         let now_ns = log.now_ns();
@@ -899,7 +920,11 @@ impl Engine {
         members.set_item("durability", durability(&config, log))?;
         members.set_item("discard", discard(&config, log))?;
         members.set_item("dedup_window_s", config.dedup_window_s)?;
-        members.set_item("compaction", false)?;
+        members.set_item("compaction", config.cleanup_policy.compacts())?;
+        members.set_item("cleanup_policy", config.cleanup_policy.as_str())?;
+        members.set_item("tombstone_retention_s", config.tombstone_retention_s)?;
+        members.set_item("min_compaction_lag_s", config.min_compaction_lag_s)?;
+        members.set_item("partitioner", config.partitioner.as_str())?;
         members.set_item("max_message_bytes", config.message_bytes_max)?;
         let answer = PyDict::new(py);
         answer.set_item("name", topic.name_str())?;
@@ -1207,4 +1232,17 @@ fn stored<'py>(
     let pairs = found.headers.iter().map(|(name, value)| (&name[..], &value[..]));
     answer.set_item("due_ns", sprawl_core::delay::due_ns(pairs, found.append_ns))?;
     Ok(Some(answer.into_any()))
+}
+
+/// Returns the option that the setting `field` names, or `default` if the setting is absent.
+fn choice<T: Copy>(
+    config: &Bound<'_, PyDict>,
+    field: &str,
+    options: &[T],
+    name_of: fn(T) -> &'static str,
+    default: T,
+) -> PyResult<T> {
+    let name: String = member(config, field, name_of(default).to_owned())?;
+    let found = options.iter().copied().find(|option| name_of(*option) == name);
+    found.ok_or_else(|| to_py(Problem::new(Code::InvalidMember, format!("unknown {field} {name:?}"))))
 }

@@ -6,10 +6,10 @@ from urllib.parse import quote
 
 import orjson
 
-from sprawl._native import partition_of_key
 from sprawl.broker.engine import Engine
 from sprawl.client.codec import encode_batch, headers_of
 from sprawl.client.http import Connection, Request, Response
+from sprawl.client.routing import partition_of
 from sprawl.errors import ConnectionFailed, Unavailable
 
 _BATCH = (("Content-Type", "application/x-sprawl-batch"),)
@@ -53,7 +53,8 @@ async def publish_remote(
     if known is not None:
         # Binary batches are not partitioned by key, so choose the partition here.
         name = idempotency_key.encode() if key is None else key
-        target += f"?partition={partition_of_key(name, len(known['partitions']))}"
+        partitioner = "xxh3" if key is None else str(known["config"]["partitioner"])
+        target += f"?partition={partition_of(name, len(known['partitions']), partitioner)}"
     response = await request_leader(
         connection, Request("POST", target, _BATCH, batch), f"topic {topic}"
     )

@@ -6,15 +6,32 @@ enough nodes.
 """
 
 from collections.abc import Mapping
-from typing import Literal
+from typing import Final, Literal
 
 from sprawl.broker.engine import Engine
 from sprawl.broker.topic_name import check_topic_name
 from sprawl.delivery.redrive_topics import reject_redrive_topic
-from sprawl.errors import InvalidRequest, NotAvailable, Unavailable
+from sprawl.errors import InvalidRequest, Unavailable
 
 Durability = Literal["default", "memory", "disk", "quorum", "quorum-disk", "cloud"]
 """All durability levels. ``Engine.levels`` lists those that this node supports."""
+
+_KEY_SETTING_DEFAULTS: Final = {
+    "compaction": False,
+    "cleanup_policy": "delete",
+    "tombstone_retention_s": 86_400,
+    "min_compaction_lag_s": 0,
+    "partitioner": "xxh3",
+}
+
+
+def settings_needing_upgrade(config: Mapping[str, object]) -> list[str]:
+    """Return the settings in ``config`` that make a topic unreadable for older nodes."""
+    return [
+        name
+        for name, default in _KEY_SETTING_DEFAULTS.items()
+        if config.get(name, default) != default
+    ]
 
 
 def put_topic(
@@ -23,13 +40,15 @@ def put_topic(
     """Create a topic or update the settings in ``config``, leaving the others unchanged.
 
     Raises InvalidRequest (also for an unsupported durability level), Conflict if the partition
-    count would shrink, NotAvailable for compaction, and Unavailable while the cluster is enabling
-    ``quorum`` durability.
+    count would shrink, and Unavailable while the cluster is enabling ``quorum`` durability.
     """
     reject_redrive_topic(check_topic_name(name))
-    if config.get("compaction") is True:
-        raise NotAvailable(
-            "topic compaction is not supported in this version", location="/compaction"
+    policy = config.get("cleanup_policy")
+    if policy is not None and config.get("compaction") == (policy == "delete"):
+        raise InvalidRequest(
+            f"compaction contradicts cleanup_policy {policy!r}; set only cleanup_policy",
+            code="invalid_member",
+            location="/compaction",
         )
     durability = config.get("durability", "default")
     offered = engine.levels

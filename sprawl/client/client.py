@@ -178,7 +178,9 @@ class Client:
         if partition is not None or fits_headers(outgoing):
             return await self._publish(topic, outgoing, durability, partition, if_match)
         # The message is sent as a record batch, so the client has to choose the partition.
-        partition = _partition_of(outgoing, await self._partitions.count(topic))
+        partition = _partition_of(
+            outgoing, await self._partitions.count(topic), self._partitions.partitioner(topic)
+        )
         try:
             return await self._publish(topic, outgoing, durability, partition, if_match)
         except InvalidRequest:
@@ -186,7 +188,7 @@ class Client:
             self._partitions.invalidate(topic)
             if not partition or partition < (count := await self._partitions.count(topic)):
                 raise
-        partition = _partition_of(outgoing, count)
+        partition = _partition_of(outgoing, count, self._partitions.partitioner(topic))
         return await self._publish(topic, outgoing, durability, partition, if_match)
 
     async def _publish(
@@ -201,7 +203,9 @@ class Client:
             topic, message, durability=durability, partition=partition, if_match=if_match
         )
         if partition is None:
-            partition = _partition_of(message, self._partitions.last_known(topic))
+            partition = _partition_of(
+                message, self._partitions.last_known(topic), self._partitions.partitioner(topic)
+            )
         leader = self._caller.pool_for(topic, partition)
         return receipt_of(await self._caller.call(request, to=leader), topic)
 
@@ -508,7 +512,8 @@ class Client:
         await self._caller.aclose()
 
 
-def _partition_of(message: Outgoing, count: int) -> int:
+def _partition_of(message: Outgoing, count: int, partitioner: str) -> int:
     """Return the partition a node would choose: by key, otherwise by idempotency key."""
-    name = str(message.idempotency_key).encode() if message.key is None else message.key
-    return partition_of(to_bytes(name), count)
+    if message.key is None:
+        return partition_of(str(message.idempotency_key).encode(), count)
+    return partition_of(to_bytes(message.key), count, partitioner)

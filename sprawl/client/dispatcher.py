@@ -29,6 +29,7 @@ _TOPICS_MAX: Final = 8_192
 class _Topic:
     name: str
     partitions_count: int = 0
+    partitioner: str = "xxh3"
     # The partition that received the last batch's messages without a key.
     sticky: int = 0
     # Batches that wait for the partition count.
@@ -70,7 +71,10 @@ class Dispatcher:
             topic = self._topics[batch.topic] = _Topic(batch.topic)
         if topic.waiting:
             topic.waiting.append(batch)
-        elif self._partitions.known(topic.name) == topic.partitions_count:
+        elif (
+            self._partitions.known(topic.name) == topic.partitions_count
+            and self._partitions.partitioner(topic.name) == topic.partitioner
+        ):
             self._route(topic, topic.partitions_count, batch.divide(None)[0])
         else:
             topic.waiting.append(batch)
@@ -112,9 +116,10 @@ class Dispatcher:
             while topic.waiting:
                 topic.waiting.popleft().fail(error)
             return
-        while count != topic.partitions_count and topic.sending:
+        layout = count, self._partitions.partitioner(topic.name)
+        while layout != (topic.partitions_count, topic.partitioner) and topic.sending:
             await asyncio.wait(topic.sending.values())
-        topic.partitions_count = count
+        topic.partitions_count, topic.partitioner = layout
         while topic.waiting:
             self._route(topic, count, topic.waiting.popleft().divide(None)[0])
 
@@ -123,7 +128,7 @@ class Dispatcher:
         if count > 1 or unrouted.partition:
             topic.sticky = sticky = (topic.sticky + 1) % count
             parts = unrouted.split_by_key(
-                lambda key: sticky if key is None else partition_of(key, count)
+                lambda key: sticky if key is None else partition_of(key, count, topic.partitioner)
             )
         for part in parts:
             number = part.partition
@@ -141,7 +146,10 @@ class Dispatcher:
         """
         self._partitions.invalidate(topic.name)
         count = await self._partitions.count(topic.name, self._retry)
-        return partial(self._route, topic, count) if partition >= count else None
+        if partition < count:
+            return None
+        topic.partitioner = self._partitions.partitioner(topic.name)
+        return partial(self._route, topic, count)
 
     async def _send(self, topic: _Topic, partition: int) -> None:
         await topic.senders[partition].run()

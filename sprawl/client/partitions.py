@@ -1,4 +1,4 @@
-"""Cache topic partition counts.
+"""Cache topic partition counts and partitioners.
 
 An entry lives for at most ``PARTITIONS_AGE_S_MAX``. Missing topics are not cached, because the next
 publish may create them.
@@ -20,8 +20,13 @@ _CACHED_TOPICS_MAX = 10_000
 _AGE_STEP_S = 0.02
 
 
+class _Config(msgspec.Struct, frozen=True):
+    partitioner: str = "xxh3"
+
+
 class _Details(msgspec.Struct, frozen=True):
     partitions: int | list[msgspec.Raw]
+    config: _Config = _Config()
 
 
 _DETAILS = msgspec.json.Decoder(_Details)
@@ -32,7 +37,7 @@ class Partitions:
 
     def __init__(self, caller: Caller) -> None:
         self._caller = caller
-        self._cache: dict[str, tuple[int, float]] = {}
+        self._cache: dict[str, tuple[int, float, str]] = {}
 
     def known(self, topic: str) -> int | None:
         """Return the cached count, or None if it is missing or has expired."""
@@ -44,6 +49,11 @@ class Partitions:
     def last_known(self, topic: str) -> int:
         """Return the cached count even if it has expired, or 1. Use it only as a routing hint."""
         return self._cache.get(topic, (1, 0.0))[0]
+
+    def partitioner(self, topic: str) -> str:
+        """Return the name of the key hash that was cached with the count."""
+        entry = self._cache.get(topic)
+        return "xxh3" if entry is None else entry[2]
 
     def invalidate(self, topic: str) -> None:
         """Drop the cached count of a topic that has changed."""
@@ -61,13 +71,14 @@ class Partitions:
         except NotFound:
             return 1
         try:
-            partitions = _DETAILS.decode(response.body).partitions
+            details = _DETAILS.decode(response.body)
         except msgspec.DecodeError as error:
             raise BadAnswer(f"invalid metadata for topic {topic}: {error}") from error
+        partitions = details.partitions
         count = partitions if isinstance(partitions, int) else len(partitions)
         if len(self._cache) >= _CACHED_TOPICS_MAX:
             self._cache.clear()
         age_s = bounds.PARTITIONS_AGE_S_MIN + _AGE_STEP_S * (len(self._cache) + count)
         until_s = time.monotonic() + min(age_s, bounds.PARTITIONS_AGE_S_MAX)
-        self._cache[topic] = (max(count, 1), until_s)
+        self._cache[topic] = (max(count, 1), until_s, details.config.partitioner)
         return max(count, 1)

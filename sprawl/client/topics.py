@@ -80,6 +80,10 @@ class Topics:
         discard: Literal["old", "new"] | None = None,
         dedup_window_s: int | None = None,
         max_message_bytes: int | None = None,
+        cleanup_policy: Literal["delete", "compact", "compact,delete"] | None = None,
+        tombstone_retention_s: int | None = None,
+        min_compaction_lag_s: int | None = None,
+        partitioner: Literal["xxh3", "murmur2"] | None = None,
     ) -> TopicDetails:
         """Create a topic, or update the given settings of an existing one.
 
@@ -95,6 +99,10 @@ class Topics:
             discard: When storage is full, remove ``old`` messages or reject ``new`` ones.
             dedup_window_s: Time for which idempotency keys are remembered.
             max_message_bytes: Largest accepted payload.
+            cleanup_policy: Remove messages by the retention limits, by key compaction, or both.
+            tombstone_retention_s: Time for which a tombstone outlives its key's older messages.
+            min_compaction_lag_s: Minimum age at which a message is compacted.
+            partitioner: Key hash. ``murmur2`` matches Kafka's Java client.
 
         Returns:
             The topic's name, configuration and partitions.
@@ -116,6 +124,10 @@ class Topics:
             "discard": discard,
             "dedup_window_s": dedup_window_s,
             "max_message_bytes": max_message_bytes,
+            "cleanup_policy": cleanup_policy,
+            "tombstone_retention_s": tombstone_retention_s,
+            "min_compaction_lag_s": min_compaction_lag_s,
+            "partitioner": partitioner,
         }
         body = msgspec.json.encode({k: v for k, v in config.items() if v is not None})
         headers = (("Content-Type", "application/json"),)

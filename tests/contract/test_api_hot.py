@@ -943,7 +943,7 @@ def test_head_of_a_read_has_no_body(wire: Wire, ten: str) -> None:
         ({"durability": "paper"}, 400, "invalid_member", "/durability"),
         ({"durability": "quorum"}, 422, "durability_unavailable", "/durability"),
         ({"discard": "some"}, 400, "invalid_member", "/discard"),
-        ({"compaction": True}, 501, "not_available", "/compaction"),
+        ({"compaction": True, "cleanup_policy": "delete"}, 400, "invalid_member", "/compaction"),
         ({"max_message_bytes": PAYLOAD_BYTES_MAX + 1}, 400, "invalid_member", "/max_message_bytes"),
     ],
 )

@@ -29,6 +29,10 @@ DEFAULTS: dict[str, object] = {
     "discard": "old",
     "dedup_window_s": 600,
     "compaction": False,
+    "cleanup_policy": "delete",
+    "tombstone_retention_s": 86_400,
+    "min_compaction_lag_s": 0,
+    "partitioner": "xxh3",
     "max_message_bytes": 10 * 1024 * 1024,
 }
 

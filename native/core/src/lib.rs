@@ -37,6 +37,7 @@ pub mod ids;
 pub mod json;
 pub mod limits;
 pub mod log;
+pub mod partitioner;
 pub mod problem;
 pub mod ring;
 pub mod route;

@@ -5,7 +5,7 @@ use sprawl_core::batch::{
     HEADER_LEN,
 };
 use sprawl_core::limits::{
-    BATCH_BYTES_MAX, BATCH_RECORDS_MAX, INFLATED_RATIO_MAX, KEY_BYTES_MAX, PAYLOAD_BYTES_MAX,
+    BATCH_BYTES_MAX, BATCH_RECORDS_MAX, INFLATED_BYTES_MAX, KEY_BYTES_MAX, PAYLOAD_BYTES_MAX,
     RECORD_HEADERS_BYTES_MAX, RECORD_HEADERS_COUNT_MAX, TTL_S_MAX,
 };
 use sprawl_core::problem::Code;
@@ -449,7 +449,7 @@ fn filtered_batch_keeps_its_offsets_but_cannot_be_published() {
 
 #[test]
 fn decompression_bomb_is_rejected() {
-    let zeros = vec![0; 8 << 20];
+    let zeros = vec![0; INFLATED_BYTES_MAX + 1];
     let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::best());
     std::io::Write::write_all(&mut gzip, &zeros).unwrap();
     let mut lz4 = lz4_flex::frame::FrameEncoder::new(Vec::new());
@@ -462,9 +462,8 @@ fn decompression_bomb_is_rejected() {
         (2, vec![0x81, 0x80, 0x80, 0x20, 0]),
     ];
     for (attributes, bytes) in bombs {
-        let is_bomb = bytes.len() * INFLATED_RATIO_MAX < zeros.len();
         let found = refused(&forged(attributes, 0, 1, &bytes));
-        assert!(is_bomb && found.code == Code::TooLarge, "{attributes}: {found}");
+        assert_eq!(found.code, Code::TooLarge, "{attributes}: {found}");
     }
 }
 

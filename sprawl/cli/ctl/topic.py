@@ -108,6 +108,28 @@ _config_options = option_set(
         default=None,
         help="How long idempotency keys are remembered.",
     ),
+    click.option(
+        "--cleanup-policy",
+        type=Choice(["delete", "compact", "compact,delete"]),
+        help="Remove messages by the retention limits, by key compaction, or both.",
+    ),
+    click.option(
+        "--tombstone-retention",
+        "tombstone_retention_s",
+        type=WholeSeconds(),
+        help="How long compaction keeps a tombstone.",
+    ),
+    click.option(
+        "--min-compaction-lag",
+        "min_compaction_lag_s",
+        type=WholeSeconds(),
+        help="Minimum age at which a message is compacted.",
+    ),
+    click.option(
+        "--partitioner",
+        type=Choice(["xxh3", "murmur2"]),
+        help="Key hash; murmur2 matches Kafka's Java client.",
+    ),
 )
 
 

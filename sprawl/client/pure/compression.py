@@ -2,6 +2,7 @@
 
 import gzip
 import io
+import mmap
 import zlib
 from importlib import import_module
 from types import ModuleType
@@ -9,7 +10,7 @@ from typing import Final
 
 from sprawl.client.pure.varint import Scanner
 from sprawl.errors import InvalidRequest, TooLarge, error_for
-from sprawl.limits import INFLATED_BYTES_MAX, INFLATED_RATIO_MAX
+from sprawl.limits import INFLATED_BYTES_MAX
 
 _GZIP, _SNAPPY, _LZ4, _ZSTD = 1, 2, 3, 4
 _XERIAL_MAGIC: Final = b"\x82SNAPPY\0"
@@ -62,7 +63,7 @@ def compress(codec: int, data: bytes) -> bytes:
 def decompress(codec: int, data: bytes) -> bytes:
     """Decompress ``data`` within the size limits. Raise ``ValueError`` if it is corrupt."""
     check_codec(codec)
-    limit = min(INFLATED_BYTES_MAX, len(data) * INFLATED_RATIO_MAX)
+    limit = INFLATED_BYTES_MAX
     if codec == _GZIP:
         try:
             with gzip.GzipFile(fileobj=io.BytesIO(data)) as stream:
@@ -77,11 +78,12 @@ def decompress(codec: int, data: bytes) -> bytes:
             blocks = _snappy_blocks(data)
             _check_size(sum(map(cramjam.snappy.decompress_raw_len, blocks)), limit)
             return b"".join(map(cramjam.snappy.decompress_raw, blocks))
-        buffer = bytearray(limit)
+        # An anonymous mapping uses memory only for the pages that are written.
+        buffer = mmap.mmap(-1, limit)
         length = (cramjam.lz4 if codec == _LZ4 else cramjam.zstd).decompress_into(data, buffer)
     except cramjam.DecompressionError as error:
         raise ValueError(f"records are corrupt or exceed {limit} bytes: {error}") from error
-    return bytes(memoryview(buffer)[:length])
+    return buffer[:length]
 
 
 def _check_size(size: int, limit: int) -> None:

@@ -66,6 +66,10 @@ class TopicConfig(_Strict):
     discard: Literal["old", "new"] | UnsetType = UNSET
     dedup_window_s: Annotated[int, Meta(ge=0, le=limits.DEDUP_WINDOW_S_MAX)] | UnsetType = UNSET
     compaction: bool | UnsetType = UNSET
+    cleanup_policy: Literal["delete", "compact", "compact,delete"] | UnsetType = UNSET
+    tombstone_retention_s: _Ttl | UnsetType = UNSET
+    min_compaction_lag_s: _Ttl | UnsetType = UNSET
+    partitioner: Literal["xxh3", "murmur2"] | UnsetType = UNSET
     max_message_bytes: Annotated[int, Meta(ge=1, le=limits.PAYLOAD_BYTES_MAX)] | UnsetType = UNSET
 
 

@@ -7,7 +7,7 @@ from sprawl.broker.delete_topic import delete_topic, undelete_topic
 from sprawl.broker.engine import PartitionInfo, TierUsage, TopicInfo, TopicSummary, UsageByTier
 from sprawl.broker.find_topic import find_topic, visible_topics_page
 from sprawl.broker.purge_topic import await_removal, purge_topic
-from sprawl.broker.put_topic import put_topic
+from sprawl.broker.put_topic import put_topic, settings_needing_upgrade
 from sprawl.cluster.view import ClusterView, SlotView
 from sprawl.edge.call import Call
 from sprawl.edge.formats import json_response, rfc3339, rfc3339_or_none
@@ -27,6 +27,8 @@ async def put(call: Call) -> Response:
     """Create (201) or update (200) a topic."""
     name = call.path["topic"]
     config = decode_fields(call.body, TopicConfig)
+    for setting in settings_needing_upgrade(config):
+        call.view.cluster.require_upgraded(f"the topic setting {setting}")
     outcome = put_topic(call.engine, name, config)
     if "replicas" in config:
         reason = "every topic has three replicas (one per storage node in a smaller cluster)"

@@ -102,11 +102,11 @@ def test_corrupt_batches_have_the_same_outcome():
 
 @pytest.mark.parametrize("name", ["gzip", "lz4", "zstd"])
 def test_decompression_is_bounded(name):
-    batch, codec = _native.encode_batch([(None, bytes(1 << 20), None, 1)]), CODECS[name]
-    packed = compression.compress(codec, batch[61:])
+    batch, codec = _native.encode_batch([(None, b"", None, 1)]), CODECS[name]
+    packed = compression.compress(codec, bytes(compression.INFLATED_BYTES_MAX + 1))
     oversize = resealed(batch[:22] + bytes([codec]) + batch[23:61] + packed)
     for module in (_native, record_batch):
-        with pytest.raises(SprawlError, match=r"exceed|inflated_ratio_max"):
+        with pytest.raises(SprawlError, match="exceed"):
             module.decode_batches(oversize)
 
 

@@ -61,7 +61,7 @@ async def test_invalid_field_is_400_with_its_pointer(
 @pytest.mark.parametrize(
     ("body", "status", "code"),
     [
-        ({"compaction": True}, 501, "not_available"),
+        ({"compaction": True, "cleanup_policy": "delete"}, 400, "invalid_member"),
         ({"durability": "disk"}, 422, "durability_unavailable"),
         ({"durability": "quorum"}, 422, "durability_unavailable"),
     ],

@@ -1,12 +1,11 @@
 //! Compression codecs: none, gzip, snappy (raw or xerial), LZ4 frames and zstd.
 //!
-//! Decompressed output is limited to `INFLATED_BYTES_MAX`, and to `INFLATED_RATIO_MAX` times the
-//! input. The limits apply to the actual output, so a forged length cannot force a larger
-//! allocation.
+//! Decompressed output is limited to `INFLATED_BYTES_MAX`. The limit applies to the actual output,
+//! so a forged length cannot force a larger allocation.
 use std::io::{Read, Write};
 
 use super::BatchError;
-use crate::limits::{INFLATED_BYTES_MAX, INFLATED_RATIO_MAX};
+use crate::limits::INFLATED_BYTES_MAX;
 use crate::problem::Code;
 
 /// First bytes of snappy blocks as the xerial library frames them (Kafka's Java clients).
@@ -15,8 +14,10 @@ const XERIAL_MAGIC: [u8; 8] = *b"\x82SNAPPY\0";
 const XERIAL_HEAD_LEN: usize = 16;
 /// Bytes of records in one xerial block.
 const XERIAL_BLOCK_LEN: usize = 32 * 1024;
-/// Maximum zstd window, which gives the decoder's memory the same limit as its output.
-const ZSTD_WINDOW_LOG_MAX: u32 = INFLATED_BYTES_MAX.ilog2();
+/// The densest snappy element encodes 64 bytes in 3.
+const SNAPPY_RATIO_MAX: usize = 22;
+/// Maximum zstd window. Streaming encoders declare this much at level 22, whatever the input size.
+const ZSTD_WINDOW_LOG_MAX: u32 = 27;
 const ZSTD_LEVEL: i32 = 3;
 
 /// How the records of a batch are compressed; the numbers are Kafka's.
@@ -68,18 +69,17 @@ impl Codec {
     /// Inflates `source` into `out` (cleared first) within the bounds.
     pub(super) fn inflate(self, source: &[u8], out: &mut Vec<u8>) -> Result<(), BatchError> {
         out.clear();
-        let bounds = Bounds::of(source.len());
         match self {
             Codec::None => {
                 out.extend_from_slice(source);
                 Ok(())
             }
-            Codec::Gzip => bounds.read(self, flate2::bufread::MultiGzDecoder::new(source), out),
-            Codec::Snappy if source.starts_with(&XERIAL_MAGIC) => inflate_xerial(source, &bounds, out),
-            Codec::Snappy => inflate_snappy(source, &bounds, out),
+            Codec::Gzip => read_limited(self, flate2::bufread::MultiGzDecoder::new(source), out),
+            Codec::Snappy if source.starts_with(&XERIAL_MAGIC) => inflate_xerial(source, out),
+            Codec::Snappy => inflate_snappy(source, out),
             Codec::Lz4 => {
                 let mut rest = source;
-                bounds.read(self, lz4_flex::frame::FrameDecoder::new(&mut rest), out)?;
+                read_limited(self, lz4_flex::frame::FrameDecoder::new(&mut rest), out)?;
                 if !rest.is_empty() {
                     return Err(corrupt(self, format!("{} bytes after the frame", rest.len())));
                 }
@@ -89,7 +89,7 @@ impl Codec {
                 let mut decoder =
                     zstd::stream::read::Decoder::with_buffer(source).map_err(|e| corrupt(self, e))?;
                 decoder.window_log_max(ZSTD_WINDOW_LOG_MAX).map_err(|e| corrupt(self, e))?;
-                bounds.read(self, decoder, out)
+                read_limited(self, decoder, out)
             }
         }
     }
@@ -121,45 +121,31 @@ fn corrupt(codec: Codec, reason: impl std::fmt::Display) -> BatchError {
     BatchError::invalid(super::HEADER_LEN, format!("{} records: {reason}", codec.as_str()))
 }
 
-/// The decompressed size limit for one input.
-struct Bounds {
-    bytes_max: usize,
-    compressed: usize,
+fn check_size(inflated: usize) -> Result<(), BatchError> {
+    if inflated <= INFLATED_BYTES_MAX {
+        return Ok(());
+    }
+    let reason = format!("decompressed records exceed inflated_bytes_max {INFLATED_BYTES_MAX} bytes");
+    Err(BatchError::new(Code::TooLarge, super::HEADER_LEN, reason))
 }
 
-impl Bounds {
-    fn of(compressed: usize) -> Self {
-        Self { bytes_max: INFLATED_BYTES_MAX.min(compressed.saturating_mul(INFLATED_RATIO_MAX)), compressed }
-    }
-
-    fn check(&self, inflated: usize) -> Result<(), BatchError> {
-        if inflated <= self.bytes_max {
-            return Ok(());
-        }
-        let reason = if self.bytes_max == INFLATED_BYTES_MAX {
-            format!("inflated records of more than inflated_bytes_max {INFLATED_BYTES_MAX} bytes")
-        } else {
-            let compressed = self.compressed;
-            format!(
-                "{compressed} bytes of records inflate by more than inflated_ratio_max {INFLATED_RATIO_MAX}"
-            )
-        };
-        Err(BatchError::new(Code::TooLarge, super::HEADER_LEN, reason))
-    }
-
-    fn read(&self, codec: Codec, decoder: impl Read, out: &mut Vec<u8>) -> Result<(), BatchError> {
-        // One byte more than allowed is enough to know; nothing beyond it is ever inflated.
-        decoder.take(self.bytes_max as u64 + 1).read_to_end(out).map_err(|error| corrupt(codec, error))?;
-        self.check(out.len())
-    }
+fn read_limited(codec: Codec, decoder: impl Read, out: &mut Vec<u8>) -> Result<(), BatchError> {
+    decoder.take(INFLATED_BYTES_MAX as u64 + 1).read_to_end(out).map_err(|error| corrupt(codec, error))?;
+    check_size(out.len())
 }
 
 /// Decompresses one raw snappy block. Its declared length is checked before allocating and enforced
 /// by the decoder.
-fn inflate_snappy(source: &[u8], bounds: &Bounds, out: &mut Vec<u8>) -> Result<(), BatchError> {
+fn inflate_snappy(source: &[u8], out: &mut Vec<u8>) -> Result<(), BatchError> {
     let claimed = snap::raw::decompress_len(source).map_err(|error| corrupt(Codec::Snappy, error))?;
     let start = out.len();
-    bounds.check(start.saturating_add(claimed))?;
+    check_size(start.saturating_add(claimed))?;
+    if claimed / SNAPPY_RATIO_MAX > source.len() {
+        return Err(corrupt(
+            Codec::Snappy,
+            format!("{} bytes cannot hold the declared {claimed}", source.len()),
+        ));
+    }
     out.resize(start + claimed, 0);
     let written = snap::raw::Decoder::new()
         .decompress(source, &mut out[start..])
@@ -168,7 +154,7 @@ fn inflate_snappy(source: &[u8], bounds: &Bounds, out: &mut Vec<u8>) -> Result<(
     Ok(())
 }
 
-fn inflate_xerial(source: &[u8], bounds: &Bounds, out: &mut Vec<u8>) -> Result<(), BatchError> {
+fn inflate_xerial(source: &[u8], out: &mut Vec<u8>) -> Result<(), BatchError> {
     let mut rest = source.get(XERIAL_HEAD_LEN..).ok_or_else(|| {
         corrupt(Codec::Snappy, format!("xerial head of {} bytes is not {XERIAL_HEAD_LEN}", source.len()))
     })?;
@@ -180,7 +166,7 @@ fn inflate_xerial(source: &[u8], bounds: &Bounds, out: &mut Vec<u8>) -> Result<(
         let block = after.get(..length).ok_or_else(|| {
             corrupt(Codec::Snappy, format!("xerial block of {length} bytes ends outside of {}", after.len()))
         })?;
-        inflate_snappy(block, bounds, out)?;
+        inflate_snappy(block, out)?;
         rest = &after[length..];
     }
     Ok(())

@@ -1,5 +1,6 @@
 //! Appending: single records that share a batch per tick, and whole batches.
 
+use super::cleanup::check_compactable;
 use super::dedup::{DedupEntry, Producer, Producers, SequenceCheck};
 use super::durable::{Level, VisibilityUpdate};
 use super::partition::{Entry, NOT_PENDING};
@@ -145,6 +146,9 @@ impl Log {
             append_ms,
             duplicate,
         };
+        if self.compacts(topic) {
+            check_compactable(record.key, record.ttl_s, Code::InvalidMember)?;
+        }
         let mut remember = None;
         if let Some(key) = record.idempotency_key {
             let (key, content) = (batch::key_hash(key), content_hash(record));
@@ -219,6 +223,10 @@ impl Log {
                     return Err(Problem::new(Code::IdempotencyConflict, detail).at(format!("/messages/{at}")));
                 }
             }
+            if self.compacts(topic) {
+                check_compactable(record.key, record.ttl_s, Code::InvalidMember)
+                    .map_err(|problem| problem.at(format!("/messages/{at}")))?;
+            }
             // Catch encoding errors before anything is stored.
             trial.clear();
             trial
@@ -280,6 +288,7 @@ impl Log {
             self.counters.duplicates += 1;
             return Ok(receipt);
         }
+        self.check_batch_records(topic, bytes, verified)?;
         if verified.has_delays {
             self.check_batch_delays(topic, bytes, now_ns)?;
         }
@@ -417,7 +426,8 @@ impl Log {
             return Ok(Some(parts[0]));
         }
         let number = if let Some(key) = record.key {
-            ids::partition_of_key(key, count)
+            let config = self.topics.get(topic).config.as_deref();
+            config.map(|config| config.partitioner).unwrap_or_default().partition(key, count)
         } else if let Some(producer) = options.producer {
             ids::partition_of_key(&producer.id.to_le_bytes(), count)
         } else if let Some(key) = record.idempotency_key {

@@ -6,6 +6,7 @@
 //! memory limit the oldest bytes are evicted first; a topic with `discard=new` rejects publishes
 //! instead. See `docs/design/storage.md`.
 
+pub mod cleanup;
 mod cold;
 pub mod dedup;
 pub mod durable;

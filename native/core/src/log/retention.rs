@@ -4,6 +4,7 @@
 //! A readable record counts in exactly one tier, and retention never lowers the log start offset. A
 //! batch is unneeded once it is entirely below the start offset or its topic is purged.
 
+use super::cleanup::CleanupPolicy;
 use super::internal_topics::{CONFIGS_ID, MANIFESTS_ID};
 use super::lifetimes::{expiry_ns, given_ttl_s};
 use super::partition::NOT_PENDING;
@@ -156,7 +157,7 @@ impl Log {
         }
         // The retention settings may be stale while the topic's metadata slot is catching up.
         let end = if self.knows_config(part.topic) { self.held_from(handle).min(part.visible) } else { 0 };
-        if end <= part.low {
+        if end <= part.low || config.cleanup_policy == CleanupPolicy::Compact {
             return Excess::default();
         }
         let age = config.retention_age_s;

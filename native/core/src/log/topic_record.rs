@@ -1,8 +1,10 @@
 //! The stored form of a topic's configuration: one record in `$sys.topics`.
 
+use super::cleanup::CleanupPolicy;
 use super::durable::Level;
 use super::topics::Config;
 use crate::limits::{TOPIC_LIFETIMES_MAX, TTL_S_MAX};
+use crate::partitioner::Partitioner;
 
 /// Key length of a topic record. Other internal records must use different lengths.
 pub(super) const TOPIC_KEY_LEN: usize = 8;
@@ -10,6 +12,8 @@ pub(super) const TOPIC_KEY_LEN: usize = 8;
 const VERSION: u8 = 2;
 /// Flag: purge offsets follow the TTL history.
 const HAS_PURGE: u8 = 1;
+/// Flag: the partitioner and compaction settings precede the name.
+const HAS_KEY_SETTINGS: u8 = 2;
 /// Size of the fixed fields, which precede the TTL history.
 const RECORD_LEN: usize = 4 + 4 + 4 + 8 * 8;
 const LIFETIME_LEN: usize = 8 + 8;
@@ -73,6 +77,12 @@ impl TopicRecord {
             out.extend_from_slice(&(config.purged_below.len() as u16).to_le_bytes());
             out.extend(config.purged_below.iter().flat_map(|offset| offset.to_le_bytes()));
         }
+        // Omit the defaults, so that older versions can read the record.
+        let key_settings = encode_key_settings(config);
+        if key_settings != encode_key_settings(&Config::default()) {
+            out[3] |= HAS_KEY_SETTINGS;
+            out.extend(key_settings);
+        }
         out.extend_from_slice(&self.name);
         out
     }
@@ -89,15 +99,20 @@ impl TopicRecord {
     pub fn decode(key: &[u8], value: &[u8]) -> Option<Self> {
         let id = u64::from_be_bytes(key.try_into().ok()?);
         let (bytes, rest) = value.split_first_chunk::<RECORD_LEN>()?;
-        if bytes[0] != VERSION || bytes[2] > 2 || bytes[3] > HAS_PURGE {
+        if bytes[0] != VERSION || bytes[2] > 2 || bytes[3] > (HAS_PURGE | HAS_KEY_SETTINGS) {
             return None;
         }
         let (count, rest) = rest.split_first_chunk()?;
         let (lifetimes, rest) =
             rest.split_at_checked(usize::from(u16::from_le_bytes(*count)) * LIFETIME_LEN)?;
         let lifetimes = decode_lifetimes(lifetimes)?;
-        let (purged_below, name) =
-            if bytes[3] == HAS_PURGE { split_offsets(rest)? } else { (Vec::new(), rest) };
+        let (purged_below, rest) =
+            if bytes[3] & HAS_PURGE == HAS_PURGE { split_offsets(rest)? } else { (Vec::new(), rest) };
+        let (key_settings, name) = if bytes[3] & HAS_KEY_SETTINGS == 0 {
+            (Config::default(), rest)
+        } else {
+            split_key_settings(rest)?
+        };
         crate::ids::valid_topic(name).ok()?;
         let level = match bytes[1] {
             0 => None,
@@ -121,12 +136,35 @@ impl TopicRecord {
             dedup_window_s: long(4),
             message_bytes_max: long(5),
             purged_below,
+            ..key_settings
         };
         super::topics::check_config(&config).ok()?;
         let signed = |at: usize| i64::from_le_bytes(long(at).to_le_bytes());
         let (created_ns, deleted_ns) = (signed(6), signed(7));
         Some(Self { id, name: name.into(), config, created_ns, deleted_ns, lifetimes })
     }
+}
+
+fn encode_key_settings(config: &Config) -> Vec<u8> {
+    let choices = [config.partitioner as u8, config.cleanup_policy as u8, u8::from(config.was_compacted)];
+    [&choices[..], &config.tombstone_retention_s.to_le_bytes(), &config.min_compaction_lag_s.to_le_bytes()]
+        .concat()
+}
+
+/// Decodes the partitioner and compaction settings, and returns them with the bytes that follow.
+fn split_key_settings(bytes: &[u8]) -> Option<(Config, &[u8])> {
+    let (&[partitioner, policy, was_compacted], rest) = bytes.split_first_chunk()?;
+    let (retention_s, rest) = rest.split_first_chunk()?;
+    let (lag_s, rest) = rest.split_first_chunk()?;
+    let config = Config {
+        partitioner: *Partitioner::ALL.get(usize::from(partitioner))?,
+        cleanup_policy: *CleanupPolicy::ALL.get(usize::from(policy))?,
+        was_compacted: was_compacted != 0,
+        tombstone_retention_s: u64::from_le_bytes(*retention_s),
+        min_compaction_lag_s: u64::from_le_bytes(*lag_s),
+        ..Config::default()
+    };
+    Some((config, rest))
 }
 
 /// Decodes a list of purge offsets, and returns it with the bytes that follow.
@@ -162,6 +200,9 @@ mod tests {
             ttl_s: 9,
             discard_new: true,
             purged_below: vec![3, 0, 1 << 40],
+            partitioner: Partitioner::Murmur2,
+            cleanup_policy: CleanupPolicy::CompactDelete,
+            min_compaction_lag_s: 4,
             ..Config::default()
         };
         let name = (*b"orders.new").into();

@@ -1,8 +1,10 @@
 //! The topic table: name and id to topic, topic to partitions.
 
+use super::cleanup::CleanupPolicy;
 use super::durable::Level;
 use crate::ids::original_name;
 use crate::limits::PARTITIONS_MAX;
+use crate::partitioner::Partitioner;
 use crate::problem::{Code, Problem};
 use hashbrown::HashTable;
 use std::collections::BTreeSet;
@@ -35,6 +37,16 @@ pub struct Config {
     pub message_bytes_max: u64,
     /// The offset below which each partition was purged. Empty if the topic was never purged.
     pub purged_below: Vec<u64>,
+    /// The hash that maps keys to partitions.
+    pub partitioner: Partitioner,
+    /// How old records are removed.
+    pub cleanup_policy: CleanupPolicy,
+    /// Whether an earlier policy included compaction.
+    pub was_compacted: bool,
+    /// Seconds for which a tombstone outlives the older records of its key.
+    pub tombstone_retention_s: u64,
+    /// Minimum age in seconds at which a record takes part in compaction.
+    pub min_compaction_lag_s: u64,
 }
 
 impl Default for Config {
@@ -51,6 +63,11 @@ impl Default for Config {
             dedup_window_s: 600,
             message_bytes_max: crate::limits::PAYLOAD_BYTES_MAX as u64,
             purged_below: Vec::new(),
+            partitioner: Partitioner::Xxh3,
+            cleanup_policy: CleanupPolicy::Delete,
+            was_compacted: false,
+            tombstone_retention_s: 86_400,
+            min_compaction_lag_s: 0,
         }
     }
 }
@@ -63,13 +80,20 @@ impl Config {
         self.discard_new || (has_disk && !self.discard_old)
     }
 
-    /// Returns whether an age, byte or count limit is set, or messages were purged.
+    /// Returns whether compaction may have removed records, under this policy or an earlier one.
+    #[must_use]
+    pub fn is_sparse(&self) -> bool {
+        self.was_compacted || self.cleanup_policy.compacts()
+    }
+
+    /// Returns whether an age, byte or count limit is set, or messages were purged or compacted.
     #[must_use]
     pub fn has_retention(&self) -> bool {
         self.retention_age_s > 0
             || self.retention_bytes > 0
             || self.retention_count > 0
             || !self.purged_below.is_empty()
+            || self.is_sparse()
     }
 }
 
@@ -325,6 +349,8 @@ pub fn check_config(config: &Config) -> Result<(), Problem> {
         (config.ttl_s, "/ttl_s"),
         (config.retention_age_s, "/retention/age_s"),
         (config.dedup_window_s, "/dedup_window_s"),
+        (config.tombstone_retention_s, "/tombstone_retention_s"),
+        (config.min_compaction_lag_s, "/min_compaction_lag_s"),
     ] {
         if value > seconds {
             return bad(format!("{value} seconds exceed ttl_s_max {seconds}"), at);
