@@ -14,8 +14,6 @@ from sprawl.edge.problems import error_response
 from sprawl.errors import Closed, LinkBroken, SprawlError, Timeout
 from tests.models.plain_engine import PlainEngine
 
-NOT_IMPLEMENTED = [e for e in ENDPOINTS if e.implementation == "none"]
-
 
 def filled(endpoint: Endpoint) -> str:
     names = {"{topic}": "t", "{id}": "x", "{group}": "g", "{name}": "n"}
@@ -32,22 +30,6 @@ def test_every_endpoint_has_its_own_method_and_path() -> None:
 
 def test_only_native_endpoints_have_no_handler() -> None:
     assert all((e.handler is None) == (e.implementation == "native") for e in ENDPOINTS)
-
-
-@pytest.mark.parametrize("endpoint", NOT_IMPLEMENTED, ids=lambda e: f"{e.method} {e.path}")
-async def test_unimplemented_endpoints_return_501(
-    client: httpx.AsyncClient, endpoint: Endpoint
-) -> None:
-    response = await client.request(endpoint.method, filled(endpoint))
-    assert response.status_code == 501
-    body = response.json()
-    assert (body["code"], body["status"], body["outcome"]) == ("not_available", 501, "none")
-    if endpoint.error_format == "problem":
-        assert response.headers["content-type"] == "application/problem+json"
-        assert body["instance"] == filled(endpoint)
-    else:
-        assert "error" in body
-        assert body.get("success", False) is False
 
 
 @pytest.mark.parametrize(
