@@ -8,9 +8,10 @@ from dataclasses import replace
 
 from sprawl.broker.engine import Engine
 from sprawl.delivery.config import DEAD_LETTER_SUFFIX, PushConfig, SubscriptionConfig
-from sprawl.delivery.groups import Groups
+from sprawl.delivery.groups import Groups, is_shared
 from sprawl.delivery.subscriptions import Subscriptions
 from sprawl.security import rights
+from sprawl.security.authenticator import RuleAuthenticator
 from sprawl.security.principal import Principal
 
 
@@ -39,8 +40,21 @@ def require_describe(principal: Principal | None, delivery: Subscriptions, name:
 def require_manage(principal: Principal | None, delivery: Subscriptions, name: str) -> None:
     """Raise NotAllowed unless the caller may seek, pause or reconfigure the subscription."""
     require_consume(principal, delivery, name)
-    if (config := _config(delivery, name)) is not None:
-        _require_ordinary(principal, config)
+    live = delivery.table.by_name.get(name)
+    if principal is None or live is None:
+        return
+    _require_ordinary(principal, live.config)
+    # A consumer group's subscription belongs to all members, like the group's offsets.
+    if not (
+        live.creator == principal.name
+        or is_shared(name)
+        or rights.owns_subscription(principal, name)
+    ):
+        action = (
+            f"change subscription {name[:256]!r}, which it did not create, "
+            "without a subscription right for that name"
+        )
+        raise rights.forbidden(principal, action)
 
 
 def require_own(principal: Principal | None, delivery: Subscriptions, name: str) -> None:
@@ -53,6 +67,7 @@ def require_own(principal: Principal | None, delivery: Subscriptions, name: str)
 
 def require_put(
     principal: Principal | None,
+    rules: RuleAuthenticator | None,
     engine: Engine,
     delivery: Subscriptions,
     name: str,
@@ -67,15 +82,12 @@ def require_put(
     rights.require_read(principal, *config.topics)
     _require_ordinary(principal, config)
     target = config.dead_letter
-    if rights.may_publish(principal, target):
+    if principal is None or rights.may_publish(principal, target):
         return
     if target != name + DEAD_LETTER_SUFFIX:
         raise rights.forbidden(principal, "publish to the subscription's dead-letter topic")
-    # The default topic needs no publish right, unless it may belong to another application.
-    is_in_use = current is not None and current.dead_letter == target
-    if not (is_in_use or rights.owns_subscription(principal, name)) and engine.topic_get(target):
-        action = f"send dead letters to the existing topic {target!r}; choose another name"
-        raise rights.forbidden(principal, action)
+    if current is None or current.dead_letter != target:
+        _require_unclaimed_dead_letter(principal, rules, engine, name)
 
 
 def require_group(principal: Principal | None, groups: Groups, name: str) -> None:
@@ -94,6 +106,23 @@ def visible_config(
     is_visible = target == name + DEAD_LETTER_SUFFIX or rights.may_describe(principal, target)
     push = None if config.push is None else PushConfig(url="")
     return replace(config, dead_letter=target if is_visible else "", push=push)
+
+
+def _require_unclaimed_dead_letter(
+    principal: Principal, rules: RuleAuthenticator | None, engine: Engine, name: str
+) -> None:
+    """Raise NotAllowed if the default dead-letter topic may belong to another application."""
+    target = name + DEAD_LETTER_SUFFIX
+    is_granted = rights.owns_subscription(principal, name)
+    if is_granted and rights.may_read(principal, target):
+        return
+    is_reserved = rules is not None and rules.is_read_by_others(principal, target)
+    if is_reserved or (not is_granted and engine.topic_get(target)):
+        action = (
+            f"send dead letters to {target!r}, which another application may use; "
+            "choose another subscription name or get the right to publish to that topic"
+        )
+        raise rights.forbidden(principal, action)
 
 
 def _require_ordinary(principal: Principal | None, config: SubscriptionConfig) -> None:

@@ -22,6 +22,7 @@ async def put_subscription(
     *,
     replaces: bool,
     authorize: Callable[[], None],
+    creator: str,
 ) -> bool:
     """Create or update a subscription and its push delivery. Return True if it was created.
 
@@ -31,7 +32,7 @@ async def put_subscription(
 
     def put() -> str:
         authorize()
-        return delivery.put(name, config, replaces=replaces)
+        return delivery.put(name, config, replaces=replaces, creator=creator)
 
     outcome = await await_offset(engine, put)
     pushing.follow(name)

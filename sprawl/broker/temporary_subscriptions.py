@@ -9,12 +9,13 @@ from sprawl.broker.engine import Engine
 from sprawl.broker.group_offsets import await_replicated, clamp_offsets
 from sprawl.broker.legacy_subscriptions import IDLE_EXPIRY_S
 from sprawl.broker.legacy_subscriptions import Subscriptions as LoggedSubscriptions
-from sprawl.delivery.config import read_config
+from sprawl.delivery.config import SubscriptionConfig, read_config
 from sprawl.delivery.groups import Groups, is_shared
 from sprawl.delivery.live import not_leader_error
 from sprawl.delivery.push.manager import PushManager
 from sprawl.delivery.subscriptions import Subscriptions
 from sprawl.errors import NotAllowed, NotFound
+from sprawl.security.authenticator import RuleAuthenticator
 from sprawl.security.principal import Principal
 
 _DEFAULTS: Final = {"ack": "auto", "max_attempts": 0, "idle_expiry_s": IDLE_EXPIRY_S}
@@ -30,6 +31,7 @@ class TemporarySubscriptions:
     groups: Groups
     pushing: PushManager
     principal: Principal | None
+    rules: RuleAuthenticator | None
 
     async def subscribe(
         self, topics: list[str], name: str | None, group: str | None
@@ -42,23 +44,21 @@ class TemporarySubscriptions:
         if name:
             self.delivery.check_here(name)
         name = name or self._new_name()
-        subscription_access.require_manage(self.principal, self.delivery, name)
+        self._authorized_config(name, topics)
         self.logged.subscribe(topics, name)
         if group:
             added = set(topics) - set(self._topics_of(name))
             await await_replicated(self.engine, self.groups.committed_in(group, added))
         # Another request may have changed the subscription during the wait.
-        existing = self._topics_of(name)
-        merged = tuple(dict.fromkeys((*existing, *topics)))
-        if name in self.delivery:
-            config = replace(self.delivery.table.get(name).config, topics=merged)
-        else:
-            config = read_config(name, {"topics": merged, **_DEFAULTS})
-        subscription_access.require_put(self.principal, self.engine, self.delivery, name, config)
-        added = set(config.topics) - set(existing)
+        config = self._authorized_config(name, topics)
+        added = set(config.topics) - set(self._topics_of(name))
         committed = self.groups.committed_in(group, added) if group else ()
         self.delivery.put(
-            name, config, replaces=True, offsets=clamp_offsets(self.engine, committed)
+            name,
+            config,
+            replaces=True,
+            offsets=clamp_offsets(self.engine, committed),
+            creator=self.principal.name if self.principal else "",
         )
         self.pushing.follow(name)
         return name, config.topics
@@ -81,6 +81,18 @@ class TemporarySubscriptions:
         # The logging state is in memory, so it is missing after a restart.
         with suppress(NotFound):
             self.logged.unsubscribe(name)
+
+    def _authorized_config(self, name: str, topics: list[str]) -> SubscriptionConfig:
+        """Return the subscription's settings with ``topics`` added. Raises NotAllowed."""
+        merged = tuple(dict.fromkeys((*self._topics_of(name), *topics)))
+        if name in self.delivery:
+            config = replace(self.delivery.table.get(name).config, topics=merged)
+        else:
+            config = read_config(name, {"topics": merged, **_DEFAULTS})
+        subscription_access.require_put(
+            self.principal, self.rules, self.engine, self.delivery, name, config
+        )
+        return config
 
     def _topics_of(self, name: str) -> tuple[str, ...]:
         return self.delivery.table.get(name).config.topics if name in self.delivery else ()

@@ -104,7 +104,12 @@ def _unshard(own: dict[int, SlotRecords], records: Records) -> None:
             ]
             joined.append(
                 config_record(
-                    number, of.name, of.config, is_paused=of.is_paused, positioned=of.positioned
+                    number,
+                    of.name,
+                    of.config,
+                    is_paused=of.is_paused,
+                    positioned=of.positioned,
+                    creator=of.creator,
                 )
             )
             records.write_all(slot, joined)

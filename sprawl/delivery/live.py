@@ -233,6 +233,8 @@ class LiveSubscription:
         self.asked: Final[dict[bytes, tuple[PullOptions, float]]] = {}
         self.is_paused = False
         self.positioned: Positioned | None = None
+        # The name of the principal that created it. Empty if authentication was off.
+        self.creator = ""
         self._is_fetching = False
         self._is_drained = False
         # The last pull found nothing and nothing has arrived since. Stays False at the in-flight
@@ -287,6 +289,7 @@ class LiveSubscription:
             is_paused=self.is_paused,
             revision=revision or self.revision,
             positioned=self.positioned,
+            creator=self.creator,
         )
 
     def now_ns(self) -> int:

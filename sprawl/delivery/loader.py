@@ -68,7 +68,7 @@ class SubscriptionLoader:
                 self.stop_shard(shard)
             live = self._table.find(number) or self._restore(number, of, keeps_leases=keeps_leases)
             live.is_paused, live.touched_ns = of.is_paused, self._now_ns()
-            live.positioned = of.positioned
+            live.positioned, live.creator = of.positioned, of.creator
             self._table.own(live)
         self._table.add_slots(slots)
         if stored:

@@ -133,6 +133,7 @@ class Stored:
     is_paused: bool
     revision: int = 0
     positioned: Positioned | None = None
+    creator: str = ""
     progress: dict[tuple[int, int], bytes] = field(default_factory=dict)
     leases: dict[tuple[int, int], bytes] = field(default_factory=dict)
 
@@ -176,6 +177,7 @@ def config_record(
     is_paused: bool,
     revision: int = 0,
     positioned: Positioned | None = None,
+    creator: str = "",
 ) -> tuple[bytes, bytes]:
     """Encode a subscription's configuration record. Raises InvalidRequest if it is too large.
 
@@ -189,6 +191,8 @@ def config_record(
     }
     if revision:
         members |= {"version": _VERSION_IN_PARTS, "revision": revision}
+    if creator:
+        members["creator"] = creator
     value = orjson.dumps(members)
     if len(value) > TOPIC_STATE_BYTES_MAX:
         raise InvalidRequest(
@@ -272,4 +276,5 @@ def stored_of(value: bytes) -> Stored:
     name = record["name"]
     config = read_config(name, record["config"])
     positioned = Positioned(*record["positioned"]) if "positioned" in record else None
-    return Stored(name, config, record["paused"], record.get("revision", 0), positioned)
+    revision, creator = record.get("revision", 0), record.get("creator", "")
+    return Stored(name, config, record["paused"], revision, positioned, creator)

@@ -188,11 +188,12 @@ class Subscriptions:
         *,
         replaces: bool = False,
         offsets: Offsets = (),
+        creator: str = "",
     ) -> Literal["created", "replaced", "same"]:
         """Create a subscription, or reconfigure it if ``replaces`` is set. Idempotent.
 
-        A replacement keeps its progress and redelivers in-flight messages. New topics start at
-        ``offsets`` if listed there, and otherwise at ``config.start``.
+        A replacement keeps its progress and ``creator``, and redelivers in-flight messages. New
+        topics start at ``offsets`` if listed there, and otherwise at ``config.start``.
 
         Raises Conflict for a different existing configuration, RateLimited at the subscription
         limit, InvalidRequest for a configuration that cannot be stored, and Unavailable if the slot
@@ -213,6 +214,7 @@ class Subscriptions:
         live = self.factory.create(
             secrets.randbits(64) if known is None else known.number, name, config
         )
+        live.creator = creator if known is None else known.creator
         has_new = self.applies_start(name, config, replaces=replaces)
         if has_new:
             self._seek(live, config.start)
@@ -376,6 +378,7 @@ class Subscriptions:
         revision = 1 if known is None else known.revision + 1
         live = self.factory.create(starts.number, starts.name, starts.config, revision)
         live.is_paused, live.positioned = starts.is_paused, starts.positioned
+        live.creator = starts.creator
         self.keyring.renew_keys()
         record = live.config_record()
         if has_new:

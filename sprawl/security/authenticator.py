@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 from sprawl.clock import SECOND_NS, Clock
 from sprawl.errors import InvalidRequest, NotAllowed
 from sprawl.security.claims import matches, merge_rights
+from sprawl.security.namespaces import reserves
 from sprawl.security.principal import Principal
 from sprawl.security.rights import may_consume, may_read
 from sprawl.security.rules import NO_SUBSCRIPTIONS, Rule, hash_token, rules_digest
@@ -112,6 +113,14 @@ class RuleAuthenticator:
                 location="/topics",
             )
         return text, expires_at_s
+
+    def is_read_by_others(self, caller: Principal, topic: str) -> bool:
+        """Return True if a dead-letter topic is in a namespace that another credential reads."""
+        own = ("token", caller.name)
+        if caller.name.startswith(_CERTIFICATE):
+            own = ("certificate", caller.name.removeprefix(_CERTIFICATE))
+        others = (rule for key, rule in self._rules.items() if key != own)
+        return any(reserves(pattern, topic) for rule in others for pattern in rule.principal.read)
 
     def _identify(self, token: str) -> Identity | None:
         if rule := self._tokens.get(hash_token(token)):

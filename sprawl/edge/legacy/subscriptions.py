@@ -104,6 +104,7 @@ def _operations(call: Call) -> TemporarySubscriptions:
         context.groups,
         context.pushing,
         call.principal,
+        context.authenticator,
     )
 
 

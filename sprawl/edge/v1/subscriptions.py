@@ -56,6 +56,7 @@ async def put(call: Call) -> Response:
     authorize = partial(
         subscription_access.require_put,
         call.principal,
+        call.context.authenticator,
         call.engine,
         call.context.delivery,
         name,
@@ -79,6 +80,7 @@ async def put(call: Call) -> Response:
         config,
         replaces=replaces,
         authorize=authorize,
+        creator=call.principal.name if call.principal else "",
     )
     return await _describe_when_durable(call, 201 if is_new else 200)
 

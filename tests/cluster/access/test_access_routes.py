@@ -18,7 +18,7 @@ ALLOWED = {
     "publish": {"admin", "producer"},
     "read": READERS,
     "consume": READERS,
-    "manage": READERS,
+    "manage": {"admin", "owner"},
     "own": {"admin", "owner"},
 }
 

@@ -1,0 +1,66 @@
+"""A reader can change only the subscriptions that it created or was granted by name."""
+
+import httpx
+import pytest
+
+from tests.cluster.access.conftest import Secured
+from tests.cluster.conftest import until
+
+SUB = "/v1/subscriptions/"
+
+
+def changes(name):
+    return (
+        ("POST", f"{SUB}{name}:pause", {}),
+        ("POST", f"{SUB}{name}:resume", {}),
+        ("POST", f"{SUB}{name}:seek", {"from": "latest"}),
+        ("POST", "/subscribe", {"id": name, "topic": "orders.added"}),
+        # Together, these two delete a permanent subscription.
+        ("PUT", f"{SUB}{name}?replace=true", {"topics": ["orders.eu"], "idle_expiry_s": 600}),
+        ("POST", "/unsubscribe", {"id": name}),
+    )
+
+
+@pytest.mark.parametrize(("creator", "manager"), [("admin", "owner"), ("app", "app")])
+def test_another_reader_may_consume_a_subscription_but_not_change_it(secured, creator, manager):
+    name = f"team-of-{creator}"
+    assert secured.subscribe(creator, name, "orders.eu").status_code == 201
+    for node in secured.nodes:
+        for method, path, body in changes(name):
+            assert secured.call("consumer", method, path, node, json=body).status_code == 403, path
+    assert secured.subscribe("consumer", name, "orders.eu").status_code == 200
+    assert secured.ok("consumer", "POST", f"{SUB}{name}:pull", json={"wait_s": 30})["messages"]
+    for method, path, body in changes(name):
+        secured.ok(manager, method, path, json=body)
+
+
+def test_only_an_admin_changes_a_retention_hold(secured):
+    assert secured.subscribe("owner", "team-held", "orders.eu").is_success
+    assert secured.subscribe("admin", "team-held", "orders.eu", hold_retention=True).is_success
+    for method, path, body in changes("team-held"):
+        assert secured.call("owner", method, path, json=body).status_code == 403, path
+
+
+def test_legacy_subscriptions_are_shared_only_within_a_group(secured):
+    mine = {"id": secured.ok("app", "POST", "/subscribe", json={"topic": "orders.eu"})["id"]}
+    assert secured.call("consumer", "POST", "/unsubscribe", json=mine).status_code == 403
+    secured.ok("app", "POST", "/unsubscribe", json=mine)
+    for role in ("app", "consumer"):
+        secured.ok(role, "POST", "/subscribe", json={"topic": f"orders.{role}", "group_id": "both"})
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("names", ["a", "abc"])
+def test_the_creator_survives_a_replacement_and_a_crash(nodes, tmp_path, names):
+    with httpx.Client(timeout=60) as http:
+        own = Secured(tmp_path / "auth", http)
+        settings = {"SPRAWL_AUTH_FILE": str(own.path), "SPRAWL_CLUSTER_SECRET": "s" * 32}
+        for name in names:
+            own.nodes.append(nodes.start(name, *own.nodes, **settings))
+        until(own.is_replicated)
+        assert own.subscribe("consumer", "jobs", "orders.eu").status_code == 201
+        assert own.subscribe("admin", "jobs", "orders.*").status_code == 200
+        own.nodes[0].kill()
+        own.nodes[0].start()
+        until(lambda: own.call("consumer", "POST", f"{SUB}jobs:pause").is_success)
+        assert own.call("app", "POST", f"{SUB}jobs:resume").status_code == 403

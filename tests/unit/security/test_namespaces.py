@@ -1,0 +1,26 @@
+"""Read patterns that keep other applications' dead letters out."""
+
+import pytest
+
+from sprawl.security.namespaces import reserves
+
+
+@pytest.mark.parametrize(
+    ("pattern", "topic", "expected"),
+    [
+        ("pay.>", "pay.eu.x.dead", True),
+        ("pay.*", "pay.dead", True),
+        ("*.eu.*", "pay.eu.dead", True),
+        ("{sub}.>", "ann.dead", True),
+        ("user-{sub}.>", "user-ann.x.dead", True),
+        ("user-{sub}.>", "jobs.dead", False),
+        ("users.{sub}.>", "users.dead", False),
+        ("{sub}.*", "pay.eu.dead", False),
+        ("pay.>", "payroll.dead", False),
+        (">", "jobs.dead", False),
+        ("*.dead", "jobs.dead", False),
+        ("jobs.dead", "jobs.dead", False),
+    ],
+)
+def test_reserves(pattern, topic, expected):
+    assert reserves(pattern, topic) is expected
