@@ -375,6 +375,21 @@ GROUP_MEMBERS_MAX: Final = 1_000
 GROUP_NAME_LENGTH_MAX: Final = 249
 # Bytes of a request that creates a consumer group.
 GROUP_METADATA_BYTES_MAX: Final = 16 * KIB
+# Session timeouts that a Kafka consumer may request.
+GROUP_SESSION_S_MIN: Final = 1
+GROUP_SESSION_S_MAX: Final = 1_800
+# Time that an empty Kafka group waits for further members before its first rebalance.
+GROUP_INITIAL_DELAY_S: Final = 0.5
+# Time after which a Kafka group with neither members nor offsets is deleted.
+GROUP_IDLE_S: Final = 600
+# Bytes of a Kafka consumer's subscription, and of its assignment.
+GROUP_MEMBER_BYTES_MAX: Final = MIB
+# Memory for the members of one Kafka group.
+GROUP_STATE_BYTES_MAX: Final = 16 * MIB
+# Memory for the members of a node's Kafka groups, and separately for their commit metadata.
+GROUPS_STATE_BYTES_MAX: Final = 128 * MIB
+# Bytes of the metadata that a Kafka consumer commits with one offset.
+OFFSET_METADATA_BYTES_MAX: Final = 4 * KIB
 # Request paths whose handler is cached.
 KNOWN_PATHS_MAX: Final = 4_096
 # Parsed pull bodies cached per subscription, and the largest cached body.

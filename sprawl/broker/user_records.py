@@ -14,7 +14,7 @@ def user_records(engine: Engine, subscriptions: Sized, groups: Groups) -> str:
     topics = [topic for topic in all_topics(engine) if not topic["name"].startswith(_SYSTEM_PREFIX)]
     messages = sum(topic["records"] for topic in topics)
     parts = [f"{_count(messages, 'message')} in {_count(len(topics), 'topic')}"] if topics else []
-    for noun, count in (("subscription", len(subscriptions)), ("group", sum(1 for _ in groups))):
+    for noun, count in (("subscription", len(subscriptions)), ("group", len(groups.names()))):
         if count:
             parts.append(_count(count, noun))
     return " and ".join(parts)

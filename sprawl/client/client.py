@@ -40,7 +40,7 @@ from sprawl.client.subscriptions import SubscriptionOptions, Subscriptions
 from sprawl.client.topics import Topics
 from sprawl.client.validation import encode_payload, to_bytes
 from sprawl.client.worker import Handler, Worker
-from sprawl.errors import BadAnswer, InvalidRequest, SprawlError
+from sprawl.errors import BadAnswer, InvalidRequest, NotFound, SprawlError
 
 
 class Client:
@@ -498,6 +498,22 @@ class Client:
             return msgspec.json.decode(response.body)
         except msgspec.DecodeError as error:
             raise BadAnswer(f"response from {path} is not valid JSON: {error}") from error
+
+    async def delete(self, path: str) -> None:
+        """Send a ``DELETE`` request to any route.
+
+        Args:
+            path: Encoded path and query.
+
+        Raises:
+            SprawlError: The request failed.
+        """
+        try:
+            await self._caller.call_alone(Request("DELETE", path))
+        except NotFound as error:
+            # An earlier attempt may have succeeded without a response.
+            if error.outcome == "none":
+                raise
 
     async def close(self) -> None:
         """Close the client with its producers, readers, subscriptions and connections.

@@ -380,6 +380,17 @@ class Client:
         """
         return self._loop.call(self._client.get(path))
 
+    def delete(self, path: str) -> None:
+        """Send a ``DELETE`` request to any route.
+
+        Args:
+            path: Encoded path and query.
+
+        Raises:
+            SprawlError: The request failed.
+        """
+        self._loop.call(self._client.delete(path))
+
     def post(self, path: str, body: object = None) -> object:
         """Send a ``POST`` request to a JSON route that is safe to retry.
 

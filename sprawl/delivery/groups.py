@@ -1,10 +1,11 @@
-"""Consumer groups of the legacy API: partition assignment and committed offsets.
+"""Consumer groups and their committed offsets, which HTTP and Kafka clients share.
 
-Members read topics directly or share the group's subscription. Invariants:
+The legacy API lists a group's members explicitly. They read topics directly or share the group's
+subscription. Kafka members are stored by ``memberships``. Invariants of the HTTP operations:
 
 - The generation increases only when the group changes or one of its topics gains partitions.
 - A commit must carry the current generation. It never moves back or past the readable end.
-- A reset needs no generation and may set any offset.
+- A reset needs no generation and may set any offset, unless the group has Kafka members.
 - An offset does not carry over to a recreated topic with the same name.
 """
 
@@ -21,15 +22,17 @@ import xxhash
 from msgspec import Struct
 
 from sprawl._native import topic_id_parse
+from sprawl.delivery.memberships import Memberships, is_membership, slot_of_membership
 from sprawl.delivery.records import Records, slot_of_subscription
 from sprawl.errors import Conflict, InvalidRequest, NotFound, RateLimited
-from sprawl.limits import GROUP_OFFSETS_MAX, GROUPS_MAX
+from sprawl.limits import GROUP_OFFSETS_MAX, GROUPS_MAX, GROUPS_STATE_BYTES_MAX
 
 _GROUP: Final = b"g"
-# Partition counts and topic ids are separate records, which older versions ignore.
+# Partition counts, topic ids and commit metadata are separate records, which older versions ignore.
 _COUNTS: Final = b"c"
 _OFFSET: Final = b"o"
 _TOPIC: Final = b"i"
+_METADATA: Final = b"d"
 _OF_TOPIC: Final = struct.Struct(">Qq")
 _NO_TOPIC: Final = _OF_TOPIC.pack(0, -1)
 _TIDIED_COUNT: Final = 8
@@ -67,16 +70,25 @@ class Group:
     generation: int
 
     def assignments(self, partitions: Callable[[str], int]) -> dict[str, list[dict[str, object]]]:
+        """Return ``partitions_by_member`` in the format of the legacy API."""
+        return {
+            member: [{"topic": topic, "partition": number} for topic, number in places]
+            for member, places in self.partitions_by_member(partitions).items()
+        }
+
+    def partitions_by_member(
+        self, partitions: Callable[[str], int]
+    ) -> dict[str, list[tuple[str, int]]]:
         """Assign partitions to members round-robin.
 
         ``partitions`` returns a topic's partition count.
         """
-        assigned: dict[str, list[dict[str, object]]] = {member: [] for member in self.members}
+        assigned: dict[str, list[tuple[str, int]]] = {member: [] for member in self.members}
         places = [(topic, number) for topic in self.topics for number in range(partitions(topic))]
         if self.members:
             for turn, (topic, number) in enumerate(places):
                 member = self.members[turn % len(self.members)]
-                assigned[member].append({"topic": topic, "partition": number})
+                assigned[member].append((topic, number))
         return assigned
 
 
@@ -87,6 +99,8 @@ class Committed(Struct, frozen=True):
     at_ns: int
     topic_id: int = 0
     """0 if the topic did not exist or an older version wrote the offset."""
+    metadata: str = ""
+    """Text that a Kafka client stored with the offset."""
 
 
 class Topics(Protocol):
@@ -120,6 +134,10 @@ class Groups:
         # Partition counts of each group's topics as of its current generation.
         self._counts: dict[str, tuple[int, ...]] = {}
         self._offsets: dict[Place, Committed] = {}
+        # The partitions that have an offset, by group and topic.
+        self._partitions: dict[str, dict[str, set[int]]] = {}
+        self._metadata_bytes = 0
+        self.memberships: Final = Memberships(slot_of_group, self._write)
         # Slots that have contained a group or an offset.
         self._slots: set[int] = set()
         self.take_over(found)
@@ -139,25 +157,60 @@ class Groups:
                 topic_id, known_ns = _OF_TOPIC.unpack(found.get(_TOPIC + key[1:], _NO_TOPIC))
                 # Older versions rewrite only the offset, so the topic record may be stale.
                 topic_id = topic_id if known_ns == at_ns else 0
-                self._offsets[name, topic, partition] = Committed(offset, at_ns, topic_id)
+                known_ns, metadata = orjson.loads(found.get(_METADATA + key[1:], b'[-1,""]'))
+                metadata = metadata if known_ns == at_ns else ""
+                self._index((name, topic, partition), Committed(offset, at_ns, topic_id, metadata))
                 self._slots.add(slot_of_group(name))
+            elif is_membership(key):
+                self._slots.add(slot_of_membership(key))
+        self.memberships.load(found)
 
     def give_up(self, slots: Collection[int]) -> None:
         """Unload the groups and offsets of slots that moved to another node."""
         if self._slots.isdisjoint(slots):
             return
         self._slots.difference_update(slots)
-        names = self._groups.keys() | {name for name, _, _ in self._offsets}
-        gone = {name for name in names if slot_of_group(name) in slots}
-        for name in gone:
-            self._groups.pop(name, None)
-            self._counts.pop(name, None)
-        self._offsets = {at: one for at, one in self._offsets.items() if at[0] not in gone}
+        for name in self.names():
+            if slot_of_group(name) in slots:
+                self._groups.pop(name, None)
+                self._counts.pop(name, None)
+                self.memberships.unload(name)
+                for place in self._places(name):
+                    self._unindex(place)
 
     @property
     def is_empty(self) -> bool:
         """Whether there are no groups and no offsets."""
-        return not self._groups and not self._offsets
+        return not (self._groups or self._offsets or self.memberships.names)
+
+    @property
+    def in_slots(self) -> bool:
+        """Whether this node knows that groups are served by their own slots' leaders."""
+        return self._records.in_slots
+
+    def names(self) -> set[str]:
+        """Return the names that have a legacy definition, an offset or a Kafka membership."""
+        return {*self._groups, *self._partitions, *self.memberships.names}
+
+    def exists(self, name: str) -> bool:
+        """Return True if ``name`` is among ``names``."""
+        return name in self._groups or name in self._partitions or name in self.memberships.names
+
+    def definition(self, name: str) -> Group | None:
+        """Return a group as the legacy API defined it, or None."""
+        return self._groups.get(name)
+
+    def require_capacity(self, name: str) -> None:
+        """Raise RateLimited if a Kafka membership for ``name`` would exceed the node's limit."""
+        names = self.memberships.names
+        if name not in names and len(names) >= GROUPS_MAX:
+            raise _too_many_groups()
+
+    def require_no_members(self, name: str) -> None:
+        """Raise Conflict if Kafka consumers are using the group."""
+        if self.memberships.current(name).members:
+            detail = f"consumer group {name[:64]!r} has active Kafka consumers; stop them first"
+            raise Conflict(detail, code="group_not_empty")
 
     def __iter__(self) -> Iterator[Group]:
         return iter(self._groups.values())
@@ -166,7 +219,7 @@ class Groups:
         """Return a group, starting a new generation if its topics have grown. Raises NotFound."""
         group = self._groups.get(name)
         if group is None:
-            raise NotFound(f"consumer group {name[:64]!r} does not exist", code="group_not_found")
+            raise group_not_found(name)
         counts, known = self._counted(group.topics), self._counts.get(name)
         if known is None or any(map(gt, counts, known)):
             # The assignment has changed. Members learn this from the generation.
@@ -207,7 +260,7 @@ class Groups:
         """
         known = self._groups.get(name)
         if known is None and max(len(self._groups), registered_count) >= GROUPS_MAX:
-            raise RateLimited(f"{GROUPS_MAX} consumer groups exist; delete one first")
+            raise _too_many_groups()
         content = (tuple(topics), tuple(members), metadata)
         if known is None or (known.topics, known.members, known.metadata) != content:
             group = Group(
@@ -221,22 +274,49 @@ class Groups:
         return "created" if known is None else "replaced"
 
     def delete(self, name: str) -> None:
-        """Delete a group and its offsets. Raises NotFound if neither exists."""
-        places = [place for place in self._offsets if place[0] == name]
-        if not places:
-            self.get(name)
-        for place in places:
-            self._forget(place)
+        """Delete a group and its offsets. Raises NotFound, or Conflict if it has Kafka members."""
+        if not self.exists(name):
+            raise group_not_found(name)
+        self.require_no_members(name)
+        for place in self._places(name):
+            self.delete_offset(place)
+        self.memberships.delete(name)
         # Delete the group last, so that a retry after a crash still finds it.
         if self._groups.pop(name, None) is not None:
             key = _group_key(name)
             self._counts.pop(name, None)
             self._write(name, [(_COUNTS + key[1:], None), (key, None)])
 
-    def _forget(self, place: Place) -> None:
-        key = _offset_key(place)
-        self._write(place[0], [(_TOPIC + key[1:], None), (key, None)])
+    def delete_offset(self, place: Place) -> None:
+        """Delete the offset of a (group, topic, partition), if there is one."""
+        if place in self._offsets:
+            digest = _offset_key(place)[1:]
+            self._write(place[0], [(kind + digest, None) for kind in (_METADATA, _TOPIC, _OFFSET)])
+            self._unindex(place)
+
+    def _places(self, name: str) -> list[Place]:
+        by_topic = self._partitions.get(name, {})
+        return [(name, topic, number) for topic, numbers in by_topic.items() for number in numbers]
+
+    def _index(self, place: Place, committed: Committed) -> None:
+        name, topic, partition = place
+        self._metadata_bytes += len(committed.metadata.encode()) - self._metadata_size(place)
+        self._offsets[place] = committed
+        self._partitions.setdefault(name, {}).setdefault(topic, set()).add(partition)
+
+    def _unindex(self, place: Place) -> None:
+        name, topic, partition = place
+        self._metadata_bytes -= self._metadata_size(place)
         del self._offsets[place]
+        by_topic = self._partitions[name]
+        by_topic[topic].remove(partition)
+        if not by_topic[topic]:
+            del by_topic[topic]
+        if not by_topic:
+            del self._partitions[name]
+
+    def _metadata_size(self, place: Place) -> int:
+        return len(self._offsets[place].metadata.encode()) if place in self._offsets else 0
 
     def committed(self, place: Place) -> Committed:
         """Return the committed offset of a (group, topic, partition). Raises NotFound if none."""
@@ -255,14 +335,32 @@ class Groups:
 
     def committed_topics(self, group: str) -> set[str]:
         """Return the topics in which a group has an offset."""
-        return {topic for name, topic, _ in self._offsets if name == group}
+        return set(self._partitions.get(group, ()))
+
+    def all_topics(self, name: str) -> set[str]:
+        """Return the topics that a group lists, subscribes to or has an offset in."""
+        subscribed = self.memberships.current(name).topics
+        return subscribed.union(self.topics_of(name), self.committed_topics(name))
+
+    def offsets_of(self, name: str) -> dict[str, dict[int, Committed]]:
+        """Return a group's offsets by topic and partition, without those of deleted topics."""
+        found: dict[str, dict[int, Committed]] = {}
+        for topic, numbers in sorted(self._partitions.get(name, {}).items()):
+            topic_id = self._topic_id(topic)
+            # A node that is catching up cannot tell a deleted topic from one that it lacks.
+            is_unsure = not topic_id and not self._topics.has_all
+            for number in sorted(numbers):
+                committed = self._offsets[name, topic, number]
+                if is_unsure or committed.topic_id in (0, topic_id):
+                    found.setdefault(topic, {})[number] = committed
+        return found
 
     def committed_in(self, group: str, topics: Container[str]) -> list[tuple[str, int, int]]:
         """Return (topic, partition, offset) for each of a group's commits in ``topics``."""
         return [
             (topic, partition, committed.offset)
-            for name, topic, partition in self._offsets
-            if name == group and topic in topics
+            for name, topic, partition in self._places(group)
+            if topic in topics
             if (committed := self._find((name, topic, partition))) is not None
         ]
 
@@ -282,7 +380,7 @@ class Groups:
         for place in tuple(islice(self._offsets, _TIDIED_COUNT)):
             committed = self._offsets[place]
             if committed.topic_id and not self._topics.is_known(committed.topic_id):
-                self._forget(place)
+                self.delete_offset(place)
             else:
                 # Move to the end.
                 self._offsets[place] = self._offsets.pop(place)
@@ -290,22 +388,49 @@ class Groups:
     def reset(self, place: Place, offset: int) -> Committed:
         """Set the offset of a (group, topic, partition), even backwards, in any generation.
 
-        Raises RateLimited if too many offsets exist.
+        Raises RateLimited if too many offsets exist, and Conflict if the group has Kafka members.
         """
-        if place not in self._offsets:
-            if self._topics.has_all:
+        name, topic, partition = place
+        self.require_no_members(name)
+        self.store_offsets(name, topic, {partition: (offset, "")})
+        return self._offsets[place]
+
+    def store_offsets(self, name: str, topic: str, offsets: Mapping[int, tuple[int, str]]) -> None:
+        """Append (offset, metadata) for each partition, unconditionally. Raises RateLimited."""
+        at_ns, topic_id = self._now_ns(), self._topic_id(topic)
+        commits = {
+            (name, topic, partition): Committed(offset, at_ns, topic_id, metadata)
+            for partition, (offset, metadata) in offsets.items()
+        }
+        self._check_offset_limits(commits)
+        records: list[tuple[bytes, bytes | None]] = []
+        for place, committed in commits.items():
+            key = _offset_key(place)
+            if committed.metadata:
+                records.append((_METADATA + key[1:], orjson.dumps([at_ns, committed.metadata])))
+            elif self._metadata_size(place):
+                records.append((_METADATA + key[1:], None))
+            records.append((_TOPIC + key[1:], _OF_TOPIC.pack(topic_id, at_ns)))
+            records.append((key, orjson.dumps([*place, committed.offset, at_ns])))
+        self._write(name, records)
+        for place, committed in commits.items():
+            self._index(place, committed)
+
+    def _check_offset_limits(self, commits: Mapping[Place, Committed]) -> None:
+        if new_count := sum(place not in self._offsets for place in commits):
+            for _ in range(new_count if self._topics.has_all else 0):
                 self._tidy()
-            if len(self._offsets) >= GROUP_OFFSETS_MAX:
+            if len(self._offsets) + new_count > GROUP_OFFSETS_MAX:
                 raise RateLimited(
                     f"{GROUP_OFFSETS_MAX} offsets are committed; delete a group first"
                 )
-        committed = Committed(offset, self._now_ns(), self._topic_id(place[1]))
-        key = _offset_key(place)
-        of_topic = _OF_TOPIC.pack(committed.topic_id, committed.at_ns)
-        value = orjson.dumps([*place, committed.offset, committed.at_ns])
-        self._write(place[0], [(_TOPIC + key[1:], of_topic), (key, value)])
-        self._offsets[place] = committed
-        return committed
+        added_bytes = sum(
+            len(one.metadata.encode()) - self._metadata_size(at) for at, one in commits.items()
+        )
+        if added_bytes > max(0, GROUPS_STATE_BYTES_MAX - self._metadata_bytes):
+            raise RateLimited(
+                f"commit metadata exceeds {GROUPS_STATE_BYTES_MAX} bytes; delete a group first"
+            )
 
     def commit(self, place: Place, offset: int, generation: int, end: int) -> Committed:
         """Advance the offset of a (group, topic, partition). A lower offset has no effect.
@@ -329,6 +454,15 @@ class Groups:
         return known if known is not None and known.offset >= offset else self.reset(place, offset)
 
 
+def group_not_found(name: str) -> NotFound:
+    """Return the error for a group that does not exist."""
+    return NotFound(f"consumer group {name[:64]!r} does not exist", code="group_not_found")
+
+
+def _too_many_groups() -> RateLimited:
+    return RateLimited(f"{GROUPS_MAX} consumer groups exist; delete one first")
+
+
 def is_group(key: bytes) -> bool:
     """Return True if ``key`` belongs to a group record."""
     return key[:1] == _GROUP
@@ -349,6 +483,9 @@ def group_slots(records: Mapping[bytes, bytes]) -> dict[bytes, int]:
             slots[key] = slots[_COUNTS + key[1:]] = slot_of_group(read_group(value).name)
         elif key[:1] == _OFFSET:
             slots[key] = slots[_TOPIC + key[1:]] = slot_of_group(orjson.loads(value)[0])
+            slots[_METADATA + key[1:]] = slots[key]
+        elif is_membership(key):
+            slots[key] = slot_of_membership(key)
     return slots
 
 

@@ -11,6 +11,7 @@ from sprawl.broker.acks import Acks
 from sprawl.broker.cluster_api import ClusterApi
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine, Stats
+from sprawl.broker.group_lag import GroupLag
 from sprawl.broker.legacy_subscriptions import Subscriptions
 from sprawl.broker.pull import Pulls
 from sprawl.broker.redrive.manager import Redrives
@@ -64,6 +65,7 @@ class Context:
     peers: Peers | None = None
     upgrade: Upgrade | None = None
     predictor: Predictor | None = None
+    group_lag: GroupLag | None = None
     authenticator: RuleAuthenticator | None = None
     # Opens a loopback connection with a client's address and rights.
     connect_as: Connect | None = None

@@ -1,4 +1,4 @@
-"""The metrics that have a ``topic``, ``subscription`` or ``follower`` label."""
+"""The metrics that have a ``topic``, ``subscription``, ``group`` or ``follower`` label."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
@@ -21,6 +21,19 @@ class SubscriptionValues(NamedTuple):
     dead_lettered: int
 
 
+class GroupValues(NamedTuple):
+    """The values of one consumer group's metrics, in the order of their definitions."""
+
+    lag: int
+    members: int
+
+
+_GROUP: Final = (
+    Metric(
+        "sprawl_group_lag_messages", "gauge", "offsets after the last commit, by consumer group"
+    ),
+    Metric("sprawl_group_members", "gauge", "members, by consumer group"),
+)
 _TOPIC: Final = (
     Metric("sprawl_topic_published_messages", "counter", "messages appended as leader, by topic"),
     Metric(
@@ -60,11 +73,13 @@ _REPLICATION_LAG: Final = Metric(
 def labeled_families(
     topics: Mapping[str, tuple[int, int]],
     subscriptions: Mapping[str, SubscriptionValues],
+    groups: Mapping[str, GroupValues],
     follower_lags: Mapping[str, int],
 ) -> Iterator[Family]:
     """Yield the labeled families. ``topics`` maps a name to its message and byte counts."""
     yield from _families(_TOPIC, "topic", topics)
     yield from _families(_SUBSCRIPTION, "subscription", subscriptions)
+    yield from _families(_GROUP, "group", groups)
     lags = {node_id: (entries,) for node_id, entries in follower_lags.items()}
     yield from _families((_REPLICATION_LAG,), "follower", lags)
 

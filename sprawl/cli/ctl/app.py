@@ -16,6 +16,7 @@ from sprawl.cli.ctl.completion import completion
 from sprawl.cli.ctl.diagnose import diagnose
 from sprawl.cli.ctl.dlq import dlq
 from sprawl.cli.ctl.doctor import doctor, health
+from sprawl.cli.ctl.group import group
 from sprawl.cli.ctl.key import key
 from sprawl.cli.ctl.message import message
 from sprawl.cli.ctl.node import node
@@ -56,7 +57,7 @@ def help_(path: tuple[str, ...]) -> None:
 
 
 root.add_section("Messages", pub, sub, pull, message)
-root.add_section("Topics and queues", topic, subscription, dlq)
+root.add_section("Topics and queues", topic, subscription, group, dlq)
 root.add_section("Cluster and storage", cluster, node, slots, tier, backup)
 root.add_section("Monitoring", health, top, doctor, ai, bench)
 root.add_section("Security", secure, token, key)

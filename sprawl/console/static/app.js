@@ -7,6 +7,8 @@ import { useResource } from "./lib/resource.js";
 import { Caller } from "./lib/rights.js";
 import { useRoute } from "./lib/router.js";
 import { Explain } from "./views/explain.js";
+import { Group } from "./views/group.js";
+import { Groups } from "./views/groups.js";
 import { Login } from "./views/login.js";
 import { Overview } from "./views/overview.js";
 import { Subscription } from "./views/subscription.js";
@@ -22,6 +24,7 @@ function viewFor({ section, name }) {
   if (!section) return Overview;
   if (section === "topics") return name ? Topic : Topics;
   if (section === "subscriptions") return name ? Subscription : Subscriptions;
+  if (section === "groups") return name ? Group : Groups;
   return section === "messages" ? Explain : NotFound;
 }
 

@@ -7,12 +7,21 @@ documentation and for 405 responses.
 from typing import Final
 
 from sprawl.edge.endpoint import Endpoint
-from sprawl.edge.endpoints import legacy_api, operations, predictor, recovery, subscriptions, topics
+from sprawl.edge.endpoints import (
+    groups,
+    legacy_api,
+    operations,
+    predictor,
+    recovery,
+    subscriptions,
+    topics,
+)
 
 ENDPOINTS: Final[tuple[Endpoint, ...]] = (
     *topics.endpoints(),
     *operations.endpoints(),
     *subscriptions.endpoints(),
+    *groups.endpoints(),
     *recovery.endpoints(),
     *legacy_api.endpoints(),
     *predictor.endpoints(),

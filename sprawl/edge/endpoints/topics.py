@@ -178,6 +178,13 @@ def endpoints() -> Iterator[Endpoint]:
         ),
         permission="admin",
         handler=topics.put,
+        parameters=(
+            Parameter(
+                "mode",
+                Literal["any", "create", "update"],
+                "`create` fails if the topic exists, and `update` fails if it does not.",
+            ),
+        ),
         request=requests.TopicConfig,
         responses={200: responses.Topic, 201: responses.Topic},
         errors=(
@@ -185,6 +192,8 @@ def endpoints() -> Iterator[Endpoint]:
             "invalid_member",
             "invalid_topic",
             "topic_conflict",
+            "topic_not_found",
+            "expectation_failed",
             "unsupported_media_type",
             "durability_unavailable",
             "too_many_requests",

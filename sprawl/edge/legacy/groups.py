@@ -3,7 +3,7 @@
 from starlette.responses import Response
 
 from sprawl.broker import subscription_access
-from sprawl.broker.group_offsets import commit_offset, reset_offset
+from sprawl.broker.group_offsets import commit_offset, delete_group, reset_offset
 from sprawl.broker.topic_name import check_topic_name
 from sprawl.delivery.groups import Committed, Group, Groups, Place, subscription_of
 from sprawl.edge.call import Call
@@ -76,12 +76,7 @@ def page(call: Call) -> Response:
 async def delete(call: Call) -> Response:
     """Delete a consumer group."""
     name = call.path["group"]
-    groups = _groups(call, name)
-    if not rights.may_consume(call.principal, name, groups.committed_topics(name)):
-        raise rights.forbidden(
-            call.principal, f"delete the offsets of consumer group {name[:256]!r}"
-        )
-    groups.delete(name)
+    delete_group(call.principal, _groups(call, name), name)
     await call.wait_durable()
     return json_response({"group_id": name, "id": name, "status": "deleted"})
 

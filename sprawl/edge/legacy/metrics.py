@@ -5,6 +5,7 @@ from functools import partial
 
 from starlette.responses import Response
 
+from sprawl.broker.group_report import may_describe_group
 from sprawl.broker.store_report import store_report
 from sprawl.edge.accept import best
 from sprawl.edge.call import Call
@@ -55,9 +56,11 @@ def _families(call: Call) -> Iterator[Family]:
         for name, messages, size in call.engine.topic_traffic(view.now_ns())
         if name is None or rights.may_describe(call.principal, name)
     }
+    is_group_visible = partial(may_describe_group, call.principal, context.groups)
     yield from labeled_families(
         topics,
         context.delivery.metrics.scrape(partial(rights.may_describe_subscription, call.principal)),
+        {} if context.group_lag is None else context.group_lag.values(is_group_visible),
         {} if context.peers is None else context.peers.follower_lags(),
     )
 

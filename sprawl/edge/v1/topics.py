@@ -12,10 +12,11 @@ from sprawl.cluster.view import ClusterView, SlotView
 from sprawl.edge.call import Call
 from sprawl.edge.formats import json_response, rfc3339, rfc3339_or_none
 from sprawl.edge.ignored_input import ignored
-from sprawl.edge.query import flag, integer
+from sprawl.edge.query import choice, flag, integer
 from sprawl.edge.schemas.dead_letters import TopicPurge
 from sprawl.edge.schemas.requests import TopicConfig
 from sprawl.edge.validation import decode, decode_fields
+from sprawl.errors import PreconditionFailed
 from sprawl.limits import (
     PARTITIONS_MAX,
     TOPICS_PAGE_DEFAULT,
@@ -29,6 +30,11 @@ async def put(call: Call) -> Response:
     config = decode_fields(call.body, TopicConfig)
     for setting in settings_needing_upgrade(config):
         call.view.cluster.require_upgraded(f"the topic setting {setting}")
+    mode = choice(call.query, "mode", "any", ("any", "create", "update"))
+    if mode == "update":
+        find_topic(call.engine, name)
+    elif mode == "create" and call.engine.topic_get(name) is not None:
+        raise PreconditionFailed(f"topic {name!r} already exists")
     outcome = put_topic(call.engine, name, config)
     if "replicas" in config:
         reason = "every topic has three replicas (one per storage node in a smaller cluster)"

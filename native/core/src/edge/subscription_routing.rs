@@ -8,6 +8,7 @@ use crate::http::query::percent_decode_path;
 use crate::http::Head;
 use crate::ids;
 use crate::json::strip_bom;
+use crate::limits::SLOTS_COUNT;
 use serde_json::value::RawValue;
 use std::collections::BTreeMap;
 use xxhash_rust::xxh3::xxh3_128;
@@ -30,11 +31,18 @@ pub(super) fn slot_of_delivery(head: &Head<'_>, body: &[u8]) -> Option<u16> {
                 // Skip the topic segment.
                 next();
             }
-            next().or_else(|| named("group_id").map(Into::into)).map(|group| of_group(&group))
+            let group = next().or_else(|| named("group_id").map(Into::into));
+            group.map(|group| of_group(&group)).or_else(|| requested_slot(head))
         }
         _ => return None,
     };
     slot.or(Some(COORDINATOR_SLOT))
+}
+
+/// Returns the slot in the `leader_of` parameter, which asks for the groups of one node.
+fn requested_slot(head: &Head<'_>) -> Option<u16> {
+    let slot = head.query.split('&').find_map(|pair| pair.strip_prefix("leader_of=")?.parse::<u16>().ok());
+    slot.filter(|slot| usize::from(*slot) < SLOTS_COUNT && head.path.starts_with("/v1"))
 }
 
 fn of_subscription(name: &str) -> u16 {

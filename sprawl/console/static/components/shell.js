@@ -13,12 +13,14 @@ const SECTIONS = new Map([
   ["", "Overview"],
   ["topics", "Topics"],
   ["subscriptions", "Subscriptions"],
+  ["groups", "Groups"],
   ["messages", "Find message"],
 ]);
 const ICONS = {
   overview: "M1.5 8.5h3L6.5 3l3 10 2-4.5h3",
   topics: "M8 2l6 3-6 3-6-3zM2 8l6 3 6-3M2 11l6 3 6-3",
   subscriptions: "M2 9l2-6h8l2 6v4H2zM2 9h3.5l1 1.5h3l1-1.5H14",
+  groups: "M6 2.5a2.5 2.5 0 100 5 2.5 2.5 0 000-5zM1.5 14a4.5 4 0 019 0M11 3a2.2 2.2 0 010 4.3M12 10.3a4 4 0 012.5 3.7",
   messages: "M7 2a5 5 0 100 10A5 5 0 007 2zM11 11l3 3",
   theme: "M13.5 9.5a6 6 0 11-7-7 5 5 0 007 7z",
   keyboard: "M1.5 4h13v8.5h-13zM5 10h6M4.5 7h.1M8 7h.1M11.5 7h.1",

@@ -1,0 +1,65 @@
+import { DialogButton } from "../components/dialog.js";
+import { Empty, Loaded } from "../components/feedback.js";
+import { GroupState } from "../components/group-state.js";
+import { Card, Header, Stats } from "../components/page.js";
+import { Table } from "../components/table.js";
+import { get, request } from "../lib/api.js";
+import { NONE, ago, count } from "../lib/format.js";
+import { html } from "../lib/preact.js";
+import { POLL_MS, useResource } from "../lib/resource.js";
+import { useRights } from "../lib/rights.js";
+import { link, navigate } from "../lib/router.js";
+
+const member = ({ member_id }) => html`<span title=${member_id}>${member_id ?? NONE}</span>`;
+
+const PARTITIONS = [
+  ["Topic", ({ topic }) => html`<a href=${link("topics", topic)} title=${topic}>${topic}</a>`, "name"],
+  ["Partition", (one) => one.partition, "number"],
+  ["Committed offset", (one) => count(one.committed_offset), "number"],
+  ["End offset", (one) => count(one.end_offset), "number"],
+  ["Lag", (one) => count(one.lag), "number"],
+  ["Last commit", (one) => ago(one.committed)],
+  ["Member", member, "clip"],
+];
+const MEMBERS = [
+  ["Member", member, "name"],
+  ["Client", (one) => one.client_id ?? NONE, "clip"],
+  ["Instance", (one) => one.instance_id ?? NONE, "clip"],
+  ["Host", (one) => one.host ?? NONE],
+  ["Partitions", (one) => count(one.partitions_count), "number"],
+];
+
+function Details({ group }) {
+  const stats = [
+    ["Lag", count(group.lag)],
+    ["Members", count(group.members_count), group.assignor],
+    ["Generation", count(group.generation)],
+  ];
+  return html`
+    <${Stats} items=${stats} />
+    <${Card} title="Partitions">
+      <${Table} columns=${PARTITIONS} rows=${group.partitions}><${Empty} title="No offsets" /><//>
+    <//>
+    <${Card} title="Members" note="Coordinator: ${group.coordinator}">
+      <${Table} columns=${MEMBERS} rows=${group.members}><${Empty} title="No members" /><//>
+    <//>`;
+}
+
+export function Group({ name }) {
+  const path = `v1/consumer-groups/${encodeURIComponent(name)}`;
+  const resource = useResource((signal) => get(path, {}, signal), [name], POLL_MS);
+  const group = resource.data;
+  const { read } = useRights();
+  async function remove() {
+    await request("DELETE", path);
+    navigate(link("groups"));
+  }
+  return html`
+    <${Header} section="groups" title=${name} badge=${group && html`<${GroupState} group=${group} />`}>
+      ${group?.state === "empty" && group.topics.every(read) && html`
+        <${DialogButton} danger label="Delete" title="Delete consumer group" confirmName=${name} action=${remove}>
+          <p>This discards its committed offsets. The topics keep their messages.</p>
+        <//>`}
+    <//>
+    <${Loaded} resource=${resource}>${() => html`<${Details} group=${group} />`}<//>`;
+}

@@ -1,0 +1,168 @@
+"""Store the members of Kafka consumer groups, so that a failover needs no rebalance.
+
+A snapshot is compressed MessagePack, split over records that are appended atomically.
+"""
+
+import logging
+import struct
+import zlib
+from collections.abc import Callable, Collection, Mapping, Sequence
+from typing import Final, Literal, Protocol
+
+import xxhash
+from msgspec import DecodeError, Struct, msgpack, structs
+
+from sprawl.limits import TOPIC_STATE_BYTES_MAX
+
+_log: Final = logging.getLogger("sprawl.delivery")
+
+_PREFIX: Final = b"e"
+# Prefix, slot, hash of the group name, chunk number.
+_KEY: Final = struct.Struct(">cH13sB")
+# The log appends up to 1 MiB of records atomically.
+_CHUNKS_MAX: Final = 16
+
+GroupState = Literal["Empty", "PreparingRebalance", "CompletingRebalance", "Stable"]
+
+
+class Member(Struct, frozen=True, kw_only=True):
+    """A group member. ``protocols`` maps its assignors to their metadata, preferred first."""
+
+    member_id: str
+    instance_id: str | None = None
+    client_id: str = ""
+    client_host: str = ""
+    session_timeout_s: float
+    rebalance_timeout_s: float
+    protocols: dict[str, bytes]
+    topics: frozenset[str] = frozenset()
+    """The topics that it subscribes to and may read."""
+    assignment: bytes = b""
+
+
+class Membership(Struct, frozen=True):
+    """A snapshot of a group's generation and members."""
+
+    name: str
+    state: GroupState = "Empty"
+    generation: int = 0
+    protocol_type: str = ""
+    protocol: str = ""
+    leader_id: str = ""
+    members: tuple[Member, ...] = ()
+
+    @property
+    def topics(self) -> set[str]:
+        """The topics that any member subscribes to."""
+        return set[str]().union(*(member.topics for member in self.members))
+
+    def without_members(self) -> "Membership":
+        """Return the snapshot of an empty group in the same generation."""
+        return structs.replace(self, state="Empty", protocol="", leader_id="", members=())
+
+
+class Coordinator(Protocol):
+    """Runs the membership protocol. It exists only on a node with a Kafka listener."""
+
+    def load(self, stored: Membership) -> None:
+        """Resume a group whose slot this node now serves."""
+
+    def unload(self, name: str) -> None:
+        """Stop coordinating a group that was deleted or has moved to another node."""
+
+    def snapshot(self, name: str) -> Membership | None:
+        """Return a group's current members, or None if it is inactive."""
+
+
+class Memberships:
+    """The membership snapshots in the slots that this node serves."""
+
+    def __init__(
+        self,
+        slot_of: Callable[[str], int],
+        write: Callable[[str, Sequence[tuple[bytes, bytes | None]]], None],
+    ) -> None:
+        self._slot_of: Final = slot_of
+        self._write: Final = write
+        self._stored: Final[dict[str, Membership]] = {}
+        self._chunk_counts: Final[dict[str, int]] = {}
+        self._coordinator: Coordinator | None = None
+
+    @property
+    def names(self) -> Collection[str]:
+        """The names of the groups that have a snapshot."""
+        return self._stored.keys()
+
+    def attach(self, coordinator: Coordinator) -> None:
+        """Pass all current and future groups to ``coordinator``."""
+        self._coordinator = coordinator
+        for stored in tuple(self._stored.values()):
+            coordinator.load(stored)
+
+    def stored(self, name: str) -> Membership:
+        """Return a group's latest snapshot, or that of a new group."""
+        return self._stored.get(name) or Membership(name)
+
+    def current(self, name: str) -> Membership:
+        """Return a group's live state. Without a coordinator, no member can be connected."""
+        live = None if self._coordinator is None else self._coordinator.snapshot(name)
+        return live or self.stored(name).without_members()
+
+    def load(self, found: Mapping[bytes, bytes]) -> None:
+        """Load the snapshots among the records of newly acquired slots."""
+        by_group: dict[bytes, list[bytes]] = {}
+        for key in sorted(filter(is_membership, found)):
+            by_group.setdefault(key[:-1], []).append(found[key])
+        for chunks in by_group.values():
+            try:
+                stored = msgpack.decode(zlib.decompress(b"".join(chunks)), type=Membership)
+            except (zlib.error, DecodeError) as error:
+                _log.warning("Ignoring a corrupt group snapshot; members will rejoin: %s", error)
+                continue
+            self._stored[stored.name], self._chunk_counts[stored.name] = stored, len(chunks)
+            if self._coordinator is not None:
+                self._coordinator.load(stored)
+
+    def unload(self, name: str) -> None:
+        """Drop a group from memory."""
+        self._stored.pop(name, None)
+        self._chunk_counts.pop(name, None)
+        if self._coordinator is not None:
+            self._coordinator.unload(name)
+
+    def save(self, membership: Membership) -> None:
+        """Append a snapshot. One that is too large omits the members, which rejoin on failover."""
+        chunks = _encode(membership)
+        if len(chunks) > _CHUNKS_MAX:
+            chunks = _encode(membership.without_members())
+        self._replace_chunks(membership.name, chunks)
+        self._stored[membership.name] = membership
+
+    def delete(self, name: str) -> None:
+        """Delete a group's snapshot, if it has one."""
+        if name in self._stored:
+            self._replace_chunks(name, [])
+        self.unload(name)
+
+    def _replace_chunks(self, name: str, chunks: Sequence[bytes]) -> None:
+        slot, digest = self._slot_of(name), xxhash.xxh3_128_digest(name.encode())
+        tombstones = [None] * (self._chunk_counts.get(name, 0) - len(chunks))
+        values = enumerate([*chunks, *tombstones])
+        self._write(name, [(_KEY.pack(_PREFIX, slot, digest, at), value) for at, value in values])
+        self._chunk_counts[name] = len(chunks)
+
+
+def is_membership(key: bytes) -> bool:
+    """Return True if ``key`` belongs to a chunk of a snapshot."""
+    return key[:1] == _PREFIX
+
+
+def slot_of_membership(key: bytes) -> int:
+    """Return the slot of the group that a chunk belongs to."""
+    slot: int = _KEY.unpack(key)[1]
+    return slot
+
+
+def _encode(membership: Membership) -> list[bytes]:
+    data, size = zlib.compress(msgpack.encode(membership), 1), TOPIC_STATE_BYTES_MAX
+    return [data[start : start + size] for start in range(0, len(data), size)]

@@ -1,0 +1,53 @@
+"""The ``/v1`` endpoints for consumer groups."""
+
+from collections.abc import Iterator
+
+from sprawl.edge.endpoint import Endpoint, Parameter
+from sprawl.edge.endpoints.shared import PAGE, integer
+from sprawl.edge.schemas.groups import ConsumerGroup, GroupPage
+from sprawl.edge.v1 import groups
+from sprawl.limits import SLOTS_COUNT
+
+
+def endpoints() -> Iterator[Endpoint]:
+    """Yield this module's rows of the endpoint table."""
+    one = "/v1/consumer-groups/{group}"
+    yield Endpoint(
+        method="GET",
+        path="/v1/consumer-groups",
+        name="list_groups",
+        summary="List the consumer groups of Kafka and HTTP clients, with their lag.",
+        permission="authenticated",
+        handler=groups.page,
+        parameters=(
+            *PAGE,
+            Parameter("prefix", str, "List only names that start with this text."),
+            Parameter(
+                "leader_of",
+                integer(0, SLOTS_COUNT - 1),
+                "List only the groups that this slot's leader coordinates.",
+            ),
+        ),
+        responses={200: GroupPage},
+        errors=("invalid_parameter",),
+    )
+    yield Endpoint(
+        method="GET",
+        path=one,
+        name="get_group",
+        summary="Show a consumer group's members, and its offset and lag in each partition.",
+        permission="authenticated",
+        handler=groups.get,
+        responses={200: ConsumerGroup},
+        errors=("group_not_found",),
+    )
+    yield Endpoint(
+        method="DELETE",
+        path=one,
+        name="delete_group",
+        summary="Delete a consumer group and its offsets. It must have no Kafka consumers.",
+        permission="consume",
+        handler=groups.delete,
+        responses={204: None},
+        errors=("group_not_found", "group_not_empty"),
+    )

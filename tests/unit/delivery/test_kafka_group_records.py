@@ -1,0 +1,87 @@
+"""The stored form of Kafka groups, and the reports and metrics derived from it."""
+
+import random
+
+import pytest
+
+from sprawl.broker.group_lag import GroupLag
+from sprawl.delivery.consumer_protocol import assigned_partitions, subscribed_topics
+from sprawl.delivery.groups import Groups, slot_of_group
+from sprawl.delivery.legacy_records import LEGACY_PREFIXES, legacy_by_slot
+from sprawl.delivery.memberships import Member, Membership
+from sprawl.delivery.records import Records
+from sprawl.limits import SUBSCRIPTION_SERIES_MAX, TOPIC_STATE_BYTES_MAX
+from sprawl.metrics.labeled import OTHER
+
+
+class Log:
+    """An engine with one partition per topic, which keeps the latest record of each key."""
+
+    has_all = False
+
+    def __init__(self):
+        self.records = {}
+
+    def record_subscriptions(self, _slot, records, _now_ns):
+        assert all(len(value or b"") <= TOPIC_STATE_BYTES_MAX for _, value in records)
+        self.records = {
+            key: value for key, value in (self.records | dict(records)).items() if value
+        }
+
+    def topic_get(self, _name):
+        return {"topic_id": "", "partitions": [{"low_offset": 10, "high_offset": 1000}]}
+
+    def leads_topic(self, _name):
+        return True
+
+    def open(self):
+        return Groups(self.records, Records(self, has_disk=True, now_ns=int), self, now_ns=int)
+
+
+def membership(size):
+    protocols = {"range": random.Random(size).randbytes(size)}
+    member = Member(member_id="m", session_timeout_s=9, rebalance_timeout_s=9, protocols=protocols)
+    return Membership("g", "Stable", 7, "consumer", "range", "m", (member,))
+
+
+def test_snapshots_of_any_size_replace_each_other():
+    log = Log()
+    for size, records_count in ((10, 1), (200_000, 4), (20, 1)):
+        log.open().memberships.save(membership(size))
+        assert log.open().memberships.stored("g") == membership(size)
+        assert len(log.records) == records_count
+    log.open().memberships.save(membership(1_000_000))
+    assert log.open().memberships.stored("g") == Membership("g", "Empty", 7, "consumer")
+
+
+def test_all_records_move_with_the_slot_and_are_deleted_with_the_group():
+    groups = (log := Log()).open()
+    groups.memberships.save(membership(10))
+    groups.store_offsets("g", "t", {0: (5, "kept"), 1: (6, "replaced")})
+    groups.reset(("g", "t", 1), 2)
+    assert [one.metadata for one in log.open().offsets_of("g")["t"].values()] == ["kept", ""]
+    assert all(key.startswith(LEGACY_PREFIXES) for key in log.records)
+    assert legacy_by_slot(log.records) == {slot_of_group("g"): log.records}
+    groups.give_up({slot_of_group("g")})
+    assert groups.is_empty
+    log.open().delete("g")
+    assert log.records == {}
+
+
+@pytest.mark.parametrize(
+    "data", [b"", b"\0\0\xff\xff\xff\xff", b"\0\0\0\0\0\1\0\5ab", b"\0\0\0\0\0\1\0\1\xff"]
+)
+def test_unknown_consumer_formats_yield_nothing(data):
+    assert subscribed_topics(data) == assigned_partitions(data) == []
+
+
+async def test_groups_with_the_least_lag_share_a_metric_label():
+    groups = (log := Log()).open()
+    for lag in range(1, SUBSCRIPTION_SERIES_MAX + 3):
+        groups.reset((f"g{lag}", "t", 0), 1000 - lag)
+    groups.reset(("before-start", "t", 0), 0)
+    sampler = GroupLag(log, groups, None)
+    await sampler.sample()
+    values = sampler.values(lambda _: True)
+    assert len(values) == SUBSCRIPTION_SERIES_MAX + 1
+    assert (values["before-start"].lag, values[OTHER].lag) == (990, 1 + 2 + 3)
