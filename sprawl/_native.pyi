@@ -1923,3 +1923,81 @@ class Grant:
         publish_bytes_per_s: int,
         usage: QuotaUsage,
     ) -> Grant: ...
+
+@final
+class KafkaConnection:
+    """The framing and Produce state of one Kafka connection."""
+
+    def __new__(cls, engine: object, address: str) -> KafkaConnection:
+        """Create a connection without rights. ``engine`` must be an ``Engine``."""
+
+    def set_grant(self, grant: Grant) -> None:
+        """Set the rights and quotas for further requests."""
+
+    def receive(
+        self, data: bytes, now_ns: int
+    ) -> tuple[
+        bytes | None, list[int], tuple[str, str] | None, int | str | bytes | KafkaFetch | None
+    ]:
+        """Process input. Return responses, commit sequences, a denied action and topic, and a step.
+
+        The step is None to wait for input, True to wait for a commit, nanoseconds to pause, a
+        request or Fetch to respond to, or the reason to close.
+        """
+
+    def buffer(self, data: bytes) -> None:
+        """Store input without processing it."""
+
+    def release(self, now_ns: int) -> bytes:
+        """Return the held responses whose batches are committed."""
+
+    def forget(self) -> None:
+        """Free the buffers and budgets of a closed connection."""
+
+    @property
+    def buffered(self) -> int:
+        """Unprocessed input bytes."""
+
+@final
+class KafkaFetch:
+    """A Fetch request that has no response yet. A listener can watch it like a ``Reader``."""
+
+    awaited: list[str]
+    @property
+    def wait_ms(self) -> int:
+        """The longest time to wait for data."""
+
+    @property
+    def handles(self) -> list[int]:
+        """The partitions to watch."""
+
+    def is_ready(self) -> bool:
+        """Return True if there is enough data, a gap or an error to respond with."""
+
+    def wants(self) -> list[tuple[int, tuple[int, int, int, int, int, int]]]:
+        """List the reads from lower tiers, each with an index for ``feed``."""
+
+    def feed(self, index: int, page: Page | None) -> None:
+        """Supply a page, or None if it could not be read."""
+
+    def respond(self, now_ns: int) -> bytes:
+        """Encode the response."""
+
+@final
+class KafkaOffsetSearch:
+    """Resolves a ListOffsets timestamp in one partition."""
+
+    def __new__(
+        cls, engine: object, topic: str, partition: int, timestamp_ms: int
+    ) -> KafkaOffsetSearch:
+        """Start a search. ``engine`` must be an ``Engine``."""
+
+    def step(self, now_ns: int) -> tuple[int, int, int] | None:
+        """Do bounded work. Return the error code, offset and timestamp once they are known."""
+
+    @property
+    def want(self) -> tuple[int, int, int, int, int, int] | None:
+        """The page that the next step needs."""
+
+    def feed(self, page: Page) -> None:
+        """Supply that page."""

@@ -13,6 +13,7 @@ mod disk;
 mod engine;
 mod errors;
 mod journal;
+mod kafka;
 mod lifespans;
 mod reader;
 mod replicas;
@@ -42,6 +43,8 @@ mod _native {
     use super::engine::Engine;
     #[pymodule_export]
     use super::journal::JournalFile;
+    #[pymodule_export]
+    use super::kafka::{KafkaConnection, KafkaFetch, KafkaOffsetSearch};
     #[pymodule_export]
     use super::lifespans::Lifespans;
     #[pymodule_export]

@@ -58,6 +58,9 @@ class Listener:
     def on_replicated(self, woken: list[int]) -> None:
         """Handle replication progress: release responses and wake the ``woken`` partitions."""
 
+    def schedule_tick(self) -> None:
+        """End the current tick soon, to commit and deliver what another listener has appended."""
+
     def synced(self, end_lsn: int, mark: int) -> None:
         """Record an fsync up to commit sequence ``mark``; release responses and wake readers."""
 

@@ -106,6 +106,10 @@ cdef class Listener:
         """Enable forwarding through ``open_stream(node_id, address, port, hops, sink, identity)``."""
         self.port.open_stream = open_stream
 
+    def schedule_tick(self):
+        """End the current tick soon, to commit and deliver what another listener has appended."""
+        self.port.schedule()
+
     def synced(self, end_lsn, mark):
         """Record an fsync up to commit sequence ``mark``; release responses and wake readers."""
         self.release_committed(self.port.engine.synced(end_lsn, mark))

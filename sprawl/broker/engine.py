@@ -153,6 +153,9 @@ class Engine(Protocol):
     def leads_all(self) -> bool:
         """Whether this node leads every slot, so that no request is forwarded."""
 
+    def add_unsent(self, size: int, /) -> None:
+        """Adjust the count of response bytes that clients have not read yet."""
+
     @property
     def has_all(self) -> bool:
         """Whether every slot has a leader and this node has all data known to be committed."""

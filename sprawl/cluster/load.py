@@ -80,6 +80,7 @@ class Load(Struct, frozen=True, array_like=True):
     bucket_state: str = ""
     bucket_error: str = ""
     lagging_followers: tuple[str, ...] = ()
+    kafka_address: str = ""
 
 
 class Reports(NamedTuple):

@@ -275,6 +275,9 @@ class Listener(Watcher, Protocol):
     def open_stream(self) -> OpenStream | None:
         """The function set by ``use_forwarder``, or None until the node has a cluster."""
 
+    def schedule_tick(self) -> None:
+        """End the current tick soon, to commit and deliver what another listener has appended."""
+
     def synced(self, end_lsn: int, mark: int) -> None:
         """Report an fsync up to log position ``end_lsn`` and commit sequence ``mark``.
 

@@ -49,6 +49,14 @@ class NodeView(Protocol):
         """The port of health and metrics, None without one."""
 
     @property
+    def kafka_address(self) -> str:
+        """The ``host:port`` advertised to Kafka clients, empty without a Kafka port."""
+
+    @property
+    def auto_create_topics(self) -> bool:
+        """Whether a publish creates a missing topic."""
+
+    @property
     def started_ns(self) -> int:
         """When the node started, nanoseconds since the epoch."""
 

@@ -43,6 +43,7 @@ from sprawl.edge.loopback import LOCAL_CLIENT, NO_CLIENT, loopback_connector
 from sprawl.edge.node_view import NodeView
 from sprawl.edge.peers import Peers, Upgrade
 from sprawl.edge.reserve import Reserve
+from sprawl.edge.services import Services
 from sprawl.edge.tls_certificate import ServerCertificate
 from sprawl.edge.tls_handshakes import TlsAcceptor
 from sprawl.errors import Timeout, Unavailable
@@ -172,6 +173,18 @@ class EdgeServer:
         if self._certificate is not None:
             self._timers.append(self._spawn("edge.certificate", self._certificate.watch()))
 
+    def services(self) -> Services:
+        """Return the parts that the Kafka listener shares. Call this after ``start``."""
+        main = self._ports[0]
+        return Services(
+            main.context,
+            main.listener,
+            self._caps,
+            self._gate.sessions,
+            self._certificate,
+            self._addresses.client_address,
+        )
+
     def _client_factory(self, listener: Listener) -> Callable[[], asyncio.Protocol]:
         """Stack the configured layers under the HTTP protocol: socket, TLS, CORS, HTTP."""
         factory = listener.factory
@@ -289,7 +302,7 @@ class EdgeServer:
         )
         listener.use_guards(self._gate.new_guard)
         host.attach(listener, loopback_connector(listener, self._view.node_id))
-        port = _Port(listener, host)
+        port = _Port(listener, host, context)
         self._ports.append(port)
         return port
 
@@ -357,7 +370,8 @@ class EdgeServer:
 class _Port:
     """The listener, dispatcher and sockets of one port."""
 
-    def __init__(self, listener: Listener, host: Dispatcher) -> None:
+    def __init__(self, listener: Listener, host: Dispatcher, context: Context) -> None:
+        self.context = context
         self.listener = listener
         self.host = host
         self._servers: list[asyncio.Server] = []

@@ -50,6 +50,7 @@ if TYPE_CHECKING:
     from sprawl.delivery.subscriptions import Subscriptions
     from sprawl.edge.caps import ConnectionCaps
     from sprawl.edge.interfaces import Listener as Listening
+    from sprawl.edge.services import Services
     from sprawl.log.cloud.tier import CloudTier
     from sprawl.log.tier import DiskTier
     from sprawl.node.replica_storage import ReplicaStorage
@@ -72,6 +73,9 @@ class StatsSource(Protocol):
 
 class EdgeService(Protocol):
     """The server for the HTTP and health ports."""
+
+    def services(self) -> "Services":
+        """Return the parts that the Kafka listener shares. Call this after ``start``."""
 
     async def start(
         self, http_sockets: Sequence[socket.socket], health_sockets: Sequence[socket.socket] = ()
@@ -615,6 +619,7 @@ class _LazyCluster:
             appended_bytes_per_s=rates.appended_bytes_per_s,
             delivered_per_s=rates.delivered_per_s,
             is_in_sync=self._engine.is_in_sync and self._view.state == "ready",
+            kafka_address=self._view.kafka_address,
             rules_digest="" if self._authenticator is None else self._authenticator.digest,
             disk_state="" if self._storage is None else self._storage.disk_state,
             bucket_state=bucket_state,

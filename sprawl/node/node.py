@@ -13,7 +13,7 @@ import signal
 import socket
 import sys
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from sprawl.clock import Clock
 from sprawl.errors import SprawlError, StartError
@@ -45,6 +45,9 @@ from sprawl.node.view import LiveView
 from sprawl.settings import Loaded, Settings
 from sprawl.settings.show import changes
 
+if TYPE_CHECKING:
+    from sprawl.kafka.server import KafkaServer
+
 _log: Final = logging.getLogger("sprawl.node")
 _LOOPBACK: Final = ("localhost", "::1")
 # Extra time after the drain timeout before the edge's shutdown is cancelled.
@@ -74,6 +77,7 @@ class Node:
         self._reload = reload
         self._components: Components | None = None
         self._cluster: ClusterService | None = None
+        self._kafka: KafkaServer | None = None
         self._joining: asyncio.Task[None] | None = None
         self._stop_requested = asyncio.Event()
         self._abort_drain = asyncio.Event()
@@ -113,6 +117,13 @@ class Node:
         if components.authentication is not None:
             await components.authentication.start(self.tasks)
         await components.edge.start(self._ports.http, self._ports.health)
+        if self._ports.kafka:
+            from sprawl.kafka.server import KafkaServer
+
+            self._kafka = KafkaServer(
+                components.edge.services(), view.kafka_address, self.tasks.start
+            )
+            await self._kafka.start(self._ports.kafka)
         self._announce_ports()
         self.tasks.start("node.sample-load", self._sample_load(view.load, components.predictor))
         if components.predictor is not None:
@@ -229,8 +240,13 @@ class Node:
     async def _drain(self, components: Components, timeout_s: float) -> None:
         """Wait for in-flight requests, until the timeout or a second stop request."""
         _log.info("draining", extra={"drain_timeout_s": timeout_s})
+        if self._kafka is not None:
+            # The edge also waits for these connections, because they share its connection limit.
+            self._kafka.drain()
         work = components.edge.stop(timeout_s)
         drained = await _run_until(self._abort_drain, work, timeout_s + _DRAIN_GRACE_S)
+        if self._kafka is not None:
+            self._kafka.abort()
         if drained is None:
             _log.warning("closing with requests still in flight")
         elif error := drained.exception():
@@ -287,6 +303,9 @@ class Node:
         _log.info("%s server listening on %s:%d", protocol, shown, view.http_port)
         if view.health_port:
             _log.info("health server listening on %s:%d", shown, view.health_port)
+        if address := view.kafka_address:
+            port = view.settings.kafka_port
+            _log.info("Kafka server listening on %s:%d, advertised as %s", shown, port, address)
 
     def _shown_addr(self) -> str:
         http_addr = self.view.settings.http_addr

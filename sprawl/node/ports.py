@@ -11,7 +11,7 @@ from typing import Final
 
 from sprawl.errors import StartError
 from sprawl.limits import KERNEL_UNSENT_BYTES_MAX, LISTEN_BACKLOG_MAX
-from sprawl.node.peers import advertised_host
+from sprawl.node.peers import WILDCARDS, advertised_host
 from sprawl.node.port_owner import owner_line
 from sprawl.settings import Settings
 
@@ -23,7 +23,9 @@ class Ports:
     http: list[socket.socket] = field(default_factory=list)
     health: list[socket.socket] = field(default_factory=list)
     cluster: list[socket.socket] = field(default_factory=list)
+    kafka: list[socket.socket] = field(default_factory=list)
     address: str = ""
+    kafka_address: str = ""
     warnings: list[str] = field(default_factory=list)
 
     @property
@@ -38,21 +40,33 @@ class Ports:
 
     def close(self) -> None:
         """Close all sockets that are still open."""
-        for sock in (*self.http, *self.health, *self.cluster):
+        for sock in (*self.http, *self.health, *self.cluster, *self.kafka):
             sock.close()
 
 
-_FLAGS: Final = {"HTTP": "-httpPort", "health": "SPRAWL_HEALTH_PORT", "cluster": "-bindPort"}
-_ADDRESS_FLAGS: Final = {"HTTP": "-httpAddr", "health": "-httpAddr", "cluster": "-bindAddr"}
+_FLAGS: Final = {
+    "HTTP": "-httpPort",
+    "health": "SPRAWL_HEALTH_PORT",
+    "cluster": "-bindPort",
+    "Kafka": "-kafkaPort",
+}
+_ADDRESS_FLAGS: Final = {
+    "HTTP": "-httpAddr",
+    "health": "-httpAddr",
+    "cluster": "-bindAddr",
+    "Kafka": "-httpAddr",
+}
 
 
 def bind_ports(settings: Settings) -> Ports:
-    """Bind the HTTP, cluster and health ports in that order. On failure, close them all."""
+    """Bind the HTTP, cluster, Kafka and health ports in that order. On failure, close them all."""
     ports = Ports()
     try:
         ports.http = _listen("HTTP", settings.http_addr, settings.http_port)
         ports.cluster = _bind_cluster(settings.bind_addr, settings.bind_port)
         ports.address = advertised_host(settings, ports.cluster[0])
+        if settings.kafka_port:
+            _bind_kafka(ports, settings)
         _bind_health(ports, settings)
     except BaseException:
         ports.close()
@@ -60,12 +74,28 @@ def bind_ports(settings: Settings) -> Ports:
     return ports
 
 
+def _bind_kafka(ports: Ports, settings: Settings) -> None:
+    port, host = settings.kafka_port, settings.http_addr
+    if own := {ports.http_port: "HTTP", settings.bind_port: "cluster"}.get(port):
+        raise _own_port(port, own)
+    ports.kafka = _listen("Kafka", host, port)
+    if host in WILDCARDS:
+        host = settings.advertise_addr or ports.address
+    address = settings.kafka_advertise_addr or (f"[{host}]" if ":" in host else host)
+    has_port = ":" in address.rpartition("]")[2]
+    ports.kafka_address = address if has_port else f"{address}:{port}"
+
+
 def _bind_health(ports: Ports, settings: Settings) -> None:
     port = settings.health_port
     if port == 0:
         return
     is_given = settings.is_given("health_port")
-    own = {ports.http_port: "HTTP", settings.bind_port: "cluster"}.get(port)
+    own = {
+        ports.http_port: "HTTP",
+        settings.bind_port: "cluster",
+        settings.kafka_port: "Kafka",
+    }.get(port)
     try:
         if own is None:
             ports.health = _listen("health", settings.http_addr, port, identify_owner=is_given)

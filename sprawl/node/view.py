@@ -38,6 +38,8 @@ class LiveView:
         self.bind_port = settings.bind_port
         self.http_port = ports.http_port
         self.health_port = ports.health_port or None
+        self.kafka_address = ports.kafka_address
+        self.auto_create_topics = settings.auto_create_topics
         self.started_ns = clock.now_ns()
         self.disk_path = str(directory.path)
         self.clock = clock

@@ -21,6 +21,7 @@ Kind = Literal[
     "path",
     "lines",
     "address",
+    "endpoint",
     "integer",
     "size",
     "bandwidth",
@@ -164,6 +165,20 @@ def _address(_: Setting, text: str) -> str:
     return host
 
 
+def _endpoint(row: Setting, text: str) -> str:
+    """Parse a host with an optional port. An IPv6 address is returned in brackets."""
+    host, port = text, ""
+    if match := re.fullmatch(r"([^:]+|\[.+\])(:[0-9]{1,5})", text):
+        host, port = match.groups()
+    try:
+        host = _address(row, host)
+    except ValueError:
+        raise ValueError("is not a host or host:port (omit the scheme)") from None
+    if host in {"0.0.0.0", "::"} or (port and not 1 <= int(port[1:]) <= 65_535):
+        raise ValueError("is not an address that clients can connect to")
+    return f"[{host}]{port}" if ":" in host else host + port
+
+
 def _identity(_: Setting, text: str) -> str:
     if len(text) > NODE_ID_BYTES_MAX:
         raise ValueError(f"is longer than node_id_bytes_max {NODE_ID_BYTES_MAX}")
@@ -264,6 +279,7 @@ _PARSERS: Final[Mapping[Kind, Callable[[Setting, str], Value]]] = {
     "path": _text,
     "lines": _lines,
     "address": _address,
+    "endpoint": _endpoint,
     "integer": lambda _, text: parse_integer(text),
     "size": lambda _, text: parse_bytes(text),
     "bandwidth": lambda _, text: parse_bytes(text.lower().removesuffix("/s")),

@@ -81,6 +81,15 @@ class Settings:
     health_port: int = _port(
         8081, "health and metrics port; 0 disables it", "SPRAWL_HEALTH_PORT", low=0
     )
+    kafka_port: int = _port(
+        0, "Kafka protocol port on the HTTP bind address; 0 disables it", "SPRAWL_KAFKA_PORT", low=0
+    )
+    kafka_advertise_addr: str = _option(
+        "",
+        "endpoint",
+        "host or host:port advertised to Kafka clients",
+        "SPRAWL_KAFKA_ADVERTISE_ADDR",
+    )
     seeds: tuple[str, ...] = _option(
         (),
         "seeds",

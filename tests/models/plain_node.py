@@ -53,6 +53,8 @@ class PlainView:
     disk_to_cloud_age_s: int = 86400
     sample_interval_s: float = 1.0
     log_payloads: bool = False
+    kafka_address: str = ""
+    auto_create_topics: bool = True
     sample: SystemSample = SAMPLE
     sight: ClusterView | None = None
     clock_ns: int = START_NS + 12_075_200_000_000

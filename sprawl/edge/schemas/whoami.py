@@ -26,3 +26,4 @@ class Caller(TypedDict):
     subscriptions: list[str]
     quotas: Quotas
     expires: Time | None
+    kafka_address: str | None

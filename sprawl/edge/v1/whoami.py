@@ -29,5 +29,6 @@ def get(call: Call) -> Response:
             "subscriptions": principal.subscriptions,
             "quotas": asdict(principal.quotas),
             "expires": None if expires_s is None else rfc3339(int(expires_s) * SECOND_NS),
+            "kafka_address": call.view.kafka_address or None,
         }
     )

@@ -300,7 +300,7 @@ impl Fetch {
     }
 }
 
-fn begin_at(log: &mut Log, place: &mut Place, start: Start) {
+pub(super) fn begin_at(log: &mut Log, place: &mut Place, start: Start) {
     place.next = log.resolve(place.part, start);
     if let Start::Time(ns) = start {
         place.since_ns = log.time_on_disk(place.part, ns);

@@ -27,6 +27,7 @@ mod exchange;
 pub mod fetch;
 mod forward;
 mod guard;
+pub mod kafka;
 pub mod latency;
 pub mod lookup;
 mod ndjson;

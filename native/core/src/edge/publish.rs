@@ -92,7 +92,7 @@ impl Edge {
     }
 
     /// Applies the held-response budget and the rate limits before a publish is parsed.
-    fn admit(&mut self, from: Option<Address>, topic: &str, now_ns: i64) -> Result<(), Problem> {
+    pub(super) fn admit(&mut self, from: Option<Address>, topic: &str, now_ns: i64) -> Result<(), Problem> {
         let admitted = if self.held_responses.is_used_up() {
             let (held, held_max) = (self.held_responses.used(), limits::HELD_RESPONSES_BYTES_MAX);
             let detail = format!(
@@ -167,6 +167,13 @@ impl Edge {
         self.log.misses_quorum |= kept != requested;
         let reached = if is_async { Level::Memory } else { kept };
         Durability { requested, reached, copies: self.log.copies(), is_volatile: self.log.is_volatile }
+    }
+
+    /// Holds the current response until `requested`, or else the level of `topic`, is reached.
+    pub(super) fn await_durability(&mut self, topic: u32, requested: Option<Level>) {
+        let reached = self.durability(topic, requested, false).reached;
+        let mark = self.log.mark_of(reached);
+        self.wait_for(mark);
     }
 
     fn post_raw(

@@ -287,6 +287,12 @@ fn following(sequence: i32, count: i32) -> i32 {
 }
 
 impl Producers {
+    /// Returns whether the producer's sequence is tracked.
+    #[must_use]
+    pub fn contains(&self, id: i64) -> bool {
+        self.states.contains_key(&id)
+    }
+
     /// Checks the producer epoch and sequence of a batch of `count` records.
     ///
     /// # Errors

@@ -95,6 +95,12 @@ impl Log {
         self.keys.restore(known, now_ns);
     }
 
+    /// Returns whether a partition has state for a producer. If not, it accepts any sequence.
+    #[must_use]
+    pub fn knows_producer(&self, handle: u32, id: i64) -> bool {
+        self.part(handle).producers.as_ref().is_some_and(|producers| producers.contains(id))
+    }
+
     /// Restores producer state from the window starting at `first_lsn`. Call this after
     /// [`Log::finish_restore`].
     pub fn restore_producer(&mut self, first_lsn: u64, entry: &ProducerEntry) {

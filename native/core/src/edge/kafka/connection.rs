@@ -1,0 +1,255 @@
+//! Splits a connection's bytes into requests, and keeps their responses in order.
+//!
+//! Produce requests are pipelined: each is appended on arrival, and its response is held until the
+//! commit. Any other request starts only after all earlier responses have been released.
+
+use super::fetch::Fetch;
+use super::produce::{self, Caller, Producer};
+use super::wire::{Decoder, Malformed};
+use crate::access::{Denial, Grant};
+use crate::edge::admission::Address;
+use crate::edge::latency::Publishes;
+use crate::edge::Edge;
+use crate::limits::{BODY_BYTES_MAX, COLD_BODY_BYTES_MAX, HEAD_BYTES_MAX, WRITE_BUFFER_BYTES_MAX};
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+const PRODUCE: i16 = 0;
+const FETCH: i16 = 1;
+/// The API key, version, correlation id and length of the client id.
+const HEADER_BYTES_MIN: usize = 10;
+
+/// The driver's next action. To continue afterwards, it calls [`Connection::receive`] without data.
+pub enum Step {
+    /// Wait for more input.
+    More,
+    /// Wait until held responses have been released.
+    Blocked,
+    /// Wait for this many nanoseconds.
+    Pause(i64),
+    /// Respond to this request, which includes its header.
+    Request(Vec<u8>),
+    /// Complete this Fetch.
+    Fetch(Fetch),
+    /// Close the connection for this reason, after the held responses.
+    Close(String),
+}
+
+struct HeldResponse {
+    mark: u64,
+    bytes: Vec<u8>,
+    publishes: Publishes,
+}
+
+/// One client connection.
+pub struct Connection {
+    caller: Caller,
+    producer: Producer,
+    buffer: Vec<u8>,
+    held: VecDeque<HeldResponse>,
+    held_bytes: usize,
+    /// When the current request was charged to the caller's quota.
+    started_ns: Option<i64>,
+    marks: Vec<u64>,
+}
+
+impl Connection {
+    /// Creates a connection without rights. It passes every request to the driver.
+    #[must_use]
+    pub fn new(address: Address) -> Self {
+        Self {
+            caller: Caller { address, grant: None, denial: None },
+            producer: Producer::default(),
+            buffer: Vec::new(),
+            held: VecDeque::new(),
+            held_bytes: 0,
+            started_ns: None,
+            marks: Vec::new(),
+        }
+    }
+
+    /// Sets the rights and quotas for further requests.
+    pub fn set_grant(&mut self, grant: Arc<Grant>) {
+        self.caller.grant = Some(grant);
+    }
+
+    /// Returns and clears the latest denial.
+    pub fn take_denial(&mut self) -> Option<Denial> {
+        self.caller.denial.take()
+    }
+
+    /// Returns and clears the new commit sequences to wait for. The driver calls
+    /// [`Connection::release`] when one is reached, and closes the connection if one fails.
+    pub fn take_marks(&mut self) -> Vec<u64> {
+        std::mem::take(&mut self.marks)
+    }
+
+    /// Returns the number of unprocessed input bytes.
+    #[must_use]
+    pub fn buffered(&self) -> usize {
+        self.buffer.len()
+    }
+
+    /// Stores input without processing it.
+    pub fn buffer(&mut self, edge: &mut Edge, data: &[u8]) {
+        edge.stats.bytes_in += data.len() as u64;
+        edge.bodies.spend(data.len() as u64);
+        self.buffer.extend_from_slice(data);
+    }
+
+    /// Processes the buffered input and `data`, and appends the responses that are ready to `out`.
+    pub fn receive(&mut self, edge: &mut Edge, data: &[u8], now_ns: i64, out: &mut Vec<u8>) -> Step {
+        edge.stats.bytes_in += data.len() as u64;
+        edge.scanned = 0;
+        let mut buffer = std::mem::take(&mut self.buffer);
+        edge.bodies.give_back(buffer.len() as u64);
+        let mut input = if buffer.is_empty() {
+            data
+        } else {
+            buffer.extend_from_slice(data);
+            &buffer[..]
+        };
+        let step = loop {
+            match self.serve(edge, &mut input, now_ns, out) {
+                Ok(None) => {}
+                Ok(Some(step)) => break step,
+                Err(reason) => {
+                    edge.stats.malformed_requests += 1;
+                    return Step::Close(reason);
+                }
+            }
+        };
+        self.buffer = if input.len() == buffer.len() { buffer } else { input.to_vec() };
+        edge.bodies.spend(self.buffer.len() as u64);
+        if matches!(step, Step::More) && self.buffer.len() > HEAD_BYTES_MAX && edge.bodies.is_used_up() {
+            return Step::Close("incomplete requests on this node exceed buffered_bytes_max".into());
+        }
+        step
+    }
+
+    /// Appends the held responses whose batches are committed.
+    pub fn release(&mut self, edge: &mut Edge, now_ns: i64, out: &mut Vec<u8>) {
+        let count = self.held.iter().take_while(|it| edge.log.has_reached(it.mark)).count();
+        for response in self.held.drain(..count) {
+            self.held_bytes -= response.bytes.len();
+            edge.held_responses.give_back(response.bytes.len() as u64);
+            edge.publish_latency.complete(response.publishes, now_ns);
+            out.extend_from_slice(&response.bytes);
+        }
+    }
+
+    /// Frees the buffers and budgets of a closed connection.
+    pub fn forget(&mut self, edge: &mut Edge) {
+        edge.bodies.give_back(self.buffer.len() as u64);
+        edge.held_responses.give_back(self.held_bytes as u64);
+        *self = Self::new(self.caller.address);
+    }
+
+    /// Returns the API key and bytes of the first request, or `None` if it is incomplete.
+    fn frame<'a>(&self, input: &'a [u8]) -> Result<Option<(i16, &'a [u8])>, String> {
+        let mut fields = Decoder::new(input);
+        let Ok(size) = fields.i32() else { return Ok(None) };
+        let key = fields.i16().unwrap_or(PRODUCE);
+        let size_max = match key {
+            _ if self.caller.grant.is_none() => HEAD_BYTES_MAX,
+            PRODUCE => BODY_BYTES_MAX,
+            _ => COLD_BODY_BYTES_MAX,
+        };
+        if let Some(size) = usize::try_from(size).ok().filter(|it| (HEADER_BYTES_MIN..=size_max).contains(it))
+        {
+            return Ok(input.get(4..4 + size).map(|request| (key, request)));
+        }
+        Err(match input[0] {
+            0x16 => "the client uses TLS, but this port does not".into(),
+            b'A'..=b'Z' => "the client sent HTTP to the Kafka port".into(),
+            _ => format!("the request size is {size} bytes, expected {HEADER_BYTES_MIN} to {size_max}"),
+        })
+    }
+
+    /// Serves the first request and removes it from `input`, unless it has to wait.
+    fn serve(
+        &mut self,
+        edge: &mut Edge,
+        input: &mut &[u8],
+        now_ns: i64,
+        out: &mut Vec<u8>,
+    ) -> Result<Option<Step>, String> {
+        let Some((key, request)) = self.frame(input)? else { return Ok(Some(Step::More)) };
+        if self.held_bytes > if key == PRODUCE { WRITE_BUFFER_BYTES_MAX } else { 0 } {
+            return Ok(Some(Step::Blocked));
+        }
+        if let (Some(grant), None) = (&self.caller.grant, self.started_ns) {
+            let charged = grant.charge_request((key == PRODUCE).then_some(request.len() as u64), now_ns);
+            if let Err(Denial::RequestRate(wait_ns) | Denial::PublishRate(wait_ns)) = charged {
+                return Ok(Some(Step::Pause(wait_ns)));
+            }
+        }
+        let mut fields = Decoder::new(&request[2..]);
+        let (version, correlation_id) = (fields.i16()?, fields.i32()?);
+        fields.string()?; // client id
+        let step = match (key, version, &self.caller.grant) {
+            (PRODUCE, 3..=8, Some(_)) => {
+                self.produce(edge, &mut fields, version, correlation_id, now_ns, out)?
+            }
+            (FETCH, 4..=11, Some(_)) => {
+                let mut fetch = Fetch::parse(&mut fields, version, correlation_id, &mut self.caller)?;
+                fetch.rotate(edge.log.next_random() as usize);
+                edge.stats.fetch_requests += 1;
+                Some(Step::Fetch(fetch))
+            }
+            _ => {
+                edge.stats.cold_requests += 1;
+                Some(Step::Request(request.to_vec()))
+            }
+        };
+        if !matches!(step, Some(Step::Pause(_))) {
+            self.started_ns = None;
+            *input = &input[4 + request.len()..];
+        }
+        Ok(step)
+    }
+
+    fn produce(
+        &mut self,
+        edge: &mut Edge,
+        fields: &mut Decoder<'_>,
+        version: i16,
+        correlation_id: i32,
+        now_ns: i64,
+        out: &mut Vec<u8>,
+    ) -> Result<Option<Step>, Malformed> {
+        let request = produce::Request::parse(fields)?;
+        let started_ns = *self.started_ns.get_or_insert(now_ns);
+        let appended = self.producer.append(edge, &mut self.caller, &request, started_ns, now_ns);
+        let mark = edge.take_hold();
+        if mark != 0 && self.marks.last() != Some(&mark) {
+            self.marks.push(mark);
+        }
+        let outcomes = match appended {
+            Ok(outcomes) => outcomes,
+            Err(pause_ns) => return Ok(Some(Step::Pause(pause_ns))),
+        };
+        let has_failed = outcomes.iter().any(Result::is_err);
+        edge.stats.publish_requests += 1;
+        edge.stats.rejected_requests += u64::from(has_failed);
+        let publishes = Publishes { started_ns, count: outcomes.iter().any(Result::is_ok).into() };
+        if request.acks == 0 {
+            edge.publish_latency.complete_with_tick(publishes);
+            // Without a response, only a disconnect makes the client refresh its metadata.
+            return Ok(has_failed.then(|| Step::Close("a Produce request with acks=0 was rejected".into())));
+        }
+        let start = out.len();
+        request.respond(version, correlation_id, &outcomes, out);
+        edge.stats.bytes_out += (out.len() - start) as u64;
+        if mark == 0 && self.held.is_empty() {
+            edge.publish_latency.complete_with_tick(publishes);
+        } else {
+            let bytes = out[start..].to_vec();
+            out.truncate(start);
+            self.held_bytes += bytes.len();
+            edge.held_responses.spend(bytes.len() as u64);
+            self.held.push_back(HeldResponse { mark, bytes, publishes });
+        }
+        Ok(self.producer.is_overflowing().then(|| Step::Close("too many partitions rejected a batch".into())))
+    }
+}

@@ -1,0 +1,34 @@
+//! Resolves the partitions that requests name.
+
+use super::error::ErrorCode;
+use crate::edge::encode::Form;
+use crate::edge::position::{place, Place};
+use crate::edge::reader::{Filter, Reader};
+use crate::edge::Edge;
+use crate::{ids, log};
+
+/// Returns offset 0 of a partition, provided that this node is its leader.
+pub(super) fn led_partition(edge: &mut Edge, name: &str, number: i32) -> Result<Place, ErrorCode> {
+    let number = u16::try_from(number).map_err(|_| ErrorCode::UnknownTopicOrPartition)?;
+    if edge.no_quorum.is_some() && edge.is_replaceable {
+        return Err(ErrorCode::NotLeaderOrFollower);
+    }
+    let log = &mut edge.log;
+    let found = log.topic(name.as_bytes()).and_then(|topic| {
+        let part = *log.topics().get(topic).parts.as_slice().get(usize::from(number))?;
+        Some(place(log, topic, part, 0))
+    });
+    match found {
+        Some(place) if log.leads(place.part) => Ok(place),
+        // Only the leader of partition 0 can be sure that a partition does not exist.
+        None if log.place(ids::slot_of(name.as_bytes(), 0)) == log::Place::Here => {
+            Err(ErrorCode::UnknownTopicOrPartition)
+        }
+        _ => Err(ErrorCode::NotLeaderOrFollower),
+    }
+}
+
+/// Creates a reader of the record batches from `place` on.
+pub(super) fn batch_reader(place: Place) -> Reader {
+    Reader::new(vec![place], Form::Binary, false, Filter::default(), None)
+}

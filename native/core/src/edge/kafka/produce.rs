@@ -1,0 +1,232 @@
+//! Produce, versions 3 to 8. Batches are verified and appended as the client encoded them.
+
+use super::error::ErrorCode;
+use super::limits::{KAFKA_REQUEST_ITEMS_MAX, KAFKA_TURN_BYTES_MAX};
+use super::partition::led_partition;
+use super::wire::{Decoder, Encode, Malformed, Topic};
+use crate::access::{Denial, Grant};
+use crate::batch::{self, Header, Verified};
+use crate::edge::admission::Address;
+use crate::edge::Edge;
+use crate::log::durable::Level;
+use crate::log::Options;
+use crate::problem::{Code, Problem};
+use std::collections::HashMap;
+use xxhash_rust::xxh3::xxh3_64;
+
+const MILLISECOND_NS: i64 = 1_000_000;
+/// The longest time that backpressure delays a request before its batches are rejected.
+const BACKPRESSURE_MS_MAX: i32 = 5_000;
+
+pub(super) struct Request<'a> {
+    pub acks: i16,
+    timeout_ms: i32,
+    topics: Vec<Topic<(i32, &'a [u8])>>,
+}
+
+impl<'a> Request<'a> {
+    pub fn parse(fields: &mut Decoder<'a>) -> Result<Self, Malformed> {
+        fields.string()?; // transactional id; transactional batches fail verification
+        let (acks, timeout_ms) = (fields.i16()?, fields.i32()?);
+        Ok(Self { acks, timeout_ms, topics: fields.topics(|fields| Ok((fields.i32()?, fields.bytes()?)))? })
+    }
+
+    pub fn respond(&self, version: i16, correlation_id: i32, outcomes: &[Outcome], out: &mut Vec<u8>) {
+        let frame = out.begin_sized();
+        out.put_i32(correlation_id);
+        out.put_i32(self.topics.len() as i32);
+        let mut outcomes = outcomes.iter();
+        for (name, partitions) in &self.topics {
+            out.put_string(name);
+            out.put_i32(partitions.len() as i32);
+            for ((number, _), outcome) in partitions.iter().zip(&mut outcomes) {
+                let rejection = outcome.as_ref().err();
+                out.put_i32(*number);
+                out.put_i16(rejection.map_or(0, |it| it.code as i16));
+                out.put_i64(outcome.as_ref().map_or(-1, |it| it.base_offset as i64));
+                out.put_i64(-1); // log append time: records keep the producer's timestamps
+                if version >= 5 {
+                    out.put_i64(outcome.as_ref().map_or(-1, |it| it.log_start_offset as i64));
+                }
+                if version >= 8 {
+                    out.put_i32(0); // errors of individual records
+                    match rejection.and_then(|it| it.message.as_deref()) {
+                        Some(message) => out.put_string(message),
+                        None => out.put_i16(-1),
+                    }
+                }
+            }
+        }
+        out.put_i32(0); // throttle time
+        out.end_sized(frame);
+    }
+}
+
+pub(super) struct Appended {
+    topic: u32,
+    base_offset: u64,
+    log_start_offset: u64,
+}
+
+pub(super) struct Rejection {
+    code: ErrorCode,
+    message: Option<String>,
+    /// Set for backpressure, which delays the request instead of failing it.
+    retry_ms: Option<i64>,
+}
+
+pub(super) type Outcome = Result<Appended, Rejection>;
+
+impl From<ErrorCode> for Rejection {
+    fn from(code: ErrorCode) -> Self {
+        Self { code, message: None, retry_ms: None }
+    }
+}
+
+impl From<Problem> for Rejection {
+    fn from(problem: Problem) -> Self {
+        let retry_ms = match problem.code {
+            Code::DiskBehind | Code::Busy => Some(5),
+            Code::TooManyRequests => Some(100),
+            _ => None,
+        };
+        Self { code: problem.code.into(), message: Some(problem.detail), retry_ms }
+    }
+}
+
+/// The sender of a connection's requests.
+pub(super) struct Caller {
+    pub address: Address,
+    /// `None` until the client has authenticated.
+    pub grant: Option<std::sync::Arc<Grant>>,
+    /// The latest denial, for the audit log.
+    pub denial: Option<Denial>,
+}
+
+/// The Produce state of one connection.
+#[derive(Default)]
+pub(super) struct Producer {
+    /// The results so far of a request that is paused.
+    outcomes: Vec<Outcome>,
+    /// The producer id, epoch and sequence of a rejected batch, by topic hash and partition.
+    ///
+    /// The log accepts any sequence from a producer that it does not know. Without this, a
+    /// pipelined batch could overtake a first batch that was rejected and is being retried.
+    rejected: HashMap<(u64, i32), (i64, i16, i32)>,
+}
+
+impl Producer {
+    /// Appends the request's remaining batches. Returns the results of all, or the nanoseconds to
+    /// pause before calling this again with the same request.
+    pub fn append(
+        &mut self,
+        edge: &mut Edge,
+        caller: &mut Caller,
+        request: &Request<'_>,
+        started_ns: i64,
+        now_ns: i64,
+    ) -> Result<Vec<Outcome>, i64> {
+        let may_wait =
+            (now_ns - started_ns) / MILLISECOND_NS < request.timeout_ms.min(BACKPRESSURE_MS_MAX).into();
+        let batches = request.topics.iter().flat_map(|(name, all)| all.iter().map(move |one| (name, one)));
+        let mut pause_ns = None;
+        for (name, &(number, bytes)) in batches.skip(self.outcomes.len()) {
+            if edge.scanned >= KAFKA_TURN_BYTES_MAX {
+                pause_ns = Some(0);
+                break;
+            }
+            let outcome = if !(-1..=1).contains(&request.acks) {
+                Err(ErrorCode::InvalidRequiredAcks.into())
+            } else if caller.grant.as_ref().is_some_and(|grant| grant.may_publish(name)) {
+                self.append_batch(edge, caller.address, name, number, bytes, now_ns)
+            } else {
+                caller.denial = Some(Denial::Publish(name.to_string()));
+                Err(ErrorCode::TopicAuthorizationFailed.into())
+            };
+            match &outcome {
+                Err(Rejection { retry_ms: Some(ms), .. }) if may_wait => {
+                    pause_ns = Some(ms * MILLISECOND_NS);
+                    break;
+                }
+                Err(rejection) => self.remember(rejection.code, name, number, bytes),
+                Ok(_) => {}
+            }
+            self.outcomes.push(outcome);
+        }
+        // A paused request waits too, so that the driver learns if its batches are lost in a failover.
+        for appended in self.outcomes.iter().flatten().filter(|_| request.acks != 0) {
+            edge.await_durability(appended.topic, (request.acks == -1).then_some(Level::Disk));
+        }
+        pause_ns.map_or_else(|| Ok(std::mem::take(&mut self.outcomes)), Err)
+    }
+
+    /// Returns true if the connection must close because it tracks too many rejected batches.
+    pub fn is_overflowing(&self) -> bool {
+        self.rejected.len() > KAFKA_REQUEST_ITEMS_MAX
+    }
+
+    fn remember(&mut self, code: ErrorCode, name: &str, number: i32, bytes: &[u8]) {
+        use ErrorCode::{CorruptMessage, KafkaStorageError, MessageTooLarge};
+        use ErrorCode::{NotEnoughReplicas, NotLeaderOrFollower, UnknownTopicOrPartition};
+        // The Java client splits an oversized batch and retries it with the same sequence.
+        let is_retried = matches!(
+            code,
+            CorruptMessage
+                | KafkaStorageError
+                | MessageTooLarge
+                | NotEnoughReplicas
+                | NotLeaderOrFollower
+                | UnknownTopicOrPartition
+        );
+        let Ok(Some(header)) = Header::parse(bytes) else { return };
+        if is_retried && header.producer_id >= 0 && !self.overtakes(name, number, &header) {
+            let batch = (header.producer_id, header.producer_epoch, header.base_sequence);
+            self.rejected.insert((xxh3_64(name.as_bytes()), number), batch);
+        }
+    }
+
+    fn overtakes(&self, name: &str, number: i32, header: &Header) -> bool {
+        self.rejected.get(&(xxh3_64(name.as_bytes()), number)).is_some_and(|&(id, epoch, sequence)| {
+            (id, epoch) == (header.producer_id, header.producer_epoch) && sequence < header.base_sequence
+        })
+    }
+
+    fn append_batch(
+        &mut self,
+        edge: &mut Edge,
+        address: Address,
+        name: &str,
+        number: i32,
+        bytes: &[u8],
+        now_ns: i64,
+    ) -> Outcome {
+        let place = led_partition(edge, name, number)?;
+        edge.admit(Some(address), name, now_ns)?;
+        let verified = verify(edge, bytes)?;
+        if !self.rejected.is_empty() {
+            let header = &verified.header;
+            if self.overtakes(name, number, header)
+                && !edge.log.knows_producer(place.part, header.producer_id)
+            {
+                return Err(ErrorCode::OutOfOrderSequenceNumber.into());
+            }
+            self.rejected.remove(&(xxh3_64(name.as_bytes()), number));
+        }
+        let options = Options { partition: Some(place.number.into()), ..Options::default() };
+        let receipt = edge.publish_into(name, Some(address), now_ns, |edge, topic| {
+            edge.log.publish_batch(topic, bytes, &verified, &options, now_ns)
+        })?;
+        let log_start_offset = edge.log.part(place.part).low;
+        Ok(Appended { topic: place.topic, base_offset: receipt.first.offset, log_start_offset })
+    }
+}
+
+fn verify(edge: &mut Edge, bytes: &[u8]) -> Result<Verified, Problem> {
+    edge.inflated.clear();
+    let verified = batch::verify_with(bytes, &mut edge.inflated);
+    // A failed decompression may have done any amount of work.
+    edge.scanned += if verified.is_ok() { bytes.len() + edge.inflated.len() } else { KAFKA_TURN_BYTES_MAX };
+    verified?.filter(|batch| batch.length == bytes.len()).ok_or_else(|| {
+        Problem::new(Code::InvalidBatch, "expected exactly one complete record batch per partition")
+    })
+}

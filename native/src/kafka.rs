@@ -1,0 +1,153 @@
+//! Bindings of the Kafka connection state machine.
+use crate::access::Grant;
+use crate::engine::Engine;
+use crate::reader::{want_tuple, Page, WantTuple};
+use pyo3::prelude::*;
+use pyo3::types::PyBytes;
+use pyo3::IntoPyObjectExt;
+use sprawl_core::access::Denial;
+use sprawl_core::edge::admission::Address;
+use sprawl_core::edge::kafka::limits::KAFKA_TURN_BYTES_MAX;
+use sprawl_core::edge::kafka::{self, ErrorCode, Step};
+use std::sync::Arc;
+
+/// Responses, commit sequences to wait for, a denied action and topic, and the next step.
+type Received<'py> = (Option<Bound<'py, PyBytes>>, Vec<u64>, Option<(&'static str, String)>, Py<PyAny>);
+
+#[pyclass(module = "sprawl._native")]
+pub struct KafkaConnection {
+    engine: Py<Engine>,
+    inner: kafka::Connection,
+}
+
+#[pymethods]
+impl KafkaConnection {
+    #[new]
+    fn new(engine: Py<Engine>, address: &str) -> Self {
+        Self { engine, inner: kafka::Connection::new(Address::parse(address)) }
+    }
+
+    fn set_grant(&mut self, grant: &Grant) {
+        self.inner.set_grant(Arc::clone(&grant.0));
+    }
+
+    fn receive<'py>(&mut self, py: Python<'py>, data: &[u8], now_ns: i64) -> PyResult<Received<'py>> {
+        let mut out = Vec::new();
+        let step = self.inner.receive(&mut self.engine.get().lock().edge, data, now_ns, &mut out);
+        let step = match step {
+            Step::More => py.None(),
+            Step::Blocked => true.into_py_any(py)?,
+            Step::Pause(ns) => ns.into_py_any(py)?,
+            Step::Request(bytes) => PyBytes::new(py, &bytes).into_py_any(py)?,
+            Step::Fetch(inner) => KafkaFetch { engine: self.engine.clone_ref(py), inner }.into_py_any(py)?,
+            Step::Close(reason) => reason.into_py_any(py)?,
+        };
+        let denial = match self.inner.take_denial() {
+            Some(Denial::Publish(topic)) => Some(("publish to", topic)),
+            Some(Denial::Read(topic)) => Some(("read", topic)),
+            _ => None,
+        };
+        Ok(((!out.is_empty()).then(|| PyBytes::new(py, &out)), self.inner.take_marks(), denial, step))
+    }
+
+    fn buffer(&mut self, data: &[u8]) {
+        self.inner.buffer(&mut self.engine.get().lock().edge, data);
+    }
+
+    fn release(&mut self, now_ns: i64) -> Vec<u8> {
+        let mut out = Vec::new();
+        self.inner.release(&mut self.engine.get().lock().edge, now_ns, &mut out);
+        out
+    }
+
+    fn forget(&mut self) {
+        self.inner.forget(&mut self.engine.get().lock().edge);
+    }
+
+    #[getter]
+    fn buffered(&self) -> usize {
+        self.inner.buffered()
+    }
+}
+
+#[pyclass(module = "sprawl._native")]
+pub struct KafkaFetch {
+    engine: Py<Engine>,
+    inner: kafka::Fetch,
+}
+
+#[pymethods]
+impl KafkaFetch {
+    #[getter]
+    fn wait_ms(&self) -> usize {
+        self.inner.wait_ms
+    }
+
+    #[getter]
+    fn handles(&self) -> Vec<u32> {
+        self.inner.handles(&mut self.engine.get().lock().edge)
+    }
+
+    #[classattr]
+    fn awaited() -> Vec<String> {
+        Vec::new()
+    }
+
+    fn is_ready(&self) -> bool {
+        self.inner.is_ready(&mut self.engine.get().lock().edge)
+    }
+
+    fn wants(&self) -> Vec<(usize, WantTuple)> {
+        let wants = self.inner.wants(&mut self.engine.get().lock().edge);
+        wants.iter().map(|(index, want)| (*index, want_tuple(want))).collect()
+    }
+
+    fn feed(&mut self, index: usize, page: Option<&Page>) {
+        self.inner.feed(index, page.map(|page| Arc::clone(&page.inner)));
+    }
+
+    fn respond<'py>(&self, py: Python<'py>, now_ns: i64) -> Bound<'py, PyBytes> {
+        let state = &mut *self.engine.get().lock();
+        let mut out = std::mem::take(&mut state.out);
+        self.inner.respond(&mut state.edge, now_ns, &mut out);
+        let response = PyBytes::new(py, &out);
+        // Keep room for a full response, because a new buffer of that size costs page faults.
+        out.clear();
+        out.shrink_to(2 * KAFKA_TURN_BYTES_MAX);
+        state.out = out;
+        response
+    }
+}
+
+#[pyclass(module = "sprawl._native")]
+pub struct KafkaOffsetSearch {
+    engine: Py<Engine>,
+    inner: Result<kafka::OffsetSearch, ErrorCode>,
+}
+
+#[pymethods]
+impl KafkaOffsetSearch {
+    #[new]
+    fn new(engine: Py<Engine>, topic: &str, partition: i32, timestamp_ms: i64) -> Self {
+        let inner = kafka::OffsetSearch::new(&mut engine.get().lock().edge, topic, partition, timestamp_ms);
+        Self { engine, inner }
+    }
+
+    fn step(&mut self, now_ns: i64) -> Option<(i16, i64, i64)> {
+        match &mut self.inner {
+            Ok(search) => search.step(&mut self.engine.get().lock().edge, now_ns).map(|(at, ms)| (0, at, ms)),
+            Err(code) => Some((*code as i16, -1, -1)),
+        }
+    }
+
+    #[getter]
+    fn want(&self) -> Option<WantTuple> {
+        self.inner.as_ref().ok()?.reader.want(&self.engine.get().lock().edge.log).as_ref().map(want_tuple)
+    }
+
+    fn feed(&mut self, page: &Page) {
+        if let Ok(search) = &mut self.inner {
+            search.reader.feed(&self.engine.get().lock().edge.log, Arc::clone(&page.inner));
+        }
+    }
+}

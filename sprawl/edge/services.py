@@ -1,0 +1,22 @@
+"""The parts of the HTTP server that a listener for another protocol shares."""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from sprawl.edge.call import Context
+from sprawl.edge.caps import ConnectionCaps
+from sprawl.edge.interfaces import Listener
+from sprawl.edge.tls_certificate import ServerCertificate
+from sprawl.security.sessions import Sessions
+
+
+@dataclass(frozen=True, slots=True)
+class Services:
+    """``listener`` reports commits and new messages. ``sessions`` is None without authentication."""
+
+    context: Context
+    listener: Listener
+    caps: ConnectionCaps
+    sessions: Sessions | None
+    certificate: ServerCertificate | None
+    client_address: Callable[[str, int], str]

@@ -1,0 +1,53 @@
+"""The interface between a connection and the handlers of its requests."""
+
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from typing import Any
+
+from sprawl.edge.call import Context
+from sprawl.kafka.brokers import Brokers
+from sprawl.kafka.login import Login
+from sprawl.security.principal import Principal
+
+Fields = dict[str, Any]
+"""A response for all versions of its API, with kio's field names. Structs are nested dicts."""
+
+
+@dataclass(frozen=True, slots=True)
+class Call:
+    """One request. ``request`` is an instance of kio's class for its API and version."""
+
+    request: Any
+    version: int
+    client_id: str
+    login: Login
+    node: Context
+    brokers: Brokers
+
+    @property
+    def client_host(self) -> str:
+        return self.login.address
+
+    @property
+    def principal(self) -> Principal | None:
+        """The caller, or None if authentication is off."""
+        return self.login.principal
+
+    def deny(self, reason: str) -> None:
+        """Write a denial to the audit log."""
+        self.login.record_denial(type(self.request).__name__.removesuffix("Request"), reason)
+
+
+@dataclass(frozen=True, slots=True)
+class Api:
+    """An advertised API.
+
+    A connection runs one handler at a time, and cancels it when the client disconnects. Native code
+    serves an API without a ``handler``. Only a public API is available before authentication.
+    """
+
+    key: int
+    version_min: int
+    version_max: int
+    handler: Callable[[Call], Awaitable[Fields]] | None
+    is_public: bool = False

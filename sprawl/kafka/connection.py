@@ -1,0 +1,232 @@
+"""Drive the native state machine of one client connection."""
+
+import asyncio
+import logging
+import time
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from typing import Any, Final, cast
+
+from sprawl import limits
+from sprawl._native import KafkaConnection, KafkaFetch
+from sprawl.clock import SECOND_NS
+from sprawl.edge.services import Services
+from sprawl.errors import SprawlError
+from sprawl.kafka.dispatcher import Dispatcher
+from sprawl.kafka.errors import ProtocolError
+from sprawl.kafka.fetch import complete_fetch
+from sprawl.kafka.limits import KAFKA_IDLE_TIMEOUT_S, KAFKA_WRITE_STALL_TIMEOUT_S
+from sprawl.kafka.login import Login
+from sprawl.security.logins import Credential
+from sprawl.security.rights import forbidden
+
+_log: Final = logging.getLogger("sprawl.kafka")
+
+
+class Connection(asyncio.Protocol):
+    """A client connection. It is a member of ``registry`` while it is open.
+
+    Input is only buffered while a task is producing a response or the client is not reading.
+    """
+
+    _transport: asyncio.Transport
+    _native: KafkaConnection
+    _login: Login
+
+    def __init__(
+        self,
+        services: Services,
+        dispatcher: Dispatcher,
+        registry: set["Connection"],
+        log_close: Callable[[str, str], None],
+    ) -> None:
+        self._services: Final = services
+        self._dispatcher: Final = dispatcher
+        self._registry: Final = registry
+        self._log_close: Final = log_close
+        self._now_ns: Final = services.context.view.now_ns
+        self._task: asyncio.Task[bytes] | None = None
+        self._commits_pending = 0
+        self._unsent_bytes = 0
+        self._opened_s: Final = time.monotonic()
+        self._active_s = self._opened_s
+        self._is_blocked = False
+        self._is_closing = False
+        self._is_read_paused = False
+        self._is_write_paused = False
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Apply the connection limits, and authenticate a client certificate."""
+        services = self._services
+        self._transport = cast("asyncio.Transport", transport)
+        peer = transport.get_extra_info("peername")
+        address = services.client_address(peer[0], time.monotonic_ns()) if peer else "unknown"
+        if not services.caps.admit(address):
+            self._log_close(address, "too many connections")
+            self.abort()
+            return
+        self._registry.add(self)
+        self._transport.set_write_buffer_limits(limits.WRITE_BUFFER_BYTES_MAX)
+        self._native = KafkaConnection(services.context.engine, address)
+        self._login = Login(services.sessions, self._native, address, self.abort)
+        if name := transport.get_extra_info("client_name"):
+            self._start(self._authenticate_certificate(name))
+
+    def data_received(self, data: bytes) -> None:
+        """Serve the complete requests in the buffered input and ``data``."""
+        if self._is_closing:
+            return
+        self._active_s = time.monotonic()
+        if self._task is not None or self._is_blocked or self._is_write_paused:
+            # Reading continues up to a limit, in order to notice a disconnect.
+            self._native.buffer(data)
+            if self._native.buffered > limits.HEAD_BYTES_MAX:
+                self._pause_reading()
+            return
+        responses, marks, denial, step = self._native.receive(data, self._now_ns())
+        listener = self._services.listener
+        listener.schedule_tick()
+        for mark in marks:
+            self._commits_pending += 1
+            listener.when_synced(mark, self._on_commit)
+        if responses:
+            self._write(responses)
+        if denial is not None:
+            action, topic = denial
+            reason = forbidden(self._login.principal, f"{action} {topic[:256]!r}").detail
+            self._login.record_denial("Fetch" if action == "read" else "Produce", reason)
+        if step is not None:
+            self._take_step(step)
+
+    def pause_writing(self) -> None:
+        """Stop serving requests until the client has read its responses."""
+        self._is_write_paused = True
+
+    def resume_writing(self) -> None:
+        """Continue serving requests."""
+        self._is_write_paused = False
+        self._set_unsent(0)
+        asyncio.get_running_loop().call_soon(self._resume)
+
+    def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002 # required by asyncio
+        """Cancel the current request and release the connection's resources."""
+        self._stop_serving()
+        if self in self._registry:
+            self._registry.remove(self)
+            self._services.caps.release(self._login.address)
+            self._login.close()
+            self._native.forget()
+            self._set_unsent(0)
+
+    def close(self, reason: str = "") -> None:
+        """Close after responding to the Produce requests that have been appended."""
+        if reason:
+            self._log_close(self._login.address, reason)
+        self._stop_serving()
+        if not self._commits_pending:
+            self._transport.close()
+
+    def abort(self) -> None:
+        """Close immediately."""
+        self._stop_serving()
+        self._transport.abort()
+
+    def check_timeouts(self, now_s: float) -> None:
+        """Close the connection if the client is too slow or has been idle for too long."""
+        if self._unsent_bytes > (unsent := self._transport.get_write_buffer_size()):
+            self._set_unsent(unsent)
+            self._active_s = now_s
+        since_s, timeout_s, reason = self._active_s, KAFKA_IDLE_TIMEOUT_S, ""
+        if self._task is not None or self._commits_pending:
+            return
+        if self._login.is_required:
+            since_s, timeout_s, reason = self._opened_s, limits.HEAD_TIMEOUT_S, "authentication"
+        elif unsent:
+            timeout_s, reason = KAFKA_WRITE_STALL_TIMEOUT_S, "the client to read"
+        elif self._native.buffered:
+            timeout_s, reason = limits.BODY_IDLE_TIMEOUT_S, "the rest of a request"
+        if now_s - since_s > timeout_s:
+            if reason:
+                self._log_close(self._login.address, f"timed out waiting for {reason}")
+            self.abort()
+
+    def _take_step(self, step: int | str | bytes | KafkaFetch) -> None:
+        match step:
+            case KafkaFetch():
+                self._start(complete_fetch(self._services, step))
+            case bytes():
+                self._start(self._dispatcher.respond(step, self._login))
+            case True:
+                self._is_blocked = True
+            case int():
+                # Seeing the end of the input now would discard requests with acks=0.
+                self._pause_reading()
+                self._start(asyncio.sleep(step / SECOND_NS, b""))
+            case str():
+                self.close(step)
+
+    async def _authenticate_certificate(self, name: str) -> bytes:
+        # A client whose certificate has no rights may still use SASL.
+        with suppress(SprawlError):
+            await self._login.authenticate(Credential("certificate", name))
+        return b""
+
+    def _start(self, work: Coroutine[Any, Any, bytes]) -> None:
+        self._task = asyncio.create_task(work, name="kafka.request")
+        self._task.add_done_callback(self._on_task_done)
+
+    def _on_task_done(self, task: asyncio.Task[bytes]) -> None:
+        self._task = None
+        if task.cancelled():
+            self.close()
+        elif isinstance(error := task.exception(), ProtocolError | SprawlError):
+            self.close(str(error))
+        elif error is not None:
+            _log.error("Kafka request failed", exc_info=error)
+            self.close()
+        else:
+            self._write(task.result())
+            if self._login.has_failed:
+                self.close()
+            self._resume()
+
+    def _on_commit(self, is_durable: bool) -> None:
+        self._commits_pending -= 1
+        if not is_durable:
+            # The outcome is unknown. The client reconnects and retries its batches in order.
+            self.abort()
+            return
+        self._write(self._native.release(self._now_ns()))
+        if self._is_closing:
+            self.close()
+        elif self._is_blocked:
+            self._is_blocked = False
+            self._resume()
+
+    def _resume(self) -> None:
+        if self._task is not None or self._is_closing:
+            return
+        if self._is_read_paused:
+            self._is_read_paused = False
+            self._transport.resume_reading()
+        self.data_received(b"")
+
+    def _pause_reading(self) -> None:
+        if not self._is_read_paused and not self._transport.is_closing():
+            self._is_read_paused = True
+            self._transport.pause_reading()
+
+    def _stop_serving(self) -> None:
+        self._is_closing = True
+        if self._task is not None:
+            self._task.cancel()
+
+    def _write(self, data: bytes) -> None:
+        if data and not self._transport.is_closing():
+            self._transport.write(data)
+            if self._is_write_paused:
+                self._set_unsent(self._transport.get_write_buffer_size())
+
+    def _set_unsent(self, size: int) -> None:
+        self._services.context.engine.add_unsent(size - self._unsent_bytes)
+        self._unsent_bytes = size

@@ -1,0 +1,49 @@
+"""Decode a request, run its handler and encode the response."""
+
+from collections.abc import Iterable
+from typing import Final
+
+from sprawl.edge.call import Context
+from sprawl.kafka.api import Api, Call, Fields
+from sprawl.kafka.brokers import Brokers
+from sprawl.kafka.decoder import Decoder
+from sprawl.kafka.encoder import encode_response
+from sprawl.kafka.errors import ErrorCode, ProtocolError
+from sprawl.kafka.login import Login
+
+_API_VERSIONS: Final = 18
+
+
+class Dispatcher:
+    """Serves ApiVersions and the APIs that have a Python handler."""
+
+    def __init__(self, apis: Iterable[Api], node: Context, brokers: Brokers) -> None:
+        self._node: Final = node
+        self._brokers: Final = brokers
+        own = Api(_API_VERSIONS, 0, 4, self._api_versions, is_public=True)
+        self._apis: Final = {api.key: api for api in (*apis, own)}
+        self._versions: Final = [
+            {"api_key": key, "min_version": api.version_min, "max_version": api.version_max}
+            for key, api in sorted(self._apis.items())
+        ]
+
+    async def respond(self, frame: bytes, login: Login) -> bytes:
+        """Return the response frame. Raises ProtocolError if the connection must close instead."""
+        decoder = Decoder(frame)
+        key, version, correlation_id, client_id = decoder.header
+        api = self._apis.get(key)
+        if login.is_required and not (api and api.is_public):
+            reason = "this node requires a credential; use SASL PLAIN or OAUTHBEARER"
+            login.record_denial("-", reason, 401)
+            raise ProtocolError(reason)
+        if api is None or api.handler is None or not api.version_min <= version <= api.version_max:
+            if key != _API_VERSIONS:
+                raise ProtocolError(f"version {version} of API {key} is not supported")
+            # A newer client retries with a version from this list.
+            fields = {"error_code": ErrorCode.unsupported_version, "api_keys": self._versions}
+            return encode_response(key, 0, correlation_id, fields)
+        call = Call(decoder.body(), version, client_id, login, self._node, self._brokers)
+        return encode_response(key, version, correlation_id, await api.handler(call))
+
+    async def _api_versions(self, _: Call) -> Fields:
+        return {"api_keys": self._versions}

@@ -1,0 +1,38 @@
+"""Do the waiting and the tier reads for a Fetch request, which native code parses and encodes."""
+
+import asyncio
+from contextlib import suppress
+
+from sprawl._native import KafkaFetch
+from sprawl.edge.services import Services
+from sprawl.errors import Unavailable
+from sprawl.log.reads import Want
+
+
+async def complete_fetch(services: Services, fetch: KafkaFetch) -> bytes:
+    """Return the response once it has enough data or its wait has expired."""
+
+    async def load(index: int, want: Want) -> None:
+        try:
+            page = await services.context.disk.page(want)
+        except Unavailable:
+            page = None
+        fetch.feed(index, page)
+
+    if not fetch.is_ready():
+        await _wait(services, fetch)
+    if wants := fetch.wants():
+        await asyncio.gather(*(load(*want) for want in wants))
+    return fetch.respond(services.context.view.now_ns())
+
+
+async def _wait(services: Services, fetch: KafkaFetch) -> None:
+    changed = asyncio.Event()
+    services.listener.watch(fetch, changed.set)
+    try:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(fetch.wait_ms / 1000):
+                while await changed.wait() and not fetch.is_ready():
+                    changed.clear()
+    finally:
+        services.listener.unwatch(fetch)

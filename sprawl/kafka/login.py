@@ -1,0 +1,78 @@
+"""The authentication state of one connection."""
+
+import asyncio
+from collections.abc import Callable
+from typing import Final
+
+from sprawl._native import KafkaConnection, QuotaUsage
+from sprawl.errors import NotAllowed, SprawlError
+from sprawl.security import audit
+from sprawl.security.logins import Attempt, Credential
+from sprawl.security.principal import Principal
+from sprawl.security.rights import ANONYMOUS, NODE
+from sprawl.security.sessions import Sessions, grant_for
+
+
+class Login:
+    """Tracks the caller of a connection. ``sessions`` is None if authentication is off.
+
+    Attributes:
+        mechanism: The SASL mechanism between a handshake and the authentication.
+        has_failed: The connection must close after the current response.
+    """
+
+    def __init__(
+        self,
+        sessions: Sessions | None,
+        native: KafkaConnection,
+        address: str,
+        disconnect: Callable[[], None],
+    ) -> None:
+        self._sessions: Final = sessions
+        self._native: Final = native
+        self._disconnect: Final = disconnect
+        self.address: Final = address
+        self.principal: Principal | None = None if sessions is None else ANONYMOUS
+        self.mechanism: str | None = None
+        self.has_failed = False
+        if sessions is None:
+            native.set_grant(grant_for(NODE, QuotaUsage()))
+
+    @property
+    def is_required(self) -> bool:
+        """Whether the client has yet to authenticate."""
+        return self.principal is ANONYMOUS
+
+    async def authenticate(self, credential: Credential) -> None:
+        """Replace the caller. Raises NotAllowed or RateLimited."""
+        if self._sessions is None:
+            return
+        future: asyncio.Future[Principal | SprawlError] = asyncio.Future()
+        self._sessions.logins.submit(
+            self.address, Attempt(credential, future.set_result, future.done)
+        )
+        if isinstance(result := await future, SprawlError):
+            raise result
+        # The rules may have changed before this task resumed.
+        if self._sessions.logins.recheck(credential) != result:
+            raise NotAllowed("the credential has changed", code="unauthenticated")
+        self.close()
+        self._native.set_grant(self._sessions.open(self, credential, result))
+        self.principal = result
+
+    def revoke(self) -> None:
+        """Close the connection. A client whose rights have only changed reconnects."""
+        self.record_denial("-", "the credential was revoked, changed or has expired", 401)
+        self._disconnect()
+
+    def close(self) -> None:
+        """End the session of the current credential."""
+        if self._sessions is not None:
+            self._sessions.close(self)
+
+    def record_denial(self, api: str, reason: str, status: int = 403) -> None:
+        """Write a denial to the audit log."""
+        user = None if self.principal is None else self.principal.name or None
+        audit.record_denial(
+            user=user, address=self.address, method="KAFKA", path=api, status=status, reason=reason
+        )

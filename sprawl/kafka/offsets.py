@@ -1,0 +1,39 @@
+"""ListOffsets: the earliest offset, the latest offset, or the first one at or after a time."""
+
+import asyncio
+
+from sprawl._native import KafkaOffsetSearch
+from sprawl.errors import Unavailable
+from sprawl.kafka.api import Call, Fields
+from sprawl.kafka.errors import ErrorCode
+from sprawl.security import rights
+
+
+async def list_offsets(call: Call) -> Fields:
+    """Resolve a timestamp in each requested partition."""
+    topics = []
+    for topic in call.request.topics:
+        partitions = []
+        for partition in topic.partitions:
+            number = partition.partition_index
+            found = await _search(call, topic.name, number, partition.timestamp)
+            partitions.append(found | {"partition_index": number})
+        topics.append({"name": topic.name, "partitions": partitions})
+    return {"topics": topics}
+
+
+async def _search(call: Call, topic: str, partition: int, timestamp_ms: int) -> Fields:
+    if not rights.may_describe(call.principal, topic):
+        call.deny(rights.forbidden(call.principal, f"describe {topic[:256]!r}").detail)
+        return {"error_code": ErrorCode.topic_authorization_failed}
+    search = KafkaOffsetSearch(call.node.engine, topic, partition, timestamp_ms)
+    while True:
+        await asyncio.sleep(0)
+        if (found := search.step(call.node.view.now_ns())) is not None:
+            code, offset, timestamp = found
+            return {"error_code": ErrorCode(code), "offset": offset, "timestamp": timestamp}
+        if (want := search.want) is not None:
+            try:
+                search.feed(await call.node.disk.page(want))
+            except Unavailable:
+                return {"error_code": ErrorCode.kafka_storage_error}

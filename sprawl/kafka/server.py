@@ -1,0 +1,76 @@
+"""Start and stop the Kafka port."""
+
+import asyncio
+import logging
+import time
+from collections.abc import Sequence
+from functools import partial
+from socket import socket
+from typing import Final
+
+from sprawl.edge.interfaces import Spawn
+from sprawl.edge.services import Services
+from sprawl.edge.tls_handshakes import TlsAcceptor
+from sprawl.kafka.brokers import Brokers
+from sprawl.kafka.connection import Connection
+from sprawl.kafka.dispatcher import Dispatcher
+from sprawl.kafka.handlers import build_apis
+from sprawl.limits import LISTEN_BACKLOG_MAX
+
+_log: Final = logging.getLogger("sprawl.kafka")
+_LOG_LINES_PER_S: Final = 5
+
+
+class KafkaServer:
+    """Serves Kafka clients. ``address`` is the ``host:port`` that is advertised to them."""
+
+    def __init__(self, services: Services, address: str, spawn: Spawn) -> None:
+        node = services.context
+        dispatcher = Dispatcher(build_apis(node, spawn), node, Brokers(node, address))
+        self._spawn: Final = spawn
+        self._connections: Final[set[Connection]] = set()
+        self._servers: Final[list[asyncio.Server]] = []
+        self._log_lines_left = _LOG_LINES_PER_S
+        self._factory: Final = partial(
+            Connection, services, dispatcher, self._connections, self._log_close
+        )
+        self._tls: TlsAcceptor | None = None
+        if services.certificate is not None:
+            self._tls = TlsAcceptor(
+                services.certificate, self._factory, services.caps, services.client_address
+            )
+
+    async def start(self, sockets: Sequence[socket]) -> None:
+        """Start serving on sockets that are already bound."""
+        loop, factory = asyncio.get_running_loop(), self._tls or self._factory
+        for bound in sockets:
+            self._servers.append(
+                await loop.create_server(factory, sock=bound, backlog=LISTEN_BACKLOG_MAX)
+            )
+        self._spawn("kafka.timeouts", self._check_timeouts())
+
+    def drain(self) -> None:
+        """Stop accepting, and close each connection once its appended batches are acknowledged."""
+        for server in self._servers:
+            server.close()
+        if self._tls is not None:
+            self._tls.abort()
+        for connection in tuple(self._connections):
+            connection.close()
+
+    def abort(self) -> None:
+        """Close the remaining connections immediately."""
+        for connection in tuple(self._connections):
+            connection.abort()
+
+    async def _check_timeouts(self) -> None:
+        while True:
+            await asyncio.sleep(1)
+            self._log_lines_left, now_s = _LOG_LINES_PER_S, time.monotonic()
+            for connection in tuple(self._connections):
+                connection.check_timeouts(now_s)
+
+    def _log_close(self, address: str, reason: str) -> None:
+        if self._log_lines_left > 0:
+            self._log_lines_left -= 1
+            _log.warning("closing the Kafka connection of %s: %s", address, reason)

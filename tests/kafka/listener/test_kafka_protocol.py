@@ -1,0 +1,160 @@
+"""Exact responses to valid, rejected and malformed requests."""
+
+import struct
+import time
+
+import pytest
+
+from sprawl.kafka.errors import ErrorCode
+from tests.cluster.conftest import until
+from tests.kafka.listener.conftest import connect, http
+from tests.kafka.wire import (
+    FETCH,
+    METADATA,
+    PRODUCE,
+    batch,
+    batches,
+    fetch_request,
+    frame,
+    produce_request,
+    values,
+)
+
+
+def test_every_version_matches_the_published_schema(wire, topic):
+    offsets = [wire.produce(topic, batch(b"x"), version=v).base_offset for v in range(3, 9)]
+    assert offsets == list(range(6))
+    for version in range(4, 12):
+        fetched = wire.fetch(topic, 4, version=version)
+        assert (values(fetched), fetched.high_watermark) == ([b"x", b"x"], 6)
+    for version in range(1, 7):
+        assert [wire.offset(topic, at, version).offset for at in (-2, -1)] == [0, 6]
+    [broker] = wire.call(60, 0, {}).brokers
+    for version in range(10):
+        assert (
+            wire.metadata(topic, version=version).topics[0].partitions[0].leader_id
+            == broker.broker_id
+        )
+        assert topic in [one.name for one in wire.metadata(version=version).topics]
+    assert len({wire.call(22, version, {}).producer_id for version in range(5)}) == 5
+
+
+def test_newer_clients_get_the_supported_versions_without_transactions(wire):
+    wire.socket.sendall(struct.pack(">ihhih", 10, 18, 99, 7, -1))
+    response = wire.receive(18, 0, 7)
+    assert response.error_code == ErrorCode.unsupported_version
+    assert {api.api_key for api in response.api_keys} & {18, 24, 25, 26, 28} == {18}
+    assert wire.call(22, 4, {"transactional_id": "t"}).error_code
+
+
+@pytest.mark.parametrize("codec", range(5))
+def test_batches_are_returned_as_they_were_sent(wire, topic, codec):
+    sent = batch(b"a" * 200, None, codec=codec)
+    assert not wire.produce(topic, sent).error_code
+    assert wire.fetch(topic).records == sent
+
+
+def test_pipelined_responses_keep_their_order(wire, topic):
+    sent = []
+    for acks in (-1, 0, 1) * 50:
+        request = wire.send(PRODUCE, 8, produce_request(topic, batch(bytes(3_000)), acks=acks))
+        sent.append(request if acks else wire.send(METADATA, 9, {"topics": []}))
+    sent.append(wire.send(FETCH, 11, fetch_request(topic)))
+    responses = [wire.receive(*request) for request in sent]
+    assert len(values(responses[-1].responses[0].partitions[0])) == 150
+
+
+def test_a_client_that_reads_late_gets_every_response(wire, topic):
+    wire.produce(topic, batch(bytes(5_000_000)))
+    for request in [wire.send(FETCH, 11, fetch_request(topic)) for _ in range(4)]:
+        assert values(wire.receive(*request).responses[0].partitions[0]) == [bytes(5_000_000)]
+
+
+def test_fetch_waits_for_min_bytes_and_respects_max_bytes(node, wire, topic):
+    request = wire.send(FETCH, 11, fetch_request(topic, wait_s=200, min_bytes=500))
+    for value in (b"a", bytes(500)):
+        http(node, "POST", f"/v1/topics/{topic}/messages", content=value)
+    assert values(wire.receive(*request).responses[0].partitions[0]) == [b"a", bytes(500)]
+    assert values(wire.fetch(topic, max_bytes=200)) == [b"a"]
+    assert values(wire.fetch(topic, 1, max_bytes=1)) == [bytes(500)]
+    assert wire.fetch(topic, 2, wait_s=0.01).records == b""
+
+
+def test_fetch_advances_past_expired_records(node, wire, topic):
+    wire.produce(topic, batch(b"kept"))
+    http(node, "POST", f"/v1/topics/{topic}/messages", content="x", headers={"Sprawl-TTL": "1"})
+    until(lambda: not values(wire.fetch(topic, 1)))
+    assert [one.next_offset for one in batches(wire.fetch(topic, 1, wait_s=200).records)] == [2]
+
+
+def test_list_offsets_searches_by_record_timestamp(wire, topic):
+    now_ms = int(time.time() * 1000)
+    for timestamp in (1_000, 3_000, 2_000, now_ms):
+        wire.produce(topic, batch(b"x", timestamp=timestamp))
+    found = [wire.offset(topic, at) for at in (0, 2_000, now_ms, now_ms + 1, 2**63 - 1)]
+    expected = [(0, 1_000), (1, 3_000), (3, now_ms), (-1, -1), (-1, -1)]
+    assert [(one.offset, one.timestamp) for one in found] == expected
+
+
+def test_rejected_requests_store_nothing(node, wire, topic):
+    http(node, "PUT", f"/v1/topics/{topic}", json={"max_message_bytes": 1024})
+    good = batch(b"x")
+    missing = wire.metadata("missing", allow_auto_topic_creation=False).topics[0]
+    for result, expected in (
+        (missing, "unknown_topic_or_partition"),
+        (wire.metadata("a..b").topics[0], "invalid_topic_exception"),
+        (wire.produce("missing", good), "unknown_topic_or_partition"),
+        (wire.produce(topic, good, partition=1), "unknown_topic_or_partition"),
+        (wire.produce(topic, good, acks=2), "invalid_required_acks"),
+        (wire.produce(topic, good[:-1] + b"!"), "corrupt_message"),
+        (wire.produce(topic, good[:-1]), "invalid_record"),
+        (wire.produce(topic, good + good), "invalid_record"),
+        (wire.produce(topic, None), "invalid_record"),
+        (wire.produce(topic, batch(bytes(1025))), "message_too_large"),
+        (wire.fetch(topic, 1), "offset_out_of_range"),
+        (wire.fetch(topic, -1), "offset_out_of_range"),
+        (wire.fetch(">"), "unknown_topic_or_partition"),
+    ):
+        assert result.error_code.name == expected
+    assert wire.offset(topic, -1).offset == 0
+
+
+def test_sequences_are_deduplicated_ordered_and_fenced(wire, topic):
+    sent = [(0, 0), (0, 1), (0, 0), (0, 3), (1, 0), (0, 2)]
+    results = [wire.produce(topic, batch(b"x", producer=(7, *one))) for one in sent]
+    outcomes = [one.error_code.name if one.error_code else one.base_offset for one in results]
+    assert outcomes == [0, 1, 0, "out_of_order_sequence_number", 2, "invalid_producer_epoch"]
+
+
+def test_a_batch_cannot_overtake_a_rejected_first_batch(wire, name):
+    first, second = (batch(b"x", producer=(7, 0, sequence)) for sequence in (0, 1))
+    assert wire.produce(name, first).error_code.retriable
+    wire.metadata(name)
+    assert wire.produce(name, second).error_code == ErrorCode.out_of_order_sequence_number
+    assert [wire.produce(name, one).base_offset for one in (first, second)] == [0, 1]
+
+
+MALFORMED = {
+    "negative size": b"\xff\xff\xff\xff",
+    "huge size": b"\x7f\xff\xff\xff",
+    "empty": bytes(4),
+    "http": b"GET / HTTP/1.1\r\n\r\n",
+    "large metadata": struct.pack(">ih", 2 << 20, METADATA),
+    "unknown api": struct.pack(">ihhih", 10, 999, 0, 0, -1),
+    "old produce": struct.pack(">ihhih", 10, PRODUCE, 2, 0, -1),
+    "truncated fetch": struct.pack(">ihhih", 10, FETCH, 11, 0, -1),
+    "huge produce array": frame(PRODUCE, 8, {})[:-4] + b"\x7f\xff\xff\xff",
+    "huge metadata array": frame(METADATA, 1, {})[:-4] + b"\x7f\xff\xff\xff",
+    "rejected acks=0": frame(PRODUCE, 8, produce_request("missing", batch(b"x"), acks=0)),
+}
+
+
+@pytest.mark.parametrize("case", MALFORMED)
+def test_a_bad_frame_closes_only_its_connection(node, wire, topic, case):
+    with connect(node) as other:
+        other.socket.sendall(
+            frame(PRODUCE, 8, produce_request(topic, batch(b"x"))) + MALFORMED[case]
+        )
+        assert other.receive(PRODUCE, 8, 0).responses[0].partition_responses[0].base_offset == 0
+        assert other.is_closed()
+    assert values(wire.fetch(topic)) == [b"x"]

@@ -1,0 +1,110 @@
+"""A minimal Kafka client for exact requests. kio and aiokafka encode and decode its messages."""
+
+import socket
+from datetime import timedelta
+from itertools import count
+
+from aiokafka.record.default_records import DefaultRecordBatchBuilder
+from aiokafka.record.memory_records import MemoryRecords
+from kio.index import load_request_schema, load_response_schema
+from kio.serial import entity_reader
+
+from sprawl.kafka.encoder import encode_frame
+
+PRODUCE, FETCH, LIST_OFFSETS, METADATA = range(4)
+
+
+def batch(*values, producer=(-1, -1, -1), codec=0, timestamp=None):
+    """Build a record batch. ``producer`` is its id, epoch and sequence."""
+    builder = DefaultRecordBatchBuilder(2, codec, 0, *producer, 1 << 24)
+    for offset, value in enumerate(values):
+        builder.append(offset, timestamp, None, value, [])
+    return bytes(builder.build())
+
+
+def batches(data):
+    found, parser = [], MemoryRecords(bytes(data))
+    while parser.has_next():
+        found.append(parser.next_batch())
+        assert found[-1].validate_crc()
+    return found
+
+
+def values(partition):
+    return [record.value for one in batches(partition.records) for record in one]
+
+
+def frame(key, version, fields, number=0):
+    header = {"request_api_key": key, "request_api_version": version, "correlation_id": number}
+    return encode_frame(load_request_schema(key, version), header, fields)
+
+
+def produce_request(topic, records, partition=0, acks=-1):
+    data = [{"name": topic, "partition_data": [{"index": partition, "records": records}]}]
+    return {"acks": acks, "timeout": timedelta(seconds=30), "topic_data": data}
+
+
+def fetch_request(topic, offset=0, partition=0, wait_s=0, min_bytes=1, max_bytes=1 << 20):
+    wanted = {"partition": partition, "fetch_offset": offset, "partition_max_bytes": max_bytes}
+    topics = [{"topic": topic, "partitions": [wanted]}]
+    return {"max_wait": timedelta(seconds=wait_s), "min_bytes": min_bytes, "topics": topics}
+
+
+class Wire:
+    def __init__(self, port):
+        self.socket = socket.create_connection(("127.0.0.1", port), 60)
+        self._input = self.socket.makefile("rb")
+        self._numbers = count()
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_):
+        self._input.close()
+        self.socket.close()
+
+    def send(self, key, version, fields):
+        """Send a request and return the arguments for ``receive``."""
+        number = next(self._numbers)
+        self.socket.sendall(frame(key, version, fields, number))
+        return key, version, number
+
+    def receive(self, key, version, number):
+        data = self._input.read(int.from_bytes(self._input.read(4)))
+        if not data:
+            raise ConnectionResetError
+        schema = load_response_schema(key, version)
+        header, start = entity_reader(schema.__header_schema__)(data, 0)
+        response, size = entity_reader(schema)(data, start)
+        assert (header.correlation_id, start + size) == (number, len(data))
+        return response
+
+    def call(self, key, version, fields):
+        return self.receive(*self.send(key, version, fields))
+
+    def is_closed(self):
+        """Wait for a response or the end of the connection."""
+        try:
+            return not self._input.read(1)
+        except ConnectionResetError:
+            return True
+
+    def produce(self, *arguments, version=8, **options):
+        response = self.call(PRODUCE, version, produce_request(*arguments, **options))
+        return response.responses[0].partition_responses[0]
+
+    def fetch(self, *arguments, version=11, **options):
+        response = self.call(FETCH, version, fetch_request(*arguments, **options))
+        return response.responses[0].partitions[0]
+
+    def offset(self, topic, timestamp, version=6):
+        topics = [{"name": topic, "partitions": [{"timestamp": timestamp}]}]
+        return self.call(LIST_OFFSETS, version, {"topics": topics}).topics[0].partitions[0]
+
+    def metadata(self, *names, version=9, **fields):
+        topics = [{"name": name} for name in names] or None
+        return self.call(METADATA, version, {"topics": topics, **fields})
+
+    def login(self, token):
+        assert not self.call(17, 1, {"mechanism": "PLAIN"}).error_code
+        return self.call(36, 2, {"auth_bytes": f"\0token\0{token}".encode()})
