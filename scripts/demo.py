@@ -26,7 +26,7 @@ WAVE_PERIOD_S = 180
 
 
 def order() -> Outgoing:
-    customer = random.choice(CUSTOMERS)
+    customer = f"{random.choice(CUSTOMERS)}-{random.randrange(10)}"
     body = {
         "order_id": random.getrandbits(63),
         "customer": customer,
@@ -70,7 +70,7 @@ async def charge(message: LeasedMessage) -> None:
 
 async def send_email(_: LeasedMessage) -> None:
     """Run slower than the peak order rate, so that the backlog rises and falls."""
-    await asyncio.sleep(0.3)
+    await asyncio.sleep(1)
 
 
 async def count_view(_: LeasedMessage) -> None:
@@ -94,8 +94,8 @@ async def run_shop(urls: list[str]) -> None:
             await client.topics().put(topic, partitions=partitions, retention_age_s=2 * 3600)
             tasks.create_task(publish(client, topic, rate, make))
         for worker in (
-            client.worker("billing", charge, topics=["orders.created"], concurrency=4),
-            client.worker("emails", send_email, topics=["orders.*"], concurrency=4),
+            client.worker("billing", charge, topics=["orders.created"], concurrency=16),
+            client.worker("emails", send_email, topics=["orders.*"], concurrency=15),
             client.worker("analytics", count_view, topics=["web.>"], concurrency=200),
         ):
             tasks.create_task(worker.run(handle_signals=False))

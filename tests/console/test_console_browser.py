@@ -169,8 +169,19 @@ def test_operate_a_subscription(page, node, api):
 @pytest.mark.long
 def test_overview_theme_and_keyboard(page, node, api):
     api.publish("by-keyboard", ["found"])
-    page.open(node)
+    page.open(node, "topics")
+    # The detector needs a long history, so substitute its response.
+    page.script("""
+        const original = fetch;
+        const timestamp = new Date(Date.now() - 2000).toISOString();
+        const anomalies = [{resource: "cpu", name: "", timestamp, value: 99, reason: "a spike"}];
+        window.fetch = async (url, init) => url.endsWith("ai/anomalies")
+          ? Response.json({enabled: true, anomalies}) : original(url, init);
+    """)
+    page.click("Overview")
+    page.click("CPU")
     page.find("[aria-label=Forecast] canvas")
+    page.expect("a spike", "td")
     page.click("Dark theme")
     page.browser.refresh()
     page.click("Light theme")
@@ -226,3 +237,31 @@ def test_a_restricted_token_sees_only_what_it_may_use(page, tmp_path):
         page.click("Sign out")
         page.expect("Sign in to Sprawl")
         assert page.script("return sessionStorage.length") == 0
+
+
+@pytest.mark.long
+def test_the_publish_form_reports_errors_and_keeps_the_input(page, node, api):
+    api.ok("PUT", "topics/form", partitions=3)
+    page.open(node, "topics/form/publish")
+    page.fill(value="{broken", key="k" + ENTER)
+    page.expect("not valid JSON")
+    page.click("Base64")
+    page.click("Publish message")
+    page.expect("base64", "[role=alert]")
+    page.fill(value=" /wA=\n", ttl="600", delay="0.5", partition="2" + ENTER)
+    page.expect("Published to partition 2 at offset 0")
+    page.click("View message")
+    page.expect("ff 00", "pre")
+    (stored,) = api.ok("GET", "topics/form/messages")["messages"]
+    assert (stored["base64"], stored["key"], stored["ttl_s"]) == ("/wA=", "k", 600)
+
+
+@pytest.mark.long
+def test_a_filtered_tail_resumes_without_loss(page, node, api):
+    api.ok("PUT", "topics/keyed", partitions=3)
+    page.open(node, "topics/keyed/tail?key=a")
+    page.expect("Live", ".badge")
+    page.click("Pause")
+    api.publish("keyed", [{"payload": value, "key": value[0]} for value in ("a1", "b1", "a2")])
+    page.click("Resume")
+    page.expect_values(["a2", "a1"])

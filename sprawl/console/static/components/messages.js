@@ -39,7 +39,7 @@ function Row({ message, columns, actions, onOpen }) {
     setOpen(!isOpen);
   }
   return html`
-    <tr class="expandable" onClick=${toggle}>
+    <tr class="expandable" onPointerDown=${onOpen} onClick=${toggle}>
       <td><button class="disclosure" aria-expanded=${isOpen}>${time(message.timestamp)}</button></td>
       ${cells(columns, message)}
       <td class="mono clip">${keyOf(message)}</td>

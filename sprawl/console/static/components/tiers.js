@@ -1,7 +1,7 @@
 // Table columns for the bytes in each storage tier.
 import { bytes, sentence } from "../lib/format.js";
 
-export const TIERS = ["memory", "disk", "cloud"];
+const TIERS = ["memory", "disk", "cloud"];
 
 export const TIER_COLUMNS = TIERS.map((tier) => [
   sentence(tier),

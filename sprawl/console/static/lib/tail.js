@@ -1,7 +1,7 @@
 // Follows a topic with bounded long polls. Unlike a stream, they let the page set the pace, so a
 // fast topic costs the browser and the node no more than a slow one.
 import { newestFirst, read, readNewest } from "./messages.js";
-import { useEffect, useMemo, useState } from "./preact.js";
+import { useLayoutEffect, useMemo, useState } from "./preact.js";
 import { POLL_MS, pause } from "./resource.js";
 
 export const ROWS_MAX = 100;
@@ -67,7 +67,7 @@ class Tail {
 export function useTail(topic, { key, partition }, isPaused) {
   const tail = useMemo(() => new Tail(topic, { key, partition }), [topic, key, partition]);
   const [, setVersion] = useState(0);
-  useEffect(() => {
+  useLayoutEffect(() => {
     const controller = new AbortController();
     if (!isPaused) tail.run(controller.signal, () => setVersion((version) => version + 1));
     return () => controller.abort();

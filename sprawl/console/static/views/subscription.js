@@ -70,7 +70,7 @@ function Summary({ subscription: one }) {
       ["In flight", count(one.in_flight)],
       ["Delayed", count(one.delayed)],
       ["Dead-lettered", count(one.dead_letters)],
-      ["Consumers", count(one.consumers)],
+      ["Open pulls", count(one.consumers)],
     ]} />`;
 }
 

@@ -28,7 +28,7 @@ export function LiveTail({ topic, query }) {
         <button>Filter</button>
         <div class="actions">
           <span class="muted">
-            ${tail.hasSkipped ? "Skipped messages to keep up" : `Keeps the newest ${ROWS_MAX} messages`}
+            ${tail.hasSkipped ? "Skipped messages to keep up" : `Newest ${ROWS_MAX}`}
           </span>
           <${Badge} tone=${tone}>${state}<//>
           <button type="button" onClick=${() => setPaused(!isPaused)}>${isPaused ? "Resume" : "Pause"}</button>

@@ -2,13 +2,14 @@ import { DialogButton } from "../components/dialog.js";
 import { Badge, Loaded } from "../components/feedback.js";
 import { Card, Fields, Header, Stats, Tabs } from "../components/page.js";
 import { Table } from "../components/table.js";
-import { TIERS, TIER_COLUMNS } from "../components/tiers.js";
+import { TIER_COLUMNS } from "../components/tiers.js";
 import { get, post, request, topicPath } from "../lib/api.js";
-import { bytes, count, sentence, sum } from "../lib/format.js";
+import { bytes, compact, count, sum } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 import { useResource } from "../lib/resource.js";
 import { useRights } from "../lib/rights.js";
 import { link, navigate } from "../lib/router.js";
+import { record } from "../lib/samples.js";
 import { Messages } from "./topic-messages.js";
 import { Publish } from "./topic-publish.js";
 import { LiveTail } from "./topic-tail.js";
@@ -23,6 +24,16 @@ const PARTITION_COLUMNS = [
   ...TIER_COLUMNS,
 ];
 
+/** Return a topic with its publish `rate` since the previous poll. */
+async function load(name, signal) {
+  const topic = await get(topicPath(name), {}, signal);
+  const end = sum(topic.partitions, (one) => Number(one.high_offset));
+  const [times, ends] = record(`topic/${topic.topic_id}`, [end]);
+  const previous = ends.at(-2) ?? null;
+  const elapsed = times.at(-1) - times.at(-2);
+  return { ...topic, rate: previous === null ? null : Math.max(0, end - previous) / elapsed };
+}
+
 function Partitions({ topic }) {
   return html`<${Card}><${Table} columns=${PARTITION_COLUMNS} rows=${topic.partitions} /><//>`;
 }
@@ -36,9 +47,11 @@ function Totals({ topic: { partitions, ...topic } }) {
     partitions[0].tiers[tier] ? bytes(sum(partitions, (one) => one.tiers[tier]?.bytes)) : "Off";
   return html`<${Stats} items=${[
     ["Messages", count(topic.messages)],
+    ["Published", compact(topic.rate), "msg/s"],
     ["Partitions", count(partitions.length)],
-    ["Size", bytes(topic.bytes)],
-    ...TIERS.map((tier) => [`${sentence(tier)} tier`, size(tier)]),
+    ["In memory", size("memory")],
+    ["Only on disk", size("disk")],
+    ["Only in cloud", size("cloud")],
   ]} />`;
 }
 
@@ -56,7 +69,7 @@ function Actions({ topic: { name, topic_id, messages }, reload }) {
 
 export function Topic({ name, tab, query }) {
   const rights = useRights();
-  const resource = useResource((signal) => get(topicPath(name), {}, signal), [name], 3000);
+  const resource = useResource((signal) => load(name, signal), [name], 3000);
   const { data, error, reload } = resource;
   const tabs = [
     rights.read(name) && ["messages", "Messages", Messages],
