@@ -5,12 +5,14 @@ A deleted topic is inaccessible immediately, but keeps its messages until the gr
 
 from sprawl.broker.engine import Engine
 from sprawl.broker.topic_name import check_topic_name
+from sprawl.delivery.redrive_topics import reject_redrive_topic
 from sprawl.errors import NotFound
 
 
 def delete_topic(engine: Engine, name: str, now_ns: int) -> None:
-    """Delete a topic. Raises NotFound if it does not exist."""
-    if not engine.topic_delete(check_topic_name(name), now_ns):
+    """Delete a topic. Raises NotFound if it does not exist, and InvalidRequest if it is private."""
+    reject_redrive_topic(check_topic_name(name))
+    if not engine.topic_delete(name, now_ns):
         raise NotFound(f"topic {name!r} does not exist", code="topic_not_found")
 
 

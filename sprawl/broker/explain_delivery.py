@@ -45,6 +45,7 @@ _MS_NS: Final = 1_000_000
 _STATES: Final[dict[str, tuple[DeliveryState, str]]] = {
     "unread": ("waiting", "no consumer has pulled it yet"),
     "full": ("waiting", "earlier messages of its partition have reached max_in_flight"),
+    "retry_limit": ("waiting", "its partition is at the limit of leased and retrying messages"),
     "ready": ("waiting", "it is ready for the next pull"),
     "suspect": ("waiting", "its lease timed out, and its last attempt has to run in isolation"),
     "delayed": ("delayed", "it is not due yet"),

@@ -97,7 +97,8 @@ def all_topics(engine: Engine) -> Iterator[TopicSummary]:
 def listed_topics(engine: Engine) -> tuple[int, list[str]]:
     """Return the number of topics and up to ``TOPIC_NAMES_LISTED_MAX`` of their names."""
     names = [topic["name"] for topic in islice(all_topics(engine), TOPIC_NAMES_LISTED_MAX)]
-    return gauge(engine.stats(), "topics"), names
+    public = [name for name in names if not is_redrive_topic(name)]
+    return gauge(engine.stats(), "topics") - (len(names) - len(public)), public
 
 
 def _encode_token(after: tuple[int, int]) -> str:

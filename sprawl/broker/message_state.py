@@ -33,7 +33,7 @@ async def inspect_message(
     if (due_ns := found.stored["due_ns"]) is not None:
         if live.native.is_delayed(place, request.offset, due_ns):
             name = "unread"
-        if name in {"unread", "full", "retry"} and due_ns > live.now_ns():
+        if name in {"unread", "full", "retry_limit", "retry"} and due_ns > live.now_ns():
             name, until_ns = "delayed", due_ns
     for offset in unreplayed:
         if await _has_key(engine, disk, f"{prefix}-{offset}", key):

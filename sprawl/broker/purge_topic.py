@@ -8,6 +8,7 @@ from typing import Final
 from sprawl.broker.cluster_api import ClusterApi
 from sprawl.broker.engine import Engine
 from sprawl.broker.find_topic import find_topic
+from sprawl.delivery.redrive_topics import reject_redrive_topic
 from sprawl.errors import Conflict, InvalidRequest, SprawlError
 
 _REMOVAL_WAIT_S: Final = 10
@@ -23,6 +24,7 @@ async def purge_topic(
     ``topic_id``, and InvalidRequest for an offset or partition that does not exist.
     """
     known_id = find_topic(engine, name)["topic_id"]
+    reject_redrive_topic(name)
     topic_id = topic_id or known_id
     current = await api.offsets(name)
     if {current.topic_id, find_topic(engine, name)["topic_id"]} != {topic_id}:

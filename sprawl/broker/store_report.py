@@ -12,6 +12,7 @@ from msgspec import Struct
 from sprawl.broker.engine import Engine, TierUsage, TopicSummary
 from sprawl.broker.find_topic import all_topics
 from sprawl.broker.tiers import Cloud, Disk
+from sprawl.delivery.redrive_topics import is_redrive_topic
 from sprawl.limits import TOPIC_NAMES_LISTED_MAX
 from sprawl.metrics.registry import gauge
 
@@ -75,6 +76,7 @@ def store_report(
     """Return the current usage of each tier. ``disk_bytes_max`` is the disk tier's capacity."""
     stats = engine.stats()
     topics = list(islice(all_topics(engine), TOPIC_NAMES_LISTED_MAX))
+    public = [t for t in topics if not is_redrive_topic(t["name"])]
     topic_count = gauge(stats, "topics")
     is_whole = topic_count <= len(topics)
     in_ring = engine.memory_times()
@@ -94,7 +96,7 @@ def store_report(
         stored_bytes=used_bytes,
         capacity_bytes=gauge(stats, "memory_bytes_max"),
         # Empty topics are listed under the memory tier.
-        topics=tuple(t["name"] for t in topics if _in_memory(t)),
+        topics=tuple(t["name"] for t in public if _in_memory(t)),
         **_times([t["tiers"]["memory"] for t in topics], in_memory, in_ring, is_whole=is_whole),
     )
     on_disk = in_cloud = None
@@ -109,7 +111,7 @@ def store_report(
             stored_count=count - cold - gauge(stats, "unsynced_messages"),
             stored_bytes=disk_stats.used_bytes,
             capacity_bytes=disk_bytes_max,
-            topics=tuple(t["name"] for t in topics if _has_messages(t, "disk")),
+            topics=tuple(t["name"] for t in public if _has_messages(t, "disk")),
             **_times(
                 [t["tiers"]["disk"] for t in topics if "disk" in t["tiers"]],
                 moved,
@@ -125,7 +127,7 @@ def store_report(
             stored_count=cold,
             stored_bytes=segments.stored_bytes,
             capacity_bytes=0,
-            topics=tuple(t["name"] for t in topics if _has_messages(t, "cloud")),
+            topics=tuple(t["name"] for t in public if _has_messages(t, "cloud")),
             **_times(
                 [t["tiers"]["cloud"] for t in topics if "cloud" in t["tiers"]],
                 cold,
@@ -137,8 +139,8 @@ def store_report(
         memory=memory,
         disk=on_disk,
         cloud=in_cloud,
-        names=tuple(t["name"] for t in topics),
-        topic_count=topic_count,
+        names=tuple(t["name"] for t in public),
+        topic_count=topic_count - (len(topics) - len(public)),
     )
 
 

@@ -67,6 +67,7 @@ impl Progress {
             _ if !self.is_pending(offset, key) => "settled",
             Some((at, _)) => return RecordState { blocker: Some(*at), ..RecordState::named("held") },
             None if self.has_room(policy) => "unread",
+            None if self.waiting_count > 0 && self.unsettled_count() >= self.open_max => "retry_limit",
             None => "full",
         };
         let mut state = RecordState::named(name);
