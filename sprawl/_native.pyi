@@ -1116,6 +1116,9 @@ class Engine:
     def take_start_offsets(self, count_max: int) -> list[tuple[int, int, int]]:
         """Take changed log start offsets to persist, as (topic id, partition, offset)."""
 
+    def needs_queue_format(self) -> bool:
+        """Return True once the log has a delay, purge or redrive."""
+
     def take_forgotten(self) -> list[int]:
         """Return the ids of topics purged since the last call."""
 
@@ -1722,7 +1725,7 @@ class Subscription:
         The result is (state, attempts, end of the lease or delay, blocking offset, earlier offsets
         whose keys are unknown after a restore). The state is ``unread``, ``full`` (unread, and the
         partition is at its limit), ``ready``, ``leased``, ``retry``, ``held``, ``fenced``,
-        ``suspect``, ``dead`` or ``settled``.
+        ``suspect``, ``dead``, ``settled`` or ``retry_limit`` (unread, behind too many retries).
         """
 
     def count_unread_delayed(self, now_ns: int) -> int:

@@ -695,6 +695,10 @@ impl Engine {
         self.lock().edge.log.take_start_offsets(count_max)
     }
 
+    fn needs_queue_format(&self) -> bool {
+        self.lock().edge.log.needs_queue_format()
+    }
+
     fn take_forgotten(&self) -> Vec<u64> {
         self.lock().edge.log.take_forgotten()
     }

@@ -44,7 +44,14 @@ from sprawl.log.checkpoint import (
 )
 from sprawl.log.corruption import Claim
 from sprawl.log.starts import Starts, start_state, was_clean_shutdown
-from sprawl.log.store import FORMAT, FORMAT_IN_SLOTS, REPLICA_STATE, Item, LogStore, counter_of
+from sprawl.log.store import (
+    FORMAT_IN_SLOTS,
+    FORMAT_SHARDED,
+    REPLICA_STATE,
+    Item,
+    LogStore,
+    counter_of,
+)
 from sprawl.log.windows import Window, newest_in, window_of
 from sprawl.model import SHARDED_MARKER_KEY, SLOTTED_MARKER_KEY
 
@@ -283,7 +290,7 @@ def restore(
     if SLOTTED_MARKER_KEY in subscriptions:
         # A log restored from a bucket has not raised its format yet.
         state |= store.raised_format(
-            FORMAT if SHARDED_MARKER_KEY in subscriptions else FORMAT_IN_SLOTS
+            FORMAT_SHARDED if SHARDED_MARKER_KEY in subscriptions else FORMAT_IN_SLOTS
         )
     forgotten: list[bytes] = []
     for states, names in subscription_changes(later, found.sealed_lsn):

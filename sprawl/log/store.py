@@ -64,11 +64,17 @@ Item = tuple[bytes, bytes | memoryview | Slice]
 Database = Literal["log", "index", "state"]
 """The name of one of the store's three databases."""
 
-FORMAT: Final = 5
-"""The newest log format: the log has pruned data or sharded subscriptions.
+FORMAT_QUEUES: Final = 6
+"""The format of a log that has had a delayed message, a purge or a redrive."""
+
+FORMAT: Final = FORMAT_QUEUES
+"""The newest log format.
 
 Format 2 added the journal and format 3 added cleaned ranges.
 """
+
+FORMAT_SHARDED: Final = 5
+"""The format of a log that has pruned data or sharded subscriptions."""
 
 FORMAT_IN_SLOTS: Final = 4
 """The format of a log that stores subscription records in their own slots."""

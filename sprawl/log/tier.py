@@ -62,7 +62,7 @@ from sprawl.log.snapshot.receive import (
 from sprawl.log.snapshot.send import SnapshotSender
 from sprawl.log.starts import start_state
 from sprawl.log.stats import DiskStats
-from sprawl.log.store import FORMAT, FORMAT_IN_SLOTS, LogStore
+from sprawl.log.store import FORMAT_IN_SLOTS, FORMAT_QUEUES, FORMAT_SHARDED, LogStore
 from sprawl.log.sync_progress import SyncProgress
 from sprawl.log.times import time_state
 from sprawl.log.windows import Windows
@@ -95,6 +95,9 @@ class Engine(
 
     def set_disk_full(self, is_full: bool) -> None:
         """Set whether publishes are rejected because the disk is full."""
+
+    def needs_queue_format(self) -> bool:
+        """Return True once the log has a delay, purge or redrive."""
 
     def end_chunk(self) -> None:
         """Close the current memory chunk so that it can be evicted before it is full."""
@@ -402,7 +405,10 @@ class DiskTier:
         """Write the clean-shutdown marker. Return False if the write fails."""
         try:
             end_lsn = log_end(self.store, self.windows.all)
-            self.store.state_put(start_state(self._start, end_lsn) | self._time_state())
+            states = start_state(self._start, end_lsn) | self._time_state()
+            if self._engine.needs_queue_format():
+                states |= self.store.raised_format(FORMAT_QUEUES)
+            self.store.state_put(states)
         except SprawlError as error:
             _log.warning("failed to record the clean shutdown: %s", error)
             return False
@@ -429,6 +435,8 @@ class DiskTier:
         if self._listener is None:
             return
         await self.maintenance.step()
+        if self._engine.needs_queue_format():
+            await self._raise_format(FORMAT_QUEUES)
         if self._make_room is None:
             return
         if self.maintenance.state != "ok":
@@ -493,8 +501,9 @@ class DiskTier:
         ``is_sharded`` selects the newer format, for subscriptions whose progress is split across
         their partitions' slots. Older versions would silently ignore those records.
         """
-        number = FORMAT if is_sharded else FORMAT_IN_SLOTS
-        # A replica calls this after every restart, so skip the write if nothing changes.
+        await self._raise_format(FORMAT_SHARDED if is_sharded else FORMAT_IN_SLOTS)
+
+    async def _raise_format(self, number: int) -> None:
         if raised := await self.pool.run(partial(self.store.raised_format, number)):
             await self.maintenance.put_states(raised)
 

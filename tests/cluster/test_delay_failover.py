@@ -6,6 +6,7 @@ from tests.cluster.conftest import ask, publish, unrefused, until, until_all_vot
 from tests.cluster.test_delivery import NAMES, topic_of
 from tests.contract.test_delayed_delivery import HOUR_S, receive
 from tests.contract.test_queue_combinations import Queue
+from tests.contract.test_queue_log_format import log_format
 from tests.contract.tier_calls import publish_lines, put
 
 pytestmark = pytest.mark.long
@@ -50,3 +51,10 @@ def test_delays_are_rejected_until_every_node_is_upgraded(nodes):
     three.program = "sprawl"
     three.start()
     until(lambda: publish_delayed().status_code == 201)
+
+
+def test_a_delay_raises_the_log_format_of_every_replica(nodes):
+    one, *_ = start_three(nodes, *["sprawl"] * 3)
+    put(one, "jobs")
+    publish_lines(one, "jobs", [{"payload": "x", "delay_s": HOUR_S}])
+    until(lambda: [log_format(node) for node in nodes.all] == [6, 6, 6])

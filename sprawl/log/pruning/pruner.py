@@ -29,7 +29,7 @@ from sprawl.log.pruning.state import (
     prune_state_record,
     steps_of,
 )
-from sprawl.log.store import FORMAT, LogStore
+from sprawl.log.store import FORMAT_SHARDED, LogStore
 from sprawl.log.windows import Window, Windows, newest_sequences
 from sprawl.model import RetainedSlots, Slots, slots_of
 
@@ -250,7 +250,7 @@ class Pruner:
             self._pruned.put(
                 window, PruneState(before.slots | prunable, before.shed_bytes, is_settled=False)
             )
-            raised = await self._lookup(partial(self._store.raised_format, FORMAT))
+            raised = await self._lookup(partial(self._store.raised_format, FORMAT_SHARDED))
             await self._maintenance.put_states(
                 prune_state_record(window, self._pruned.of(window)) | raised
             )

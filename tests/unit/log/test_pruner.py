@@ -16,7 +16,7 @@ from sprawl.log.maintenance import LogMaintenance
 from sprawl.log.pruning.state import PrunedWindows
 from sprawl.log.retention import indexed_expiry
 from sprawl.log.snapshot.receive import install_copy
-from sprawl.log.store import FORMAT, FORMAT_STATE, LogStore, Pruned, counter
+from sprawl.log.store import FORMAT_SHARDED, FORMAT_STATE, LogStore, Pruned, counter
 from sprawl.model import slots_of
 from tests.unit.log.holders import (
     COUNT,
@@ -90,7 +90,7 @@ async def test_pruning_leaves_three_copies_and_backfill_restores_the_same_bytes(
     assert holders["a"].tier.store.used_bytes() < used * (len(KEPT) + 2) / len(TOPICS)
     for name in NAMES:
         require_counted(holders[name])
-        assert holders[name].tier.store.state_get(FORMAT_STATE) == counter(FORMAT)
+        assert holders[name].tier.store.state_get(FORMAT_STATE) == counter(FORMAT_SHARDED)
         assert not await holders[name].tier.is_replayable()
         assert await holders[name].reads_all()
         await holders[name].assert_intact()

@@ -21,7 +21,7 @@ pub use build::{Builder, Producer, Record};
 pub use codec::Codec;
 pub use error::BatchError;
 pub use header::{stamp, Header, HEADER_LEN};
-pub use keyed::{content_hash, key_hash, keyed, Keyed};
+pub use keyed::{content_hash, key_hash, keyed, keyed_with, Keyed};
 pub use record::{least_ttl_s, records, Headers, RecordRef, Records};
 pub use reserved::{
     content_type_code, content_type_text, is_reserved, Reserved, CONTENT_TYPE, CONTENT_TYPES,

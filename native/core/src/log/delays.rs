@@ -81,6 +81,7 @@ impl Log {
                 ));
             }
         }
+        self.require_queue_format();
         Ok(())
     }
 }

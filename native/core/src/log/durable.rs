@@ -14,6 +14,7 @@ use crate::limits::SLOTS_COUNT;
 use crate::problem::{Code, Problem};
 use hashbrown::{HashMap, HashSet};
 use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Maximum batches plus TTL records visited per eviction step, which blocks publishes. A step
 /// always handles at least one batch.
@@ -159,6 +160,8 @@ pub(super) struct Disk {
     /// Each partition's end offset before recovery jumped to `restored_ends`. Empty if there was no
     /// jump.
     pub(super) skipped_from: Box<[u64]>,
+    /// See [`Log::needs_queue_format`].
+    needs_queue_format: AtomicBool,
     /// Partitions whose persisted start offset is beyond their indexed data: (indexed end, start
     /// offset).
     pub(super) start_beyond_index: HashMap<u32, (u64, u64)>,
@@ -191,6 +194,7 @@ impl Disk {
             topic_without_record: None,
             restored_ends: Box::default(),
             skipped_from: Box::default(),
+            needs_queue_format: AtomicBool::new(false),
             start_beyond_index: HashMap::new(),
             early_lows: Vec::new(),
             lost_lsns: (0, 0),
@@ -280,6 +284,18 @@ impl Disk {
 }
 
 impl Log {
+    /// Returns `true` once the log has a delay, purge or redrive, which older versions would misread.
+    #[must_use]
+    pub fn needs_queue_format(&self) -> bool {
+        self.disk.as_ref().is_some_and(|disk| disk.needs_queue_format.load(Ordering::Relaxed))
+    }
+
+    pub(super) fn require_queue_format(&self) {
+        if let Some(disk) = &self.disk {
+            disk.needs_queue_format.store(true, Ordering::Relaxed);
+        }
+    }
+
     /// Keeps the offset jump of a bucket restore from applying to topics created after
     /// `created_ns`. Call it before [`Log::finish_restore`]. The restore marks positions within the
     /// log's first entry header as damaged.

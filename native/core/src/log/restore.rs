@@ -8,6 +8,7 @@ use super::topics::{Config, Parts, Topic};
 use super::{Log, Place};
 use crate::batch::{Builder, Record};
 use crate::envelope::{Envelope, ENVELOPE_LEN, KIND_MANIFEST, KIND_SUBSCRIPTIONS, KIND_TOPICS};
+use crate::ids::redrive_slot;
 use crate::limits::{BATCH_RECORDS_MAX, KEY_BYTES_MAX, SLOTS_COUNT, TOPIC_STATE_BYTES_MAX};
 use crate::problem::{Code, Problem};
 
@@ -58,6 +59,7 @@ impl Log {
         }
         let slot = self.parts[self.topics.get(index).parts.as_slice()[0] as usize].slot;
         let record = self.topic_record(index);
+        self.require_format_of(&record);
         if self.is_replicated(slot)
             && self.changed_topic.as_ref().is_none_or(|changed| changed.0 != record.id)
         {
@@ -69,6 +71,12 @@ impl Log {
             .push(&state(&key, Some(&record.encode()), now_ns))
             .expect("a name and a configuration fit a batch");
         self.append_states(KIND_TOPICS, slot, &builder, now_ns);
+    }
+
+    fn require_format_of(&self, record: &TopicRecord) {
+        if !record.config.purged_below.is_empty() || redrive_slot(&record.name).is_some() {
+            self.require_queue_format();
+        }
     }
 
     /// Appends records to a slot's `$sys.manifest` as one batch and returns the end LSN. They
@@ -225,6 +233,7 @@ impl Log {
 
     /// Creates or updates a topic from a stored record. The last record applied for an id wins.
     pub fn restore_topic(&mut self, record: &TopicRecord) {
+        self.require_format_of(record);
         self.dedup_window_s_max = self.dedup_window_s_max.max(record.config.dedup_window_s);
         if let Some(index) = self.topics.find_id(record.id) {
             self.topics.rename(index, &record.name);

@@ -20,6 +20,7 @@ use super::super::time::{millis, seconds};
 use super::super::{Log, TopicRecord};
 use super::{finish_creation, Location, Role, Stream, Uncommitted, OPEN_BYTES_MAX};
 use crate::batch::{self, Builder, Header, Keyed, Record};
+use crate::delay;
 use crate::disk::verify_all;
 use crate::envelope::{Envelope, ENVELOPE_LEN, KIND_BATCH, KIND_TOPICS, KIND_TRUNCATION};
 use crate::limits::{CLOCK_STEP_S_MAX, KEY_BYTES_MAX, PARTITIONS_MAX, TOPIC_STATE_BYTES_MAX};
@@ -177,7 +178,11 @@ impl Log {
             let detail = format!("offset {base} follows {before} in the log");
             return Err(Problem::new(Code::InvalidBatch, detail));
         }
-        let keys = batch::keyed(batch, &mut Vec::new())?;
+        let keys = batch::keyed_with(batch, &mut Vec::new(), |record| {
+            if delay::due_ns(record.headers, envelope.append_ns).is_some() {
+                self.require_queue_format();
+            }
+        })?;
         let header = Header::parse(batch)?.expect("it was verified");
         if base < before && !is_cold {
             self.rewind_partition(handle, base);
