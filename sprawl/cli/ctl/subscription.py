@@ -25,7 +25,7 @@ from sprawl.cli.ctl.subscription_config import (
 )
 from sprawl.client import Client
 from sprawl.client.subscriptions import SubscriptionDetails, Subscriptions
-from sprawl.errors import Conflict, NotFound
+from sprawl.errors import Conflict, NotAllowed, NotFound
 
 
 @click.group()
@@ -126,6 +126,11 @@ def edit(
 
     async def work(subscriptions: Subscriptions) -> SubscriptionDetails:
         current = current_options((await subscriptions.get(name)).config)
+        # A node blanks the name of a topic that the caller may not see.
+        if not current.get("dead_letter") and "dead_letter" not in changes:
+            raise NotAllowed(
+                f"editing subscription {name} needs the right to publish to its dead-letter topic"
+            )
         if no_filter:
             del current["headers"]
         if no_push:
