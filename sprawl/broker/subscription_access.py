@@ -6,10 +6,14 @@ subscription passes if its name is allowed, so that the operation can report tha
 
 from dataclasses import replace
 
+from sprawl._native import pattern_covers
 from sprawl.broker.engine import Engine
 from sprawl.delivery.config import DEAD_LETTER_SUFFIX, PushConfig, SubscriptionConfig
 from sprawl.delivery.groups import Groups, is_shared
+from sprawl.delivery.live import LiveSubscription
+from sprawl.delivery.redrive_topics import redrive_topics
 from sprawl.delivery.subscriptions import Subscriptions
+from sprawl.errors import Conflict
 from sprawl.security import rights
 from sprawl.security.authenticator import RuleAuthenticator
 from sprawl.security.principal import Principal
@@ -73,7 +77,10 @@ def require_put(
     name: str,
     config: SubscriptionConfig,
 ) -> None:
-    """Raise NotAllowed unless the caller may create or replace a subscription with ``config``."""
+    """Raise NotAllowed unless the caller may create or replace a subscription with ``config``.
+
+    Raises Conflict if the change would expose redriven messages to further readers.
+    """
     require_consume(principal, delivery, name)
     current = _config(delivery, name)
     if current == config:
@@ -81,6 +88,8 @@ def require_put(
     require_manage(principal, delivery, name)
     rights.require_read(principal, *config.topics)
     _require_ordinary(principal, config)
+    if principal is not None and current is not None:
+        _check_removed_topics(engine, delivery.table.by_name[name], config.topics)
     target = config.dead_letter
     if principal is None or rights.may_publish(principal, target):
         return
@@ -106,6 +115,19 @@ def visible_config(
     is_visible = target == name + DEAD_LETTER_SUFFIX or rights.may_describe(principal, target)
     push = None if config.push is None else PushConfig(url="")
     return replace(config, dead_letter=target if is_visible else "", push=push)
+
+
+def _check_removed_topics(engine: Engine, live: LiveSubscription, topics: tuple[str, ...]) -> None:
+    # Redriven copies stay deliverable after a replacement, whichever topic they came from.
+    copies = engine.topic_get(redrive_topics(live.slot, live.number).copies)
+    if not copies or all(one["low_offset"] == one["high_offset"] for one in copies["partitions"]):
+        return
+    if not all(any(pattern_covers(new, old) for new in topics) for old in live.config.topics):
+        raise Conflict(
+            f"cannot remove a topic from subscription {live.name} while it has redriven messages; "
+            "settle them first",
+            code="subscription_conflict",
+        )
 
 
 def _require_unclaimed_dead_letter(

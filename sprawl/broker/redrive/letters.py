@@ -3,16 +3,31 @@
 from contextlib import suppress
 from typing import Any
 
+from sprawl._native import pattern_covers
 from sprawl.broker.cluster_api import ClusterApi
 from sprawl.broker.redrive.ledger import Job, Ledger, Span
 from sprawl.client.message import Message
 from sprawl.delivery.live import LiveSubscription
-from sprawl.errors import NotFound
+from sprawl.errors import Conflict, NotFound
 
 
 def belongs_to(message: Message, subscription: str) -> bool:
     """Return True if a message is a dead letter of this subscription."""
     return (b"dead-letter-subscription", subscription.encode()) in message.raw_headers
+
+
+def check_source(letter: Message, live: LiveSubscription) -> None:
+    """Raise Conflict unless the subscription still reads the topic that a dead letter came from.
+
+    Consumers need rights only on the current topics, so they must not receive any other.
+    """
+    # Any publisher to the dead-letter topic can set the header, so it may not be UTF-8.
+    topic = letter.headers.get("dead-letter-topic", "").encode(errors="replace").decode()
+    if topic and not any(pattern_covers(pattern, topic) for pattern in live.config.topics):
+        raise Conflict(
+            f"dead letter {letter.id} is from a topic that the subscription no longer reads; "
+            "add the topic again, purge its dead letters, or filter the redrive by topic"
+        )
 
 
 async def read_letters(

@@ -10,7 +10,7 @@ from typing import Final
 
 from sprawl.broker.cluster_api import ClusterApi, PartitionPage, TopicOffsets
 from sprawl.broker.redrive.ledger import Job, JobSpec, Ledger, Marks, Selection, Span, State
-from sprawl.broker.redrive.letters import belongs_to, remove_handled
+from sprawl.broker.redrive.letters import belongs_to, check_source, remove_handled
 from sprawl.broker.redrive.store import RedriveStore
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.live import LiveSubscription
@@ -172,6 +172,7 @@ class JobRunner:
             )
             if is_new and (not is_own or job.spec.filter.matches(message)):
                 if is_own and action == "redrive":
+                    check_source(message, self._live)
                     self._store.copy(message)
                 job.messages += is_own
                 marks.add(action, span.next, message.offset + 1)

@@ -1,8 +1,12 @@
-"""A subscription's name cannot direct its dead letters to another application's readers."""
+"""Dead letters and their redriven copies do not cross from one application to another."""
+
+import subprocess
+import sys
 
 import pytest
 
 from sprawl.security.principal import Principal
+from tests.cluster.conftest import until
 
 
 @pytest.mark.parametrize(
@@ -30,3 +34,37 @@ def test_a_namespace_is_open_to_its_only_reader_and_to_granted_names(secured):
     assert secured.subscribe("sorter", "mail.sort", "mail.in").status_code == 201
     assert secured.subscribe("mailer", "mail.first", "mail.in", lease_s=5).status_code == 200
     assert secured.subscribe("mailer", "mail.second", "mail.in").status_code == 403
+
+
+def test_a_redrive_does_not_deliver_a_removed_topic(secured):
+    path = "/v1/subscriptions/narrowed"
+
+    def terminate():
+        (message,) = secured.ok("admin", "POST", f"{path}:pull", json={"wait_s": 30})["messages"]
+        secured.ok("admin", "POST", f"{path}:term", json={"ack_ids": [message["ack_id"]]})
+
+    def redrive():
+        secured.ok("admin", "POST", f"{path}:redrive")
+        until(lambda: secured.ok("admin", "GET", f"{path}:redrive")["state"] != "running")
+        return secured.ok("admin", "GET", f"{path}:redrive")
+
+    assert secured.subscribe("admin", "narrowed", "orders.kept", "secret.removed").is_success
+    secured.publish("secret.removed")
+    terminate()
+    assert redrive()["messages"] == 1
+    assert secured.subscribe("admin", "narrowed", "orders.kept").status_code == 409
+    terminate()
+    until(lambda: secured.subscribe("admin", "narrowed", "orders.kept").is_success)
+    assert "no longer reads" in redrive()["error"]
+    assert secured.ok("consumer", "POST", f"{path}:pull", json={"wait_s": 0})["messages"] == []
+    assert secured.subscribe("admin", "narrowed", "secret.removed").is_success
+    assert redrive()["messages"] == 1
+
+
+def test_edit_explains_a_hidden_dead_letter_topic(secured):
+    assert secured.subscribe("admin", "team-edit", "orders.eu", dead_letter="secret.dlq").is_success
+    command = [sys.executable, "-m", "sprawl.cli.ctl", "subscription", "edit", "team-edit"]
+    command += ["--lease=5s", "-n", secured.nodes[-1].url, "--token", secured.tokens["owner"]]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert done.returncode == 4
+    assert "publish to its dead-letter topic" in done.stderr
