@@ -141,6 +141,8 @@ def test_republishing_is_idempotent_across_clients_recipients_and_restarts(start
         assert [r.is_duplicate for r in client.publish_batch("t", batch)] == [True, True, False]
         with pytest.raises(Conflict):
             client.publish("t", "longer", idempotency_key="a")
+        # A node cannot compare plaintexts, so the first message with a key wins.
+        assert client.publish("t", "z", idempotency_key="a").is_duplicate
         assert payloads(client, "t") == [b"a", b"b", b"c"]
 
 
