@@ -18,6 +18,7 @@ from sprawl.broker.create_remote_topic import create_remote_topic
 from sprawl.broker.dead_letter import store_dead_letters
 from sprawl.broker.disk_waits import DiskWaits, FindKey
 from sprawl.broker.engine import Engine
+from sprawl.broker.group_lag import GroupLag
 from sprawl.broker.legacy_subscriptions import Delivery, Subscriptions
 from sprawl.broker.message_state import inspect_message
 from sprawl.broker.pull import Pulls
@@ -125,6 +126,7 @@ class EdgeServer:
         self._pulls = Pulls(delivery, self._disk, engine.mark)
         self._acks = Acks(delivery, self._disk, engine.mark)
         self._api = ClusterApi(partial(self._connect, NO_CLIENT if authenticator else LOCAL_CLIENT))
+        self._group_lag = GroupLag(engine, groups, self._api)
         self._redrives = Redrives(delivery, engine, self._disk, self._api, spawn)
         self._subscriptions = Subscriptions(
             engine, now_ns=view.now_ns, new_id=new_id, on_delivery=self._on_delivery
@@ -166,6 +168,7 @@ class EdgeServer:
         self._timers = [
             self._spawn("edge.tick", self._tick()),
             self._spawn("edge.keep-alive", self._keep_alive()),
+            self._spawn("edge.group-lag", self._group_lag.run()),
             self._spawn("edge.dead-letters", self._scan_dead_letters()),
         ]
         if self._gate.sessions is not None:
@@ -255,6 +258,7 @@ class EdgeServer:
             delivery=self._delivery,
             pushing=self._pushing,
             groups=self._groups,
+            group_lag=self._group_lag,
             disk=self._disk,
             pulls=self._pulls,
             acks=self._acks,

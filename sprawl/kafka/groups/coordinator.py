@@ -1,0 +1,190 @@
+"""Drive the consumer groups in the slots that this node leads.
+
+A group's snapshots and offsets are records in its slot, and a response waits until they are
+durable. A deposed coordinator cannot commit to the slot, so it can neither acknowledge an offset
+nor hand out an assignment.
+"""
+
+import asyncio
+import logging
+import uuid
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass
+from math import inf
+from typing import Final
+
+from sprawl.delivery.groups import subscription_of
+from sprawl.delivery.memberships import Membership
+from sprawl.edge.call import Context
+from sprawl.errors import SprawlError
+from sprawl.kafka.errors import ErrorCode
+from sprawl.kafka.groups.state_machine import ClassicGroup, Identity, Join, Reply
+from sprawl.kafka.rejection import Rejected
+from sprawl.limits import GROUP_IDLE_S, GROUPS_STATE_BYTES_MAX
+
+_log: Final = logging.getLogger("sprawl.kafka")
+
+_Group = ClassicGroup[asyncio.Future[Reply]]
+
+
+@dataclass(slots=True)
+class _Active:
+    group: _Group
+    timer: asyncio.TimerHandle | None = None
+    charged_bytes: int = 0
+
+
+class GroupCoordinator:
+    """Owns the state machines of active groups. Call ``require_serving`` before each operation."""
+
+    def __init__(self, node: Context) -> None:
+        self._node: Final = node
+        self._store: Final = node.groups.memberships
+        self._loop: Final = asyncio.get_running_loop()
+        self._active: Final[dict[str, _Active]] = {}
+        self._spare_bytes = GROUPS_STATE_BYTES_MAX
+
+    async def run(self) -> None:
+        """Coordinate groups until cancelled."""
+        self._store.attach(self)
+        try:
+            await self._loop.create_future()
+        finally:
+            for name in tuple(self._active):
+                self.unload(name)
+
+    def require_serving(self, name: str) -> None:
+        """Raise Rejected unless this node has loaded the group's slot and is in a quorum."""
+        node = self._node
+        if not node.delivery.serves(subscription_of(name)):
+            raise Rejected(ErrorCode.not_coordinator)
+        if node.peers is not None and (reason := node.peers.missing_quorum):
+            raise Rejected(ErrorCode.not_coordinator, reason)
+
+    async def wait_durable(self) -> None:
+        """Wait until everything appended so far is synced on a majority. Raises Timeout."""
+        await self._node.disk.synced(self._node.engine.mark())
+
+    async def join(self, name: str, request: Join) -> Reply:
+        """Add or update a member, and wait for its generation to start."""
+        self._node.groups.require_capacity(name)
+        waiter: asyncio.Future[Reply] = self._loop.create_future()
+        with self._changing(name) as group:
+            group.join(request, waiter, self._loop.time(), self._spare_bytes)
+        return await self._durable_reply(waiter)
+
+    async def sync(
+        self,
+        name: str,
+        identity: Identity,
+        protocol: tuple[str | None, str | None],
+        assignments: Mapping[str, bytes],
+    ) -> Reply:
+        """Wait for a member's assignment. ``protocol`` is the type and name that it expects."""
+        waiter: asyncio.Future[Reply] = self._loop.create_future()
+        with self._changing(name) as group:
+            # A stale member must be told to rejoin; a protocol mismatch is fatal to clients.
+            group.heartbeat(identity, self._loop.time())
+            group.check_protocol(*protocol)
+            group.sync(identity, assignments, waiter, self._loop.time(), self._spare_bytes)
+        return await self._durable_reply(waiter)
+
+    def heartbeat(self, name: str, identity: Identity) -> None:
+        """Renew a member's session. Raises Rejected if it must rejoin."""
+        self._group(name).heartbeat(identity, self._loop.time())
+
+    def check_commit(self, name: str, identity: Identity) -> None:
+        """Raise Rejected unless the sender may commit offsets now."""
+        self._group(name).check_commit(identity, self._loop.time())
+
+    def leave(self, name: str, identity: Identity) -> None:
+        """Remove a member. Raises Rejected if it is unknown or fenced."""
+        with self._changing(name) as group:
+            group.leave(identity, self._loop.time())
+
+    def load(self, stored: Membership) -> None:
+        """Resume a group, giving each member a full session to find this node."""
+        self.unload(stored.name)
+        if stored.members or not self._node.groups.committed_topics(stored.name):
+            self._schedule(self._group(stored.name))
+
+    def unload(self, name: str) -> None:
+        """Drop a group's state machine and send its waiting members to find the coordinator."""
+        if (active := self._active.pop(name, None)) is None:
+            return
+        if active.timer is not None:
+            active.timer.cancel()
+        self._spare_bytes += active.charged_bytes
+        for waiter in active.group.waiters():
+            _resolve(waiter, Reply(ErrorCode.not_coordinator))
+
+    def snapshot(self, name: str) -> Membership | None:
+        """Return a group's current members, or None if it is inactive."""
+        return self._active[name].group.snapshot() if name in self._active else None
+
+    def _group(self, name: str) -> _Group:
+        if name in self._active:
+            return self._active[name].group
+        return ClassicGroup(self._store.stored(name), self._loop.time(), lambda: str(uuid.uuid4()))
+
+    @contextmanager
+    def _changing(self, name: str) -> Iterator[_Group]:
+        """Yield a group, then store it and send its replies. A rejection leaves no state."""
+        group = self._group(name)
+        yield group
+        self._schedule(group)
+        if group.is_dirty or name not in self._store.names:
+            try:
+                self._save(group)
+            except SprawlError:
+                self.load(self._store.stored(name))
+                raise
+        for waiter, reply in group.replies:
+            _resolve(waiter, reply)
+        group.replies.clear()
+
+    def _save(self, group: _Group) -> None:
+        snapshot = group.snapshot()
+        self._store.save(snapshot)
+        if group.is_dirty and snapshot.state in ("Stable", "Empty"):
+            fields = {"generation": snapshot.generation, "members": len(snapshot.members)}
+            _log.info("Consumer group rebalanced", extra={"group": group.name, **fields})
+        group.is_dirty = False
+
+    def _schedule(self, group: _Group) -> None:
+        """Register a group as active, account for its memory and set its timer."""
+        active = self._active.setdefault(group.name, _Active(group))
+        self._spare_bytes += active.charged_bytes - group.size_bytes
+        active.charged_bytes = group.size_bytes
+        if active.timer is not None:
+            active.timer.cancel()
+        deadline_s = group.next_deadline_s
+        # Timers have millisecond resolution and must not fire early.
+        delay_s = GROUP_IDLE_S if deadline_s == inf else deadline_s - self._loop.time() + 0.002
+        active.timer = self._loop.call_later(delay_s, self._on_timer, group)
+
+    def _on_timer(self, group: _Group) -> None:
+        try:
+            if group.next_deadline_s < inf:
+                with self._changing(group.name):
+                    group.expire(self._loop.time())
+            elif self._node.groups.committed_topics(group.name):
+                self.unload(group.name)
+            else:
+                self._store.delete(group.name)
+        except SprawlError as error:
+            _log.warning("Could not store consumer group %r: %s", group.name, error.detail)
+            self.load(self._store.stored(group.name))
+
+    async def _durable_reply(self, waiter: asyncio.Future[Reply]) -> Reply:
+        reply = await waiter
+        if reply.error == ErrorCode.none:
+            await self.wait_durable()
+        return reply
+
+
+def _resolve(waiter: asyncio.Future[Reply], reply: Reply) -> None:
+    # A client that disconnects cancels its waiter.
+    if not waiter.done():
+        waiter.set_result(reply)

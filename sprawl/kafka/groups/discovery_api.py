@@ -1,0 +1,58 @@
+"""Handle FindCoordinator. A group's coordinator is the node that serves the group's slot."""
+
+import asyncio
+from contextlib import suppress
+from typing import Final
+
+from sprawl.delivery.groups import slot_of_group
+from sprawl.kafka.api import Call, Fields
+from sprawl.kafka.brokers import Broker
+from sprawl.kafka.errors import ErrorCode
+from sprawl.kafka.groups.access import group_outcome
+from sprawl.kafka.rejection import Rejected
+from sprawl.security import rights
+
+_GROUP_KEY_TYPE: Final = 0
+_LOOKUP_TIMEOUT_S: Final = 2
+_NO_BROKER: Final = {"node_id": -1, "host": "", "port": -1}
+
+
+async def find_coordinator(call: Call) -> Fields:
+    """Name the coordinator of one group or, from version 4, of several."""
+    await call.brokers.refresh()
+    if hasattr(call.request, "key"):
+        return await _result(call, call.request.key)
+    return {"coordinators": [await _result(call, key) for key in call.request.coordinator_keys]}
+
+
+async def _result(call: Call, key: str) -> Fields:
+    return {"key": key, **_NO_BROKER, **await group_outcome(call, _find(call, key))}
+
+
+async def _find(call: Call, name: str) -> Fields:
+    if getattr(call.request, "key_type", _GROUP_KEY_TYPE) != _GROUP_KEY_TYPE:
+        # librdkafka retries every other code until it times out, without showing the message.
+        code = ErrorCode.transactional_id_authorization_failed
+        raise Rejected(code, "Sprawl does not support transactions; unset transactional.id")
+    if not rights.may_describe_subscription(call.principal, name, ()):
+        raise rights.forbidden(call.principal, f"see consumer group {name[:256]!r}")
+    if (broker := await _serving_broker(call, slot_of_group(name))) is None:
+        reason = "the group's slot has no leader with a Kafka listener"
+        raise Rejected(ErrorCode.coordinator_not_available, reason)
+    return {"node_id": broker.id, "host": broker.host, "port": broker.port}
+
+
+async def _serving_broker(call: Call, slot: int) -> Broker | None:
+    if slot in call.node.delivery.table.slots:
+        return call.brokers.local
+    if call.node.groups.in_slots:
+        return call.brokers.leader_of_slot(slot)
+    # The leader of slot 0 may still serve all groups, and a proxy node cannot tell. See where an
+    # HTTP request is routed. No group name matches the prefix.
+    with suppress(TimeoutError):
+        async with asyncio.timeout(_LOOKUP_TIMEOUT_S):
+            page = await call.node.api.get(
+                "/v1/consumer-groups", {"leader_of": slot, "prefix": "/"}
+            )
+        return next((one for one in call.brokers.live() if one.node_id == page["node_id"]), None)
+    return None

@@ -1,0 +1,149 @@
+"""Handle JoinGroup, SyncGroup, Heartbeat and LeaveGroup."""
+
+from contextlib import suppress
+from typing import Any, Final
+
+from sprawl.broker.topic_name import check_topic_name
+from sprawl.delivery.consumer_protocol import CONSUMER, subscribed_topics
+from sprawl.delivery.memberships import Member
+from sprawl.errors import InvalidRequest
+from sprawl.kafka.api import Call, Fields
+from sprawl.kafka.errors import ErrorCode
+from sprawl.kafka.groups.access import group_outcome, prepare_write, require_usable, wait_and_audit
+from sprawl.kafka.groups.coordinator import GroupCoordinator
+from sprawl.kafka.groups.state_machine import Identity, Join, Reply
+from sprawl.kafka.rejection import Rejected
+from sprawl.limits import GROUP_MEMBER_BYTES_MAX, GROUP_NAME_LENGTH_MAX
+from sprawl.security import rights
+
+_REQUIRES_ID_VERSION: Final = 4
+_SKIP_ASSIGNMENT_VERSION: Final = 9
+
+
+async def join_group(coordinator: GroupCoordinator, call: Call) -> Fields:
+    """Respond once the member's next generation has started."""
+    request = call.request
+
+    async def join() -> Fields:
+        await prepare_write(coordinator, call, request.group_id)
+        wanted = Join(
+            _member(call),
+            request.protocol_type,
+            requires_id=call.version >= _REQUIRES_ID_VERSION,
+            can_skip_assignment=call.version >= _SKIP_ASSIGNMENT_VERSION,
+        )
+        return _reply_fields(await coordinator.join(request.group_id, wanted))
+
+    fields = _reply_fields(Reply()) | await group_outcome(call, join())
+    return fields | {"member_id": fields["member_id"] or request.member_id}
+
+
+async def sync_group(coordinator: GroupCoordinator, call: Call) -> Fields:
+    """Respond with the member's assignment once the leader has sent it and it is durable."""
+    request = call.request
+
+    async def sync() -> Fields:
+        require_usable(coordinator, call, request.group_id)
+        identity = identity_of(request, request.generation_id)
+        protocol = getattr(request, "protocol_type", None), getattr(request, "protocol_name", None)
+        assignments = {one.member_id: one.assignment for one in request.assignments}
+        if any(len(one) > GROUP_MEMBER_BYTES_MAX for one in assignments.values()):
+            raise Rejected(ErrorCode.message_too_large)
+        return _reply_fields(
+            await coordinator.sync(request.group_id, identity, protocol, assignments)
+        )
+
+    return await group_outcome(call, sync())
+
+
+async def heartbeat(coordinator: GroupCoordinator, call: Call) -> Fields:
+    """Renew the member's session, and tell it about a rebalance."""
+    request = call.request
+
+    async def renew() -> None:
+        require_usable(coordinator, call, request.group_id)
+        coordinator.heartbeat(request.group_id, identity_of(request, request.generation_id))
+
+    return await group_outcome(call, renew())
+
+
+async def leave_group(coordinator: GroupCoordinator, call: Call) -> Fields:
+    """Remove one member or, from version 3, several."""
+    request, name = call.request, call.request.group_id
+
+    async def leave(identity: Identity) -> None:
+        require_usable(coordinator, call, name)
+        coordinator.leave(name, identity)
+        if identity.member_id:
+            await coordinator.wait_durable()
+        else:
+            details = {"instance_id": identity.instance_id}
+            await wait_and_audit(coordinator, call, "remove_group_member", name, details)
+
+    async def leave_all() -> Fields:
+        require_usable(coordinator, call, name)
+        members = [
+            {"member_id": one.member_id, "group_instance_id": one.group_instance_id}
+            | await group_outcome(call, leave(identity_of(one)))
+            for one in request.members
+        ]
+        return {"members": members}
+
+    is_batch = hasattr(request, "members")
+    return await group_outcome(call, leave_all() if is_batch else leave(identity_of(request)))
+
+
+def identity_of(request: Any, generation: int = -1) -> Identity:
+    """Return the member that a request of any version names."""
+    instance_id = getattr(request, "group_instance_id", None) or None
+    return Identity(request.member_id, instance_id, generation)
+
+
+def _member(call: Call) -> Member:
+    request = call.request
+    protocols = {one.name: one.metadata for one in request.protocols}
+    if sum(map(len, protocols.values())) > GROUP_MEMBER_BYTES_MAX:
+        raise Rejected(ErrorCode.message_too_large)
+    if len(request.protocol_type) > GROUP_NAME_LENGTH_MAX:
+        raise Rejected(ErrorCode.inconsistent_group_protocol)
+    subscriptions = protocols.values() if request.protocol_type == CONSUMER else ()
+    topics = {topic for metadata in subscriptions for topic in subscribed_topics(metadata)}
+    rebalance_timeout = getattr(request, "rebalance_timeout", request.session_timeout)
+    return Member(
+        member_id=request.member_id,
+        instance_id=identity_of(request).instance_id,
+        client_id=call.client_id or "",
+        client_host=call.client_host,
+        session_timeout_s=request.session_timeout.total_seconds(),
+        rebalance_timeout_s=rebalance_timeout.total_seconds(),
+        protocols=protocols,
+        # Metadata and Fetch reject the others. Recording them would lock members out of the group.
+        topics=frozenset(topic for topic in topics if _is_readable(call, topic)),
+    )
+
+
+def _is_readable(call: Call, topic: str) -> bool:
+    with suppress(InvalidRequest):
+        return rights.may_read(call.principal, check_topic_name(topic))
+    return False
+
+
+def _reply_fields(reply: Reply) -> Fields:
+    return {
+        "error_code": reply.error,
+        "generation_id": reply.generation,
+        "protocol_type": reply.protocol_type or None,
+        "protocol_name": reply.protocol,
+        "leader": reply.leader_id,
+        "member_id": reply.member_id,
+        "skip_assignment": reply.skip_assignment,
+        "assignment": reply.assignment,
+        "members": [
+            {
+                "member_id": one.member_id,
+                "group_instance_id": one.instance_id,
+                "metadata": one.protocols[reply.protocol],
+            }
+            for one in reply.members
+        ],
+    }

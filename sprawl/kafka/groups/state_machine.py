@@ -1,0 +1,420 @@
+"""The classic rebalance protocol for one consumer group, without I/O or a clock.
+
+Members join (PreparingRebalance), the leader computes the assignment (CompletingRebalance), and
+everyone receives its part (Stable). Assignors run in the client: to the coordinator, a cooperative
+rebalance is two ordinary ones. Invariants:
+
+- A request either raises Rejected and changes no membership, or its waiter gets exactly one reply.
+- The members always have a protocol in common, and an instance id belongs to at most one member.
+- A generation has one assignment, and only its members can commit offsets.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from math import inf
+from typing import Final, Generic, NamedTuple, TypeVar
+
+from msgspec.structs import replace
+
+from sprawl import limits
+from sprawl.delivery.memberships import GroupState, Member, Membership
+from sprawl.kafka.errors import ErrorCode
+from sprawl.kafka.rejection import Rejected
+
+Waiter = TypeVar("Waiter")
+
+# Estimated memory overhead of a member, and of each of its protocols and topics.
+_MEMBER_BYTES: Final = 1024
+_ITEM_BYTES: Final = 128
+
+
+class Identity(NamedTuple):
+    """The member and generation that a request claims."""
+
+    member_id: str
+    instance_id: str | None = None
+    generation: int = -1
+
+
+class Join(NamedTuple):
+    """A JoinGroup request. A new member has an empty id."""
+
+    member: Member
+    protocol_type: str
+    requires_id: bool = False
+    """Whether the client repeats its first request with the id that it is given."""
+    can_skip_assignment: bool = False
+
+
+class Reply(NamedTuple):
+    """The response to JoinGroup or SyncGroup. Only the leader receives ``members``."""
+
+    error: ErrorCode = ErrorCode.none
+    member_id: str = ""
+    generation: int = -1
+    protocol_type: str = ""
+    protocol: str = ""
+    leader_id: str = ""
+    members: tuple[Member, ...] = ()
+    skip_assignment: bool = False
+    assignment: bytes = b""
+
+
+@dataclass(slots=True)
+class _Session(Generic[Waiter]):
+    member: Member
+    expires_s: float
+    # The pending JoinGroup or SyncGroup, depending on the state. It keeps the session alive.
+    waiter: Waiter | None = None
+    needs_sync: bool = False
+
+
+class ClassicGroup(Generic[Waiter]):
+    """One group. Times are monotonic seconds.
+
+    After each call, the driver stores a snapshot if ``is_dirty``, sends ``replies`` once that is
+    durable, and arranges to call ``expire`` at ``next_deadline_s``.
+    """
+
+    def __init__(self, stored: Membership, now_s: float, new_id: Callable[[], str]) -> None:
+        self.name: Final = stored.name
+        self.state = stored.state
+        self.replies: Final[list[tuple[Waiter, Reply]]] = []
+        self.is_dirty = False
+        self._new_id: Final = new_id
+        self._generation = stored.generation
+        self._protocol_type = stored.protocol_type
+        self._protocol = stored.protocol
+        self._leader_id = stored.leader_id
+        self._sessions: Final[dict[str, _Session[Waiter]]] = {}
+        self._instances: Final[dict[str, str]] = {}
+        self._members_bytes = 0
+        # Expiry times of the member ids that were issued but not used yet.
+        self._issued: dict[str, float] = {}
+        # The end of the current join or sync phase, and of a new group's wait for more members.
+        self._phase_ends_s = inf
+        self._delay_ends_s = inf
+        for member in stored.members:
+            self._put(member, now_s)
+        if self.state in ("PreparingRebalance", "CompletingRebalance"):
+            self._start_rebalance(now_s)
+
+    @property
+    def size_bytes(self) -> int:
+        """The estimated memory use."""
+        return self._members_bytes + _MEMBER_BYTES * len(self._issued)
+
+    @property
+    def next_deadline_s(self) -> float:
+        """The next time at which ``expire`` may have work, or infinity for an unused group."""
+        sessions = (one.expires_s for one in self._sessions.values() if one.waiter is None)
+        return min(self._phase_ends_s, self._delay_ends_s, *sessions, *self._issued.values())
+
+    def snapshot(self) -> Membership:
+        """Return the state from which another coordinator can resume."""
+        return Membership(
+            self.name,
+            self.state,
+            self._generation,
+            self._protocol_type,
+            self._protocol,
+            self._leader_id,
+            tuple(session.member for session in self._sessions.values()),
+        )
+
+    def join(self, request: Join, waiter: Waiter, now_s: float, spare_bytes: float = inf) -> None:
+        """Handle JoinGroup. ``spare_bytes`` is the memory that the node has left for groups."""
+        member = request.member
+        known = self._rejoining(member)
+        self._check_protocols(request, known)
+        self._check_limits(member, known, spare_bytes)
+        if not member.member_id:
+            prefix = (member.instance_id or member.client_id)[: limits.GROUP_NAME_LENGTH_MAX]
+            member = replace(member, member_id=f"{prefix}-{self._new_id()}")
+            if request.requires_id and member.instance_id is None:
+                self._issued[member.member_id] = now_s + member.session_timeout_s
+                self.replies.append((waiter, Reply(ErrorCode.member_id_required, member.member_id)))
+                return
+        self._issued.pop(member.member_id, None)
+        self._protocol_type = request.protocol_type
+        if known is None:
+            reply = None
+            self._put(member, now_s)
+        elif known.member_id == member.member_id:
+            reply = self._rejoin(known, member, now_s)
+        else:
+            reply = self._replace_instance(known, request._replace(member=member), now_s)
+        if reply is None:
+            self._await_generation(self._sessions[member.member_id], waiter, now_s)
+        else:
+            self.replies.append((waiter, reply))
+
+    def sync(
+        self,
+        identity: Identity,
+        assignments: Mapping[str, bytes],
+        waiter: Waiter,
+        now_s: float,
+        spare_bytes: float = inf,
+    ) -> None:
+        """Handle SyncGroup. Only the leader's ``assignments`` are used."""
+        self.heartbeat(identity, now_s)
+        session = self._sessions[identity.member_id]
+        assigns = self.state == "CompletingRebalance" and identity.member_id == self._leader_id
+        if assigns:
+            self._check_growth(sum(map(len, assignments.values())), spare_bytes)
+        self._reply(session, Reply(ErrorCode.rebalance_in_progress), now_s)
+        session.waiter, session.needs_sync = waiter, False
+        if assigns:
+            for member_id, other in self._sessions.items():
+                self._put(replace(other.member, assignment=assignments.get(member_id, b"")), now_s)
+            self._enter("Stable")
+        if self.state == "Stable":
+            for other in self._sessions.values() if assigns else (session,):
+                self._reply(other, self._reply_for(other.member), now_s)
+
+    def check_protocol(self, protocol_type: str | None, protocol: str | None) -> None:
+        """Raise Rejected if a member names a protocol other than the generation's."""
+        if protocol_type not in (None, self._protocol_type) or protocol not in (
+            None,
+            self._protocol,
+        ):
+            raise Rejected(ErrorCode.inconsistent_group_protocol)
+
+    def heartbeat(self, identity: Identity, now_s: float) -> None:
+        """Renew a member's session. Raises Rejected if it must rejoin."""
+        self._renew(identity, now_s)
+        if self.state == "PreparingRebalance":
+            raise Rejected(ErrorCode.rebalance_in_progress)
+
+    def check_commit(self, identity: Identity, now_s: float) -> None:
+        """Raise Rejected unless the sender may commit. Non-members may if the group is empty."""
+        if identity.generation < 0 and not self._sessions:
+            return
+        self._renew(identity, now_s)
+        # Members commit during PreparingRebalance, before they give up their partitions.
+        if self.state == "CompletingRebalance":
+            raise Rejected(ErrorCode.rebalance_in_progress)
+
+    def leave(self, identity: Identity, now_s: float) -> None:
+        """Remove a member. An administrator may name only its instance id."""
+        member_id = identity.member_id or self._instances.get(identity.instance_id or "", "")
+        if self._issued.pop(member_id, None) is None:
+            self._evict([self._session(member_id, identity.instance_id)], now_s)
+
+    def expire(self, now_s: float) -> None:
+        """Remove the members that have timed out, and end a join phase that is due."""
+        self._issued = {one: until for one, until in self._issued.items() if until > now_s}
+        if min(self._delay_ends_s, self._phase_ends_s) <= now_s:
+            self._delay_ends_s = inf
+        late = [one for one in self._sessions.values() if self._has_timed_out(one, now_s)]
+        if late:
+            self._evict(late, now_s)
+        elif self.state == "PreparingRebalance":
+            self._try_complete_join(now_s)
+        elif self._phase_ends_s <= now_s:
+            self._phase_ends_s = inf
+
+    def waiters(self) -> list[Waiter]:
+        """Return all requests whose reply has not been sent, for a driver that is stopping."""
+        waiting = [one.waiter for one in self._sessions.values() if one.waiter is not None]
+        return waiting + [waiter for waiter, _ in self.replies]
+
+    # Validation
+
+    def _session(self, member_id: str, instance_id: str | None) -> _Session[Waiter]:
+        current_id = member_id if instance_id is None else self._instances.get(instance_id, "")
+        if current_id not in self._sessions:
+            raise Rejected(ErrorCode.unknown_member_id)
+        if current_id != member_id:
+            raise Rejected(ErrorCode.fenced_instance_id)
+        return self._sessions[member_id]
+
+    def _renew(self, identity: Identity, now_s: float) -> None:
+        session = self._session(identity.member_id, identity.instance_id)
+        if identity.generation != self._generation:
+            raise Rejected(ErrorCode.illegal_generation)
+        session.expires_s = now_s + session.member.session_timeout_s
+
+    def _rejoining(self, member: Member) -> Member | None:
+        """Return the current member that a JoinGroup request updates or replaces."""
+        if not member.member_id:
+            current_id = self._instances.get(member.instance_id or "")
+            return None if current_id is None else self._sessions[current_id].member
+        if member.member_id in self._issued and member.instance_id is None:
+            return None
+        return self._session(member.member_id, member.instance_id).member
+
+    def _check_protocols(self, request: Join, known: Member | None) -> None:
+        others = (
+            one.member.protocols for one in self._sessions.values() if one.member is not known
+        )
+        common = set(request.member.protocols).intersection(*others)
+        is_other_type = bool(self._sessions) and request.protocol_type != self._protocol_type
+        if not request.protocol_type or is_other_type or not common:
+            raise Rejected(ErrorCode.inconsistent_group_protocol)
+
+    def _check_limits(self, member: Member, known: Member | None, spare_bytes: float) -> None:
+        if not limits.GROUP_SESSION_S_MIN <= member.session_timeout_s <= limits.GROUP_SESSION_S_MAX:
+            raise Rejected(ErrorCode.invalid_session_timeout)
+        is_new = known is None and not member.member_id
+        if is_new and len(self._sessions) + len(self._issued) >= limits.GROUP_MEMBERS_MAX:
+            raise Rejected(ErrorCode.group_max_size_reached)
+        freed = 0 if known is None else _size_bytes(known) - len(known.assignment)
+        self._check_growth(_size_bytes(member) - freed, spare_bytes)
+
+    def _check_growth(self, added_bytes: int, spare_bytes: float) -> None:
+        if added_bytes > max(0, min(spare_bytes, limits.GROUP_STATE_BYTES_MAX - self.size_bytes)):
+            raise Rejected(ErrorCode.group_max_size_reached)
+
+    def _has_timed_out(self, session: _Session[Waiter], now_s: float) -> bool:
+        if session.waiter is not None:
+            return False
+        # A static member that misses the join phase keeps its place until its session ends.
+        is_joining = self.state == "PreparingRebalance"
+        is_awaited = session.member.instance_id is None if is_joining else session.needs_sync
+        return session.expires_s <= now_s or (is_awaited and self._phase_ends_s <= now_s)
+
+    # Members
+
+    def _put(self, member: Member, now_s: float) -> None:
+        """Add a member, or update one without renewing its session."""
+        if (session := self._sessions.get(member.member_id)) is None:
+            self._sessions[member.member_id] = _Session(member, now_s + member.session_timeout_s)
+        else:
+            self._members_bytes -= _size_bytes(session.member)
+            session.member = member
+        self._members_bytes += _size_bytes(member)
+        if member.instance_id is not None:
+            self._instances[member.instance_id] = member.member_id
+
+    def _remove(self, member: Member, error: ErrorCode, now_s: float) -> None:
+        self._reply(self._sessions.pop(member.member_id), Reply(error), now_s)
+        self._members_bytes -= _size_bytes(member)
+        if member.instance_id is not None:
+            del self._instances[member.instance_id]
+
+    def _evict(self, sessions: list[_Session[Waiter]], now_s: float) -> None:
+        for session in sessions:
+            self._remove(session.member, ErrorCode.unknown_member_id, now_s)
+        if self.state != "PreparingRebalance":
+            self._start_rebalance(now_s)
+        self._try_complete_join(now_s)
+
+    def _rejoin(self, known: Member, member: Member, now_s: float) -> Reply | None:
+        """Update a member. Return the reply if the request is a retry that needs no rebalance."""
+        self._put(
+            replace(member, instance_id=known.instance_id, assignment=known.assignment), now_s
+        )
+        self._sessions[member.member_id].expires_s = now_s + member.session_timeout_s
+        is_changed = list(known.protocols.items()) != list(member.protocols.items())
+        # The leader rejoins a stable group when it sees new partitions.
+        is_forced = self.state == "Stable" and member.member_id == self._leader_id
+        if is_changed or is_forced or self.state == "PreparingRebalance":
+            return None
+        return self._reply_for(member)
+
+    def _replace_instance(self, known: Member, request: Join, now_s: float) -> Reply | None:
+        """Fence a restarted static member's old id. Return the reply if it keeps its partitions."""
+        member = replace(request.member, assignment=known.assignment)
+        self._remove(known, ErrorCode.fenced_instance_id, now_s)
+        self._put(member, now_s)
+        self.is_dirty = True
+        as_follower = self._reply_for(member)
+        is_leader = self._leader_id == known.member_id
+        if is_leader:
+            self._leader_id = member.member_id
+        if (
+            self.state != "Stable"
+            or member.topics != known.topics
+            or self._vote() != self._protocol
+        ):
+            return None
+        if is_leader and request.can_skip_assignment:
+            return self._reply_for(member)._replace(skip_assignment=True)
+        # An older client that saw itself as leader would compute an assignment that is never used.
+        return as_follower
+
+    def _reply(self, session: _Session[Waiter], reply: Reply, now_s: float) -> None:
+        if session.waiter is not None:
+            self.replies.append((session.waiter, reply))
+            session.waiter = None
+            session.expires_s = now_s + session.member.session_timeout_s
+
+    def _reply_for(self, member: Member) -> Reply:
+        return Reply(
+            member_id=member.member_id,
+            generation=self._generation,
+            protocol_type=self._protocol_type,
+            protocol=self._protocol,
+            leader_id=self._leader_id,
+            members=self.snapshot().members if member.member_id == self._leader_id else (),
+            assignment=member.assignment,
+        )
+
+    # Rebalances
+
+    def _enter(self, state: GroupState) -> None:
+        self.state, self.is_dirty = state, True
+
+    def _start_phase(self, now_s: float) -> None:
+        timeouts = (one.member.rebalance_timeout_s for one in self._sessions.values())
+        self._phase_ends_s = now_s + max((limits.GROUP_SESSION_S_MIN, *timeouts))
+
+    def _start_rebalance(self, now_s: float) -> None:
+        for session in self._sessions.values():
+            self._reply(session, Reply(ErrorCode.rebalance_in_progress), now_s)
+        self._enter("PreparingRebalance")
+        self._start_phase(now_s)
+
+    def _await_generation(self, session: _Session[Waiter], waiter: Waiter, now_s: float) -> None:
+        if self.state == "Empty" or self._delay_ends_s < inf:
+            self._delay_ends_s = now_s + limits.GROUP_INITIAL_DELAY_S
+        if self.state != "PreparingRebalance":
+            self._start_rebalance(now_s)
+        self._reply(session, Reply(ErrorCode.rebalance_in_progress), now_s)
+        session.waiter = waiter
+        self._try_complete_join(now_s)
+
+    def _try_complete_join(self, now_s: float) -> None:
+        if not self._sessions:
+            self._generation += 1
+            self._protocol = self._leader_id = ""
+            self._phase_ends_s = self._delay_ends_s = inf
+            self._enter("Empty")
+            return
+        joined = [member_id for member_id, one in self._sessions.items() if one.waiter is not None]
+        if len(joined) < len(self._sessions):
+            must_evict = (self._has_timed_out(one, now_s) for one in self._sessions.values())
+            if now_s < self._phase_ends_s or any(must_evict):
+                return
+        if not joined:
+            self._start_phase(now_s)
+        elif self._delay_ends_s == inf:
+            self._start_generation(
+                self._leader_id if self._leader_id in joined else joined[0], now_s
+            )
+
+    def _start_generation(self, leader_id: str, now_s: float) -> None:
+        self._generation += 1
+        self._leader_id, self._protocol = leader_id, self._vote()
+        self._enter("CompletingRebalance")
+        self._start_phase(now_s)
+        for session in self._sessions.values():
+            self._put(replace(session.member, assignment=b""), now_s)
+            session.needs_sync = session.waiter is not None
+            self._reply(session, self._reply_for(session.member), now_s)
+
+    def _vote(self) -> str:
+        """Choose the common protocol that most members prefer. A tie keeps the current one."""
+        offers = [session.member.protocols for session in self._sessions.values()]
+        common = set(offers[0]).intersection(*offers)
+        votes = Counter(next(name for name in offer if name in common) for offer in offers)
+        return max(votes, key=lambda name: (votes[name], name == self._protocol))
+
+
+def _size_bytes(member: Member) -> int:
+    names = (member.client_id, member.instance_id or "", *member.protocols, *member.topics)
+    data_bytes = len(member.assignment) + sum(map(len, member.protocols.values()))
+    return _MEMBER_BYTES + _ITEM_BYTES * len(names) + sum(map(len, names)) + data_bytes

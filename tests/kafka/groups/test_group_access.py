@@ -1,0 +1,95 @@
+"""Group and admin requests follow the access rules of HTTP and are audited."""
+
+import re
+
+import pytest
+from confluent_kafka import KafkaException
+from confluent_kafka.admin import ConfigResource, NewTopic
+
+from sprawl.security.auth_file import create_token
+from sprawl.security.principal import Principal
+from tests.kafka.groups.deployment import deploy, error_name, eventually, result
+
+PRINCIPALS = (
+    Principal("root", admin=True),
+    Principal("app", read=("orders.*",), subscriptions=("team-*",), monitor=True),
+    Principal("observer", describe=("orders.*",)),
+)
+
+
+@pytest.fixture(scope="module")
+def secured(nodes_count, tmp_path_factory):
+    folder = tmp_path_factory.mktemp("secured")
+    tokens = {one.name: create_token(folder / "auth", one) for one in PRINCIPALS}
+    (secret := folder / "secret").touch(0o600)
+    secret.write_text("s" * 32)
+    with deploy(folder, nodes_count, authFile=folder / "auth", clusterSecretFile=secret) as sprawl:
+        sprawl.login = lambda user: {"sasl.username": user, "sasl.password": tokens[user]}
+        sprawl.bearer = lambda user: {"Authorization": f"Bearer {tokens[user]}"}
+        sprawl.config |= {"security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": "PLAIN"}
+        sprawl.config |= sprawl.login("root")
+        sprawl.http.headers.update(sprawl.bearer("root"))
+        sprawl.orders, sprawl.secret = (
+            sprawl.topic(prefix="orders."),
+            sprawl.topic(prefix="secret."),
+        )
+        sprawl.commit("team-a", sprawl.orders, 0, 0, **sprawl.login("app"))
+        sprawl.commit("team-secret", sprawl.secret, 0, 0)
+        yield sprawl
+
+
+def test_consumer_needs_the_group_name_and_all_of_its_topics(secured):
+    app = secured.login("app")
+    for group in ("other", "team-secret"):
+        member = secured.member(group, secured.orders, **app)
+        assert eventually(member.errors.copy, member)[0] == "GROUP_AUTHORIZATION_FAILED"
+        member.consumer.close()
+    with pytest.raises(KafkaException, match="TOPIC_AUTHORIZATION_FAILED"):
+        secured.commit("team-a", secured.secret, 0, 1, **app)
+    with pytest.raises(KafkaException, match="GROUP_AUTHORIZATION_FAILED"):
+        secured.commit("team-a", secured.orders, 0, 1, **secured.login("observer"))
+
+
+@pytest.mark.parametrize("user", ["app", "observer"])
+def test_groups_of_other_topics_are_hidden(secured, user):
+    admin, headers = secured.admin(**secured.login(user)), secured.bearer(user)
+    assert [one.group_id for one in admin.list_consumer_groups().result().valid] == ["team-a"]
+    for operation in (admin.describe_consumer_groups, admin.delete_consumer_groups):
+        assert error_name(operation(["team-secret"])) == "GROUP_AUTHORIZATION_FAILED"
+    listed = secured.get("/v1/consumer-groups", headers=headers)["groups"]
+    assert [one["name"] for one in listed] == ["team-a"]
+    for method in ("GET", "DELETE"):
+        response = secured.call(method, "/v1/consumer-groups/team-secret", headers=headers)
+        assert response.status_code == 403
+        assert secured.secret not in response.text
+
+
+def test_metrics_hide_groups_of_other_topics(secured):
+    def labels(user):
+        headers = secured.bearer(user) | {"Accept": "text/plain"}
+        texts = (
+            secured.call("GET", "/metrics", node, headers=headers).text for node in secured.nodes
+        )
+        return set(re.findall('group="(team-.*)"', "".join(texts)))
+
+    eventually(lambda: labels("root") == {"team-a", "team-secret"})
+    eventually(lambda: labels("app") == {"team-a"})
+
+
+def test_topic_changes_need_admin_and_are_audited(secured):
+    admin = secured.admin(**secured.login("app"))
+    assert "retention.ms" in result(
+        admin.describe_configs([ConfigResource("topic", secured.orders)])
+    )
+    for denied in (
+        admin.describe_configs([ConfigResource("topic", secured.secret)]),
+        admin.create_topics([NewTopic("orders.new", 1)], validate_only=True),
+        admin.delete_topics([secured.orders]),
+    ):
+        assert error_name(denied) == "TOPIC_AUTHORIZATION_FAILED"
+    for record in (
+        f"action=put_topic outcome=ok user=root address=127.0.0.1 .*{secured.orders}",
+        "action=reset_offsets outcome=ok user=app .*group=team-a",
+        "action=access outcome=denied user=app",
+    ):
+        eventually(lambda record=record: any(re.search(record, node.log) for node in secured.nodes))
