@@ -53,7 +53,9 @@ def _in_flight(node: NodeProcess) -> int:
     """Return the in-flight messages that this node delivered itself."""
     response = httpx.get(f"{node.url}/metrics", headers={"Accept": "text/plain"}, timeout=60)
     (line,) = (
-        one for one in response.text.splitlines() if one.startswith("sprawl_subscription_in_")
+        one
+        for one in response.text.splitlines()
+        if one.startswith("sprawl_subscription_in_flight ")
     )
     return int(float(line.split()[-1]))
 

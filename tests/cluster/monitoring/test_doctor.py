@@ -71,7 +71,7 @@ def test_nearly_full_disk_is_reported_through_a_proxy_node(nodes, doctor):
 def test_bucket_that_one_idle_node_cannot_reach(nodes, doctor, tmp_path):
     (tmp_path / "minio").mkdir()
     with servers.minio(tmp_path / "minio") as place:
-        host, port = place.endpoint.split(":")
+        host, port = place.shown.removeprefix("http://").split(":")
         with S3Proxy(host, int(port)) as proxy:
             direct = settings_of(place.shown, "health", place.access_key, place.secret_key)
             proxied = direct | {"MINIO_ENDPOINT": servers.through(place, proxy.endpoint).shown}

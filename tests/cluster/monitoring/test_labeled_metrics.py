@@ -8,8 +8,9 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from websockets.sync.client import connect
 
-from tests.cluster.conftest import ask, store, until
+from tests.cluster.conftest import store, until
 from tests.cluster.monitoring.conftest import call, start_cluster, total, values
+from tests.cluster.test_delivery import spread
 
 AGE = "subscription_oldest_unacked_age_seconds"
 BACKLOG = "subscription_backlog_messages"
@@ -91,19 +92,10 @@ def test_delayed_messages_have_no_age_until_they_are_due(cluster):
     assert age_s <= total(cluster, AGE, subscription="later") <= time.monotonic() - due_s + 0.1
 
 
-def spread_leaders(cluster):
-    def is_spread():
-        call(cluster[0], "POST", "/v1/cluster:rebalance")
-        return all(member["leads"] for member in ask(cluster[0], "/v1/cluster")["members"])
-
-    until(is_spread)
-
-
 @pytest.mark.long
 def test_backlog_without_a_consumer_and_topic_counts_survive_failover(nodes):
-    cluster = start_cluster(nodes, {}, {}, {})
+    cluster = list(spread(nodes).values())
     subscribe(cluster[0], "idle", 24)
-    spread_leaders(cluster)
     for partition in range(24):
         store(cluster[0], "idle", "x", params={"partition": partition})
     until(lambda: total(cluster, BACKLOG, subscription="idle") == 24)
