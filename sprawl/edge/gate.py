@@ -89,6 +89,7 @@ class ConnectionGuard:
         self._throttle: asyncio.TimerHandle | None = None
         self.principal = ANONYMOUS
         self.error: SprawlError | None = None
+        self.on_accepted: Callable[[Principal], None] | None = None
         native.require_login()
 
     @property
@@ -170,6 +171,8 @@ class ConnectionGuard:
             self._reject_login(result)
             return
         self.principal, self.error = result, None
+        if self.on_accepted is not None:
+            self.on_accepted(result)
         try:
             grant = self._gate.sessions.open(self, credential, result)
         except RateLimited as error:

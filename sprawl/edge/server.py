@@ -36,6 +36,7 @@ from sprawl.edge.call import Context, ListenerStats
 from sprawl.edge.caps import ConnectionCaps
 from sprawl.edge.cors import CorsConnection, with_preflights
 from sprawl.edge.gate import Gate
+from sprawl.edge.health_gate import HealthGate
 from sprawl.edge.host import Dispatcher
 from sprawl.edge.interfaces import Guard, Listener, NewListener, Spawn
 from sprawl.edge.legacy.node import status_of
@@ -304,7 +305,10 @@ class EdgeServer:
         listener = self._new_listener(
             self._engine, host, self._loop, caps=caps, is_hot=not is_health_port
         )
-        listener.use_guards(self._gate.new_guard)
+        gate: Gate | HealthGate = self._gate
+        if is_health_port and self._certificate is not None:
+            gate = HealthGate(self._gate, requires_client=self._certificate.requires_client)
+        listener.use_guards(gate.new_guard)
         host.attach(listener, loopback_connector(listener, self._view.node_id))
         port = _Port(listener, host, context)
         self._ports.append(port)

@@ -35,7 +35,7 @@ class ServerCertificate:
         self._cert_file: Final = cert_file
         self._key_file: Final = key_file
         self._client_ca_file: Final = client_ca_file
-        self._requires_client: Final = requires_client
+        self.requires_client: Final = requires_client
         self._now_ns: Final = now_ns
         self._versions = self._file_versions()
         self.context, self._validity = self._load()
@@ -79,7 +79,7 @@ class ServerCertificate:
         chain = load_key_pair(context, self._cert_file, self._key_file)
         if self._client_ca_file:
             load_authorities(context, self._client_ca_file)
-            context.verify_mode = ssl.CERT_REQUIRED if self._requires_client else ssl.CERT_OPTIONAL
+            context.verify_mode = ssl.CERT_REQUIRED if self.requires_client else ssl.CERT_OPTIONAL
             # A resumed session would skip the check of the client certificate's expiry.
             context.options |= ssl.OP_NO_TICKET
             context.num_tickets = 0
