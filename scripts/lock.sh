@@ -13,7 +13,9 @@ compile() { # OUTPUT ARGUMENT...
   build/lock/bin/uv pip compile --quiet --universal --python-version 3.11 --generate-hashes --no-annotate \
     --custom-compile-command scripts/lock.sh --output-file "$output" "$@"
 }
-compile requirements/dev.lock pyproject.toml --extra dev "$@"
+# Quix Streams has the tightest upper bounds and is installed beside the other sets, so it goes first.
+compile requirements/streams.lock --group streams "$@"
+compile requirements/dev.lock pyproject.toml --extra dev --constraint requirements/streams.lock "$@"
 compile requirements/run.lock pyproject.toml --constraint requirements/dev.lock
 compile requirements/build.lock --group build --constraint requirements/dev.lock
 compile requirements/readers.lock --group readers --constraint requirements/dev.lock "$@"
