@@ -1,5 +1,6 @@
 """Decode a request, run its handler and encode the response."""
 
+import asyncio
 from collections.abc import Iterable
 from typing import Final
 
@@ -12,6 +13,8 @@ from sprawl.kafka.errors import ErrorCode, ProtocolError
 from sprawl.kafka.login import Login
 
 _API_VERSIONS: Final = 18
+# A response with more topics is encoded on a thread, so that it does not stall the event loop.
+_INLINE_TOPICS_MAX: Final = 256
 
 
 class Dispatcher:
@@ -40,10 +43,16 @@ class Dispatcher:
             if key != _API_VERSIONS:
                 raise ProtocolError(f"version {version} of API {key} is not supported")
             # A newer client retries with a version from this list.
-            fields = {"error_code": ErrorCode.unsupported_version, "api_keys": self._versions}
+            fields: Fields = {
+                "error_code": ErrorCode.unsupported_version,
+                "api_keys": self._versions,
+            }
             return encode_response(key, 0, correlation_id, fields)
         call = Call(decoder.body(), version, client_id, login, self._node, self._brokers)
-        return encode_response(key, version, correlation_id, await api.handler(call))
+        fields = await api.handler(call)
+        if len(fields.get("topics") or ()) > _INLINE_TOPICS_MAX:
+            return await asyncio.to_thread(encode_response, key, version, correlation_id, fields)
+        return encode_response(key, version, correlation_id, fields)
 
     async def _api_versions(self, _: Call) -> Fields:
         return {"api_keys": self._versions}

@@ -1,18 +1,13 @@
 """Metadata and DescribeCluster: brokers, topics and partition leaders."""
 
 import asyncio
-from http import HTTPStatus
-
-import orjson
+from contextlib import suppress
 
 from sprawl._native import slot_of
 from sprawl.broker.find_topic import topics_page
-from sprawl.broker.publish_remote import request_leader
 from sprawl.broker.topic_name import check_topic_name
-from sprawl.client.http import Request
-from sprawl.client.problem import error_of
 from sprawl.cluster.view import SlotView
-from sprawl.errors import NotFound, SprawlError
+from sprawl.errors import NotFound, PreconditionFailed, SprawlError
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.brokers import broker_id
 from sprawl.kafka.errors import ErrorCode, error_code
@@ -42,6 +37,7 @@ async def metadata(call: Call) -> Fields:
     if requested is None or (call.version == 0 and not requested):
         counts = await _list_topics(call)
     for name in dict.fromkeys(topic.name for topic in requested or ()):
+        await asyncio.sleep(0)
         try:
             counts[name] = await _find_or_create(call, name)
         except SprawlError as error:
@@ -104,9 +100,7 @@ async def _find_or_create(call: Call, name: str) -> int:
             is_wanted and node.view.auto_create_topics and rights.may_publish(call.principal, name)
         ):
             raise
-    assert node.connect is not None
-    request = Request("PUT", path, (("Content-Type", "application/json"),), b"{}")
-    response = await request_leader(node.connect(), request, f"topic {name}")
-    if response.status >= HTTPStatus.BAD_REQUEST:
-        raise error_of(response)
-    return len(orjson.loads(response.body)["partitions"])
+    # Another client may create the topic first, with its own settings.
+    with suppress(PreconditionFailed):
+        await node.api.put(f"{path}?mode=create", {"partitioner": "murmur2"})
+    return len((await node.api.get(path))["partitions"])

@@ -19,6 +19,8 @@ mod http_chunked;
 mod http_head;
 #[path = "../../fuzz/src/json_publish.rs"]
 mod json_publish;
+#[path = "../../fuzz/src/kafka.rs"]
+mod kafka;
 #[path = "../../fuzz/src/replica.rs"]
 mod replica;
 #[path = "../../fuzz/src/trie.rs"]
@@ -93,4 +95,9 @@ fn disk_seeds() {
 #[test]
 fn replica_seeds() {
     replay("replica", replica::run);
+}
+
+#[test]
+fn kafka_seeds() {
+    replay("kafka", kafka::run);
 }

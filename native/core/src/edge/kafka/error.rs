@@ -23,6 +23,19 @@ pub enum ErrorCode {
     InvalidRecord = 87,
 }
 
+impl ErrorCode {
+    pub(super) fn is_retriable(self) -> bool {
+        matches!(
+            self,
+            Self::CorruptMessage
+                | Self::UnknownTopicOrPartition
+                | Self::NotLeaderOrFollower
+                | Self::NotEnoughReplicas
+                | Self::KafkaStorageError
+        )
+    }
+}
+
 impl From<Code> for ErrorCode {
     /// Maps the error of a publish, so that clients retry exactly those that are temporary.
     fn from(code: Code) -> Self {

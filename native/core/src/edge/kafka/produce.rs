@@ -166,19 +166,10 @@ impl Producer {
     }
 
     fn remember(&mut self, code: ErrorCode, name: &str, number: i32, bytes: &[u8]) {
-        use ErrorCode::{CorruptMessage, KafkaStorageError, MessageTooLarge};
-        use ErrorCode::{NotEnoughReplicas, NotLeaderOrFollower, UnknownTopicOrPartition};
-        // The Java client splits an oversized batch and retries it with the same sequence.
-        let is_retried = matches!(
-            code,
-            CorruptMessage
-                | KafkaStorageError
-                | MessageTooLarge
-                | NotEnoughReplicas
-                | NotLeaderOrFollower
-                | UnknownTopicOrPartition
-        );
         let Ok(Some(header)) = Header::parse(bytes) else { return };
+        // The Java client splits an oversized batch and retries it with the same sequence.
+        let is_retried =
+            code.is_retriable() || (code == ErrorCode::MessageTooLarge && header.records_count > 1);
         if is_retried && header.producer_id >= 0 && !self.overtakes(name, number, &header) {
             let batch = (header.producer_id, header.producer_epoch, header.base_sequence);
             self.rejected.insert((xxh3_64(name.as_bytes()), number), batch);
