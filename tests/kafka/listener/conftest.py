@@ -7,8 +7,9 @@ from contextlib import closing, contextmanager
 import httpx
 import pytest
 
-from sprawl.testing import Cluster, Node
-from tests.cluster.conftest import unrefused, until
+from sprawl.testing import Node
+from tests.cluster.conftest import Nodes, unrefused
+from tests.cluster.test_delivery import spread
 from tests.kafka.wire import Wire
 from tests.ports import free_port
 
@@ -17,27 +18,28 @@ def kafka_node(directory, **settings):
     return Node(directory, kafkaPort=free_port(), **settings)
 
 
+class KafkaNodes(Nodes):
+    def make(self, name, *seeds):
+        return super().make(name, *seeds, SPRAWL_KAFKA_PORT=str(free_port()))
+
+
 @contextmanager
-def kafka_cluster(directory, count=3):
-    with closing(Cluster(directory, count)) as cluster:
-        for node in cluster.nodes:
-            node.settings["kafkaPort"] = free_port()
-        cluster.start()
+def three_leaders(directory, nursery):
+    """Run three nodes that each lead a third of the slots."""
+    with closing(KafkaNodes(directory, nursery)) as nodes:
+        yield list(spread(nodes).values())
 
-        def is_balanced(node):
-            members = http(node, "GET", "/v1/cluster")["members"]
-            return len(members) == count and all(m["voter"] and m["leads"] > 1300 for m in members)
 
-        until(lambda: all(map(is_balanced, cluster.nodes)))
-        yield cluster.nodes
+def kafka_port(node):
+    return int(node.settings.get("kafkaPort") or node.settings["SPRAWL_KAFKA_PORT"])
 
 
 def address(node):
-    return f"127.0.0.1:{node.settings['kafkaPort']}"
+    return f"127.0.0.1:{kafka_port(node)}"
 
 
 def connect(node):
-    return Wire(node.settings["kafkaPort"])
+    return Wire(kafka_port(node))
 
 
 def http(node, method, path, **options):
@@ -63,12 +65,12 @@ def node(tmp_path_factory):
 
 
 @pytest.fixture(scope="package", params=[1, pytest.param(3, marks=pytest.mark.long)])
-def bootstrap(request, tmp_path_factory, node):
+def bootstrap(request, tmp_path_factory, nursery, node):
     """The only node, or one of three."""
     if request.param == 1:
         yield node
     else:
-        with kafka_cluster(tmp_path_factory.mktemp("kafka")) as nodes:
+        with three_leaders(tmp_path_factory.mktemp("kafka"), nursery) as nodes:
             yield nodes[-1]
 
 

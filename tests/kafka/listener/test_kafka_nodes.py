@@ -9,7 +9,7 @@ import pytest
 
 from sprawl.kafka.errors import ErrorCode
 from tests.cluster.conftest import until
-from tests.kafka.listener.conftest import connect, http, kafka_cluster, kafka_node
+from tests.kafka.listener.conftest import connect, http, kafka_node, kafka_port, three_leaders
 from tests.kafka.wire import FETCH, PRODUCE, batch, batches, fetch_request, produce_request
 
 
@@ -88,7 +88,7 @@ def test_fetch_and_time_search_read_all_tiers(tmp_path):
         sent = []
 
         def count(tier):
-            return http(node, "GET", "/v1/topics/t")["partitions"][0]["tiers"][tier]["records"]
+            return http(node, "GET", "/v1/topics/t")["partitions"][0]["tiers"][tier]["messages"]
 
         for tier in ("cloud", "disk", "memory"):
             for _ in range(30):
@@ -103,7 +103,7 @@ def test_fetch_and_time_search_read_all_tiers(tmp_path):
 
 @pytest.mark.long
 def test_a_full_memory_tier_slows_a_producer_without_errors(tmp_path):
-    with kafka_node(tmp_path, memoryMaxSize=4 << 20) as node, connect(node) as wire:
+    with kafka_node(tmp_path, memoryMaxSize=16 << 20) as node, connect(node) as wire:
         wire.metadata("t")
         request = produce_request("t", batch(bytes(500_000)))
         sent = [wire.send(PRODUCE, 8, request) for _ in range(100)]
@@ -113,7 +113,7 @@ def test_a_full_memory_tier_slows_a_producer_without_errors(tmp_path):
 
 
 @pytest.mark.long
-def test_a_retry_after_failover_is_not_duplicated(tmp_path):
+def test_a_retry_after_failover_is_not_duplicated(tmp_path, nursery):
     first, second = (batch(b"x", producer=(7, 0, sequence)) for sequence in (0, 1))
 
     def produce_at_leader(nodes, records):
@@ -122,13 +122,13 @@ def test_a_retry_after_failover_is_not_duplicated(tmp_path):
         leaders = [one.leader_id for one in response.topics[0].partitions]
         ports = [one.port for one in response.brokers if one.node_id in leaders]
         for node in nodes:
-            if node.settings["kafkaPort"] in ports:
+            if kafka_port(node) in ports:
                 with connect(node) as wire:
                     result = wire.produce("t", records)
                 return None if result.error_code else (node, result.base_offset)
         return None
 
-    with kafka_cluster(tmp_path) as nodes:
+    with three_leaders(tmp_path, nursery) as nodes:
         leader, _ = until(lambda: produce_at_leader(nodes, first))
         others = [node for node in nodes if node is not leader]
         with connect(others[0]) as wire:

@@ -158,3 +158,13 @@ def test_a_bad_frame_closes_only_its_connection(node, wire, topic, case):
         assert other.receive(PRODUCE, 8, 0).responses[0].partition_responses[0].base_offset == 0
         assert other.is_closed()
     assert values(wire.fetch(topic)) == [b"x"]
+
+
+def test_concurrent_clients_create_and_list_many_topics(node, wire, name):
+    names = [f"{name}.{number}" for number in range(5)]
+    with connect(node) as other:
+        request = other.send(METADATA, 9, {"topics": [{"name": one} for one in names]})
+        topics = wire.metadata(*names).topics + other.receive(*request).topics
+    assert [len(one.partitions) for one in topics] == [1] * 10
+    assert http(node, "GET", f"/v1/topics/{names[0]}")["config"]["partitioner"] == "murmur2"
+    assert len(wire.metadata(*(f".{number}" for number in range(300))).topics) == 300
