@@ -55,9 +55,22 @@ def committed_offsets(brokers, group, topic) -> dict[int, int]:
 
 def coordinator_of(cluster, group):
     """Return the node that coordinates ``group``."""
+    return _find_node(cluster, lambda admin: admin.find_coordinator(group))
 
+
+def leader_of(cluster, topic, partition):
+    """Return the node that leads a partition."""
+
+    async def find_id(admin):
+        (details,) = await admin.describe_topics([topic])
+        return {one["partition"]: one["leader"] for one in details["partitions"]}[partition]
+
+    return _find_node(cluster, find_id)
+
+
+def _find_node(cluster, find_id):
     async def find_port(admin):
-        node_id = await admin.find_coordinator(group)
+        node_id = await find_id(admin)
         brokers = (await admin.describe_cluster())["brokers"]
         return {broker["node_id"]: broker["port"] for broker in brokers}[node_id]
 

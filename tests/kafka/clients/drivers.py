@@ -23,7 +23,7 @@ from tests.kafka.programs import Program
 _NEEDS = {
     "java": ["kafka-java"],
     "kcat": ["kcat"],
-    "confluent": ["quixstreams"],  # Quix Streams installs confluent-kafka.
+    "confluent": [],
     "aiokafka": [],
     "franz-go": ["franz-go"],
     "kafkajs": ["kafkajs"],
@@ -45,6 +45,7 @@ class Driver:
     def __init__(self, name):
         self.name = name
         self.sets_timestamps = name != "kcat"
+        self.sends_null_headers = name != "kafkajs"
         self.codecs = ["gzip"] if name == "kafkajs" else ["gzip", "snappy", "lz4", "zstd"]
 
     def start(self, *arguments) -> Program:

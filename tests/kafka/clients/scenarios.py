@@ -20,9 +20,11 @@ def record_fields(client, brokers, topic):
         Record(NOW_MS + 5, b"null value", None),
         Record(NOW_MS, b"empty value", b""),
         Record(NOW_MS, b"", b"empty key"),
-        Record(NOW_MS, b"headers", b"v", (("Hop", b"1"), ("Hop", b"2"), ("e", b""), ("n", None))),
+        Record(NOW_MS, b"headers", b"v", (("Hop", b"1"), ("Hop", b"2"), ("e", b""))),
         Record(NOW_MS, b"large", b"0123456789" * 90_000),
     ]
+    if client.sends_null_headers:
+        records.append(Record(NOW_MS, b"null header", b"v", (("n", None),)))
     create_topic(brokers, topic, 1)
     receipts = client.produce(brokers, topic, records)
     return _read_back(client, brokers, topic, records, receipts)

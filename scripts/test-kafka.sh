@@ -1,0 +1,14 @@
+#!/usr/bin/env bash
+# Installs Apache Kafka, six Kafka clients and both stream engines, then runs all tests that use
+# them. Needs a JDK, Maven, Go, npm and kcat. T='-k franz' passes options to pytest.
+set -euo pipefail
+. "$(dirname "$0")/lib.sh"
+
+scripts/kafka-clients.sh
+scripts/jars.sh install flink >/dev/null
+scripts/setup.sh dev
+scripts/minio.sh build >/dev/null
+"$VENV/bin/python" -m pip install --disable-pip-version-check --quiet --no-deps --require-hashes \
+  -r requirements/streams.lock -r requirements/readers.lock
+# shellcheck disable=SC2086 # T holds several options
+SPRAWL_TESTS=all SPRAWL_REQUIRE=all WORKERS=${WORKERS:-2} parallel_pytest tests/kafka tests/streams ${T:-}
