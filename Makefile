@@ -1,17 +1,19 @@
 # Each target calls one script in scripts/. `make help` lists the targets.
-.PHONY: help run demo test test-long lint build bench perf sim faults fuzz wheel image docs
-help:      ; @sed -n 's/^\([a-z-]*\):\( *\); .* \{2,\}# /  make \1\2 /p' Makefile
-run:       ; @exec scripts/run.sh    # set up, then start a node with default settings
-demo:      ; @exec scripts/demo.sh   # start three nodes with traffic and print the URL of the console
-test:      ; @scripts/test.sh        # set up, then run the tests; T='-k name' passes options to pytest
-test-long: ; @scripts/test-long.sh   # run the long scenarios, the simulation and the short fault matrix
-lint:      ; @scripts/lint.sh        # check formatting, ruff, imports, types, stubs and clippy
-build:     ; @scripts/setup.sh dev   # install the development tools and build both extensions
-bench:     ; @scripts/bench.sh       # benchmark Sprawl against its peers
-perf:      ; @scripts/perf.sh        # check benchmark results against perf/budgets.toml
-sim:       ; @scripts/sim.sh         # simulate SEEDS clusters under faults on a virtual clock
-faults:    ; @scripts/faults.sh      # run the fault matrix against real nodes (takes hours)
-fuzz:      ; @scripts/fuzz.sh        # run each fuzz target for FUZZ_S seconds (60)
-wheel:     ; @scripts/wheel.sh       # build the sdist and the wheel, then test the wheel
-image:     ; @scripts/image.sh       # build the container image, or check the Dockerfile without an engine
-docs:      ; @scripts/docs.sh        # generate docs/reference from the tables in the source
+.PHONY: help run demo stream-demo test test-long test-kafka lint build bench perf sim faults fuzz wheel image docs
+help:        ; @sed -n 's/^\([a-z-]*\):\( *\); .* \{2,\}# /  make \1\2 /p' Makefile
+run:         ; @exec scripts/run.sh          # set up, then start a node with default settings
+demo:        ; @exec scripts/demo.sh         # start three nodes with traffic and print the URL of the console
+stream-demo: ; @exec scripts/stream-demo.sh  # process HTTP events with Quix Streams and print the results
+test:        ; @scripts/test.sh              # set up, then run the tests; T='-k name' passes options to pytest
+test-long:   ; @scripts/test-long.sh         # run the long scenarios, the simulation and the short fault matrix
+test-kafka:  ; @scripts/test-kafka.sh        # test Kafka clients and stream engines; compare with Apache Kafka
+lint:        ; @scripts/lint.sh              # check formatting, ruff, imports, types, stubs and clippy
+build:       ; @scripts/setup.sh dev         # install the development tools and build both extensions
+bench:       ; @scripts/bench.sh             # benchmark Sprawl against its peers
+perf:        ; @scripts/perf.sh              # check benchmark results against perf/budgets.toml
+sim:         ; @scripts/sim.sh               # simulate SEEDS clusters under faults on a virtual clock
+faults:      ; @scripts/faults.sh            # run the fault matrix against real nodes (takes hours)
+fuzz:        ; @scripts/fuzz.sh              # run each fuzz target for FUZZ_S seconds (60)
+wheel:       ; @scripts/wheel.sh             # build the sdist and the wheel, then test the wheel
+image:       ; @scripts/image.sh             # build the container image, or check the Dockerfile without an engine
+docs:        ; @scripts/docs.sh              # generate docs/reference from the tables in the source

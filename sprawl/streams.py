@@ -1,0 +1,157 @@
+"""Configure a Quix Streams application from a Sprawl URL and token.
+
+Quix Streams, which the ``streams`` extra installs, connects to the nodes' Kafka listeners.
+"""
+
+import asyncio
+import os
+from collections.abc import Iterable, Sequence
+from dataclasses import asdict
+from typing import TYPE_CHECKING, Any, Final
+
+from sprawl.client import Client
+from sprawl.client.address import Address, parse_all
+from sprawl.client.background import BackgroundLoop
+from sprawl.client.credentials import Credentials, FilePath, resolve_credentials
+from sprawl.errors import InvalidRequest
+from sprawl.text import clean_value
+
+if TYPE_CHECKING:
+    from quixstreams import Application
+
+__all__ = ["application", "kafka_config"]
+
+_DISCOVERY_TIMEOUT_S: Final = 10
+# A crashed instance keeps its partitions for this long. librdkafka's default is 45 s.
+_SESSION_TIMEOUT_MS: Final = 10_000
+
+
+def application(
+    urls: str | Iterable[str] | None = None,
+    *,
+    consumer_group: str,
+    token: str | None = None,
+    ca_file: FilePath | None = None,
+    cert_file: FilePath | None = None,
+    key_file: FilePath | None = None,
+    **options: Any,
+) -> "Application":
+    """Create a Quix Streams application that processes Sprawl topics at least once.
+
+    Args:
+        urls: HTTP URLs of the nodes. Defaults to ``SPRAWL_URL``, then ``http://localhost:8080``.
+        consumer_group: Name of the job. Instances with the same name share the partitions.
+        token: Bearer token or JWT. Defaults to ``SPRAWL_TOKEN``.
+        ca_file: PEM file of the CAs to trust. Defaults to ``SPRAWL_CA_FILE``.
+        cert_file: PEM file of a client certificate. Defaults to ``SPRAWL_CERT_FILE``.
+        key_file: PEM file of its private key. Defaults to ``SPRAWL_KEY_FILE``.
+        **options: Passed to ``quixstreams.Application``. A new group starts at the earliest
+            message unless ``auto_offset_reset`` is given.
+
+    Returns:
+        The application, not yet running.
+
+    Raises:
+        ModuleNotFoundError: The ``streams`` extra is not installed.
+        InvalidRequest: The Kafka listener is off, or exactly-once processing was requested.
+        SprawlError: No node is reachable, or the credentials were rejected.
+    """
+    if options.get("processing_guarantee") == "exactly-once":
+        raise InvalidRequest(
+            "exactly-once processing requires Kafka transactions, which Sprawl does not support; "
+            'use processing_guarantee="at-least-once"',
+            code="invalid_parameter",
+        )
+    try:
+        from quixstreams import Application
+        from quixstreams.kafka.configuration import ConnectionConfig
+    except ModuleNotFoundError as error:
+        raise ModuleNotFoundError(
+            "sprawl.streams requires Quix Streams; run pip install '.[streams]' in Sprawl's "
+            "source directory",
+            name=error.name,
+        ) from error
+
+    config = kafka_config(
+        urls, token=token, ca_file=ca_file, cert_file=cert_file, key_file=key_file
+    )
+    options.setdefault("auto_offset_reset", "earliest")
+    options["consumer_extra_config"] = {
+        "session.timeout.ms": _SESSION_TIMEOUT_MS,
+        **(options.get("consumer_extra_config") or {}),
+    }
+    connection = ConnectionConfig.from_librdkafka_dict(config)
+    return Application(connection, consumer_group=consumer_group, **options)
+
+
+def kafka_config(
+    urls: str | Iterable[str] | None = None,
+    *,
+    token: str | None = None,
+    ca_file: FilePath | None = None,
+    cert_file: FilePath | None = None,
+    key_file: FilePath | None = None,
+) -> dict[str, str]:
+    """Look up the nodes' Kafka listeners. The arguments are those of ``application``.
+
+    Returns:
+        Connection properties for a librdkafka client. They include the token, so do not log them.
+
+    Raises:
+        InvalidRequest: The Kafka listener is off.
+        SprawlError: No node is reachable, or the credentials were rejected.
+    """
+    credentials = resolve_credentials(
+        os.getenv("SPRAWL_TOKEN") if token is None else token,
+        os.getenv("SPRAWL_CA_FILE") if ca_file is None else ca_file,
+        os.getenv("SPRAWL_CERT_FILE") if cert_file is None else cert_file,
+        os.getenv("SPRAWL_KEY_FILE") if key_file is None else key_file,
+    )
+    if urls is None:
+        urls = clean_value(os.getenv("SPRAWL_URL", "")) or "http://localhost:8080"
+    addresses = parse_all(urls, credentials)
+    loop = BackgroundLoop()  # The caller may be inside an event loop, as in a notebook.
+    try:
+        listeners = loop.call(_find_listeners(addresses, credentials))
+    finally:
+        loop.stop()
+
+    protocol = "ssl" if addresses[0].tls else "plaintext"
+    config = {
+        "bootstrap.servers": ",".join(listeners),
+        "security.protocol": protocol,
+        "ssl.ca.location": credentials.ca_file,
+        "ssl.certificate.location": credentials.cert_file,
+        "ssl.key.location": credentials.key_file or credentials.cert_file,
+    }
+    if credentials.token:
+        config |= {
+            "security.protocol": f"sasl_{protocol}",
+            "sasl.mechanism": "PLAIN",
+            "sasl.username": "token",
+            "sasl.password": credentials.token,
+        }
+    return {name: value for name, value in config.items() if value}
+
+
+async def _find_listeners(addresses: Sequence[Address], credentials: Credentials) -> list[str]:
+    """Return the Kafka addresses of the nodes that respond. At least one must have a listener."""
+    results = await asyncio.gather(
+        *(_find_listener(address.url, credentials) for address in addresses), return_exceptions=True
+    )
+    if listeners := [result for result in results if isinstance(result, str)]:
+        return listeners
+    errors = [result for result in results if isinstance(result, BaseException)]
+    # A node's rejection explains more than another node's connection failure.
+    raise min(errors, key=lambda error: getattr(error, "retryable", False))
+
+
+async def _find_listener(url: str, credentials: Credentials) -> str:
+    async with Client(url, timeout_s=_DISCOVERY_TIMEOUT_S, **asdict(credentials)) as client:
+        match await client.get("/v1/whoami"):
+            case {"kafka_address": str(address)}:
+                return address
+    raise InvalidRequest(
+        f"the node at {url} has no Kafka listener; start every node with -kafkaPort",
+        code="invalid_parameter",
+    )
