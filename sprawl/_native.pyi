@@ -1092,6 +1092,33 @@ class Engine:
     def is_needed(self, topic_id: int, partition: int, end: int) -> bool:
         """Return whether offset ``end`` is past the start offset of a known partition."""
 
+    def is_sparse(self, topic_id: int) -> bool:
+        """Return whether compaction may have removed records from a topic."""
+
+    def recount_cold(
+        self,
+        partition: tuple[int, int],
+        offsets: tuple[int, int],
+        totals: Sequence[tuple[int, int, int]],
+    ) -> bool:
+        """Lower a partition's cloud totals to the (expiry time, records, bytes) in ``totals``.
+
+        Return False, without a change, if its cloud-only range is no longer ``offsets``.
+        """
+
+    def compacted_partitions(
+        self, now_ns: int
+    ) -> list[tuple[tuple[int, int], tuple[int, int], int, int, int, int, int]]:
+        """Return the fields of every ``sprawl.log.compaction.plan.Partition``."""
+
+    def recount_stored(
+        self,
+        resized: Sequence[tuple[int, int, int, int, int, int]],
+        before: Lifespans,
+        after: Lifespans,
+    ) -> None:
+        """Update the disk totals after compaction; see ``sprawl.log.compaction.plan.Resized``."""
+
     def is_known(self, topic_id: int) -> bool:
         """Return whether a topic exists, or is deleted but not yet purged."""
 
@@ -1146,7 +1173,7 @@ class Engine:
         self,
         topic: str,
         key: bytes | None,
-        value: bytes,
+        value: bytes | None,
         headers: Sequence[tuple[bytes, bytes]],
         *,
         content_type: str | None,
@@ -1859,6 +1886,21 @@ class SegmentManifest:
         newest ns, original log bytes, and last expiry in ns (0 for never).
         """
 
+    def empty_piece(self, slot: int) -> bytes:
+        """Encode a piece of this manifest that has no partitions."""
+
+    def rewrite(
+        self,
+        data: bytes,
+        topics: Sequence[tuple[int, str | None, Sequence[tuple[int, int]]]],
+        obsolete: Sequence[tuple[tuple[int, int], bytes]],
+        key: str,
+    ) -> tuple[bytes, bytes]:
+        """Return the manifest and file of the segment ``data`` without its ``obsolete`` rows.
+
+        ``obsolete`` has results of ``KeyIndex.obsolete_offsets`` by partition. Raises LogDamaged.
+        """
+
     def spans(self, topic_id: int, partition: int) -> list[_PartitionRange]:
         """Split a partition's range into spans by expiry second, in offset order."""
 
@@ -2004,3 +2046,27 @@ class KafkaOffsetSearch:
 
     def feed(self, page: Page) -> None:
         """Supply that page."""
+
+@final
+class KeyIndex:
+    """The latest record of up to ``keys_max`` keys, for one range of key hashes."""
+
+    def __new__(cls, keys_max: int, first_hash: int) -> KeyIndex: ...
+    @property
+    def next_hash(self) -> int | None:
+        """The ``first_hash`` of the index for the keys that did not fit, if there are any."""
+
+    def add_partition(self, partition: tuple[int, int], cutoff_ns: int, horizon: int) -> None:
+        """Add a partition. Records after ``cutoff_ns`` stay, as do tombstones from ``horizon`` on."""
+
+    def scan(self, page: Page, first: int, end: int) -> int:
+        """Index a page's records in ``[first, end)``. Return the offset at which it stopped."""
+
+    def summaries(self) -> list[tuple[int, bool, int, int]]:
+        """Return the fields of the native ``ScanSummary`` for each partition, in order."""
+
+    def compact(self, entries: Sequence[bytes]) -> list[bytes | None]:
+        """Remove obsolete records from log entries. None means unchanged. Raises LogDamaged."""
+
+    def obsolete_offsets(self, page: Page, first: int, end: int) -> bytes:
+        """Return a page's obsolete offsets in ``[first, end)``, packed as little-endian u64."""

@@ -701,6 +701,16 @@ DAMAGED_LISTED_MAX: Final = 100
 DAMAGED_KNOWN_MAX: Final = 65_536
 # Seconds that a request waits for a compaction.
 COMPACT_WAIT_S: Final = 30.0
+# Interval between checks for partitions that need key compaction.
+COMPACTION_INTERVAL_S: Final = 15
+# Interval between passes that remove every obsolete record, however little space that frees.
+COMPACTION_FULL_PASS_S: Final = 86_400
+# Keys that compaction holds in memory, in 33 MiB. More keys take several scans.
+COMPACTION_KEYS_MAX: Final = 900_000
+# Age at which a replica compacts a window. A follower that is further behind needs a snapshot.
+COMPACTION_REPLICA_AGE_S: Final = 600
+# One slot's manifest of a compacted segment, which must fit one log entry.
+REVISION_SLOT_BYTES_MAX: Final = 960 * KIB
 
 # --- The cloud tier. ---
 

@@ -1,6 +1,7 @@
 //! The engine: one node's log and HTTP edge, shared by all connections.
 use crate::codec::released;
 use crate::commits::{self, CommitSignal, PyFollowed};
+use crate::compaction::{to_partition, PyPartition, PyResized};
 use crate::connection::Connection;
 use crate::errors::to_py;
 use crate::journal::JournalFile;
@@ -667,6 +668,29 @@ impl Engine {
         self.lock().edge.log.is_needed(topic_id, partition, end)
     }
 
+    fn is_sparse(&self, topic_id: u64) -> bool {
+        let log = &self.lock().edge.log;
+        log.topics().find_id(topic_id).is_some_and(|topic| log.is_sparse(topic))
+    }
+
+    fn compacted_partitions(&self, now_ns: i64) -> Vec<PyPartition> {
+        self.lock().edge.log.compacted_partitions(now_ns).into_iter().map(to_partition).collect()
+    }
+
+    fn recount_stored(&self, resized: Vec<PyResized>, before: &Lifespans, after: &Lifespans) {
+        let log = &mut self.lock().edge.log;
+        for (topic_id, partition, base, records, length, new_length) in resized {
+            let batch = StoredBatch { topic_id, partition, base, records, length, append_ns: 0, end_lsn: 0 };
+            log.recount_stored(&batch, new_length, &before.inner, &after.inner);
+        }
+    }
+
+    fn recount_cold(&self, partition: (u64, u16), offsets: (u64, u64), totals: Vec<(i64, u64, u64)>) -> bool {
+        let log = &mut self.lock().edge.log;
+        log.known_part(partition.0, partition.1)
+            .is_some_and(|handle| log.recount_cold(handle, offsets, &totals))
+    }
+
     fn is_known(&self, topic_id: u64) -> bool {
         self.lock().edge.log.topics().find_id(topic_id).is_some()
     }
@@ -799,7 +823,7 @@ impl Engine {
         py: Python<'py>,
         topic: &str,
         key: Option<&[u8]>,
-        value: &[u8],
+        value: Option<&[u8]>,
         headers: Vec<(Vec<u8>, Vec<u8>)>,
         content_type: Option<&str>,
         idempotency_key: &str,
@@ -808,7 +832,8 @@ impl Engine {
         let headers: Vec<_> = headers.iter().map(|(name, value)| (&name[..], &value[..])).collect();
         let record = NewRecord {
             key,
-            value,
+            value: value.unwrap_or_default(),
+            is_tombstone: value.is_none(),
             headers: &headers,
             ttl_s: None,
             content_type: content_type.map(str::as_bytes),
@@ -1223,6 +1248,9 @@ fn stored<'py>(
     let answer = PyDict::new(py);
     answer.set_item("topic", log.topics().get(log.part(handle).topic).name_str())?;
     answer.set_item("payload", PyBytes::new(py, &found.value))?;
+    if found.is_tombstone {
+        answer.set_item("tombstone", true)?;
+    }
     answer.set_item("key", found.key.as_deref().map(|key| text_or_bytes(py, key)))?;
     let headers = PyList::empty(py);
     for (name, value) in &found.headers {

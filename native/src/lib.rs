@@ -6,6 +6,7 @@ use pyo3::prelude::*;
 mod access;
 mod codec;
 mod commits;
+mod compaction;
 mod connection;
 mod cors;
 mod credit;
@@ -31,6 +32,8 @@ mod _native {
     use super::access::{pattern_covers, Grant, QuotaUsage};
     #[pymodule_export]
     use super::commits::CommitSignal;
+    #[pymodule_export]
+    use super::compaction::KeyIndex;
     #[pymodule_export]
     use super::connection::{Connection, Request, Split};
     #[pymodule_export]

@@ -53,6 +53,10 @@ type PyPieces<'py> = Vec<Bound<'py, PyBytes>>;
 type PyTopic = (u64, Option<String>, Vec<(i64, u64)>);
 type PySegments<'py> = (Vec<PyCover>, Vec<(Bound<'py, PyBytes>, Bound<'py, PyBytes>)>);
 
+fn to_topics(topics: &[PyTopic]) -> Vec<Topic<'_>> {
+    topics.iter().map(|(id, name, lifetimes)| Topic { id: *id, name: name.as_deref(), lifetimes }).collect()
+}
+
 #[pyfunction]
 #[pyo3(signature = (parts, topics, covered = Vec::new(), epoch = 0))]
 fn build_segments(
@@ -64,10 +68,7 @@ fn build_segments(
 ) -> PyResult<PySegments<'_>> {
     let slices: Vec<&[u8]> = parts.iter().map(|part| &**part).collect();
     let total = slices.iter().map(|slice| slice.len()).sum();
-    let topics: Vec<Topic<'_>> = topics
-        .iter()
-        .map(|(id, name, lifetimes)| Topic { id: *id, name: name.as_deref(), lifetimes })
-        .collect();
+    let topics = to_topics(&topics);
     covered.sort_unstable();
     let under = UploadContext { epoch, covered: &covered };
     let build = || segment::build_replicated(&slices, &topics, &under, &Bounds::default());
@@ -179,6 +180,29 @@ impl SegmentManifest {
         let slots = py.detach(|| self.inner.slots(bytes_max)).map_err(refused)?;
         let to_py = |pieces: Vec<Vec<u8>>| pieces.iter().map(|piece| PyBytes::new(py, piece)).collect();
         Ok(slots.into_iter().map(|(slot, pieces)| (slot, to_py(pieces))).collect())
+    }
+
+    fn empty_piece(&self, slot: u16) -> Vec<u8> {
+        self.inner.empty_piece(slot)
+    }
+
+    fn rewrite(
+        &self,
+        py: Python<'_>,
+        data: PyBackedBytes,
+        topics: Vec<PyTopic>,
+        obsolete: Vec<((u64, u16), PyBackedBytes)>,
+        key: String,
+    ) -> PyResult<(Vec<u8>, Vec<u8>)> {
+        let rewritten = py.detach(|| {
+            let mut offsets = segment::ObsoleteOffsets::new();
+            for (partition, packed) in &obsolete {
+                let unpacked = packed.chunks_exact(8).flat_map(TryInto::try_into).map(u64::from_le_bytes);
+                offsets.entry(*partition).or_default().extend(unpacked);
+            }
+            segment::rewrite(&self.inner, data, &to_topics(&topics), &offsets, key)
+        });
+        rewritten.map(|segment| (segment.manifest.encode(), segment.data)).map_err(refused)
     }
 
     fn locate(

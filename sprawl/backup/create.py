@@ -21,7 +21,7 @@ from sprawl.errors import LogDamaged, NotFound, SprawlError, Unavailable
 from sprawl.log.backup_protocol import PrunedRange, Started
 from sprawl.log.catalogue import Catalogue
 from sprawl.log.checkpoint import low_states
-from sprawl.log.cloud.layout import build_name, object_name, segment_name
+from sprawl.log.cloud.layout import build_name, locate_objects, object_name, segment_name
 from sprawl.log.journal import JOURNAL_NAME
 from sprawl.log.pruning.state import (
     PrunedWindows,
@@ -196,11 +196,12 @@ class _Backup:
         self._progress.start("Copying cloud objects", total_bytes)
         wanted = {*map(segment_name, segments), *map(build_name, segments)}
         files = []
-        for key in self._session.object_keys():
+        # Compaction may have moved segments to the trash since the log was copied.
+        for key, source in locate_objects(self._session.object_keys()).items():
             name = object_name(key)
-            if name in wanted or (open_build and name.startswith(open_build)):
+            if name in wanted or (open_build and key == source and name.startswith(open_build)):
                 files.append(OBJECTS_PREFIX + key)
-                archive.write_file(self._folder / files[-1], self._download(key))
+                archive.write_file(self._folder / files[-1], self._download(source))
         return files
 
     def _download(self, key: str) -> Iterator[bytes]:

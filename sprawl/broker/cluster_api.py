@@ -63,7 +63,9 @@ class ClusterApi:
 
     async def put(self, target: str, body: object) -> Any:
         """Send a PUT request with a JSON body and return its JSON response."""
-        return orjson.loads((await self._send(Request("PUT", target, _JSON, orjson.dumps(body)))).body)
+        return orjson.loads(
+            (await self._send(Request("PUT", target, _JSON, orjson.dumps(body)))).body
+        )
 
     async def delete(self, path: str) -> None:
         """Send a DELETE request."""
@@ -94,7 +96,20 @@ class ClusterApi:
         number, _, _, next_offset = cursor_decode(cursor)[0]
         topic_id = topic_id_text(number)
         messages = [
-            Message(topic, topic_id, partition, at, ms, key, value or b"", headers, ttl, None, kind)
+            Message(
+                topic,
+                topic_id,
+                partition,
+                at,
+                ms,
+                key,
+                value or b"",
+                headers,
+                ttl,
+                None,
+                kind,
+                value is None,
+            )
             for at, ms, key, value, headers, ttl, _, kind in records
             if offset <= at < next_offset
         ]

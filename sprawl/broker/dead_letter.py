@@ -85,7 +85,7 @@ async def store_dead_letters(
         letter = Record(
             live.config.dead_letter,
             _bytes(found.stored["key"]),
-            found.stored["payload"],
+            None if found.stored.get("tombstone") else found.stored["payload"],
             _headers(
                 found,
                 path,

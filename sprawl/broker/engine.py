@@ -76,6 +76,7 @@ class StoredMessage(TypedDict):
 
     topic: str
     payload: bytes
+    tombstone: NotRequired[bool]
     key: str | bytes | None
     headers: list[tuple[str | bytes, str | bytes]]
     content_type: str | None
@@ -272,7 +273,7 @@ class Engine(Protocol):
         self,
         topic: str,
         key: bytes | None,
-        value: bytes,
+        value: bytes | None,
         headers: Sequence[tuple[bytes, bytes]],
         *,
         content_type: str | None,

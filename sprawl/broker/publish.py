@@ -26,7 +26,7 @@ class Record(NamedTuple):
 
     topic: str
     key: bytes | None
-    value: bytes
+    value: bytes | None
     headers: Sequence[tuple[bytes, bytes]]
     content_type: str | None
     idempotency_key: str

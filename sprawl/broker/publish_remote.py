@@ -34,7 +34,7 @@ async def publish_remote(
     connection: Connection,
     topic: str,
     key: bytes | None,
-    value: bytes,
+    value: bytes | None,
     headers: Sequence[tuple[bytes, bytes]],
     *,
     content_type: str | None,

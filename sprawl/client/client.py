@@ -135,6 +135,7 @@ class Client:
         idempotency_key: str | None = None,
         partition: int | None = None,
         if_match: int | None = None,
+        tombstone: bool = False,
     ) -> Receipt:
         """Publish one message and wait for its acknowledgement.
 
@@ -153,6 +154,7 @@ class Client:
                 Generated if omitted, so that retries are safe.
             partition: Target partition, overriding the key.
             if_match: Append only if this is the partition's last offset.
+            tombstone: Send a null value, which deletes ``key`` from a compacted topic.
 
         Returns:
             The message's position and the durability it reached.
@@ -163,7 +165,10 @@ class Client:
             PreconditionFailed: ``if_match`` did not match.
             SprawlError: Any other failure. Its ``outcome`` says whether the message may be stored.
         """
-        data, content_type = encode_payload(data, json, content_type)
+        if not tombstone:
+            data, content_type = encode_payload(data, json, content_type)
+        elif data is not None or json is not UNSET:
+            raise TypeError("a tombstone has no data or json")
         outgoing = Outgoing(
             data=data,
             key=None if key is None else to_bytes(key, "key"),
@@ -172,7 +177,7 @@ class Client:
             ttl_s=ttl_s,
             idempotency_key=idempotency_key or self._caller.state.next_idempotency_key(),
         )
-        if self._encryption is not None:
+        if self._encryption is not None and data is not None:
             envelope = self._encryption.encrypt(data, outgoing.key)
             outgoing = msgspec.structs.replace(outgoing, data=envelope)
         if partition is not None or fits_headers(outgoing):

@@ -67,10 +67,11 @@ class Message(msgspec.Struct, frozen=True, gc=False):
         timestamp_ms: Message timestamp.
         key: Partitioning key, if any.
         data: The payload, exactly as published.
-        raw_headers: Headers as ordered pairs of bytes.
+        raw_headers: Headers as ordered pairs of bytes. Names can repeat; a null value is empty.
         ttl_s: The message's own TTL. Set only when reading a single partition.
         idempotency_key: Its deduplication key. Set only when reading a single partition.
         content_type: Media type of the payload, if any.
+        is_tombstone: The value is null, which deletes the key. ``data`` is then empty.
     """
 
     topic: str
@@ -84,6 +85,7 @@ class Message(msgspec.Struct, frozen=True, gc=False):
     ttl_s: int | None = None
     idempotency_key: str | None = None
     content_type: str | None = None
+    is_tombstone: bool = False
 
     @property
     def id(self) -> str:
@@ -135,6 +137,8 @@ class Wire(msgspec.Struct, frozen=True):
     content_type: str | None = None
     payload: str | None = None
     base64: str | None = None
+    tombstone: bool = False
+    header_list: list[tuple[str, str | _Binary | None]] | None = None
 
 
 class Gap(msgspec.Struct, frozen=True, rename={"from_": "from"}):
@@ -187,9 +191,11 @@ def members_of(wire: Wire, topic: str = "") -> dict[str, Any]:
         "key": _decode_bytes(wire.key, wire.key_base64),
         "data": _decode_bytes(wire.payload, wire.base64) or b"",
         "raw_headers": [
-            (name.encode(), _decode_header(value)) for name, value in wire.headers.items()
+            (name.encode(), _decode_header(value or ""))
+            for name, value in wire.header_list or wire.headers.items()
         ],
         "content_type": wire.content_type,
+        "is_tombstone": wire.tombstone,
     }
 
 

@@ -37,9 +37,10 @@ def publish_request(
     """Validate ``message``, which must have an idempotency key, and build its request.
 
     Pass ``partition`` if ``fits_headers`` is false, because nodes do not route batches by key.
+    A message without data is a tombstone.
     """
     assert message.idempotency_key is not None
-    data = to_bytes(message.data)
+    data = b"" if message.data is None else to_bytes(message.data)
     key = None if message.key is None else to_bytes(message.key, "key")
     check_payload(data)
     record_headers = headers_of(
@@ -56,8 +57,10 @@ def publish_request(
     if not fits_headers(message):
         headers.append(("Content-Type", "application/x-sprawl-batch"))
         now_ms = time.time_ns() // 1_000_000
-        record = (key, data, record_headers, now_ms)
+        record = (key, None if message.data is None else data, record_headers, now_ms)
         return Request("POST", target, (*headers, *batch_marker([record])), encode_batch([record]))
+    if message.data is None:
+        target += "?tombstone=true"
     if message.content_type is not None:
         headers.append(("Content-Type", message.content_type))
     if message.key is not None:

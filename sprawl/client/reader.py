@@ -383,6 +383,7 @@ class Reader:
                 ttl,
                 name,
                 kind,
+                value is None,
             )
             for offset, time_ms, key, value, headers, ttl, name, kind in decode_batches(
                 response.body

@@ -130,6 +130,7 @@ class Client:
         idempotency_key: str | None = None,
         partition: int | None = None,
         if_match: int | None = None,
+        tombstone: bool = False,
     ) -> Receipt:
         """Publish one message and wait for its acknowledgement.
 
@@ -148,6 +149,7 @@ class Client:
                 Generated if omitted, so that retries are safe.
             partition: Target partition, overriding the key.
             if_match: Append only if this is the partition's last offset.
+            tombstone: Send a null value, which deletes ``key`` from a compacted topic.
 
         Returns:
             The message's position and the durability it reached.
@@ -173,6 +175,7 @@ class Client:
                 idempotency_key=idempotency_key,
                 partition=partition,
                 if_match=if_match,
+                tombstone=tombstone,
             )
         )
 

@@ -204,6 +204,27 @@ class HistoryPlacement:
             if len(ends) >= REPLICAS_WANTED_COUNT
         }
 
+    async def unpruned_slots(self) -> Slots:
+        """Return a bitmap of the slots whose old batches no storage node needs from its peers.
+
+        If nodes may prune, all must respond and have caught up on the slot. They then know about its
+        compacted topics, and no longer prune them.
+        """
+        if (share := self.share) is None or self._log is None:
+            return 0
+        ends = self._log.kept_ends() if share.may_prune else {}
+        if ends:
+            await asyncio.sleep(REMOTE_FETCH_RETRY_S)  # Under load, followers lag slightly.
+        peers = self._state().storage_nodes - {self._me}
+        statuses = await self._fetch_statuses(peers)
+        if share.may_prune and len(statuses) < len(peers):
+            return 0
+        slots = ALL_SLOTS & ~self._log.pruned_slots
+        for status in statuses.values():
+            slots &= ~int.from_bytes(status.pruned, "little")
+            slots &= ~slots_of(slot for slot, end in ends.items() if status.ends.get(slot, 0) < end)
+        return slots
+
     async def catch_up(self) -> None:
         """Wait until this node has synced everything that the slot leaders have committed so far.
 

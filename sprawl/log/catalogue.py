@@ -29,6 +29,7 @@ from msgspec import Struct
 from sprawl._native import SegmentManifest, snapshot_entries
 from sprawl.errors import LogDamaged, StartError
 from sprawl.limits import CATALOGUE_BYTES, MANIFEST_PIECE_BYTES
+from sprawl.log.cloud.layout import original_key
 from sprawl.log.owner_record import OWNER_KEY, OwnerRecord, decode_owner
 from sprawl.log.retention import ColdSpan
 from sprawl.log.store import (
@@ -177,6 +178,8 @@ class Catalogue:
         self._loaded_bytes = 0
         self._sizes: dict[str, int] = {}
         self._times: dict[str, tuple[int, int]] = {}
+        # The newest key of each compacted segment, by its original key.
+        self._revisions: dict[str, str] = {}
         self.changes = 0
         """Incremented whenever manifest records are added or replicated."""
 
@@ -251,8 +254,7 @@ class Catalogue:
             for manifest in manifests.values():
                 self._count_segment(manifest)
             for manifest in learned.removed.values():
-                self._sizes.pop(manifest.key, None)
-                self._times.pop(manifest.key, None)
+                self._forget_segment(manifest.key)
             self.changes += 1
 
     def moved(
@@ -303,8 +305,7 @@ class Catalogue:
             for name in names:
                 self._evict_slot(_SLOT.unpack_from(name, len(COLD_STATE))[0])
             for key in keys:
-                self._sizes.pop(key, None)
-                self._times.pop(key, None)
+                self._forget_segment(key)
 
     def find(
         self, slot: int, topic_id: int, partition: int, offset: int, since_ns: int
@@ -354,6 +355,10 @@ class Catalogue:
         """Yield (state key, manifest) for every stored single-slot part of a segment manifest."""
         for name, value in self._store.state_iter(COLD_STATE):
             yield name, SegmentManifest(_stored(name, value)[1])
+
+    def stored_pieces(self, slot: int, sequence: int, part: int) -> list[tuple[int, bytes]]:
+        """Return the (window end, piece) pairs that a slot has for one segment, in order."""
+        return self._load_pieces(COLD_STATE + PIECE_KEY.pack(slot, sequence, part, 0)[:-2])
 
     def is_covered(self, window: Window) -> bool:
         """Return True if a sealed log window has entries and all of them have been uploaded."""
@@ -409,9 +414,31 @@ class Catalogue:
     def _count_segment(self, manifest: SegmentManifest) -> None:
         """Record a segment's size, and widen its time range by that of one manifest piece."""
         key, oldest_ns, newest_ns = manifest.key, manifest.oldest_ns, manifest.newest_ns
+        original = original_key(key)
+        newest = self._revisions.get(original, original)
+        if key < newest:
+            return
+        if key > newest:
+            self._forget_segment(newest)
+            self._revisions[original] = key
         known = self._times.get(key, (oldest_ns, newest_ns))
         self._sizes[key] = manifest.size
         self._times[key] = (min(known[0], oldest_ns), max(known[1], newest_ns))
+
+    def _forget_segment(self, key: str) -> None:
+        original = original_key(key)
+        newest = self._revisions.pop(original, original)
+        self._sizes.pop(newest, None)
+        self._times.pop(newest, None)
+
+    def _load_pieces(self, prefix: bytes) -> list[tuple[int, bytes]]:
+        """Read pieces in one transaction, because compaction replaces several at once."""
+        pieces, start = [], prefix
+        with self._store.state_view() as states:
+            while found := states.seek_ge(start, prefix):
+                pieces.append(_stored(found[0], bytes(found[1])))
+                start = found[0] + b"\0"
+        return pieces
 
     def _of_slot(self, slot: int) -> _Slot:
         with self._lock:
@@ -420,10 +447,7 @@ class Catalogue:
                 self._slots.move_to_end(slot)
                 return kept[0]
             # Load under the lock, so that a concurrent addition is not missed.
-            pieces = [
-                _stored(name, value)[1]
-                for name, value in self._store.state_iter(COLD_STATE + _SLOT.pack(slot))
-            ]
+            pieces = [piece for _, piece in self._load_pieces(COLD_STATE + _SLOT.pack(slot))]
             found = tuple((SegmentManifest(piece), piece) for piece in pieces)
             # Each piece is cached both encoded and parsed.
             self._cache_slot(slot, found, 2 * sum(map(len, pieces)))
@@ -542,10 +566,36 @@ def unapplied_states(
             slot, sequence = _SLOT.unpack(key)[0], counter_of(b"cover", value)
         if catalogue.cover(slot) < sequence:
             missing.append(((slot, sequence), (key, value)))
+        elif len(key) == PIECE_KEY.size and _is_revision(value):
+            states |= _replacement(catalogue, key, value)
     found = ends({place for place, _ in missing})
     for place, record in missing:
         states |= states_of_records([record], found[place])
     return states
+
+
+def revision_states(states: Mapping[bytes, bytes]) -> dict[bytes, bytes]:
+    """Select the pieces of compacted segments. Write them in one transaction."""
+    return {
+        name: value
+        for name, value in states.items()
+        if name.startswith(COLD_STATE) and _is_revision(_stored(name, value)[1])
+    }
+
+
+def _is_revision(piece: bytes) -> bool:
+    key = SegmentManifest(piece).key
+    return original_key(key) != key
+
+
+def _replacement(catalogue: Catalogue, key: bytes, piece: bytes) -> dict[bytes, bytes]:
+    """Return the state record for a revised piece, or {} if its segment is newer or deleted."""
+    slot, sequence, part, number = PIECE_KEY.unpack(key)
+    stored = catalogue.stored_pieces(slot, sequence, part)
+    known, new = [SegmentManifest(one).key for _, one in stored], SegmentManifest(piece).key
+    if not known or max(known) > new or known[number : number + 1] == [new]:
+        return {}
+    return states_of_records([(key, piece)], stored[0][0])
 
 
 def window_ends(

@@ -7,7 +7,7 @@ corruption. This module only plans the writes, and runs on pool threads.
 
 import struct
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final, Protocol
 
 from msgspec import Struct
@@ -26,6 +26,7 @@ from sprawl.log.checkpoint import cleaned_state, end_states, slot_states
 from sprawl.log.pruning.state import prune_state_key
 from sprawl.log.store import (
     Absent,
+    Cleaned,
     Cleaning,
     Item,
     LogStore,
@@ -74,6 +75,8 @@ class Sparse(Struct, frozen=True):
 
     window: Window
     kept: Sequence[Run]
+    replaced: Mapping[int, bytes] = {}
+    """Entries outside ``kept`` that key compaction has shortened or emptied, by position."""
 
 
 class SparseWindows:
@@ -179,7 +182,7 @@ class SparseWindows:
             count += 1
             if kept * CLEANED_SHARE > span:
                 return None, count
-        runs = _merge_adjacent(found)
+        runs = merge_adjacent(found)
         is_sparse = (kept + CLEANED_RUN_BYTES * len(runs)) * CLEANED_SHARE <= held
         return runs if is_sparse and held - kept >= CLEANED_BYTES_MIN else None, count
 
@@ -193,6 +196,10 @@ def plan_cleaning(store: LogStore, sparse: Sparse) -> tuple[Cleaning, Window]:
     groups = list(_groups(store.pieces(window.first_lsn, window.end_lsn)))
     runs = list(_split(sparse.kept, [group[0].lsn for group in groups]))
     kept = list(zip(runs, _read(store, runs), strict=True))
+    if sparse.replaced:
+        kept += [((lsn, lsn + len(data)), data) for lsn, data in sparse.replaced.items() if data]
+        kept.sort(key=_begin)
+        groups = [group for group in groups if _shrinks(store, window, group, kept)]
     parts: list[bytes] = []
     skip: list[Run] = []
     at = window.first_lsn
@@ -217,7 +224,7 @@ def plan_cleaning(store: LogStore, sparse: Sparse) -> tuple[Cleaning, Window]:
     return cleaning, window_of(header, cleaned_bytes)
 
 
-def _merge_adjacent(ranges: Iterable[Run]) -> list[Run]:
+def merge_adjacent(ranges: Iterable[Run]) -> list[Run]:
     """Sort ranges and merge adjacent ones, up to ``LOG_STRETCH_BYTES`` each."""
     out: list[Run] = []
     for start, end in sorted(ranges):
@@ -274,6 +281,18 @@ def _rewrite(
     if high < end:
         items.append(piece_item(high, store.read_log(high, end - high), high))
     return Rewrite(first.lsn, end, items)
+
+
+def _shrinks(
+    store: LogStore, window: Window, group: Sequence[Piece], kept: Sequence[tuple[Run, bytes]]
+) -> bool:
+    """Return whether the fragments in ``group`` hold more of the window than its ``kept`` ranges."""
+    low, high = max(group[0].lsn, window.first_lsn), min(group[-1].end_lsn, window.end_lsn)
+    cleaned = sum(
+        part.end_lsn - part.lsn for part in store.iter_log(low, high) if isinstance(part, Cleaned)
+    )
+    inside = kept[bisect_left(kept, low, key=_begin) : bisect_left(kept, high, key=_begin)]
+    return sum(len(data) for _, data in inside) != high - low - cleaned
 
 
 def _begin(kept: tuple[Run, bytes]) -> int:

@@ -45,7 +45,7 @@ from sprawl.log.publisher_ids import excess_publisher_id_keys, publisher_id_stat
 from sprawl.log.recovery import FLAWED_STATE, log_end
 from sprawl.log.retention import Cleaner, ColdSpan, Overdue, Stored, retention_candidates
 from sprawl.log.retention import Engine as RetentionEngine
-from sprawl.log.store import LogStore
+from sprawl.log.store import Cleaning, LogStore
 from sprawl.log.times import Downtime, time_state
 from sprawl.log.windows import IndexDamaged, Window, Windows
 from sprawl.model import ALL_SLOTS, Slots
@@ -449,6 +449,21 @@ class LogMaintenance:
                     "cleaning of window %d postponed: %s", sparse.window.first_lsn, error.detail
                 )
 
+    @contextlib.asynccontextmanager
+    async def exclusive(self, window: Window) -> AsyncIterator[None]:
+        """Suspend maintenance and pruning, and restore the pruned batches of ``window``."""
+        async with self._round_lock, self._backfill().whole(window, ALL_SLOTS):
+            yield
+
+    async def rewrite(self, sparse: Sparse) -> bool:
+        """Clean a window inside ``exclusive``. Return False to retry later; raises LogDamaged."""
+        await self.save_start_offsets()
+        async with self._windows.rewriting:
+            if self._is_frozen() or sparse.window not in self._windows.all:
+                return False
+            planned = await self._run(partial(plan_cleaning, self._store, sparse))
+            return await self._apply_cleaning(sparse.window, *planned)
+
     async def _clean_unless_changed(self, sparse: Sparse) -> bool:
         """Remove a log window's obsolete batches, unless it has changed since it was scanned.
 
@@ -469,6 +484,9 @@ class LogMaintenance:
             _log.warning("cannot clean window %d: %s", window.first_lsn, error.detail)
             self._sparse.exclude(window)
             return True
+        return await self._apply_cleaning(window, cleaning, cleaned)
+
+    async def _apply_cleaning(self, window: Window, cleaning: Cleaning, cleaned: Window) -> bool:
         cleaning = replace(cleaning, known=await self._dedup_checkpoint(window))
         done: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
         self._committer.clean_window(cleaning, partial(_resolve, done))

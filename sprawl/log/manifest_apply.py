@@ -17,6 +17,7 @@ from sprawl.log.catalogue import (
     Place,
     manifest_records,
     removed_pieces,
+    revision_states,
     unapplied_states,
     window_ends,
 )
@@ -76,6 +77,7 @@ class ManifestApplier:
         *,
         run: Run,
         skip_spans: Callable[[Sequence[ColdSpan]], None],
+        is_sparse: Callable[[int], bool],
     ) -> None:
         self._store = store
         self._windows = windows
@@ -84,6 +86,7 @@ class ManifestApplier:
         self._replica = replica
         self._run = run
         self._skip_spans = skip_spans
+        self._is_sparse = is_sparse
 
     def plan(self, window: Window, items: Sequence[Item]) -> CatalogueUpdate | None:
         """Return the cloud catalogue changes in ``items``, a newly sealed log window's index.
@@ -97,15 +100,31 @@ class ManifestApplier:
     async def apply(self, update: CatalogueUpdate) -> None:
         """Persist the catalogue changes, then apply them to the in-memory catalogue."""
         for manifest in update.removed.values():
-            for topic_id, partition, *_ in manifest.partitions:
+            for topic_id, partition, slot, *_ in manifest.partitions:
+                if self._is_sparse(topic_id) and await self._run(
+                    partial(self._has_other_segments, update, slot, topic_id, partition)
+                ):
+                    # Compaction can empty a segment that follows live ones.
+                    continue
                 # The leader removes only unreadable data, so advance the log start offset past it.
                 self._skip_spans(manifest.spans(topic_id, partition))
             await asyncio.sleep(0)
         await self._maintenance.save_start_offsets()
+        if revised := await self._run(partial(revision_states, update.states)):
+            await self._maintenance.put_states(revised)
         # Manifest keys sort before coverage keys, so a stored coverage implies its manifests.
-        names = sorted(update.states)
+        names = sorted(update.states.keys() - revised.keys())
         for at in range(0, len(names), STATES_PUT_MAX):
             batch = names[at : at + STATES_PUT_MAX]
             await self._maintenance.put_states({name: update.states[name] for name in batch})
         await self._maintenance.put_states({}, list(update.removed))
         await self._run(partial(self._catalogue.learn, update))
+
+    def _has_other_segments(
+        self, update: CatalogueUpdate, slot: int, topic_id: int, partition: int
+    ) -> bool:
+        """Return whether a partition is in any segment that ``update`` does not remove."""
+        removed = {manifest.key for manifest in update.removed.values()}
+        return any(
+            found.key not in removed for found in self._catalogue.ranges(slot, topic_id, partition)
+        )

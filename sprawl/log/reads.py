@@ -177,7 +177,7 @@ def _read_parts(
         located.append(batch)
         size += batch.length
     covered = end if is_whole else located[-1].end
-    parts = store.read_ranges([(batch.lsn, batch.length) for batch in located])
+    parts = store.read_entries([(batch.lsn, batch.length) for batch in located])
     return Parts(covered, located, parts, [])
 
 

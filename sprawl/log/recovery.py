@@ -26,6 +26,7 @@ from sprawl.log.catalogue import (
     Record,
     manifest_records,
     new_history,
+    revision_states,
     unapplied_states,
     window_ends,
 )
@@ -271,6 +272,8 @@ def restore(
     if catalogue is not None:
         engine.set_cold(True)
         lost = unapplied_manifest_states(store, found, catalogue)
+        if revised := revision_states(lost):
+            store.state_put(revised)
         catalogue.count(lost)
         _restore_cold(engine, store, found, catalogue)
     for window in found.windows:

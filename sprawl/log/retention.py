@@ -230,7 +230,7 @@ class Cleaner:
         ``ending`` is its (topic id, partition, end offset). An unreadable batch returns 0, unless
         it is corrupt and must be kept because other nodes may have it.
         """
-        (data,) = self._store.read_ranges([(lsn, length)])
+        (data,) = self._store.read_entries([(lsn, length)])
         if isinstance(data, Pruned):
             topic_id, partition, end = ending
             batch = next(self._windows.batches_in(window, topic_id, partition, end - 1), None)

@@ -545,6 +545,14 @@ class LogStore:
         with self._reading() as txn, txn.cursor(self._log) as cursor:
             return [_range(cursor, lsn, lsn + length) for lsn, length in ranges]
 
+    def read_entries(self, entries: Sequence[tuple[int, int]]) -> list[bytes | Absent]:
+        """Read indexed entries like ``read_ranges``, even if compaction has shortened them since."""
+        found = self.read_ranges(entries)
+        for at, data in enumerate(found):
+            if isinstance(data, Cleaned) and data.lsn > (lsn := entries[at][0]):
+                (found[at],) = self.read_entries([(lsn, data.lsn - lsn)])
+        return found
+
     def iter_log(self, lsn: int, end_lsn: int | None = None) -> Iterator[LogBytes | Absent]:
         """Yield the data and absent ranges that make up ``[lsn, end_lsn)``, in order.
 

@@ -9,13 +9,16 @@ from typing import Final
 from sprawl._native import find_sequences
 from sprawl.errors import LogDamaged
 from sprawl.limits import REPLICA_READ_ENTRIES_MAX
-from sprawl.log.store import LogStore, Pruned
+from sprawl.log.store import Cleaned, Damage, LogStore, Pruned
 from sprawl.log.windows import IndexDamaged, Window, Windows
 
 _SLOTS: Final = 2
 _SECTION: Final = struct.Struct(">QB")
 _PLACE: Final = struct.Struct(">QBHQ")
 _LENGTH: Final = struct.Struct("<I")
+# The record counts in an entry: as appended (little-endian), and as stored (big-endian).
+_ENVELOPE_COUNT: Final = slice(56, 60)
+_BATCH_COUNT: Final = slice(121, 125)
 
 
 def read_stream(
@@ -24,7 +27,7 @@ def read_stream(
     """Return about ``bytes_max`` of a slot's entries in ``[first, end)``, and the next sequence.
 
     At least one entry is returned. If entry ``first`` is pruned, return its range instead, and if
-    it no longer exists, None. Raises LogDamaged.
+    it was deleted or compacted, None. Raises LogDamaged.
     """
     parts: list[bytes] = []
     size, sequence = 0, first
@@ -39,7 +42,7 @@ def read_stream(
                 if sequence >= end or size >= bytes_max:
                     break
                 envelope = _envelope(store, lsn)
-                if isinstance(envelope, Pruned):
+                if not isinstance(envelope, bytes):
                     return (b"".join(parts), sequence) if parts else envelope
                 parts.append(envelope)
                 size += len(envelope)
@@ -47,10 +50,20 @@ def read_stream(
     return (b"".join(parts), sequence) if parts else None
 
 
-def _envelope(store: LogStore, lsn: int) -> bytes | Pruned:
-    """Read the entry at ``lsn``, which may be pruned between the two reads. Raises LogDamaged."""
-    head = store.read_or_pruned(lsn, _LENGTH.size)
-    return head if isinstance(head, Pruned) else store.read_or_pruned(lsn, *_LENGTH.unpack(head))
+def _envelope(store: LogStore, lsn: int) -> bytes | Pruned | None:
+    """Read the entry at ``lsn``, or return None if records were removed from it. Raises LogDamaged."""
+    (entry,) = store.read_ranges([(lsn, _LENGTH.size)])
+    if isinstance(entry, bytes):
+        # The entry may be pruned or compacted between the two reads.
+        (entry,) = store.read_ranges([(lsn, _LENGTH.unpack(entry)[0])])
+    if isinstance(entry, Damage):
+        raise LogDamaged(
+            f"log positions {entry.lsn} to {entry.end_lsn}: {entry.why}",
+            members={"lsn": entry.lsn, "end_lsn": entry.end_lsn},
+        )
+    if isinstance(entry, bytes):
+        return entry if entry[_ENVELOPE_COUNT] == entry[_BATCH_COUNT][::-1] else None
+    return None if isinstance(entry, Cleaned) else entry
 
 
 def _places(store: LogStore, window: Window, slot: int, sequence: int) -> list[tuple[int, int]]:

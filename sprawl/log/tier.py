@@ -28,6 +28,9 @@ from sprawl.log.checkpoint import (
     low_states,
 )
 from sprawl.log.committer import Commit, Committer
+from sprawl.log.compaction.compactor import Compactor
+from sprawl.log.compaction.disk import WindowRewriter
+from sprawl.log.compaction.plan import Engine as CompactionEngine
 from sprawl.log.corruption import CorruptionRegistry
 from sprawl.log.index_repair import IndexRepair
 from sprawl.log.journal import Engine as JournalEngine
@@ -82,6 +85,7 @@ class Engine(
     MaintenanceEngine,
     OldestEngine,
     FetchEngine,
+    CompactionEngine,
     Protocol,
 ):
     """The operations of the native engine that the disk tier and its components use."""
@@ -292,6 +296,7 @@ class DiskTier:
             is_pinned=self._is_being_copied,
             now_ns=now_ns,
             age_s=memory_age_s,
+            compacted_slots=lambda: self.compactor.slots() if catalogue is None else 0,
         )
 
         self.reader: Final = PageReader(
@@ -319,6 +324,18 @@ class DiskTier:
             run=run,
             repair_index=self.index_repair.rebuild,
             read=self.reader.page,
+        )
+        self.window_rewriter: Final = WindowRewriter(
+            store, windows, engine, self.maintenance, self.replica, run=run, now_ns=now_ns
+        )
+        self.compactor: Final[Compactor] = Compactor(
+            store,
+            engine,
+            self.window_rewriter if catalogue is None else None,
+            read=self.reader.page,
+            run=run,
+            put_states=self.maintenance.put_states,
+            now_ns=now_ns,
         )
 
         new_sender = partial(
@@ -352,6 +369,7 @@ class DiskTier:
             self.replica,
             run=self.pool.run,
             skip_spans=self._engine.skip_cold_ranges,
+            is_sparse=self._engine.is_sparse,
         )
 
     # --- Lifecycle ---
@@ -469,7 +487,7 @@ class DiskTier:
             await self.maintenance.age_out(_END_OF_TIME_NS)
 
     async def compact(self, timeout_s: float) -> bool:
-        """Apply retention and clean all windows. Return False if still running after ``timeout_s``.
+        """Compact keys, apply retention and clean windows. Return False if still running after ``timeout_s``.
 
         Raise Conflict if a compaction is already in progress.
         """
@@ -485,7 +503,11 @@ class DiskTier:
 
     async def _compact(self) -> int:
         await self.sealer.seal_synced()
-        return await self.maintenance.step(full_scan=True)
+        dropped = await self.maintenance.step(full_scan=True)
+        if self.catalogue is None and self.compactor.partitions():
+            await self.evict_memory()
+        await self.compactor.compact(is_requested=True)
+        return dropped
 
     async def add_lapse(self, start_ns: int, end_ns: int) -> None:
         """Persist a downtime interval that must not count towards message retention.

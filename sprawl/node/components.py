@@ -776,4 +776,5 @@ def _cloud_tier(
         may_claim=lambda: not may_join or engine.head_lsn() > 0,
     )
     disk.use_cloud(cloud.reads.read, cloud.make_room)
+    disk.compactor.rewriter = cloud.rewriter
     return cloud

@@ -146,6 +146,7 @@ class Node:
         if components.disk is not None:
             # Started after the cloud tier, which it reads from.
             self.tasks.start("log.oldest", self._every_second(components.disk.oldest_times.look))
+            self.tasks.start("log.compact-keys", components.disk.compactor.run())
         new_cluster = components.new_cluster
         if new_cluster is not None and not components.is_alone:
             joined = await _run_until(self._stop_requested, self._join(new_cluster))

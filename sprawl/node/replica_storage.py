@@ -132,6 +132,7 @@ class ReplicaStorage:
         """
         self._disk.remote_fetcher.peer_slots = self._disk.pruner.placement = placement
         self._disk.backups.catch_up = placement.catch_up
+        self._disk.window_rewriter.unpruned_slots = placement.unpruned_slots
         await self._disk.pruner.run()
 
     @property

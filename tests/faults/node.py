@@ -29,6 +29,8 @@ _PROGRAMS: Final = {
     "sprawl": ["-c", "from sprawl.cli.node import main; raise SystemExit(main())"],
     # Transfers slot leadership continuously.
     "restless": ["-m", "tests.cluster.transferring_node"],
+    # Compacts keys in small steps, and can crash between them.
+    "compacting": ["-m", "tests.cluster.compacting_node"],
     # Each of three nodes leads a third of the slots.
     "spread": [
         "-c",

@@ -49,7 +49,7 @@ pub struct Envelope {
     pub append_ns: i64,
     /// Earliest expiry of a record in nanoseconds since the Unix epoch; 0 is never.
     pub expiry_ns: i64,
-    /// Records in the batch.
+    /// Records in the batch, including any that compaction has removed.
     pub records_count: u32,
 }
 

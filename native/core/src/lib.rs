@@ -24,6 +24,7 @@
 pub mod access;
 pub mod arena;
 pub mod batch;
+pub mod compaction;
 pub mod credit;
 pub mod cursor;
 pub mod delay;

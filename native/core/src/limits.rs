@@ -11,7 +11,7 @@ pub const BODY_BYTES_MAX: usize = 16 * 1024 * 1024;
 pub const BATCH_RECORDS_MAX: usize = 10_000;
 /// Bytes that a compressed batch may inflate to.
 pub const INFLATED_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Inflated bytes per compressed byte.
+/// Highest compression ratio of a batch that older nodes and clients can read.
 pub const INFLATED_RATIO_MAX: usize = 100;
 /// Decompressed bytes of all batches in one request body. Decompression blocks the event loop.
 pub const BODY_INFLATED_BYTES_MAX: usize = 128 * 1024 * 1024;

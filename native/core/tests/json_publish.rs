@@ -489,7 +489,7 @@ fn given(item: &Item<'_>) -> Expected {
     let content = match &item.content {
         Content::Text(text) => Value::from(&**text),
         Content::Json(json) => serde_json::from_str(json).expect("kept JSON is JSON"),
-        Content::Binary(_) => unreachable!("not generated"),
+        Content::Binary(_) | Content::Tombstone => unreachable!("not generated"),
     };
     let headers = item.headers.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
     (content, item.key.as_deref().map(str::to_owned), headers, item.ttl_s)

@@ -21,7 +21,7 @@ fn check(item: &Item<'_>) {
             write_string(&mut written, text);
             assert_eq!(serde_json::from_slice::<String>(&written).expect("a JSON string"), **text);
         }
-        Content::Binary(_) => {}
+        Content::Binary(_) | Content::Tombstone => {}
     }
 }
 

@@ -80,7 +80,8 @@ class RedriveStore:
         self._check_owner()
         headers, name = copy_headers(letter), f"redrive/{letter.id}"
         topic, kind = self._topics.copies, letter.content_type
-        record = Record(topic, letter.key, letter.data, headers, kind, name)
+        value = None if letter.is_tombstone else letter.data
+        record = Record(topic, letter.key, value, headers, kind, name)
         self._append(record, f"a copy of dead letter {letter.id}")
 
     async def sync(self) -> None:

@@ -64,6 +64,7 @@ _OPTIONS_BY_HEADER: Final = {
 @click.option("--partition", type=click.IntRange(0), default=None, help="Target partition.")
 @click.option("--count", type=click.IntRange(1), default=None, help="Publish this many copies.")
 @click.option("--lines", is_flag=True, help="Publish each line of stdin as it arrives.")
+@click.option("--tombstone", is_flag=True, help="Publish a null value, which deletes --key.")
 @encrypt_option
 @output_option
 def pub(
@@ -82,6 +83,7 @@ def pub(
     partition: int | None,
     count: int | None,
     lines: bool,
+    tombstone: bool,
     encryption: Encryption | None,
     output: str,
 ) -> None:
@@ -98,9 +100,11 @@ def pub(
         raise click.UsageError("--count cannot be combined with --lines, --id or --if-match")
     if delay is not None and at is not None:
         raise click.UsageError("--delay cannot be combined with --at")
+    if tombstone and (key is None or payload is not None or lines):
+        raise click.UsageError("--tombstone needs --key, and takes no payload or --lines")
     _warn_about_request_headers(fields)
 
-    async def publish_one(data: bytes) -> int:
+    async def publish_one(data: bytes | None) -> int:
         async with Client(nodes, encryption=encryption) as client:
             publish = partial(
                 client.publish,
@@ -114,6 +118,7 @@ def pub(
                 idempotency_key=name,
                 partition=partition,
                 if_match=if_match,
+                tombstone=tombstone,
             )
             if count is None:
                 out.record(receipt_row(await publish()), output)
@@ -138,7 +143,7 @@ def pub(
             producer = client.producer(durability=durability)
             return await LinePublisher(producer, topic, template, output).run(sys.stdin.fileno())
 
-    run(publish_lines() if lines else publish_one(_read_payload(payload)))
+    run(publish_lines() if lines else publish_one(None if tombstone else _read_payload(payload)))
 
 
 def _read_payload(argument: str | None) -> bytes:

@@ -127,6 +127,8 @@ def message_row(message: Message) -> dict[str, object]:
         fields["content_type"] = message.content_type
     if isinstance(message, LeasedMessage):
         fields["attempt"] = message.attempt
+    if message.is_tombstone:
+        fields["tombstone"] = True
     return fields | _text_or_base64("payload", "base64", message.data)
 
 

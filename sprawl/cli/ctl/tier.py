@@ -1,6 +1,6 @@
 """``sprawlctl tier``: inspect and manage storage tiers.
 
-``status``, ``move`` and ``fork`` call a node. The other commands read a bucket directly.
+``status``, ``move``, ``compact`` and ``fork`` call a node. The other commands read a bucket directly.
 """
 
 import asyncio
@@ -80,6 +80,26 @@ def move(topic: str, to: str, nodes: tuple[str, ...], output: str) -> None:
         if not isinstance(response, dict):
             raise BadAnswer("the response from /store/tiers is not a JSON object")
         out.record({"topic": topic} | response, output)
+        return exits.OK
+
+    run(work())
+
+
+@tier.command("compact")
+@nodes_option
+@output_option
+def compact(nodes: tuple[str, ...], output: str) -> None:
+    """Apply retention and key compaction now, on each of the given nodes."""
+
+    async def work() -> int:
+        rows = []
+        for url in nodes:
+            async with Client(url) as client:
+                response = await client.post("/store/compact", {})
+            if not isinstance(response, dict):
+                raise BadAnswer("the response from /store/compact is not a JSON object")
+            rows.append({"node": url, "status": response.get("status")})
+        out.rows(rows, output)
         return exits.OK
 
     run(work())

@@ -67,6 +67,8 @@ def encode_request(
         "webhook-id": message["id"],
         "webhook-timestamp": f"{now_s}",
     }
+    if message.get("tombstone"):
+        headers["sprawl-tombstone"] = "true"
     if "content_type" in message:
         headers["content-type"] = quote(message["content_type"], safe=_PRINTABLE)
     # The publisher's CloudEvents attributes override the generated ones.

@@ -177,11 +177,12 @@ class CreditGrant(_Strict):
 
 
 class PublishMessage(_Strict):
-    """One message. Its value is in `payload`, `json` or `base64`."""
+    """One message. Its value is in `payload`, `json` or `base64`, or null with `tombstone`."""
 
     payload: Annotated[str, Meta(max_length=limits.PAYLOAD_BYTES_MAX)] | UnsetType = UNSET
     json: Any = UNSET
     base64: bytes | UnsetType = UNSET
+    tombstone: bool | UnsetType = UNSET
     key: Annotated[str, Meta(max_length=limits.KEY_BYTES_MAX)] | UnsetType = UNSET
     headers: dict[str, str] | UnsetType = UNSET
     ttl_s: _Ttl | UnsetType = UNSET

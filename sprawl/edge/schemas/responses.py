@@ -94,6 +94,8 @@ class Message(TypedDict):
     payload: NotRequired[str]
     base64: NotRequired[str]
     json: NotRequired[Any]
+    tombstone: NotRequired[bool]
+    header_list: NotRequired[list[list[Any]]]
 
 
 Gap = TypedDict(

@@ -38,6 +38,7 @@ def _describe(found: FoundMessage, form: str) -> dict[str, object]:
         "content_type": stored["content_type"],
         "ttl_s": stored["ttl_s"] or 0,
         **_value(stored["payload"], form),
+        **({"tombstone": True} if stored.get("tombstone") else {}),
     }
 
 

@@ -6,6 +6,7 @@ lists the exceptions.
 
 import re
 from collections.abc import Iterator
+from itertools import groupby
 from typing import Final
 
 import msgspec
@@ -13,11 +14,18 @@ import msgspec
 from sprawl.clock import Clock
 from sprawl.errors import ObjectDamaged, ObjectNotFound, StoreRefused
 from sprawl.limits import BUCKET_CALL_TIMEOUT_S, BUCKET_PIECE_BYTES, OBJECTS_PAGE_MAX
-from sprawl.log.cloud.layout import HISTORY_KEY, MANIFESTS_PREFIX, ROOT_PREFIX, cluster_prefix
+from sprawl.log.cloud.layout import (
+    HISTORY_KEY,
+    MANIFESTS_PREFIX,
+    ROOT_PREFIX,
+    cluster_prefix,
+    original_key,
+)
 from sprawl.log.cloud.objects import Deadline, ObjectInfo, ObjectStore
 
 _MANIFEST: Final = re.compile(
     MANIFESTS_PREFIX + r"day=\d{4}-\d\d-\d\d/(?P<cover>[0-9a-f]{32})-(?P<part>\d{4})"
+    r"(?:r[0-9a-f]{24})?"
 )
 _ID: Final = re.compile(r"[0-9a-f]{32}", re.ASCII)
 # The character after "/". Appended to a directory name, it skips that directory in a listing.
@@ -86,6 +94,13 @@ class Bucket:
             if len(page) < OBJECTS_PAGE_MAX:
                 return
             after = page[-1].key
+
+    def manifests(self) -> Iterator[ObjectInfo]:
+        """Yield the manifest objects in key order, omitting those that compaction has replaced."""
+        for _, revisions in groupby(
+            self.objects(MANIFESTS_PREFIX), lambda info: original_key(info.key)
+        ):
+            yield list(revisions)[-1]
 
     def read(self, key: str) -> bytes:
         """Download a whole object."""

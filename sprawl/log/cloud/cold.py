@@ -63,7 +63,7 @@ class ColdReads:
 
     ``locate`` finds the data that follows an offset, in the bucket or on disk. ``check_store``
     returns why the store is unusable, or "". ``skip_expired`` skips a missing range and returns
-    True if that range had expired.
+    True if that range had expired. ``require_current`` raises if compaction has replaced its segment.
     """
 
     def __init__(
@@ -75,6 +75,7 @@ class ColdReads:
         locate: Callable[[Want, int], ColdWant | Parts],
         check_store: Callable[[], Awaitable[str]],
         skip_expired: Callable[[ColdWant], bool],
+        require_current: Callable[[ColdWant], Awaitable[None]] | None = None,
     ) -> None:
         self.stats: Final = ColdStats()
         self.damaged_count = 0
@@ -85,6 +86,7 @@ class ColdReads:
         self._locate = locate
         self._check_store = check_store
         self._skip_expired = skip_expired
+        self._require_current = require_current
         self._fetch_limit = asyncio.Semaphore(COLD_FETCHES_MAX)
         self._tasks: set[asyncio.Task[Any]] = set()
         self._is_stopped = False
@@ -167,6 +169,8 @@ class ColdReads:
                     ):
                         found.end = min(cold.found.last + 1, cold.end)
                         return
+                    if isinstance(error, ObjectNotFound) and self._require_current is not None:
+                        await self._require_current(cold)
                     gap = _gap(cold, error)
                     found.add_gap(gap.first, gap.end)
                     self._record_corruption(cold, gap)

@@ -35,6 +35,9 @@ class Engine(Expiring, Protocol):
     def is_needed(self, topic_id: int, partition: int, end: int) -> bool:
         """Return whether records before offset ``end`` are still retained, ignoring TTLs."""
 
+    def is_sparse(self, topic_id: int) -> bool:
+        """Return whether compaction may have removed records from a topic."""
+
     def kept_until(self, since_ns: int, until_ns: int) -> int:
         """Return the expiry time ``until_ns``, extended by the downtime since ``since_ns``."""
 
@@ -100,6 +103,12 @@ class CoveredWindows:
             moved = self._catalogue.moved(slot, ends, cut_sequence(self._store, slot))
             missing: dict[Partition, int] = {}
             for place, end in ends.items():
+                if (
+                    self._engine.is_sparse(place[0])
+                    and self._catalogue.last(slot, *place) >= end - 1
+                ):
+                    # Compaction explains the missing offsets, and the bucket has the end offset.
+                    continue
                 first, last = moved.get(place, (end, -1))
                 if last < end - 1:
                     missing[place] = end
@@ -128,7 +137,7 @@ class CoveredWindows:
         for batch in self._windows.batches_in(window, *place, 0):
             if batch.base >= end:
                 break
-            (data,) = self._store.read_ranges([(batch.lsn, batch.length)])
+            (data,) = self._store.read_entries([(batch.lsn, batch.length)])
             if isinstance(data, Pruned):
                 continue
             if not isinstance(data, bytes):
@@ -227,7 +236,7 @@ class CoveredWindows:
     def _is_expired(self, window: Window, place: Partition, offset: int, now_ns: int) -> bool:
         """Return whether all of a partition's batches in a window have expired, from ``offset``."""
         for batch in self._windows.batches_in(window, *place, offset):
-            (data,) = self._store.read_ranges([(batch.lsn, batch.length)])
+            (data,) = self._store.read_entries([(batch.lsn, batch.length)])
             if isinstance(data, Pruned):
                 until_ns = indexed_expiry(self._windows, self._engine, place, batch)
             else:

@@ -15,7 +15,7 @@ from sprawl.errors import InvalidRequest, LinkBroken, SprawlError
 from sprawl.log.cloud.generations import Location
 from sprawl.log.cloud.history import put_history
 from sprawl.log.cloud.interfaces import Peers
-from sprawl.log.cloud.layout import DATA_PREFIX, cluster_prefix, object_name
+from sprawl.log.cloud.layout import DATA_PREFIX, cluster_prefix, locate_objects, object_name
 from sprawl.log.cloud.ownership import POLL_S
 from sprawl.log.cloud.recorder import Recorder
 from sprawl.log.owner_record import OwnerRecord
@@ -166,12 +166,14 @@ class Fencing:
             recorder.lead(epoch)
             await recorder.catch_up()
             names = await asyncio.to_thread(recorder.names)
-            keys = [info.key for info in await source.objects() if object_name(info.key) in names]
+            # The owner may have compacted some segments and moved them to the trash.
+            located = locate_objects(info.key for info in await source.objects())
+            keys = [key for key in located if object_name(key) in names]
             missing = {name for name in names if "-" in name}
             for count, key in enumerate(keys):
                 self.fork_status = f"copied {count} of {len(keys)} objects to {target}"
                 recorder.require_leading(epoch)
-                is_copied = await source.remote.copy(source.path + key, target + key)
+                is_copied = await source.remote.copy(source.path + located[key], target + key)
                 if is_copied and key.startswith(DATA_PREFIX):
                     missing.discard(object_name(key))
             await put_history(source.remote, fork_id, self._ownership.record.history)

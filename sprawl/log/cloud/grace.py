@@ -11,7 +11,7 @@ from typing import Final
 from sprawl.clock import SECOND_NS
 from sprawl.limits import STATES_PUT_MAX
 from sprawl.log.cloud.interfaces import Disk
-from sprawl.log.cloud.layout import TRASH_PREFIX
+from sprawl.log.cloud.layout import TRASH_PREFIX, trash_key
 from sprawl.log.cloud.objects import ObjectInfo
 from sprawl.log.cloud.prefix import Prefix
 from sprawl.log.store import LogStore, counter, counter_of
@@ -50,9 +50,7 @@ async def due_segments(
 
 async def move_to_trash(prefix: Prefix, key: str) -> None:
     """Move an object out of sight of queries and restores, if it exists."""
-    # Without its extension, a glob for Parquet files does not match it.
-    target = TRASH_PREFIX + key.removesuffix(".parquet")
-    if await prefix.remote.copy(prefix.path + key, prefix.path + target):
+    if await prefix.remote.copy(prefix.path + key, prefix.path + trash_key(key)):
         await prefix.delete(key)
 
 

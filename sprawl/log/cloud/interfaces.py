@@ -59,6 +59,23 @@ class Engine(Expiring, Protocol):
     def is_needed(self, topic_id: int, partition: int, end: int) -> bool:
         """Return whether records before offset ``end`` are still retained, ignoring TTLs."""
 
+    def is_sparse(self, topic_id: int) -> bool:
+        """Return whether compaction may have removed records from a topic."""
+
+    def recount_cold(
+        self,
+        partition: tuple[int, int],
+        offsets: tuple[int, int],
+        totals: Sequence[tuple[int, int, int]],
+    ) -> bool:
+        """Lower a partition's cloud totals to the (expiry time, records, bytes) in ``totals``.
+
+        Return False, without a change, if its cloud-only range is no longer ``offsets``.
+        """
+
+    def compacted_partitions(self, now_ns: int) -> Sequence[object]:
+        """List the partitions of the topics for which ``is_sparse`` holds."""
+
     def is_cold(self, topic_id: int, partition: int) -> bool:
         """Return whether a partition's oldest records exist only in the bucket."""
 

@@ -28,12 +28,15 @@ TRASH_PREFIX: Final = "_sprawl/trash/"
 OWNER_PREFIX: Final = "_sprawl/owner/"
 PROBE_KEY: Final = OWNER_PREFIX + "probe"
 
+# Follows the part number of a compacted segment: a counter, then a time that makes it unique.
+_REVISION: Final = re.compile(r"(?<=-\d{4})r([0-9a-f]{8})[0-9a-f]{16}(?=(?:\.parquet)?$)")
 _SEGMENT: Final = re.compile(
-    r"data/(?P<day>day=\d{4}-\d\d-\d\d)/(?P<cover>[0-9a-f]{32})-(?P<part>\d{4})\.parquet"
+    r"data/(?P<day>day=\d{4}-\d\d-\d\d)/(?P<cover>[0-9a-f]{32})-"
+    r"(?P<part>\d{4}(?:r[0-9a-f]{24})?)\.parquet"
 )
 _OF_BUILD: Final = re.compile(
     r"(?:data|_sprawl/manifest|_sprawl/topics)/day=(?P<day>\d{4}-\d\d-\d\d)/"
-    r"(?P<name>[0-9a-f]{32}(?:-\d{4})?)(?:\.parquet)?"
+    r"(?P<name>[0-9a-f]{32}(?:-\d{4}(?:r[0-9a-f]{24})?)?)(?:\.parquet)?"
 )
 _LENGTH: Final = struct.Struct("<I")
 
@@ -73,6 +76,34 @@ def manifest_key(key: str) -> str:
     """Return the key of the manifest for a segment key."""
     match = _parsed(key)
     return f"{MANIFESTS_PREFIX}{match['day']}/{match['cover']}-{match['part']}"
+
+
+def original_key(key: str) -> str:
+    """Return the key that a segment or manifest had before compaction."""
+    return _REVISION.sub("", key)
+
+
+def next_revision_key(key: str, now_ns: int) -> str:
+    """Return a key for a compacted copy of the segment ``key``. It sorts after ``key``."""
+    match = _REVISION.search(key)
+    number = 1 if match is None else int(match[1], 16) + 1
+    return f"{original_key(key).removesuffix('.parquet')}r{number:08x}{now_ns:016x}.parquet"
+
+
+def trash_key(key: str) -> str:
+    """Return an object's key in the trash. A glob for Parquet files does not match it."""
+    return TRASH_PREFIX + key.removesuffix(".parquet")
+
+
+def locate_objects(keys: Iterable[str]) -> dict[str, str]:
+    """Map the usual key of each listed object to its current one, which may be in the trash."""
+    located: dict[str, str] = {}
+    for key in keys:
+        if (usual := key.removeprefix(TRASH_PREFIX)) == key:
+            located[key] = key
+        else:
+            located.setdefault(usual + (".parquet" if usual.startswith(DATA_PREFIX) else ""), key)
+    return located
 
 
 def topics_key(key: str) -> str:

@@ -14,9 +14,10 @@ import msgspec
 
 from sprawl._native import SegmentManifest
 from sprawl.clock import SystemClock
-from sprawl.errors import LogDamaged
+from sprawl.errors import LogDamaged, ObjectNotFound
 from sprawl.limits import COLD_CACHE_BYTES, COLD_FETCH_BYTES, SEGMENT_GROUP_ROWS_MAX
 from sprawl.log.cloud.cold_page import ByteRange, PageRequest, PageResponse
+from sprawl.log.cloud.layout import trash_key
 from sprawl.log.cloud.work import ObjectWork, deadline_of
 from sprawl.worker.work import Call, Handler, Response
 
@@ -37,7 +38,18 @@ class SegmentReads:
         """Handle a ``PageRequest``. The body is a manifest, or its fragment for the partition."""
         request = msgspec.convert(call.members, PageRequest)
         manifest = SegmentManifest(memoryview(call.body).toreadonly())
-        key = request.prefix + manifest.key
+        try:
+            return self._page(request.prefix + manifest.key, manifest, request, call)
+        except ObjectNotFound as missing:
+            # Compaction may have replaced the segment before this node applied the new manifest.
+            try:
+                return self._page(request.prefix + trash_key(manifest.key), manifest, request, call)
+            except ObjectNotFound:
+                raise missing from None
+
+    def _page(
+        self, key: str, manifest: SegmentManifest, request: PageRequest, call: Call
+    ) -> Response:
         if request.bypass_cache:
             self._cache.evict(key)
         at = self._locate(manifest, request, request.offset)

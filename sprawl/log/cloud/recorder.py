@@ -8,7 +8,8 @@ commits and deletes nothing. An object that may still be committed is never dele
 import asyncio
 import hashlib
 import logging
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import asynccontextmanager
 from typing import Final
 
 from msgspec import Struct
@@ -46,6 +47,7 @@ from sprawl.log.cloud.layout import (
     build_name,
     manifest_key,
     object_name,
+    original_key,
     pack_values,
     segment_name,
     topics_key,
@@ -297,6 +299,26 @@ class Recorder:
         for at in range(0, len(names), STATES_PUT_MAX):
             await self._disk.put_states({n: states[n] for n in names[at : at + STATES_PUT_MAX]})
         await asyncio.to_thread(self._add_to_catalogue, recorded)
+
+    async def replace_records(
+        self,
+        recorded: Sequence[tuple[int, list[Record]]],
+        ends: Mapping[int, int],
+        epoch: int | None,
+    ) -> None:
+        """Commit records like ``commit_records``, but those of each slot atomically."""
+        for slot, records in recorded:
+            await self._commit_batch([(slot, records)], ends, epoch)
+
+    @asynccontextmanager
+    async def exclusive(self, epoch: int | None) -> AsyncIterator[None]:
+        """Finish open commits and block new ones. Raises Unavailable unless leading in ``epoch``."""
+        self.require_leading(epoch)
+        await self.catch_up()
+        async with self.commit_lock:
+            await self._resolve_permits_locked(epoch)
+            self.require_leading(epoch)
+            yield
 
     def _add_to_catalogue(self, recorded: list[tuple[int, list[Record]]]) -> None:
         for slot, records in recorded:
@@ -620,7 +642,10 @@ class Recorder:
         deleted: set[str] = set()
         for key in segments:
             keys = [manifest_key(key), key]
-            if key.endswith("-0000.parquet") and build_name(key) in self.ownership.disposable:
+            if (
+                original_key(key).endswith("-0000.parquet")
+                and build_name(key) in self.ownership.disposable
+            ):
                 keys.append(topics_key(key))
             for one in keys:
                 await self.prefix.delete(one)

@@ -30,7 +30,6 @@ from sprawl.log.checkpoint import low_states, sequence_states, subscription_stat
 from sprawl.log.cloud.bucket import Bucket, parse_manifest_key
 from sprawl.log.cloud.layout import (
     DATA_PREFIX,
-    MANIFESTS_PREFIX,
     SUBSCRIPTIONS_KEY,
     TOPICS_PREFIX,
     manifest_key,
@@ -233,7 +232,7 @@ def _restore_metadata(
 def _manifests(bucket: Bucket, fault: Fault) -> Iterator[tuple[str, SegmentManifest]]:
     """Yield (build name, manifest) for each valid manifest whose segment has the expected size."""
     sizes = _SegmentSizes(bucket)
-    for info in bucket.objects(MANIFESTS_PREFIX):
+    for info in bucket.manifests():
         build = parse_manifest_key(info.key)
         if build is None:
             continue  # A foreign object.

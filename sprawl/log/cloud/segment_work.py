@@ -13,7 +13,8 @@ import msgspec
 
 from sprawl._native import SegmentManifest, build_segments
 from sprawl.clock import SystemClock
-from sprawl.errors import ObjectNotFound
+from sprawl.errors import ObjectDamaged, ObjectNotFound
+from sprawl.limits import MANIFEST_PIECE_BYTES, REVISION_SLOT_BYTES_MAX
 from sprawl.log.cloud.layout import SUBSCRIPTIONS_KEY, manifest_key, topics_key
 from sprawl.log.cloud.reading import SegmentReads
 from sprawl.log.cloud.work import ObjectWork, deadline_of
@@ -21,6 +22,8 @@ from sprawl.worker.work import Call, Handler, Response
 
 Topics = list[tuple[int, str | None, list[tuple[int, int]]]]
 """Per topic: id, name (None if purged), and TTL history as (effective from in ns, seconds)."""
+
+_Revision = tuple[bytes, Topics, list[tuple[tuple[int, int], bytes]]]
 
 
 def handlers() -> Mapping[str, Handler]:
@@ -48,6 +51,7 @@ class SegmentWork:
             "segments.build": self.build,
             "segments.put": self.put,
             "segments.check": self.check,
+            "segments.revise": self.revise,
         }
 
     def build(self, call: Call) -> Response:
@@ -107,6 +111,29 @@ class SegmentWork:
             return Response({"is_equal": False})
         is_equal = len(stored) == len(data) and hashlib.sha256(stored).hexdigest() == sha256
         return Response({"is_equal": is_equal})
+
+    def revise(self, call: Call) -> Response:
+        """Copy a segment to ``key`` without its obsolete rows, verify it and return its manifest.
+
+        The body has the old manifest, its topics and the obsolete offsets. Nothing is uploaded or
+        returned if no row can be removed, or if a slot's manifest would not fit one log entry.
+        """
+        encoded, topics, obsolete = msgspec.msgpack.decode(call.body, type=_Revision)
+        prefix, key = (msgspec.convert(call.members[name], str) for name in ("prefix", "key"))
+        old, store, deadline = (
+            SegmentManifest(encoded),
+            self._objects.store,
+            deadline_of(call, self._clock),
+        )
+        manifest, data = old.rewrite(store.get(prefix + old.key, deadline), topics, obsolete, key)
+        new = SegmentManifest(manifest)
+        slot_bytes = max(sum(map(len, pieces)) for _, pieces in new.slots(MANIFEST_PIECE_BYTES))
+        if new.records == old.records or slot_bytes > REVISION_SLOT_BYTES_MAX:
+            return Response()
+        store.put(prefix + key, data, deadline)
+        if store.get(prefix + key, deadline) != data:
+            raise ObjectDamaged(f"{key} differs from what was uploaded")
+        return Response(body=manifest)
 
     def _object(self, call: Call) -> tuple[str, str, bytes, str]:
         key = msgspec.convert(call.members["key"], str)

@@ -18,13 +18,15 @@ from typing import Final
 
 from sprawl._native import SegmentManifest
 from sprawl.clock import SECOND_NS
-from sprawl.limits import CLOUD_PROBE_INTERVAL_S
+from sprawl.errors import Unavailable
+from sprawl.limits import CLOUD_MANIFEST_APPLY_S, CLOUD_PROBE_INTERVAL_S
 from sprawl.log.catalogue import Catalogue
 from sprawl.log.cloud import mover as plan
 from sprawl.log.cloud.admission import ReplicaAdmission
 from sprawl.log.cloud.binding import BucketBinding
 from sprawl.log.cloud.builder import SegmentBuilder
 from sprawl.log.cloud.cold import ColdReads
+from sprawl.log.cloud.compaction import SegmentRewriter
 from sprawl.log.cloud.coordinator_client import CoordinatorClient
 from sprawl.log.cloud.expediter import Expediter
 from sprawl.log.cloud.fencing import Fencing
@@ -39,6 +41,7 @@ from sprawl.log.cloud.outage import OutageMonitor
 from sprawl.log.cloud.place import StorePlace
 from sprawl.log.cloud.recorder import Recorder
 from sprawl.log.cloud.remote import RemoteStore
+from sprawl.log.cloud.revisions import Revisions
 from sprawl.log.cloud.scheduler import POLL_INTERVAL_S, Scheduler
 from sprawl.log.cloud.session import BucketSession
 from sprawl.log.cloud.uploader import Uploader
@@ -140,6 +143,7 @@ class CloudTier:
             locate=locate,
             check_store=self.session.check_connection,
             skip_expired=self._skip_expired,
+            require_current=self._require_current,
         )
         self.fencing: Final = Fencing(
             self.recorder,
@@ -225,6 +229,10 @@ class CloudTier:
             epoch=self._metadata_epoch,
             upload=self._upload_metadata,
         )
+        revisions = Revisions(
+            self.recorder, catalogue, engine, owner_epoch=self._metadata_epoch, now_ns=now_ns
+        )
+        self.rewriter: Final = SegmentRewriter(engine, catalogue, revisions, run)
 
     async def open(self) -> None:
         """Connect to the bucket. Raises StoreRefused or StartError if the node must not start."""
@@ -374,6 +382,20 @@ class CloudTier:
         await self._ownership.acquire()
         self.recorder.require_leading(epoch)
         await self._prefix.put(METADATA_KEY, data)
+
+    async def _require_current(self, cold: ColdWant) -> None:
+        """Raise Unavailable if a missing segment was replaced, so that the read is retried.
+
+        A replica applies a replacement only when it seals a window.
+        """
+        if not self._disk.is_replica or not self._engine.compacted_partitions(self._now_ns()):
+            return
+        try:
+            await asyncio.wait_for(self._disk.seal_until_now(), CLOUD_MANIFEST_APPLY_S)
+        except TimeoutError:
+            raise Unavailable("this replica is still catching up", retry_after_s=1) from None
+        if cold.found.key not in await asyncio.to_thread(self.catalogue.segment_keys):
+            raise Unavailable(f"{cold.found.key} has been replaced", retry_after_s=1)
 
     def _skip_expired(self, cold: ColdWant) -> bool:
         """Advance the log start offset past a missing range if it and all older data has expired.

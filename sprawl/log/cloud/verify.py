@@ -27,10 +27,10 @@ from sprawl.log.cloud.layout import (
     DATA_PREFIX,
     HISTORY_KEY,
     INVENTORY_PREFIX,
-    MANIFESTS_PREFIX,
     TOPICS_PREFIX,
     build_name,
     manifest_key,
+    original_key,
     unpack_values,
 )
 
@@ -113,7 +113,7 @@ def _history(bucket: Bucket, report: Fault) -> str:
 def _manifests(
     bucket: Bucket, ledger: "_Ledger", report: Fault
 ) -> Iterator[tuple[str, SegmentManifest]]:
-    for info in bucket.objects(MANIFESTS_PREFIX):
+    for info in bucket.manifests():
         if parse_manifest_key(info.key) is None:
             continue  # A foreign object.
         ledger.note(info.key)
@@ -253,7 +253,9 @@ def _unnamed(bucket: Bucket, ledger: "_Ledger", report: Fault) -> int:
             continue
         cover, _ = parse_manifest_key(key) or ("", 0)
         # The manifest may have been uploaded, or the segment deleted, since the listing.
-        if ledger.is_finished(cover) and not bucket.has(key) and bucket.has(info.key):
+        # A revision without a manifest is from a running or interrupted compaction.
+        is_complete = ledger.is_finished(cover) and original_key(key) == key
+        if is_complete and not bucket.has(key) and bucket.has(info.key):
             report(info.key, "its build is complete, but it has no manifest")
         else:
             count += 1
@@ -361,7 +363,7 @@ class _Ledger:
         for topic, key in self._database.execute(
             "select substr(place, 1, 8) as topic, min(key) from ranges"
             " where topic not in (select id from topics)"
-            " and substr(key, -37, 32) in (select cover from finished) group by topic"
+            " and substr(key, 33, 32) in (select cover from finished) group by topic"
         ):
             name = topic_id_text(int.from_bytes(topic, "big"))
             yield key, f"the bucket has no configuration for topic id {name}"

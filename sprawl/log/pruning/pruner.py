@@ -72,7 +72,7 @@ class Pruner:
 
     A sealed log window is pruned once it is evicted from memory (ends at or below ``tail_lsn()``)
     and either is ``age_s`` old or the disk is low on space. The cluster sets ``placement`` and starts
-    ``run``.
+    ``run``. Every node retains the ``compacted_slots``, because their bytes differ between nodes.
     """
 
     def __init__(
@@ -89,6 +89,7 @@ class Pruner:
         is_pinned: Callable[[], bool],
         now_ns: Callable[[], int],
         age_s: float,
+        compacted_slots: Callable[[], Slots],
     ) -> None:
         self.placement: Placement | None = None
         self._store = store
@@ -102,6 +103,8 @@ class Pruner:
         self._is_pinned = is_pinned
         self._now_ns = now_ns
         self._age_ns = int(age_s * SECOND_NS)
+        self._compacted_slots = compacted_slots
+        self._compacted: Slots = 0
         self._lock = asyncio.Lock()
         # By window start: the retained slots that a window is fully pruned to, and the retry time
         # after a failure.
@@ -113,7 +116,7 @@ class Pruner:
     def lacking(self) -> Slots:
         """A bitmap of the slots that this node must retain but has not fully backfilled."""
         share = self.placement.share if self.placement is not None and self._pruned else None
-        return 0 if share is None else self._pruned.slots & share.slots
+        return 0 if share is None else self._pruned.slots & (share.slots | self._compacted)
 
     async def run(self) -> None:
         """Prune and backfill periodically until cancelled."""
@@ -128,6 +131,7 @@ class Pruner:
         share = None if placement is None else placement.share
         if placement is None or share is None or not (share.may_prune or self._pruned):
             return
+        self._compacted = self._compacted_slots()
         # One confirmation serves the whole round, because all its windows were sealed earlier.
         confirmations: list[Mapping[int, int]] = []
 
@@ -192,9 +196,10 @@ class Pruner:
         await self._backfill_retained(window, share)
 
     async def _backfill_retained(self, window: Window, share: RetainedSlots) -> None:
-        if self._pruned.of(window).slots & share.slots and self._maintenance.state != "refusing":
+        retained = share.slots | self._compacted
+        if self._pruned.of(window).slots & retained and self._maintenance.state != "refusing":
             async with self._lock:
-                await self._backfill(window, share.slots)
+                await self._backfill(window, retained)
 
     def _is_due(self, window: Window, share: RetainedSlots) -> bool:
         if (
@@ -218,6 +223,7 @@ class Pruner:
         newest = await self._lookup(partial(newest_sequences, self._store, window))
         record = self._pruned.of(window)
         surplus = slots_of(newest) & ~share.slots & ~(record.slots if record.is_settled else 0)
+        surplus &= ~self._compacted
         ends = await get_confirmed() if surplus else {}
         prunable = surplus & slots_of(slot for slot, at in newest.items() if at < ends.get(slot, 0))
         async with self._lock:
@@ -244,6 +250,8 @@ class Pruner:
             assert self.placement is not None, "placement must be set before pruning"
             if self.placement.share is not share:
                 raise _Transient("the slot table has changed", retry_after_s=1)
+            if prunable & self._compacted_slots():
+                raise _Transient("a topic has enabled compaction", retry_after_s=1)
             before = self._pruned.of(window)
             # Mark before awaiting, so that this node never confirms these slots under a newer
             # table.

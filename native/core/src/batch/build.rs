@@ -6,7 +6,7 @@ use super::reserved::{
 };
 use super::varint::{varint_len, Small};
 use super::verify::{check_header_name, check_header_sizes};
-use super::{BatchError, Codec, Header, HEADER_LEN};
+use super::{BatchError, Codec, Header, RecordRef, HEADER_LEN};
 use crate::limits::{
     BATCH_BYTES_MAX, BATCH_RECORDS_MAX, INFLATED_RATIO_MAX, KEY_BYTES_MAX, PAYLOAD_BYTES_MAX,
 };
@@ -126,6 +126,20 @@ impl Builder {
     #[inline]
     pub fn push(&mut self, record: &Record<'_>) -> Result<u32, BatchError> {
         self.push_with(record, record.headers.iter().copied())
+    }
+
+    /// Appends a record of another batch, with everything except its offset.
+    pub fn push_copy(&mut self, record: &RecordRef<'_>) -> Result<u32, BatchError> {
+        let copy = Record {
+            timestamp_ms: record.timestamp_ms,
+            key: record.key,
+            value: record.value,
+            headers: &[],
+            ttl_s: record.ttl_s,
+            idempotency_key: record.idempotency_key,
+            content_type: record.content_type.map(str::as_bytes),
+        };
+        self.push_with(&copy, record.headers.nullable())
     }
 
     /// Like [`Builder::push`], but takes the headers from an iterator. A `None` value is Kafka's

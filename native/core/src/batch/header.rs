@@ -79,6 +79,22 @@ impl Header {
         }))
     }
 
+    /// Returns whether some offsets in the batch's range have no record.
+    #[inline]
+    pub fn is_sparse(&self) -> bool {
+        (1..=self.last_offset_delta).contains(&self.records_count)
+    }
+
+    /// Returns the number of records that the batch had before compaction.
+    #[inline]
+    pub fn original_count(&self) -> i64 {
+        if self.is_sparse() {
+            i64::from(self.last_offset_delta) + 1
+        } else {
+            i64::from(self.records_count)
+        }
+    }
+
     /// Returns the compression codec, or `UnsupportedMediaType` if it is unknown.
     pub fn codec(&self) -> Result<Codec, BatchError> {
         Codec::from_attributes(self.attributes)

@@ -65,7 +65,7 @@ pub fn content_hash<'a>(
     hash.digest()
 }
 
-/// The records of a dense batch that have idempotency keys; `scratch` as in [`records`].
+/// The records of a batch that have idempotency keys; `scratch` as in [`records`].
 pub fn keyed(bytes: &[u8], scratch: &mut Vec<u8>) -> Result<Vec<Keyed>, BatchError> {
     keyed_with(bytes, scratch, |_| {})
 }
@@ -77,13 +77,15 @@ pub fn keyed_with(
     mut inspect: impl FnMut(&RecordRef<'_>),
 ) -> Result<Vec<Keyed>, BatchError> {
     let mut out = Vec::new();
-    for (delta, record) in records(bytes, scratch)?.enumerate() {
+    let records = records(bytes, scratch)?;
+    let base = records.header().base_offset;
+    for record in records {
         let record = record?;
         inspect(&record);
         let Some(key) = record.idempotency_key else { continue };
         let content_type = record.content_type.map(str::as_bytes);
         let content = content_hash(record.key, content_type, record.value, record.headers);
-        out.push(Keyed { delta: delta as u32, key: key_hash(key), content });
+        out.push(Keyed { delta: record.offset.wrapping_sub(base) as u32, key: key_hash(key), content });
     }
     Ok(out)
 }

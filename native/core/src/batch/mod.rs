@@ -14,6 +14,7 @@ mod header;
 mod keyed;
 mod record;
 mod reserved;
+mod sparse;
 pub(crate) mod varint;
 mod verify;
 
@@ -27,4 +28,5 @@ pub use reserved::{
     content_type_code, content_type_text, is_reserved, Reserved, CONTENT_TYPE, CONTENT_TYPES,
     IDEMPOTENCY_KEY, TTL,
 };
+pub use sparse::remove_records;
 pub use verify::{verify, verify_with, Verified};

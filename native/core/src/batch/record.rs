@@ -105,6 +105,11 @@ pub struct Headers<'a> {
 }
 
 impl<'a> Headers<'a> {
+    /// Iterates over the headers with `None` for null values.
+    pub fn nullable(mut self) -> impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)> + Clone {
+        std::iter::from_fn(move || self.next_nullable())
+    }
+
     /// Returns the next header, distinguishing a null value from an empty one.
     #[inline]
     pub fn next_nullable(&mut self) -> Option<(&'a [u8], Option<&'a [u8]>)> {
@@ -197,6 +202,11 @@ pub fn least_ttl_s(bytes: &[u8]) -> Option<u32> {
 }
 
 impl<'a> Records<'a> {
+    /// Returns the encoded records that have not been read yet.
+    pub(super) fn remaining(&self) -> &'a [u8] {
+        &self.reader.data[self.reader.at..]
+    }
+
     fn read(&mut self) -> Result<RecordRef<'a>, BatchError> {
         let start = self.reader.at;
         let parts = parts(&mut self.reader)?;

@@ -278,6 +278,39 @@ impl LifetimeEntry {
         self.first.saturating_add(u64::from(self.records))
     }
 
+    /// Appends an entry that expired in 1970 for each run of offsets that compaction removed from a
+    /// batch. Statistics and retention then ignore those offsets.
+    pub fn push_compacted(envelope: &Envelope, bytes: &[u8], out: &mut Vec<Self>) -> Result<(), Damage> {
+        let Some(header) = batch::Header::parse(bytes).ok().flatten().filter(batch::Header::is_sparse) else {
+            return Ok(());
+        };
+        let damaged =
+            |error: batch::BatchError| Damage::new(format!("cannot read a compacted batch: {error}"));
+        let Envelope { topic_id, partition, records_count, .. } = *envelope;
+        let (mut first, mut scratch) = (header.base_offset as u64, Vec::new());
+        let end = first.saturating_add(u64::from(records_count));
+        let offsets = batch::records(bytes, &mut scratch)
+            .map_err(damaged)?
+            .map(|record| record.map(|record| record.offset as u64));
+        for offset in offsets.chain([Ok(end)]) {
+            let offset = offset.map_err(damaged)?;
+            if first < offset {
+                let records = (offset - first) as u32;
+                out.push(Self {
+                    topic_id,
+                    first,
+                    append_ns: 0,
+                    earliest_ns: 0,
+                    records,
+                    ttl_s: 1,
+                    partition,
+                });
+            }
+            first = offset.saturating_add(1);
+        }
+        Ok(())
+    }
+
     /// Appends one entry to `out` for each run of equal TTLs in a batch. Appends nothing if no
     /// record expires.
     pub fn push_all(envelope: &Envelope, bytes: &[u8], out: &mut Vec<Self>) -> Result<(), Damage> {

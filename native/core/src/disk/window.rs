@@ -174,6 +174,10 @@ impl Builder {
                 if envelope.expiry_ns != 0 {
                     LifetimeEntry::push_all(envelope, &bytes[ENVELOPE_LEN..], &mut self.lifetimes)?;
                 }
+                // Only an index that is rebuilt from disk sees compacted batches, and it reads them whole.
+                if bytes.len() == length {
+                    LifetimeEntry::push_compacted(envelope, &bytes[ENVELOPE_LEN..], &mut self.lifetimes)?;
+                }
                 if may_have_keys {
                     KeyEntry::push_all(envelope, &bytes[ENVELOPE_LEN..], &mut self.keys)?;
                 }
@@ -208,8 +212,7 @@ impl Builder {
     }
 
     fn finish(mut self, first_lsn: u64, end_lsn: u64) -> Result<Window, Damage> {
-        // The stable sort keeps each partition in log order, which is offset order.
-        self.lifetimes.sort_by_key(|entry| (entry.topic_id, entry.partition));
+        self.lifetimes.sort_by_key(|entry| (entry.topic_id, entry.partition, entry.first));
         self.keys.sort_unstable();
         ProducerEntry::keep_newest(&mut self.producers);
         let (by_partition, filter) = self.by_partition()?;
@@ -377,7 +380,7 @@ pub(crate) fn verify_all(bytes: &[u8]) -> Result<(Envelope, usize), Damage> {
     match header {
         Some(header)
             if header.length == batch.len()
-                && i64::from(header.records_count) == i64::from(envelope.records_count)
+                && header.original_count() == i64::from(envelope.records_count)
                 && header.has_valid_crc(batch) =>
         {
             Ok((envelope, length))

@@ -93,7 +93,10 @@ pub fn write_members(out: &mut Vec<u8>, clock: &mut Clock, origin: &Origin<'_>, 
         out.extend_from_slice(b",\"content_type\":");
         write_string(out, content_type);
     }
-    let value = record.value.unwrap_or_default();
+    let Some(value) = record.value else {
+        // Clients that predate tombstones expect a payload.
+        return out.extend_from_slice(b",\"payload\":\"\",\"tombstone\":true");
+    };
     if origin.json_values && is_embeddable(value) {
         out.extend_from_slice(b",\"json\":");
         // A line break inside the value would end an SSE field or an NDJSON line.
@@ -104,14 +107,16 @@ pub fn write_members(out: &mut Vec<u8>, clock: &mut Clock, origin: &Origin<'_>, 
 }
 
 fn write_headers(out: &mut Vec<u8>, record: &RecordRef<'_>) {
-    let mut headers = record.headers.peekable();
+    let mut headers = record.headers.nullable().peekable();
     if headers.peek().is_none() {
         return;
     }
     out.extend_from_slice(b",\"headers\":{");
     let mut written: Vec<&[u8]> = Vec::new();
+    let mut is_lossy = false;
     for (name, value) in headers {
         if written.contains(&name) {
+            is_lossy = true;
             continue; // JSON keys must be unique; the first header wins
         }
         if !written.is_empty() {
@@ -120,15 +125,40 @@ fn write_headers(out: &mut Vec<u8>, record: &RecordRef<'_>) {
         written.push(name);
         write_string(out, &String::from_utf8_lossy(name));
         out.push(b':');
-        if let Ok(text) = std::str::from_utf8(value) {
-            write_string(out, text);
-        } else {
-            out.extend_from_slice(b"{\"base64\":\"");
-            write_base64(out, value);
-            out.extend_from_slice(b"\"}");
-        }
+        is_lossy |= value.is_none();
+        write_header_value(out, value.unwrap_or_default());
     }
     out.push(b'}');
+    if is_lossy {
+        write_header_list(out, record);
+    }
+}
+
+/// Appends all headers as `[name, value]` pairs, including repeated names and null values.
+#[cold]
+fn write_header_list(out: &mut Vec<u8>, record: &RecordRef<'_>) {
+    out.extend_from_slice(b",\"header_list\":");
+    for (index, (name, value)) in record.headers.nullable().enumerate() {
+        out.extend_from_slice(if index == 0 { b"[[" } else { b",[" });
+        write_string(out, &String::from_utf8_lossy(name));
+        out.push(b',');
+        match value {
+            Some(value) => write_header_value(out, value),
+            None => out.extend_from_slice(b"null"),
+        }
+        out.push(b']');
+    }
+    out.push(b']');
+}
+
+fn write_header_value(out: &mut Vec<u8>, value: &[u8]) {
+    if let Ok(text) = std::str::from_utf8(value) {
+        write_string(out, text);
+    } else {
+        out.extend_from_slice(b"{\"base64\":\"");
+        write_base64(out, value);
+        out.extend_from_slice(b"\"}");
+    }
 }
 
 fn write_text_or_base64(out: &mut Vec<u8>, text_name: &[u8], base64_name: &[u8], value: &[u8]) {

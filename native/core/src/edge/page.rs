@@ -1,8 +1,12 @@
 //! Batches of one partition that were read from disk or cloud storage for a reader.
 
 use crate::batch;
+use crate::compaction;
 use crate::envelope::{Envelope, ENVELOPE_LEN, KIND_BATCH};
 use crate::log::Batch;
+
+/// A page ends early once its batches have decompressed or expanded to this size.
+const EXPANDED_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// A request to read evicted records from a lower tier.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,10 +57,15 @@ impl Page {
     ///
     /// # Errors
     /// Describes the first entry that is corrupt, truncated or from another partition.
-    pub fn new(want: &Want, end: u64, bytes: Vec<u8>, gaps: Vec<(u64, u64)>) -> Result<Self, String> {
+    pub fn new(
+        want: &Want,
+        mut end: u64,
+        mut bytes: Vec<u8>,
+        mut gaps: Vec<(u64, u64)>,
+    ) -> Result<Self, String> {
         let mut entries = Vec::new();
         let mut inflated = Vec::new();
-        let mut at = 0;
+        let (mut at, mut inflated_bytes, mut expanded) = (0, 0, Vec::new());
         while at < bytes.len() {
             let found = Envelope::check(&bytes[at..]).map_err(|error| error.to_string())?;
             let (envelope, length) = found.ok_or_else(|| format!("envelope at byte {at} is incomplete"))?;
@@ -66,14 +75,42 @@ impl Page {
                 return Err(format!("envelope at byte {at} belongs to another partition"));
             }
             let stored = &bytes[at + ENVELOPE_LEN..at + length];
+            let header = batch::Header::parse(stored)
+                .map_err(|error| error.to_string())?
+                .ok_or("a batch without header")?;
+            let base = header.base_offset as u64;
+            if inflated_bytes + expanded.len() >= EXPANDED_BYTES_MAX && base > want.offset {
+                end = end.min(base);
+                gaps.retain(|(first, _)| *first < end);
+                break;
+            }
+            if header.is_sparse() && header.original_count() == i64::from(envelope.records_count) {
+                for (envelope, base, run) in
+                    compaction::expand(&envelope, stored).map_err(|error| error.to_string())?
+                {
+                    if base + u64::from(envelope.records_count) > want.offset {
+                        entries.push(Entry {
+                            base,
+                            envelope,
+                            at: bytes.len() + expanded.len(),
+                            length: run.len(),
+                        });
+                        expanded.extend(run);
+                    }
+                }
+                at += length;
+                continue;
+            }
             let verified = batch::verify_with(stored, &mut inflated).map_err(|error| error.to_string())?;
             if verified.is_none_or(|v| v.length != stored.len() || v.count() != envelope.records_count) {
                 return Err(format!("envelope at byte {at} and its batch do not agree"));
             }
-            let base = u64::from_be_bytes(*stored.first_chunk().ok_or("a batch without header")?);
+            inflated_bytes += inflated.len();
+            inflated.clear();
             entries.push(Entry { base, envelope, at: at + ENVELOPE_LEN, length: length - ENVELOPE_LEN });
             at += length;
         }
+        bytes.extend(expanded);
         let Want { topic_id, partition, offset: first, since_ns, .. } = *want;
         Ok(Self { topic_id, partition, first, since_ns, end, bytes, entries, gaps })
     }

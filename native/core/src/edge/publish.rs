@@ -188,6 +188,10 @@ impl Edge {
         if body.len() > limits::PAYLOAD_BYTES_MAX {
             return Err(payload_too_large(body.len()));
         }
+        if requested.is_tombstone && !body.is_empty() {
+            let detail = format!("a tombstone has no payload, but the body has {} bytes", body.len());
+            return Err(Problem::new(Code::InvalidParameter, detail));
+        }
         let ttl_s = match head.get(Known::SprawlTtl) {
             Some(value) => ttl(Some(parse_ttl_header(value)?)),
             None => None,
@@ -217,6 +221,7 @@ impl Edge {
         let record = NewRecord {
             key: head.get(Known::SprawlKey),
             value: body,
+            is_tombstone: requested.is_tombstone,
             headers: &headers,
             ttl_s,
             content_type: head.get(Known::ContentType),
@@ -534,6 +539,7 @@ impl Edge {
         let record = NewRecord {
             key: legacy.key.as_ref().map(|k| k.as_bytes()),
             value: legacy.payload.as_bytes(),
+            is_tombstone: false,
             headers: &headers,
             ttl_s: ttl(legacy.ttl_s),
             content_type: None,
@@ -652,6 +658,7 @@ fn item_record<'a>(item: &'a Item<'_>, headers: &'a [(&'a [u8], &'a [u8])]) -> N
     NewRecord {
         key: item.key.as_ref().map(|k| k.as_bytes()),
         value: item.content.as_bytes(),
+        is_tombstone: matches!(item.content, crate::json::publish::Content::Tombstone),
         headers,
         ttl_s: ttl(item.ttl_s),
         content_type: is_json.then_some(b"application/json"),

@@ -21,6 +21,8 @@ pub struct PublishOptions {
     pub options: Options,
     /// Whether to store all messages or none.
     pub is_atomic: bool,
+    /// Whether the message's value is null.
+    pub is_tombstone: bool,
     /// Whether to respond without waiting for the durability level.
     pub is_async: bool,
     /// The requested durability level, or `None` for the topic's default.
@@ -80,7 +82,10 @@ impl PublishOptions {
                 "atomic" if matches!(&*value.to_ascii_lowercase(), "true" | "1" | "") => {
                     requested.is_atomic = true;
                 }
-                "atomic" if matches!(&*value.to_ascii_lowercase(), "false" | "0") => {}
+                "tombstone" if matches!(&*value.to_ascii_lowercase(), "true" | "1" | "") => {
+                    requested.is_tombstone = true;
+                }
+                "atomic" | "tombstone" if matches!(&*value.to_ascii_lowercase(), "false" | "0") => {}
                 "durability" => requested.level = level(value.as_bytes(), offered)?,
                 _ => {
                     let excerpt: String = name.chars().take(64).collect();
@@ -138,7 +143,7 @@ impl PublishOptions {
     /// `invalid_header` for values that belong inside a batch, `invalid_parameter` for `atomic`
     /// with several batches, which are stored independently.
     pub(super) fn check_batches(&self, head: &Head<'_>, count: usize) -> Result<(), Problem> {
-        check_single(head, "each record of a batch carries its own")?;
+        check_single(head, self.is_tombstone, "each record of a batch carries its own")?;
         if self.options.producer.is_some() {
             let detail =
                 "Producer-Id, Producer-Epoch and Producer-Seq number a single message; a batch carries \
@@ -157,7 +162,7 @@ impl PublishOptions {
     /// Rejects single-message headers on a JSON batch. A shared idempotency key or producer
     /// sequence would make every message after the first a duplicate.
     pub(super) fn check_items(&self, head: &Head<'_>) -> Result<(), Problem> {
-        check_single(head, "set it as a field of each message")?;
+        check_single(head, self.is_tombstone, "set it as a field of each message")?;
         if self.options.producer.is_none() {
             return Ok(());
         }
@@ -166,8 +171,14 @@ impl PublishOptions {
     }
 }
 
-/// Rejects headers that apply only to a single message. `instead` is the advice in the error.
-fn check_single(head: &Head<'_>, instead: &str) -> Result<(), Problem> {
+/// Rejects options that apply only to a single message. `instead` is the advice in the error.
+fn check_single(head: &Head<'_>, is_tombstone: bool, instead: &str) -> Result<(), Problem> {
+    if is_tombstone {
+        return Err(Problem::new(
+            Code::InvalidParameter,
+            format!("tombstone=true applies to a single message; {instead}"),
+        ));
+    }
     let singles = [Known::SprawlKey, Known::SprawlTtl, Known::IdempotencyKey, Known::SprawlAt];
     let name =
         if head.has_record_headers && head.headers().any(|(name, _)| record_header_name(name).is_some()) {

@@ -10,7 +10,7 @@ use super::page::{Page, Want};
 use super::position::{check_size, place, Check, Place};
 use super::time::Clock;
 use crate::arena::Slice;
-use crate::batch::{self, BatchError, Builder, Record, RecordRef};
+use crate::batch::{self, Builder, RecordRef};
 use crate::cursor;
 use crate::envelope::ENVELOPE_LEN;
 use crate::http::response::write_number;
@@ -727,12 +727,12 @@ impl Pull<'_, '_> {
                     let delta = u64::from(builder.next_delta());
                     builder.skip(u32::try_from(offset - first - delta).unwrap_or_default());
                 }
-                if copy_record(builder, &record).is_err() {
+                if builder.push_copy(&record).is_err() {
                     // Decompressed records or distant timestamps may not fit in one batch.
                     let full = std::mem::take(builder);
                     full.finish_into(out, i64::try_from(first).unwrap_or_default(), epoch, None);
                     first = offset;
-                    copy_record(builder, &record).expect("one record of a verified batch fits a batch");
+                    builder.push_copy(&record).expect("one record of a verified batch fits a batch");
                 }
             } else {
                 self.message(origin, &record, epoch, out);
@@ -768,7 +768,7 @@ impl Pull<'_, '_> {
             }
             Form::WsBinary => {
                 let mut builder = Builder::default();
-                copy_record(&mut builder, record).expect("one record of a verified batch fits a batch");
+                builder.push_copy(record).expect("one record of a verified batch fits a batch");
                 self.batch_frame(out, |out| builder.finish_into(out, record.offset, epoch, None));
             }
             Form::Binary => unreachable!("binary reads write whole batches"),
@@ -782,19 +782,6 @@ impl Pull<'_, '_> {
         }
         encode::write_frame(out, 2, write);
     }
-}
-
-fn copy_record(builder: &mut Builder, record: &RecordRef<'_>) -> Result<(), BatchError> {
-    let copy = Record {
-        timestamp_ms: record.timestamp_ms,
-        key: record.key,
-        value: record.value,
-        headers: &[],
-        ttl_s: record.ttl_s,
-        idempotency_key: record.idempotency_key,
-        content_type: record.content_type.map(str::as_bytes),
-    };
-    builder.push_with(&copy, record.headers).map(|_| ())
 }
 
 /// Returns true if the name contains a wildcard.

@@ -34,6 +34,8 @@ pub enum Content<'a> {
     Json(&'a str),
     /// `base64`: the bytes.
     Binary(Vec<u8>),
+    /// `tombstone`: a null value.
+    Tombstone,
 }
 
 impl Content<'_> {
@@ -44,6 +46,7 @@ impl Content<'_> {
             Self::Text(text) => text.as_bytes(),
             Self::Json(text) => text.as_bytes(),
             Self::Binary(bytes) => bytes,
+            Self::Tombstone => &[],
         }
     }
 }
@@ -202,7 +205,7 @@ struct Message<'a> {
     strict: bool,
     seen: u16,
     fault: Option<Problem>,
-    /// One bit for each of `payload`, `json` and `base64` that was present.
+    /// One bit for each of `payload`, `json`, `base64` and `tombstone` that was present.
     contents: u8,
     content: Option<Content<'a>>,
     key: Option<Cow<'a, str>>,
@@ -238,6 +241,9 @@ fn item(text: &str, strict: bool) -> Result<Item<'_>, Problem> {
                 "one of payload, json and base64 is needed, none was given",
             ));
         }
+        _ if message.contents & 8 != 0 => {
+            return Err(invalid("tombstone", "a tombstone has no payload, json or base64"))
+        }
         (count, _) => {
             let detail = format!("one of payload, json and base64 is needed, {count} were given");
             return Err(Problem::new(Code::InvalidMember, detail));
@@ -261,8 +267,8 @@ fn replace_delay<'a>(headers: &mut RecordHeaders<'a>, name: &'static str, value:
     headers.push((name.into(), value));
 }
 
-const MESSAGE_MEMBERS: [&str; 8] =
-    ["payload", "json", "base64", "key", "headers", "ttl_s", "idempotency_key", "delay_s"];
+const MESSAGE_MEMBERS: [&str; 10] =
+    ["payload", "json", "base64", "key", "headers", "ttl_s", "idempotency_key", "delay_s", "at", "tombstone"];
 
 impl<'a> Message<'a> {
     /// Returns the value, or records the error if it is the first.
@@ -277,8 +283,7 @@ impl<'a> Message<'a> {
     }
 
     fn note(&mut self, name: &str) {
-        // `at` uses the bit after those of `MESSAGE_MEMBERS`.
-        let bit = MESSAGE_MEMBERS.iter().position(|member| *member == name).or((name == "at").then_some(8));
+        let bit = MESSAGE_MEMBERS.iter().position(|member| *member == name);
         let problem = match bit {
             None => invalid(name, format!("unknown member {}", Scalar::Text(Cow::Borrowed(name)).describe())),
             Some(bit) if self.seen & 1 << bit != 0 => {
@@ -320,6 +325,7 @@ impl<'a> Message<'a> {
                 Content::Text(_) => 1,
                 Content::Json(_) => 2,
                 Content::Binary(_) => 4,
+                Content::Tombstone => 8,
             };
             self.content = Some(content);
         }
@@ -366,6 +372,13 @@ impl<'a> Members<'a> for Message<'a> {
                     .and_then(|key| bounded(name, key, 1, IDEMPOTENCY_KEY_BYTES_MAX));
                 self.idempotency_key = self.take(key).flatten();
             }
+            "tombstone" => self.set_content(match members.next_value()? {
+                Scalar::Other("true") => Ok(Some(Content::Tombstone)),
+                Scalar::Other("false") | Scalar::Null => Ok(None),
+                other => {
+                    Err(invalid(name, format!("tombstone must be true or false, not {}", other.describe())))
+                }
+            }),
             "delay_s" | "at" => self.set_delay(name, members.next_value()?),
             _ => {
                 members.next_value::<IgnoredAny>()?;

@@ -22,6 +22,8 @@ pub struct NewRecord<'a> {
     pub key: Option<&'a [u8]>,
     /// The payload.
     pub value: &'a [u8],
+    /// Whether the value is null. `value` is then ignored.
+    pub is_tombstone: bool,
     /// Name and value, in order.
     pub headers: &'a [(&'a [u8], &'a [u8])],
     /// TTL in seconds. `None` uses the topic's TTL.
@@ -92,7 +94,7 @@ fn encoded<'a>(record: &NewRecord<'a>, timestamp_ms: i64) -> Record<'a> {
     Record {
         timestamp_ms,
         key: record.key,
-        value: Some(record.value),
+        value: (!record.is_tombstone).then_some(record.value),
         headers: record.headers,
         ttl_s: record.ttl_s,
         idempotency_key: record.idempotency_key,

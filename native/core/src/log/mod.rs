@@ -8,6 +8,7 @@
 
 pub mod cleanup;
 mod cold;
+mod compacted;
 pub mod dedup;
 pub mod durable;
 mod ends;
@@ -40,6 +41,7 @@ pub mod visibility;
 pub use activity::{Taken, Work};
 pub use append::{BatchReceipt, Expect, NewRecord, Options, Receipt};
 pub use cold::ColdRange;
+pub use compacted::CompactedPartition;
 pub use dedup_recovery::Unindexed;
 pub use internal_topics::INTERNAL_ID_MAX;
 pub use read::{Batch, Found, Start};

@@ -51,6 +51,8 @@ impl<'a> Batch<'a> {
 pub struct Found {
     /// Payload.
     pub value: Vec<u8>,
+    /// Whether the value is null.
+    pub is_tombstone: bool,
     /// Key.
     pub key: Option<Vec<u8>>,
     /// Headers in order.
@@ -91,6 +93,7 @@ impl Log {
         }
         Some(Found {
             value: record.value.unwrap_or_default().to_vec(),
+            is_tombstone: record.value.is_none(),
             key: record.key.map(<[u8]>::to_vec),
             headers: record.headers.map(|(n, v)| (n.to_vec(), v.to_vec())).collect(),
             content_type: record.content_type.map(str::to_owned),

@@ -395,6 +395,9 @@ impl Log {
     pub fn hole(&self, handle: u32, from: u64, to: u64) -> Option<(u64, &'static str)> {
         let restored_end = self.disk.as_ref()?.restored_ends.get(handle as usize).copied()?;
         let to = to.min(restored_end);
+        if self.is_compaction_gap(handle, to.saturating_sub(from)) {
+            return None;
+        }
         // A `memory` topic has no durability guarantee, so attribute its loss to the crash.
         let is_memory = self.level_of(self.part(handle).topic) == Level::Memory;
         (from < to).then_some((to, if is_memory { "lost_tail" } else { "damaged" }))

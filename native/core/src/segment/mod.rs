@@ -21,6 +21,7 @@ pub use manifest::{Cover, Group, Located, Manifest, PartitionRange, Seek};
 pub use read::{page, ColdPage};
 pub use sift::sift;
 pub use slots::SlotPieces;
+pub use write::rewrite::{rewrite, ObsoleteOffsets};
 pub use write::{build, build_replicated, Bounds, Segment, Segments, Topic, UploadContext};
 
 use crate::problem::{Code, Problem};

@@ -141,6 +141,14 @@ impl Manifest {
         }
     }
 
+    /// Encodes a piece without partitions. It overwrites a piece that a rewritten segment no longer needs.
+    #[must_use]
+    pub fn empty_piece(&self, slot: u16) -> Vec<u8> {
+        let covers = self.covers.iter().copied().filter(|cover| cover.slot == slot).collect();
+        let (groups, partitions, lifetimes) = (Vec::new(), Vec::new(), Vec::new());
+        Self { key: self.key.clone(), covers, groups, partitions, lifetimes, ..*self }.encode()
+    }
+
     /// Splits a partition range into parts whose metadata fits in `room` bytes.
     fn cut(&self, index: usize, room: usize) -> Vec<Part> {
         let has_lifetimes = !self.lifetimes[index].is_empty();

@@ -1,4 +1,6 @@
 //! Builds the segments of a window.
+pub(super) mod rewrite;
+
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, HashMap};
 
@@ -211,7 +213,9 @@ fn sources(
                 let batch = &log[at + ENVELOPE_LEN..at + length];
                 let header = Header::parse(batch).map_err(|error| fault(&error.to_string()))?;
                 let header = header
-                    .filter(|h| h.length == batch.len() && h.records_count as u32 == envelope.records_count)
+                    .filter(|h| {
+                        h.length == batch.len() && h.original_count() == i64::from(envelope.records_count)
+                    })
                     .filter(|h| h.has_valid_crc(batch))
                     .ok_or_else(|| fault("its batch is corrupt"))?;
                 let topic = *ranks
@@ -332,7 +336,7 @@ impl Files<'_> {
                 (open.first, open.newest_ns) = (offset, envelope.append_ns);
             }
             open.newest_ns = open.newest_ns.max(envelope.append_ns);
-            rows.push(&shared, index as i32, &record);
+            rows.push(&shared, (record.offset - header.base_offset) as i32, &record);
             if rows.len() >= self.bounds.group_rows || rows.bytes() >= self.bounds.group_bytes {
                 open.flush(rows, self.texts)?;
             }
@@ -443,7 +447,7 @@ impl Open {
         for group in &mut groups {
             group.sum = xxh3_64(&data[group.at as usize..(group.at + group.length) as usize]);
         }
-        debug_assert!(groups.last().is_some_and(|group| group.at + group.length <= footer_at as u64));
+        debug_assert!(groups.last().is_none_or(|group| group.at + group.length <= footer_at as u64));
         let mut ranges: Vec<_> = partitions.into_iter().zip(lifetimes).collect();
         ranges.sort_unstable_by_key(|(range, _)| (range.topic_id, range.partition));
         let (partitions, lifetimes): (Vec<_>, Vec<_>) =

@@ -407,6 +407,7 @@ impl Scan<'_> {
                 self.drop(oldest, oldest + 1, 1);
             }
         }
+        self.scanned_bytes += scratch.len();
         self.source.progress.pass(batch.end());
         true
     }

@@ -1,0 +1,8 @@
+//! Key compaction: finds obsolete records and removes them from log entries. See
+//! `docs/design/compaction.md`.
+
+mod entry;
+mod key_index;
+
+pub(crate) use entry::{compact_entry, expand};
+pub use key_index::{KeyIndex, ScanSummary};

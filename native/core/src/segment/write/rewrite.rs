@@ -1,0 +1,126 @@
+//! Rewrites a segment without the rows that key compaction found obsolete.
+use std::collections::HashMap;
+
+use bytes::Bytes;
+use parquet::data_type::ByteArray;
+use sha2::{Digest, Sha256};
+
+use super::{lifetimes, Bounds, Files, Manifest, Open, Rows, Segment, SegmentError, Source, Topic};
+use crate::compaction::compact_entry;
+use crate::envelope::Envelope;
+use crate::ids::topic_id_text;
+use crate::limits::SEGMENT_GROUP_BYTES;
+use crate::segment::{page, PartitionRange, Seek};
+
+/// Ascending offsets by topic id and partition.
+pub type ObsoleteOffsets = HashMap<(u64, u16), Vec<u64>>;
+
+/// Returns the segment `data` under a new `key`, without the `obsolete` rows and those of purged
+/// topics. The result may have no rows.
+///
+/// # Errors
+/// The file does not match its manifest `old`, or `topics` lacks one of its topics.
+pub fn rewrite(
+    old: &Manifest,
+    data: impl AsRef<[u8]> + Send + 'static,
+    topics: &[Topic<'_>],
+    obsolete: &ObsoleteOffsets,
+    key: String,
+) -> Result<Segment, SegmentError> {
+    let data = Bytes::from_owner(data);
+    if <[u8; 32]>::from(Sha256::digest(&data)) != old.sha256 {
+        return Err(SegmentError::new(format!("{} does not match the SHA-256 in its manifest", old.key)));
+    }
+    let mut topics: Vec<&Topic<'_>> = topics.iter().collect();
+    topics.sort_by_key(|topic| (topic.name, topic.id));
+    let ranks: HashMap<u64, u32> = topics.iter().map(|topic| topic.id).zip(0..).collect();
+    let ranked = old.partitions.iter().map(|range| Some((*ranks.get(&range.topic_id)?, range)));
+    let mut ranges = ranked
+        .collect::<Option<Vec<_>>>()
+        .ok_or_else(|| SegmentError::new(format!("a topic of {} is not named", old.key)))?;
+    ranges.retain(|(rank, _)| topics[*rank as usize].name.is_some());
+    ranges.sort_by_key(|(rank, _)| *rank);
+
+    let texts: Vec<(ByteArray, ByteArray)> = topics
+        .iter()
+        .map(|topic| (topic.name.unwrap_or_default().into(), topic_id_text(topic.id)[..].into()))
+        .collect();
+    let bounds = Bounds { file_bytes: usize::MAX, partitions: usize::MAX, ..Bounds::default() };
+    let mut files = Files {
+        texts: &texts,
+        topics: &topics,
+        bounds: &bounds,
+        done: Vec::new(),
+        open: Some(Open::new(0)?),
+    };
+    let (mut rows, mut scratch) = (Rows::default(), Vec::new());
+    for (topic, range) in ranges {
+        let source = Source { day: 0, topic, partition: range.partition, base: 0, at: 0, length: 0 };
+        let offsets = obsolete.get(&(range.topic_id, range.partition)).map_or(&[][..], Vec::as_slice);
+        for_each_entry(old, &data, range, |entry| {
+            let compacted =
+                compact_entry(entry, |_, record| offsets.binary_search(&(record.offset as u64)).is_ok());
+            match compacted.map_err(|problem| SegmentError::new(problem.detail))?.as_deref() {
+                Some([]) => Ok(()),
+                compacted => files.put(&source, compacted.unwrap_or(entry), &mut rows, &mut scratch),
+            }
+        })?;
+    }
+    files.finish(&mut rows)?;
+    let Segment { data, mut manifest } = files.done.pop().expect("one file was open");
+    keep_log_sizes(old, &mut manifest);
+    let Manifest { oldest_ns, newest_ns, part, parts, .. } = *old;
+    Ok(Segment {
+        data,
+        manifest: Manifest { key, oldest_ns, newest_ns, part, parts, covers: old.covers.clone(), ..manifest },
+    })
+}
+
+/// Decodes all rows of a partition into log entries, a row group's worth at a time.
+fn for_each_entry(
+    manifest: &Manifest,
+    data: &Bytes,
+    range: &PartitionRange,
+    mut visit: impl FnMut(&[u8]) -> Result<(), SegmentError>,
+) -> Result<(), SegmentError> {
+    let footer = &data[manifest.footer_at as usize..];
+    let mut seek =
+        Seek { topic_id: range.topic_id, partition: range.partition, offset: range.first, since_ns: 0 };
+    let mut count = 0;
+    while let Some(page) = page(manifest, footer, 0, data.clone(), &seek, 0, SEGMENT_GROUP_BYTES)? {
+        let mut rest = &page.envelopes[..];
+        while let Some((_, length)) =
+            Envelope::parse(rest).map_err(|error| SegmentError::new(error.reason))?
+        {
+            visit(&rest[..length])?;
+            rest = &rest[length..];
+        }
+        seek.offset = page.end;
+        count += page.records;
+    }
+    if count != range.count as usize {
+        return Err(SegmentError::new(format!("read {count} of {} rows from {}", range.count, manifest.key)));
+    }
+    Ok(())
+}
+
+/// Carries over the log sizes, on which retention depends. Decoded batches are uncompressed, so
+/// their own sizes would be too high.
+fn keep_log_sizes(old: &Manifest, new: &mut Manifest) {
+    for (range, encoded) in new.partitions.iter_mut().zip(&mut new.lifetimes) {
+        let at = old.find(range.topic_id, range.partition).expect("no partition was added");
+        let before = old.partitions[at];
+        if before.count == range.count {
+            *range = PartitionRange { row: range.row, ..before };
+            encoded.clone_from(&old.lifetimes[at]);
+            continue;
+        }
+        let record_bytes = (before.log_bytes / u64::from(before.count)).max(1);
+        let mut runs = lifetimes::decode(encoded, range.first).expect("the runs were just encoded");
+        for run in &mut runs {
+            run.log_bytes = record_bytes * u64::from(run.records);
+        }
+        range.log_bytes = record_bytes * u64::from(range.count);
+        *encoded = lifetimes::encode(&runs);
+    }
+}

@@ -1,0 +1,64 @@
+//! Bindings of the key index for compaction.
+use pyo3::prelude::*;
+use pyo3::pybacked::PyBackedBytes;
+use sprawl_core::compaction::{self, ScanSummary};
+use sprawl_core::log::CompactedPartition;
+
+use crate::errors::to_py;
+use crate::reader::Page;
+
+pub type PyPartition = ((u64, u16), (u16, u16), u64, u64, u64, i64, i64);
+/// Topic id, partition, base offset, record count, old length and new length of a batch.
+pub type PyResized = (u64, u16, u64, u32, u32, u32);
+
+pub fn to_partition(partition: CompactedPartition) -> PyPartition {
+    let CompactedPartition { id, slots, low, end, cold_end, cutoff_ns, tombstone_cutoff_ns } = partition;
+    (id, slots, low, end, cold_end, cutoff_ns, tombstone_cutoff_ns)
+}
+
+#[pyclass(module = "sprawl._native")]
+pub struct KeyIndex {
+    inner: compaction::KeyIndex,
+}
+
+#[pymethods]
+impl KeyIndex {
+    #[new]
+    fn new(keys_max: usize, first_hash: u64) -> Self {
+        Self { inner: compaction::KeyIndex::new(keys_max, first_hash) }
+    }
+
+    #[getter]
+    fn next_hash(&self) -> Option<u64> {
+        self.inner.next_hash()
+    }
+
+    fn add_partition(&mut self, partition: (u64, u16), cutoff_ns: i64, horizon: u64) {
+        self.inner.add_partition(partition, cutoff_ns, horizon);
+    }
+
+    fn scan(&mut self, py: Python<'_>, page: &Page, first: u64, end: u64) -> u64 {
+        py.detach(|| self.inner.scan(&page.inner, first..end))
+    }
+
+    fn summaries(&self, py: Python<'_>) -> Vec<(u64, bool, u64, u64)> {
+        let to_tuple =
+            |one: ScanSummary| (one.keys, one.has_obsolete, one.first_tombstone, one.first_shadowing);
+        py.detach(|| self.inner.summaries().into_iter().map(to_tuple).collect())
+    }
+
+    fn compact(&self, py: Python<'_>, entries: Vec<PyBackedBytes>) -> PyResult<Vec<Option<Vec<u8>>>> {
+        py.detach(|| entries.iter().map(|entry| self.inner.compact(entry)).collect::<Result<_, _>>())
+            .map_err(to_py)
+    }
+
+    fn obsolete_offsets(&self, py: Python<'_>, page: &Page, first: u64, end: u64) -> Vec<u8> {
+        py.detach(|| {
+            self.inner
+                .obsolete_offsets(&page.inner, first..end)
+                .into_iter()
+                .flat_map(u64::to_le_bytes)
+                .collect()
+        })
+    }
+}

@@ -1,0 +1,182 @@
+"""Remove obsolete records from sealed windows, as a variant of cleaning.
+
+A compacted entry keeps its position and is followed by a cleaned range. Each replica does this by
+itself, so a compacted entry is never replicated, pruned or fetched from a peer.
+"""
+
+import asyncio
+import logging
+import struct
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from functools import partial
+from typing import Final
+
+from sprawl._native import all_entries
+from sprawl.clock import SECOND_NS
+from sprawl.errors import LogDamaged, Unavailable
+from sprawl.limits import COMPACTION_REPLICA_AGE_S, DISK_PAGE_BYTES, RETIRE_BATCHES_MAX
+from sprawl.log.cleaning import Sparse, merge_adjacent
+from sprawl.log.compaction.plan import Engine, Partition, Plan, Resized
+from sprawl.log.maintenance import LogMaintenance
+from sprawl.log.pool import Run
+from sprawl.log.replica_status import ReplicaStatus
+from sprawl.log.store import Cleaned, LogStore
+from sprawl.log.windows import Entry, Window, Windows
+from sprawl.model import ALL_SLOTS, Slots
+
+_log: Final = logging.getLogger("sprawl.log")
+_SECTION: Final = struct.Struct(">QB")
+_PARTITION_ORDER: Final = 1
+
+
+class WindowRewriter:
+    """Compacts the disk tier. The node sets ``unpruned_slots`` once it is in a cluster."""
+
+    def __init__(
+        self,
+        store: LogStore,
+        windows: Windows,
+        engine: Engine,
+        maintenance: LogMaintenance,
+        replica: ReplicaStatus,
+        *,
+        run: Run,
+        now_ns: Callable[[], int],
+    ) -> None:
+        self.unpruned_slots: Callable[[], Awaitable[Slots]] | None = None
+        self._store: Final = store
+        self._windows: Final = windows
+        self._engine: Final = engine
+        self._maintenance: Final = maintenance
+        self._replica: Final = replica
+        self._run: Final = run
+        self._now_ns: Final = now_ns
+        self._end_lsn = 0
+
+    async def prepare(
+        self, partitions: Sequence[Partition], *, is_requested: bool
+    ) -> list[Partition]:
+        """Limit ``partitions`` to evicted windows that no peer is likely to ask for."""
+        self._end_lsn, slots = self._engine.tail_lsn(), ALL_SLOTS
+        if self._replica.is_replica:
+            slots = 0 if self.unpruned_slots is None else await self.unpruned_slots()
+            # A follower that misses a compacted entry needs a snapshot, so give it time to return.
+            since_ns = self._now_ns() - COMPACTION_REPLICA_AGE_S * SECOND_NS
+            old_lsn = next(
+                (w.first_lsn for w in self._windows.all if w.newest_ns > since_ns), self._end_lsn
+            )
+            if self._maintenance.state == "ok":
+                shared_lsn = self._engine.shared_lsn() if is_requested else 0
+                self._end_lsn = min(self._end_lsn, max(old_lsn, shared_lsn))
+        allowed = [
+            one
+            for one in partitions
+            if one.low < one.end and all(slots >> slot & 1 for slot in one.slots)
+        ]
+        return await self._run(lambda: list(map(self._limit, allowed)))
+
+    def _limit(self, partition: Partition) -> Partition:
+        for window in self._windows.all:
+            if (
+                window.end_lsn > self._end_lsn
+                and (first := self._windows.first_in(window, *partition.id)) is not None
+            ):
+                return partition._replace(end=min(partition.end, first))
+        return partition
+
+    async def rewrite(self, plan: Plan) -> None:
+        """Rewrite the windows with obsolete records, oldest first. Corrupt ones are left alone."""
+        for window in self._windows.all:
+            if window.end_lsn > self._end_lsn:
+                return
+            try:
+                await self._rewrite_window(window, plan)
+            except LogDamaged as error:
+                _log.warning("cannot compact window %d: %s", window.first_lsn, error.detail)
+
+    async def _rewrite_window(self, window: Window, plan: Plan) -> None:
+        replaced, resized = await self._run(partial(self._compact_entries, window, plan))
+        if not replaced:
+            return
+        async with self._maintenance.exclusive(window):
+            sparse = await self._run(partial(self._layout, window, replaced))
+            before = await self._run(partial(self._windows.lifespans, window))
+            plan.require_current()
+            if not await self._maintenance.rewrite(sparse):
+                raise Unavailable(
+                    "a window is being copied or changed, or the disk is full", retry_after_s=1
+                )
+            after = await self._run(partial(self._windows.lifespans, window))
+            for at in range(0, len(resized), RETIRE_BATCHES_MAX):
+                self._engine.recount_stored(resized[at : at + RETIRE_BATCHES_MAX], before, after)
+                await asyncio.sleep(0)
+
+    def _compact_entries(
+        self, window: Window, plan: Plan
+    ) -> tuple[dict[int, bytes], list[Resized]]:
+        """Return the new bytes of a window's changed entries by position, and their sizes.
+
+        This includes the entries that an interrupted rewrite changed without updating the index.
+        """
+        replaced: dict[int, bytes] = {}
+        resized: list[Resized] = []
+        if all(self._windows.first_in(window, *partition) is None for partition in plan.partitions):
+            return replaced, resized
+        total = saved = 0
+        for entries in self._sparse_topic_entries(window):
+            stored = self._read(entries)
+            compacted = iter(plan.index.compact([data for data in stored if data]))
+            for (topic_id, partition, base, records, lsn, length), old in zip(
+                entries, stored, strict=True
+            ):
+                new = next(compacted) if old else None
+                data = old if new is None else new
+                total += length if (topic_id, partition) in plan.partitions else 0
+                if len(data) < length:
+                    saved += length - len(data)
+                    replaced[lsn] = data
+                    resized.append((topic_id, partition, base, records, length, len(data)))
+        return (replaced, resized) if plan.is_worthwhile(saved, total) else ({}, [])
+
+    def _sparse_topic_entries(self, window: Window) -> Iterator[list[Entry]]:
+        """Yield the live entries of all compacted topics in a window, about a page at a time."""
+        entries: list[Entry] = []
+        size = 0
+        for value in self._index_values(window):
+            listed, live = all_entries(value), dict(self._engine.kept_ranges(value)[0])
+            topics = set(filter(self._engine.is_sparse, {entry[0] for entry in listed}))
+            for topic_id, partition, base, records, lsn, length in listed:
+                if topic_id in topics and lsn in live:
+                    entries.append(
+                        (topic_id, partition, base, records, window.first_lsn + lsn, length)
+                    )
+                    size += length
+                if size >= DISK_PAGE_BYTES:
+                    yield entries
+                    entries, size = [], 0
+        yield entries
+
+    def _read(self, entries: Sequence[Entry]) -> list[bytes]:
+        """Read entries, with empty bytes for those already removed. Raises LogDamaged."""
+        stored = []
+        for data in self._store.read_entries([entry[4:] for entry in entries]):
+            if not isinstance(data, bytes | Cleaned):
+                raise LogDamaged(f"log positions {data.lsn} to {data.end_lsn} cannot be read")
+            stored.append(data if isinstance(data, bytes) else b"")
+        return stored
+
+    def _layout(self, window: Window, replaced: dict[int, bytes]) -> Sparse:
+        """Combine the ``replaced`` entries with the window's other live batches."""
+        kept = merge_adjacent(
+            (window.first_lsn + lsn, window.first_lsn + lsn + length)
+            for value in self._index_values(window)
+            for lsn, length in self._engine.kept_ranges(value)[0]
+            if window.first_lsn + lsn not in replaced
+        )
+        # Batches that are missing from a corrupt index would look obsolete.
+        self._windows.verify_window_index(window)
+        return Sparse(window, kept, replaced)
+
+    def _index_values(self, window: Window) -> Iterator[bytes]:
+        section = _SECTION.pack(window.first_lsn, _PARTITION_ORDER)
+        return (value for _, value in self._store.index_iter(section))

@@ -1,0 +1,43 @@
+"""Persist when the retention of each partition's tombstones began.
+
+It begins once their keys' older records are gone, not when they were appended. A reader that saw
+such a record therefore has the whole retention time to reach the tombstone.
+"""
+
+import struct
+from collections.abc import Mapping
+from typing import Final, NamedTuple
+
+from sprawl.log.checkpoint import Changes
+from sprawl.log.compaction.plan import PartitionId
+from sprawl.log.store import LogStore
+
+_PREFIX: Final = b"horizon:"
+_KEY: Final = struct.Struct(">QH")
+_VALUE: Final = struct.Struct("<Qq")
+
+
+class Horizon(NamedTuple):
+    """By ``since_ns``, each tombstone below ``offset`` was the oldest record of its key."""
+
+    offset: int
+    since_ns: int
+
+
+def load_horizons(store: LogStore) -> dict[PartitionId, Horizon]:
+    """Read all stored horizons. Blocks."""
+    return {
+        _KEY.unpack_from(name, len(_PREFIX)): Horizon(*_VALUE.unpack(value))
+        for name, value in store.state_iter(_PREFIX)
+    }
+
+
+def horizon_changes(
+    old: Mapping[PartitionId, Horizon], new: Mapping[PartitionId, Horizon]
+) -> Changes:
+    """Return the state records to write and to delete, so that ``new`` replaces ``old``."""
+    changed = {
+        _PREFIX + _KEY.pack(*partition): _VALUE.pack(*horizon)
+        for partition, horizon in new.items() - old.items()
+    }
+    return changed, [_PREFIX + _KEY.pack(*partition) for partition in old.keys() - new.keys()]

@@ -1,0 +1,110 @@
+"""What a compaction pass may remove, and the interfaces between the scheduler and the tiers."""
+
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import NamedTuple, Protocol
+
+from sprawl._native import KeyIndex, Lifespans, Page
+from sprawl.errors import Unavailable
+from sprawl.log.reads import Want
+
+PartitionId = tuple[int, int]
+"""Topic id and partition number."""
+
+Resized = tuple[int, int, int, int, int, int]
+"""A batch's topic id, partition, base offset, record count, old length and new length."""
+
+ReadPage = Callable[[Want], Awaitable[Page | None]]
+
+
+class Partition(NamedTuple):
+    """A partition of a topic that has, or once had, a compacting policy."""
+
+    id: PartitionId
+    slots: tuple[int, int]
+    """The slots of the partition and of its topic's record."""
+    low: int
+    end: int
+    """The offsets ``[low, end)`` may be compacted. 0 suspends compaction."""
+    cold_end: int
+    cutoff_ns: int
+    """Later records are within the minimum compaction lag."""
+    tombstone_cutoff_ns: int
+    """Tombstone retention that began by this time has ended."""
+
+
+class Engine(Protocol):
+    """The engine operations that compaction uses."""
+
+    def compacted_partitions(
+        self, now_ns: int
+    ) -> Sequence[tuple[PartitionId, tuple[int, int], int, int, int, int, int]]:
+        """Return the fields of every ``Partition``."""
+
+    def is_sparse(self, topic_id: int) -> bool:
+        """Return whether compaction may have removed records from a topic."""
+
+    def kept_ranges(self, value: bytes) -> tuple[Sequence[tuple[int, int]], int]:
+        """Return the (position, length) of an index value's live batches, and the size of all."""
+
+    def recount_stored(
+        self, resized: Sequence[Resized], before: Lifespans, after: Lifespans
+    ) -> None:
+        """Update the disk totals, given the TTL sections of a window's old and new index."""
+
+    def tail_lsn(self) -> int:
+        """Return the first log position that is still in memory."""
+
+    def shared_lsn(self) -> int:
+        """Return the position below which all followers have the entries of this node's slots."""
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """The keys that a scan found, and the partitions that have obsolete records."""
+
+    index: KeyIndex
+    partitions: Mapping[PartitionId, Partition]
+    is_full: bool
+    """Whether to remove every obsolete record, however little space that frees."""
+    list_partitions: Callable[[], Sequence[Partition]]
+    read: ReadPage
+
+    def is_worthwhile(self, obsolete: int, total: int) -> bool:
+        """Return whether to rewrite a window or segment with this much obsolete data."""
+        return obsolete > 0 and (self.is_full or 2 * obsolete >= total)
+
+    def require_current(self) -> None:
+        """Raise Unavailable if a new setting or retention hold protects any scanned record."""
+        current = {partition.id: partition for partition in self.list_partitions()}
+        for scanned in self.partitions.values():
+            now = current.get(scanned.id)
+            if (
+                now is None
+                or now.end < scanned.end
+                or now.cutoff_ns < scanned.cutoff_ns
+                or now.tombstone_cutoff_ns < scanned.tombstone_cutoff_ns
+            ):
+                raise Unavailable("a topic's settings or retention holds changed", retry_after_s=1)
+
+
+class Rewriter(Protocol):
+    """Removes obsolete records from one tier."""
+
+    async def prepare(
+        self, partitions: Sequence[Partition], *, is_requested: bool
+    ) -> list[Partition]:
+        """Limit ``partitions`` to the offsets that this node can compact now."""
+
+    async def rewrite(self, plan: Plan) -> None:
+        """Remove the plan's obsolete records. An interruption leaves some of them in place."""
+
+
+async def require_page(read: ReadPage, partition: PartitionId, offset: int, end: int) -> Page:
+    """Read the first page of the offsets ``[offset, end)``. Raises Unavailable."""
+    page = await read((*partition, offset, 0, end, 0))
+    if page is None or page.end <= offset:
+        raise Unavailable(
+            f"cannot read offset {offset} of topic id {partition[0]:x}", retry_after_s=1
+        )
+    return page

@@ -1,0 +1,63 @@
+"""A node with a tiny key index, which can kill itself during a key compaction.
+
+If the file ``<data directory>.crash`` holds the number N, the node deletes it and dies before the Nth
+write of its next compaction.
+"""
+
+import os
+import signal
+import sys
+from pathlib import Path
+
+from sprawl.cli.node import main
+from sprawl.log import cleaning
+from sprawl.log.cloud import grace, mover, window_tracker
+from sprawl.log.cloud.prefix import Prefix
+from sprawl.log.cloud.recorder import Recorder
+from sprawl.log.compaction import compactor, disk
+from sprawl.log.store import LogStore
+
+
+def _install_crash(trigger):
+    writes_left = []
+    compact = compactor.Compactor.compact
+
+    async def armed(self, *, is_requested):
+        if trigger.exists():
+            writes_left[:] = [int(trigger.read_text())]
+            trigger.unlink()
+        try:
+            await compact(self, is_requested=is_requested)
+        finally:
+            writes_left.clear()
+
+    def counted(write):
+        def wrapper(*arguments, **named):
+            if writes_left == [1]:
+                os.kill(os.getpid(), signal.SIGKILL)
+            writes_left[:] = [count - 1 for count in writes_left]
+            return write(*arguments, **named)
+
+        return wrapper
+
+    compactor.Compactor.compact = armed
+    for owner, name in [
+        (LogStore, "rewrite"),
+        (LogStore, "put_commit"),
+        (Prefix, "put"),
+        (Prefix, "delete"),
+        (Recorder, "_commit_batch"),
+    ]:
+        setattr(owner, name, counted(getattr(owner, name)))
+
+
+if __name__ == "__main__":
+    compactor.COMPACTION_KEYS_MAX = 50
+    compactor.COMPACTION_INTERVAL_S = float(os.environ.get("COMPACTION_INTERVAL_S", "3600"))
+    cleaning.CLEANED_PIECES_COUNT = 1
+    window_tracker.COVERED_KEPT_S = disk.COMPACTION_REPLICA_AGE_S = 0
+    if "NO_GRACE" in os.environ:
+        mover.JANITOR_INTERVAL_S = mover.JANITOR_LATE_S = 1
+        grace.RELEASED_GRACE_S = grace.ABORTED_GRACE_S = 0
+    _install_crash(Path(sys.argv[-1].partition("=")[2] + ".crash"))
+    raise SystemExit(main())

@@ -1,0 +1,175 @@
+"""Key compaction of the disk tier, on one node and in clusters."""
+
+import httpx
+import pytest
+
+from sprawl._native import encode_batch
+from tests.cluster.backups import create_backup, restore_and_start
+from tests.cluster.changelog import Changelog, compact, crash_during_compaction, read, send, start
+from tests.cluster.conftest import ask, publish, store, until, until_all_vote
+from tests.cluster.test_bucket_restore import call
+from tests.contract.tier_calls import flip_in_indexes, metric, tiers, to_disk
+from tests.models.compaction import table
+
+
+def write(node, topic, *changes, producer=None):
+    """Publish one batch of ``key=value`` changes. A bare key is a tombstone."""
+    pairs = [change.encode().partition(b"=") for change in changes]
+    return send(
+        node,
+        topic,
+        encode_batch([(key, value or None, None, 1) for key, _, value in pairs], 0, producer),
+    )
+
+
+def offsets_after_compaction(node, topic):
+    compact(node)
+    return [offset for offset, _, _ in read(node, topic)]
+
+
+def test_compaction_matches_the_model_and_frees_space(nodes):
+    node = nodes.start("a")
+    log = Changelog(node)
+    for _ in range(2):
+        log.write(node)
+        to_disk(node, "state")
+    before = ask(node, "/v1/topics/state")["bytes"]
+    used = until(lambda: (size := metric(node, "sprawl_disk_used_bytes")) > 1.9 * before and size)
+    compact(node)
+    assert log.is_compacted(node, keeps_tombstones=True)
+    until(lambda: metric(node, "sprawl_disk_used_bytes") < used - before / 2)
+
+    call(node, "PUT", "topics/state", tombstone_retention_s=0)
+    log.compact_fully(node, keeps_tombstones=False)
+    after = ask(node, "/v1/topics/state")["bytes"]
+    assert after < before / 5
+    # The gaps are still explained without the policy, and with indexes rebuilt from the log.
+    call(node, "PUT", "topics/state", cleanup_policy="delete")
+    node.kill()
+    flip_in_indexes(node, 1)
+    node.start()
+    assert log.is_compacted(node, keeps_tombstones=False)
+    assert ask(node, "/v1/topics/state")["bytes"] == after
+
+    call(node, "PUT", "subscriptions/s", topics=["state"], **{"from": "earliest"})
+    expected, pulled = log.expected(keeps_tombstones=False), []
+
+    def pull():
+        page = call(node, "POST", "subscriptions/s:pull", max=1000).json()
+        assert not page.get("gaps")
+        pulled.extend((message["partition"], message["offset"]) for message in page["messages"])
+        return sorted(pulled) == [(n, record[0]) for n in (0, 1) for record in expected[n]]
+
+    until(pull)
+
+
+def test_lag_holds_and_delays_protect_records(nodes):
+    node = nodes.start("a")
+    call(node, "PUT", "topics/t", compaction=True, min_compaction_lag_s=3600)
+    store(node, "t", "later", headers={"Sprawl-Key": "a", "Sprawl-Delay": "1h"})
+    write(node, "t", "a=1", "a=2")
+    assert offsets_after_compaction(node, "t") == [0, 1, 2]
+    call(node, "PUT", "subscriptions/s", topics=["t"], hold_retention=True, **{"from": "earliest"})
+    call(node, "PUT", "topics/t", min_compaction_lag_s=0)
+    assert offsets_after_compaction(node, "t") == [0, 1, 2]
+    call(node, "DELETE", "subscriptions/s")
+    until(lambda: offsets_after_compaction(node, "t") == [0, 2])
+
+    # The tombstone must outlive the delayed value.
+    call(node, "PUT", "topics/t", tombstone_retention_s=0)
+    write(node, "t", "a", "b=1")
+    assert [offsets_after_compaction(node, "t") for _ in range(4)] == [[0, 3, 4]] * 4
+
+    assert "needs a key" in publish(node, "t", "x").text
+    assert "own TTL" in publish(node, "t", "x", headers={"Sprawl-Key": "a", "Sprawl-TTL": "9"}).text
+
+
+def test_retention_counts_only_the_remaining_records(nodes):
+    node = nodes.start("a")
+    call(node, "PUT", "topics/t", cleanup_policy="compact", retention={"count": 3})
+    write(node, "t", "a=1", "b=1", "c=1", "b=2", "d=1", "d=2", "d=3")
+    assert offsets_after_compaction(node, "t") == [0, 2, 3, 6]
+    call(node, "PUT", "topics/t", cleanup_policy="compact,delete")
+    assert offsets_after_compaction(node, "t") == [2, 3, 6]
+
+
+def test_producer_state_and_end_offset_outlive_the_records(nodes):
+    node = nodes.start("a")
+    call(node, "PUT", "topics/t", cleanup_policy="compact", tombstone_retention_s=0)
+    write(node, "t", "a=1", "b=1", producer=(5, 0, 0))
+    write(node, "t", "a", "b")
+    until(lambda: offsets_after_compaction(node, "t") == [3])
+    node.kill()
+    node.start()
+    assert write(node, "t", "a=1", "b=1", producer=(5, 0, 0))["duplicate"]
+    assert write(node, "t", "c=1", producer=(5, 0, 2))["base_offset"] == 4
+    assert table(read(node, "t")) == {"c": "1"}
+
+
+@pytest.mark.long
+def test_background_compaction_under_reads_and_writes(nodes, tmp_path):
+    node = start(nodes, "a", COMPACTION_INTERVAL_S="0.05")
+    log = Changelog(node, tombstone_retention_s=0)
+    for _ in range(6):
+        log.write(node, 10)
+        to_disk(node, "state")
+        log.check(node)
+    until(lambda: ask(node, "/v1/topics/state")["messages"] < 160)
+    create_backup(node, tmp_path / "backup")
+    log.check(restore_and_start(nodes.make("restored"), tmp_path / "backup"))
+
+
+@pytest.mark.long
+def test_a_kill_at_each_write_loses_and_resurrects_nothing(nodes):
+    node = start(nodes, "a")
+    log = Changelog(node, tombstone_retention_s=0)
+    for number in range(1, 10):
+        log.write(node, 10)
+        assert crash_during_compaction(node, number)
+        node.start()
+        log.check(node)
+    log.compact_fully(node, keeps_tombstones=False)
+    assert tiers(node)["disk"]["damaged_count"] == 0
+
+
+@pytest.mark.long
+def test_replicas_agree_after_failover_and_a_stale_replica_resurrects_nothing(nodes):
+    first = start(nodes, "a")
+    others = [start(nodes, name, first) for name in "bc"]
+    until_all_vote([first, *others])
+    log = Changelog(first, tombstone_retention_s=0)
+    log.write(first)
+    until(lambda: crash_during_compaction(first, 4))
+    log.write(others[0])
+    log.compact_fully(*others, keeps_tombstones=False)
+
+    # The returning node has values whose tombstones no longer exist anywhere.
+    first.start()
+    until(lambda: first.is_ready() and is_rebuilt(first, log))
+    for node in others:
+        until_all_vote([first, *others])
+        node.kill()
+        assert log.is_compacted(first, keeps_tombstones=False)
+        node.start()
+
+
+def is_rebuilt(node, log):
+    try:
+        return log.is_compacted(node, keeps_tombstones=False)
+    except httpx.TransportError:
+        return False  # It restarts to install a snapshot.
+
+
+@pytest.mark.long
+def test_pruned_batches_return_before_any_node_compacts(nodes):
+    young = {"SPRAWL_STORAGE_MEMORY_TO_DISK_AGE": "1"}
+    first = start(nodes, "a", **young)
+    cluster = [first, *(start(nodes, name, first, **young) for name in "bcd")]
+    until(lambda: all(member["replicas"] for member in ask(first, "/v1/cluster")["members"]))
+    log = Changelog(first, cleanup_policy="delete")
+    log.write(first)
+    size = ask(first, "/v1/topics/state")["bytes"]
+    until(lambda: sum(tiers(node)["disk"]["shed_bytes"] for node in cluster) > 1.8 * size)
+    call(first, "PUT", "topics/state", cleanup_policy="compact")
+    log.compact_fully(*cluster, keeps_tombstones=True)
+    assert [tiers(node)["disk"]["damaged_count"] for node in cluster] == [0] * 4

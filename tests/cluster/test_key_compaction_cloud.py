@@ -1,0 +1,138 @@
+"""Key compaction of the bucket, against MinIO."""
+
+from dataclasses import replace
+
+import pytest
+
+from sprawl.clock import SystemClock
+from sprawl.log.cloud.bucket import Bucket, choose_cluster
+from sprawl.log.cloud.verify import verify
+from sprawl.log.cloud.work import open_store
+from tests.cluster.backups import create_backup
+from tests.cluster.changelog import Changelog, compact, crash_during_compaction, start
+from tests.cluster.conftest import ask, until, until_all_vote
+from tests.cluster.test_bucket_restore import call
+from tests.cluster.test_key_compaction import offsets_after_compaction, write
+from tests.contract.test_cloud_tier import minio_place, settings_of
+from tests.contract.test_tier_restore import restored
+from tests.contract.tier_calls import post, tiers
+from tests.unit.log.cloud.servers import new_bucket
+
+__all__ = ["minio_place"]  # fixture
+pytestmark = pytest.mark.needs("minio")
+
+
+class Cloud:
+    def __init__(self, place):
+        self._place = place
+        self.settings = settings_of(place.shown, place.bucket, place.access_key, place.secret_key)
+
+    def bucket(self):
+        store, clock = open_store(self._place), SystemClock()
+        return Bucket(store, choose_cluster(store, clock, "", ""), clock)
+
+    def sizes(self, prefix="data/"):
+        return [info.size_bytes for info in self.bucket().objects(prefix)]
+
+    def verify(self):
+        return verify(self.bucket(), lambda key, why: pytest.fail(f"{key}: {why}"))
+
+
+@pytest.fixture
+def cloud(minio_place):
+    return Cloud(replace(minio_place, bucket=new_bucket()))
+
+
+def upload(*cluster):
+    def is_uploaded(node):
+        post(node, "/store/tiers", {"topic": "state", "tier": "cloud"})
+        found = tiers(node)
+        return found["memory"]["messages"] == found["disk"]["messages"] == 0
+
+    for node in cluster:
+        until(lambda node=node: is_uploaded(node))
+
+
+def test_segments_shrink_and_other_topics_keep_their_rows(nodes, cloud):
+    node = nodes.start("a", **cloud.settings)
+    log = Changelog(node, ttl_s=86_400)
+    for _ in range(2):
+        log.write(node, 10)
+        upload(node)
+    before, plain_bytes = cloud.sizes(), ask(node, "/v1/topics/plain")["bytes"]
+    log.compact_fully(node, keeps_tombstones=True)
+    assert len(cloud.sizes()) == len(before)
+    assert sum(cloud.sizes()) < sum(before)
+    assert cloud.verify().records == tiers(node)["cloud"]["messages"]
+    node.kill()
+    node.start()
+    assert log.is_compacted(node, keeps_tombstones=True)
+    assert ask(node, "/v1/topics/plain")["bytes"] == plain_bytes
+
+
+@pytest.mark.long
+def test_kills_during_replacement_leave_a_bucket_that_restores(nodes, cloud, tmp_path):
+    node = start(nodes, "a", **cloud.settings)
+    log = Changelog(node, tombstone_retention_s=0)
+    for number in range(1, 18, 2):
+        log.write(node, 4)
+        upload(node)
+        assert crash_during_compaction(node, number)
+        cloud.verify()
+        node.start()
+        log.check(node)
+    log.compact_fully(node, keeps_tombstones=False)
+    assert cloud.verify().unnamed_objects == 0
+    create_backup(node, tmp_path / "backup")
+
+    log.write(node)
+    upload(node)
+    assert crash_during_compaction(node, 7)
+    copy = nodes.make("restored", **cloud.settings)
+    restored(cloud.settings, copy.directory, copy.bind_port)
+    copy.start()
+    log.compact_fully(copy, keeps_tombstones=False)
+
+
+@pytest.mark.long
+def test_the_next_coordinator_finishes_a_replacement(nodes, cloud):
+    first = start(nodes, "a", **cloud.settings)
+    others = [start(nodes, name, first, **cloud.settings) for name in "bc"]
+    until_all_vote([first, *others])
+    log = Changelog(first, tombstone_retention_s=0)
+    for _ in range(2):
+        log.write(first, 10)
+        upload(first, *others)
+    until(lambda: crash_during_compaction(first, 8))
+    log.check(others[0])
+    log.compact_fully(*others, keeps_tombstones=False)
+    first.start()
+    log.compact_fully(first, *others, keeps_tombstones=False)
+    assert cloud.verify().unnamed_objects == 0
+    others[0].kill()
+    assert log.is_compacted(first, keeps_tombstones=False)
+
+
+@pytest.mark.long
+def test_an_emptied_segment_is_deleted_without_harming_an_offline_replica(nodes, cloud):
+    settings = cloud.settings | {"NO_GRACE": "1"}
+    first = start(nodes, "a", **settings)
+    second, offline = (start(nodes, name, first, **settings) for name in "bc")
+    until_all_vote([first, second, offline])
+    call(first, "PUT", "topics/state", cleanup_policy="compact")
+    for change in ("old=1", "hot=1", "hot=2"):
+        write(first, "state", change)
+        upload(first, second, offline)
+    offline.kill()
+    until(lambda: offsets_after_compaction(first, "state") == [0, 2])
+    until(lambda: len(cloud.sizes()) == 2 and not cloud.sizes("_sprawl/trash/"))
+    offline.start()
+
+    def has_applied():
+        compact(offline)
+        return tiers(offline)["cloud"]["messages"] < 3
+
+    until(has_applied)
+    assert tiers(offline)["cloud"]["messages"] == 2
+    first.kill()
+    assert offsets_after_compaction(offline, "state") == [0, 2]
