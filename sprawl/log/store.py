@@ -522,16 +522,11 @@ class LogStore:
 
     def read_log(self, lsn: int, length: int) -> bytes:
         """Read ``length`` bytes at ``lsn``. Raise LogDamaged if any of them are absent."""
-        found = self.read_or_pruned(lsn, length)
+        (found,) = self.read_ranges([(lsn, length)])
+        if isinstance(found, bytes):
+            return found
         if isinstance(found, Pruned):
             raise _read_error(found, "they were pruned")
-        return found
-
-    def read_or_pruned(self, lsn: int, length: int) -> bytes | Pruned:
-        """Read like ``read_log``, but return the first pruned range instead of raising for it."""
-        (found,) = self.read_ranges([(lsn, length)])
-        if isinstance(found, bytes | Pruned):
-            return found
         raise _read_error(found, found.why if isinstance(found, Damage) else "they were cleaned")
 
     def read_ranges(self, ranges: Sequence[tuple[int, int]]) -> list[bytes | Absent]:

@@ -36,6 +36,9 @@ async def put(call: Call) -> Response:
     elif mode == "create" and call.engine.topic_get(name) is not None:
         raise PreconditionFailed(f"topic {name!r} already exists")
     outcome = put_topic(call.engine, name, config)
+    is_compacted = config.get("compaction") or config.get("cleanup_policy", "delete") != "delete"
+    if is_compacted and tuple(call.engine.levels) == ("memory",):
+        call.warnings.append("compaction needs the disk tier: this node keeps replaced messages")
     if "replicas" in config:
         reason = "every topic has three replicas (one per storage node in a smaller cluster)"
         call.warnings.append(ignored("field", "replicas", reason))
