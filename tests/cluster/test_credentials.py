@@ -115,7 +115,9 @@ def test_a_ticket_works_on_every_node_until_its_token_is_revoked(nodes, http, fi
 
     def stream(node, path, method="GET"):
         url = f"{node.url}{path}?ticket={ticket}"
-        return http.stream(method, url, headers={"Accept": "text/event-stream"})
+        # A revocation closes the connection after its stream, so it must not be reused.
+        headers = {"Accept": "text/event-stream", "Connection": "close"}
+        return http.stream(method, url, headers=headers)
 
     def status_of(*request):
         with stream(*request) as response:
