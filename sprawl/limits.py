@@ -168,8 +168,14 @@ SHARD_RESPONSE_BYTES_MAX: Final = 8 * MIB
 UNKNOWN_TOPIC_GRACE_S: Final = 60
 # Outstanding forwarded requests per connection; further ones wait.
 FORWARDED_REQUESTS_MAX: Final = 1_024
+# Array items, such as topics and partitions, in one Kafka request; more close the connection.
+KAFKA_REQUEST_ITEMS_MAX: Final = 16_384
+# Record bytes in a Kafka Fetch response, or appended for one connection before others are served.
+KAFKA_TURN_BYTES_MAX: Final = 4 * MIB
 
 SHARED: Final = (
+    "KAFKA_REQUEST_ITEMS_MAX",
+    "KAFKA_TURN_BYTES_MAX",
     "CLOCK_STEP_S_MAX",
     "FORWARD_HOPS_MAX",
     "LEADER_WAIT_NS",
@@ -286,6 +292,10 @@ BODY_PROGRESS_BYTES_MIN: Final = 4 * KIB
 # Time in which a client must read `WRITE_PROGRESS_BYTES_MIN` of a response or be disconnected.
 # Streams are only paused.
 WRITE_STALL_TIMEOUT_S: Final = 10
+# Time without a request after which a Kafka connection is closed.
+KAFKA_IDLE_TIMEOUT_S: Final = 600
+# Time without progress after which a Kafka connection with unread responses is closed.
+KAFKA_WRITE_STALL_TIMEOUT_S: Final = 60
 # Response bytes that reset the stall timeout.
 WRITE_PROGRESS_BYTES_MIN: Final = 64 * KIB
 # Seconds a read may ask to wait for its first message.

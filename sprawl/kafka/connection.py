@@ -15,7 +15,6 @@ from sprawl.errors import SprawlError
 from sprawl.kafka.dispatcher import Dispatcher
 from sprawl.kafka.errors import ProtocolError
 from sprawl.kafka.fetch import complete_fetch
-from sprawl.kafka.limits import KAFKA_IDLE_TIMEOUT_S, KAFKA_WRITE_STALL_TIMEOUT_S
 from sprawl.kafka.login import Login
 from sprawl.security.logins import Credential
 from sprawl.security.rights import forbidden
@@ -136,13 +135,13 @@ class Connection(asyncio.Protocol):
         if self._unsent_bytes > (unsent := self._transport.get_write_buffer_size()):
             self._set_unsent(unsent)
             self._active_s = now_s
-        since_s, timeout_s, reason = self._active_s, KAFKA_IDLE_TIMEOUT_S, ""
+        since_s, timeout_s, reason = self._active_s, limits.KAFKA_IDLE_TIMEOUT_S, ""
         if self._task is not None or self._commits_pending:
             return
         if self._login.is_required:
             since_s, timeout_s, reason = self._opened_s, limits.HEAD_TIMEOUT_S, "authentication"
         elif unsent:
-            timeout_s, reason = KAFKA_WRITE_STALL_TIMEOUT_S, "the client to read"
+            timeout_s, reason = limits.KAFKA_WRITE_STALL_TIMEOUT_S, "the client to read"
         elif self._native.buffered:
             timeout_s, reason = limits.BODY_IDLE_TIMEOUT_S, "the rest of a request"
         if now_s - since_s > timeout_s:

@@ -12,8 +12,8 @@ from uuid import UUID
 from kio.index import load_request_schema
 
 from sprawl.kafka.errors import ProtocolError
-from sprawl.kafka.limits import KAFKA_REQUEST_ITEMS_MAX
 from sprawl.kafka.schema import Field, fields_of
+from sprawl.limits import KAFKA_REQUEST_ITEMS_MAX
 
 _NUMBERS: Final = {
     "bool": Struct("?"),

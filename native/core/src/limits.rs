@@ -142,3 +142,7 @@ pub const LEADER_PAUSE_NS: i64 = 30_000_000_000;
 pub const FORWARDED_BYTES_MAX: usize = 128 * 1024 * 1024;
 /// Forwarded requests in flight per connection. Further requests wait.
 pub const FORWARDED_REQUESTS_MAX: usize = 1_024;
+/// Topics plus partitions in one Kafka Produce or Fetch request.
+pub const KAFKA_REQUEST_ITEMS_MAX: usize = 16_384;
+/// Record bytes, decompressed ones included, that a Kafka connection processes before it yields.
+pub const KAFKA_TURN_BYTES_MAX: usize = 4 * 1024 * 1024;

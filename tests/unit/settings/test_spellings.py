@@ -18,6 +18,7 @@ SAMPLES = {
     "lines": ("Old\r\nNew", "Old\nNew"),
     "path": ("/srv/My Data", "/srv/My Data"),
     "address": ("[::1]", "::1"),
+    "endpoint": ("localhost:9092", "localhost:9092"),
     "integer": ("1e+03", 1000),
     "size": ("100MB", 100_000_000),
     "bandwidth": ("2 MiB/s", 2 << 20),

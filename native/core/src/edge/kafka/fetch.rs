@@ -4,7 +4,6 @@
 //! [`Fetch::wants`] lists, and calls [`Fetch::respond`]. Each step checks leadership again.
 
 use super::error::ErrorCode;
-use super::limits::KAFKA_TURN_BYTES_MAX;
 use super::partition::{batch_reader, led_partition};
 use super::produce::Caller;
 use super::records::{batches, write_batch, write_gap};
@@ -13,7 +12,7 @@ use crate::access::Denial;
 use crate::edge::page::{Page, Want};
 use crate::edge::position::Place;
 use crate::edge::Edge;
-use crate::limits::FETCH_WAIT_S_MAX;
+use crate::limits::{FETCH_WAIT_S_MAX, KAFKA_TURN_BYTES_MAX};
 use crate::log::Start;
 use std::sync::Arc;
 

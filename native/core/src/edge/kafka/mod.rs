@@ -4,7 +4,6 @@
 mod connection;
 mod error;
 mod fetch;
-pub mod limits;
 mod offsets;
 mod partition;
 mod produce;

@@ -1,13 +1,13 @@
 //! Produce, versions 3 to 8. Batches are verified and appended as the client encoded them.
 
 use super::error::ErrorCode;
-use super::limits::{KAFKA_REQUEST_ITEMS_MAX, KAFKA_TURN_BYTES_MAX};
 use super::partition::led_partition;
 use super::wire::{Decoder, Encode, Malformed, Topic};
 use crate::access::{Denial, Grant};
 use crate::batch::{self, Header, Verified};
 use crate::edge::admission::Address;
 use crate::edge::Edge;
+use crate::limits::{KAFKA_REQUEST_ITEMS_MAX, KAFKA_TURN_BYTES_MAX};
 use crate::log::durable::Level;
 use crate::log::Options;
 use crate::problem::{Code, Problem};

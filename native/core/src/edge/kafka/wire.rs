@@ -1,6 +1,6 @@
 //! The primitive types of Kafka's fixed-width (non-flexible) message versions.
 
-use super::limits::KAFKA_REQUEST_ITEMS_MAX;
+use crate::limits::KAFKA_REQUEST_ITEMS_MAX;
 
 /// The reason why a request cannot be parsed.
 pub(super) type Malformed = &'static str;
