@@ -101,7 +101,9 @@ def require_put(
 
 def require_group(principal: Principal | None, groups: Groups, name: str) -> None:
     """Raise NotAllowed unless the caller may use the consumer group and read all its topics."""
-    if not rights.may_consume(principal, name, groups.topics_of(name)):
+    if rights.is_admin(principal):
+        return
+    if not rights.may_consume(principal, name, groups.all_topics(name)):
         raise rights.forbidden(principal, f"use consumer group {name[:256]!r}")
 
 

@@ -97,9 +97,10 @@ async def _remote_pages(call: Call) -> list[GroupPage]:
     served = call.context.delivery.table.slots
     slots = enumerate(call.view.cluster.slots())
     by_leader = {slot.leader: number for number, slot in slots if number not in served}
-    return await asyncio.gather(
+    pages: list[GroupPage] = await asyncio.gather(
         *(api.get(call.url_path, {**call.query, "leader_of": at}) for at in by_leader.values())
     )
+    return pages
 
 
 def _page(call: Call, found: list[GroupSummary], *, has_more: bool) -> GroupPage:

@@ -4,6 +4,7 @@ from collections.abc import Awaitable, Mapping
 from typing import Final
 
 from sprawl.broker.group_report import may_describe_group
+from sprawl.broker.subscription_access import require_group
 from sprawl.errors import SprawlError
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.errors import ErrorCode
@@ -46,10 +47,7 @@ def require_usable(coordinator: GroupCoordinator, call: Call, name: str) -> None
     if not 0 < len(name) <= GROUP_NAME_LENGTH_MAX or "/" in name:
         raise Rejected(ErrorCode.invalid_group_id)
     coordinator.require_serving(name)
-    if rights.is_admin(call.principal):
-        return
-    if not rights.may_consume(call.principal, name, call.node.groups.all_topics(name)):
-        raise rights.forbidden(call.principal, f"use consumer group {name!r}")
+    require_group(call.principal, call.node.groups, name)
 
 
 async def prepare_write(coordinator: GroupCoordinator, call: Call, name: str) -> None:

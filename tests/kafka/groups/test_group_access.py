@@ -64,6 +64,17 @@ def test_groups_of_other_topics_are_hidden(secured, user):
         assert secured.secret not in response.text
 
 
+def test_http_cannot_add_a_topic_to_another_applications_group(secured):
+    # The added topic would lock out the members that cannot read it.
+    for path, body in (
+        (f"/offsets/{secured.orders}/team-secret", {"offset": 0}),
+        ("/consumer-groups/team-secret", {"topic": secured.orders}),
+    ):
+        assert (
+            secured.call("PUT", path, json=body, headers=secured.bearer("app")).status_code == 403
+        )
+
+
 def test_metrics_hide_groups_of_other_topics(secured):
     def labels(user):
         headers = secured.bearer(user) | {"Accept": "text/plain"}

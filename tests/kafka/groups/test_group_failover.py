@@ -1,6 +1,5 @@
 """Offsets and memberships survive crashes, and a coordinator without a majority is fenced."""
 
-
 import pytest
 from confluent_kafka import KafkaException, TopicPartition
 
@@ -47,6 +46,22 @@ def test_coordinator_crash_keeps_offsets_and_needs_no_rebalance(tmp_path, count)
             node.wait_until_ready()
         assert [one["name"] for one in sprawl.get("/v1/consumer-groups")["groups"]] == ["g"]
         assert sprawl.committed("g", topic).metadata == "note"
+
+
+def test_leadership_transfer_during_a_rebalance(tmp_path):
+    with deploy(tmp_path, 3) as sprawl:
+        topic = sprawl.topic(2)
+        first = sprawl.member("g", topic)
+        eventually(lambda: first.owned, first)
+        # The join waits until the first member is polled again.
+        second = sprawl.member("g", topic)
+        eventually(lambda: sprawl.group("g")["members_count"] == 2, second)
+        old = sprawl.coordinator("g")
+        assert sprawl.call("POST", f"/v1/cluster/members/{old.settings['nodeId']}:drain").is_success
+        eventually(lambda: sprawl.coordinator("g") is not old, second)
+        assert commit_at(old, topic, 9) == ErrorCode.not_coordinator
+        eventually(lambda: len(first.owned) == len(second.owned) == 1, first, second)
+        assert first.owned != second.owned
 
 
 def commit_at(node, topic, offset):
