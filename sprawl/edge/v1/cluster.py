@@ -4,7 +4,6 @@ from collections import defaultdict
 from collections.abc import Mapping
 from itertools import chain, groupby
 
-from msgspec import structs
 from starlette.responses import Response
 
 from sprawl.cluster.load import Load
@@ -89,12 +88,26 @@ def _url(scheme: str, host: str, port: int) -> str:
 
 
 def _describe(load: Load) -> dict[str, object]:
-    members = structs.asdict(load)
-    # These fields are internal to the peer protocol.
-    del members["node_time_ns"], members["slots"], members["is_in_sync"]
-    del members["disk_state"], members["bucket_state"], members["bucket_error"]
-    del members["lagging_followers"]
-    return members
+    """Return the public fields of a load report. The others are internal to the peer protocol."""
+    return {
+        "uptime_s": load.uptime_s,
+        "cpu_percent": load.cpu_percent,
+        "memory_bytes": load.memory_bytes,
+        "disk_percent": load.disk_percent,
+        "connections": load.connections,
+        "messages_received": load.messages_received,
+        "messages_delivered": load.messages_delivered,
+        "requests_forwarded": load.requests_forwarded,
+        "clock_ahead_s": load.clock_ahead_s,
+        "appended_per_s": load.appended_per_s,
+        "appended_bytes_per_s": load.appended_bytes_per_s,
+        "delivered_per_s": load.delivered_per_s,
+        "round_trip_s": load.round_trip_s,
+        "is_stuck": load.is_stuck,
+        "lacks_store": load.is_store_unreachable,
+        "rules_digest": load.rules_digest,
+        "kafka_address": load.kafka_address,
+    }
 
 
 async def slots(call: Call) -> Response:
