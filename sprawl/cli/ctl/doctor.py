@@ -1,6 +1,6 @@
 """``sprawlctl health`` and ``doctor``: check nodes and report the problems of their cluster."""
 
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Iterable, Iterator
 from typing import Final
 
 import click
@@ -15,7 +15,7 @@ from sprawl.cli.ctl.run import run
 from sprawl.client import Client
 from sprawl.errors import SprawlError
 
-_PATHS: Final = {"health": "/health", "node": "/v1/node", "topics": "/v1/topics", "store": "/store"}
+_PATHS: Final = {"node": "/v1/node", "topics": "/v1/topics", "store": "/store"}
 
 
 class _Problem(Struct, frozen=True):
@@ -28,6 +28,41 @@ class _Problem(Struct, frozen=True):
 
 class _Cluster(Struct):
     problems: list[_Problem] | None = None
+
+
+class _Usage(Struct):
+    cpu_usage: float
+    memory_usage: float
+
+
+class _Health(Struct):
+    """A ``/health`` response. Only a caller with the monitor right gets more than the status."""
+
+    status: str = "ok"
+    system_health: _Usage | None = None
+    problems: tuple[_Problem, ...] = ()
+
+    def reasons(self) -> Iterator[str]:
+        if self.status == "critical":
+            yield "most voting members are down or unreachable"
+        elif self.status == "warning":
+            used = self.system_health
+            values = f" (CPU {used.cpu_usage:.0f}%, memory {used.memory_usage:.0%})" if used else ""
+            yield f"high CPU or memory usage{values}"
+
+
+def _codes(problems: Iterable[_Problem]) -> str:
+    return ", ".join(dict.fromkeys(problem.code for problem in problems))
+
+
+async def _get_health(client: Client) -> _Health:
+    try:
+        return read(await client.get("/health?detailed=true"), _Health)
+    except SprawlError as error:
+        # A critical node sends its report with status 503.
+        if error.members.get("status") != "critical":
+            raise
+        return read(error.members, _Health)
 
 
 class _Report:
@@ -44,6 +79,20 @@ class _Report:
     def _fail(self, url: str, check: str, error: SprawlError) -> None:
         self._add(url, check, "failed", error.detail)
         self.status = self.status or exits.status_of(error)
+
+    async def check_health(self, url: str, client: Client, *, with_problems: bool) -> None:
+        try:
+            found = await _get_health(client)
+        except SprawlError as error:
+            self._fail(url, "health", error)
+            return
+        reasons = list(found.reasons())
+        if with_problems and found.problems:
+            reasons.append(f"cluster problems: {_codes(found.problems)}; run sprawlctl doctor")
+        is_critical = found.status == "critical"
+        self._add(url, "health", "failed" if is_critical else found.status, "; ".join(reasons))
+        if is_critical:
+            self.status = self.status or exits.FAILED
 
     async def check_endpoint(self, url: str, check: str, request: Awaitable[object]) -> None:
         try:
@@ -63,7 +112,7 @@ class _Report:
         if problems is None:
             self._add(url, "cluster", "unknown", "the node is too old to report problems")
         elif problems:
-            self._add(url, "cluster", "failed", ", ".join(dict.fromkeys(p.code for p in problems)))
+            self._add(url, "cluster", "failed", _codes(problems))
             self._problems |= {(one.code, one.node_id): one for one in problems}
             self.status = self.status or exits.FAILED
         else:
@@ -82,7 +131,8 @@ class _Report:
         out.rows(self._rows, output)
         for one in problems:
             place = "" if one.node_id is None else f" on {one.node_id}"
-            out.line(f"\n{one.severity.upper()} {one.code}{place}: {one.detail}\n  {one.action}")
+            text = f"\n{one.severity.upper()} {one.code}{place}: {one.detail}\n  {one.action}"
+            out.line(out.escaped(text))
 
 
 def _problem_row(problem: _Problem) -> dict[str, object]:
@@ -119,9 +169,10 @@ async def _run_checks(nodes: tuple[str, ...], output: str, *, is_thorough: bool)
     report = _Report()
     for url in nodes:
         async with Client(url, tries_max=1, timeout_s=10) as client:
-            for check in _PATHS if is_thorough else ("health",):
-                await report.check_endpoint(url, check, client.get(_PATHS[check]))
+            await report.check_health(url, client, with_problems=not is_thorough)
             if is_thorough:
+                for check, path in _PATHS.items():
+                    await report.check_endpoint(url, check, client.get(path))
                 await report.check_cluster(url, client)
     report.print(output)
     return report.status

@@ -40,10 +40,12 @@ def test_dead_node_fails_with_advice_and_health_stays_200(nodes, capsys):
     assert f"on n2: the node at 127.0.0.1:{last.bind_port}" in output
     assert "before you stop another node" in output
     assert values([first], "under_replicated_slots") == [4_096]
+    assert main(["health", "-n", first.url]) == 0
+    assert "under_replicated_slots; run sprawlctl doctor" in capsys.readouterr().out
 
 
 @pytest.mark.long
-def test_hung_node_lost_quorum_and_recovery(nodes, doctor):
+def test_hung_node_lost_quorum_and_recovery(nodes, doctor, capsys):
     first, second, third = start_cluster(nodes, {}, {}, {})
     third.signal(signal.SIGSTOP)
     until(lambda: doctor(first) == {("node_down", "n2"), ("under_replicated_slots", None)})
@@ -51,6 +53,8 @@ def test_hung_node_lost_quorum_and_recovery(nodes, doctor):
     until(lambda: {("node_down", "n1"), ("no_quorum", None)} <= doctor(first))
     response = httpx.get(f"{first.url}/health", timeout=60)
     assert (response.status_code, response.json()["problems"][0]["code"]) == (503, "no_quorum")
+    assert main(["health", "-n", first.url]) == 1
+    assert "most voting members are down" in capsys.readouterr().out
     third.signal(signal.SIGCONT)
     second.start()
     until(lambda: not doctor(first))
