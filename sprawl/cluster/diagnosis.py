@@ -131,8 +131,12 @@ def _outage(member: MemberView, reports: Reports) -> Problem | None:
 
 
 def _node_problems(node_id: str, load: Load) -> Iterator[Problem]:
-    if load.is_stuck:
-        detail = "the node cannot lead: its disk hangs, its clock is wrong or it is resynchronizing"
+    # A full disk also stops a node from leading, and has its own problem code.
+    if load.is_stuck and load.disk_state not in ("refusing", "full"):
+        detail = (
+            "the node cannot lead: its disk hangs or lacks space, its clock is wrong "
+            "or it is resynchronizing"
+        )
         yield _problem("node_stalled", detail, node_id)
     if load.disk_state in _DISK_STATES:
         yield _problem(*_DISK_STATES[load.disk_state], node_id)

@@ -569,7 +569,7 @@ class DiskTier:
         evicted = [w for w in windows if w.first_lsn < tail_lsn and w.batches]
         return DiskStats(
             path=str(self.store.path),
-            state=self._state(),
+            state=self.state,
             used_bytes=self.maintenance.used_bytes,
             bytes_max=self.maintenance.bytes_max,
             cleaned_bytes=sum(w.cleaned_bytes for w in windows if w.end_lsn <= tail_lsn),
@@ -595,7 +595,9 @@ class DiskTier:
             borrowed_bytes=self.remote_fetcher.borrowed_bytes,
         )
 
-    def _state(self) -> str:
+    @property
+    def state(self) -> str:
+        """The ``state`` of ``stats``, without its scan of all windows."""
         if self.is_full:
             return "full"
         state = self.maintenance.state

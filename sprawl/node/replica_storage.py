@@ -143,7 +143,7 @@ class ReplicaStorage:
     @property
     def disk_state(self) -> str:
         """The state of the disk tier. Empty for a memory-only log, which is normally full."""
-        return "" if self.is_volatile else self._disk.stats().state
+        return "" if self.is_volatile else self._disk.state
 
     @property
     def is_stuck(self) -> bool:

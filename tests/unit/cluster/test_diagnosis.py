@@ -29,6 +29,7 @@ def check(responsive="abcd", disk_percent=0, **fields):
         ({"disk_percent": 99, "disk_state": "refusing"}, [("disk_full", "d")], 0),
         ({"bucket_state": "fenced"}, [("bucket_fenced", "d")], 0),
         ({"is_stuck": True}, [("node_stalled", "d"), DEGRADED], 96),
+        ({"is_stuck": True, "disk_state": "full"}, [("disk_full", "d"), DEGRADED], 96),
         ({"lagging_followers": ("c",)}, [DEGRADED, ("replica_lagging", "c")], 4_000),
     ],
 )
