@@ -74,6 +74,14 @@ groups:
           summary: "{{ $labels.instance }} rejects publishes for lack of disk space."
           description: Add space or shorten retention.
 
+      - alert: SprawlDiskCorrupt
+        expr: sprawl_disk_damaged_ranges_total > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "Part of the log of {{ $labels.instance }} is unreadable."
+          description: Check the disk. GET /v1/tiers on the node lists the ranges.
+
       - alert: SprawlCloudTierDegraded
         expr: sprawl_cloud_degraded == 1
         for: 5m
@@ -111,7 +119,16 @@ groups:
           description: Check that the subscription has working consumers and is not paused.
 
       - alert: SprawlDeadLetters
-        expr: sum by (job, subscription) (increase(sprawl_subscription_dead_lettered_messages_total[10m])) > 0
+        # increase() misses the first value of a new series, such as one that a failover starts.
+        expr: |
+          sum by (job, subscription) (
+            (
+              sprawl_subscription_dead_lettered_messages_total
+              unless sprawl_subscription_dead_lettered_messages_total offset 10m
+              and on (job, instance) up offset 10m == 1
+            )
+            or increase(sprawl_subscription_dead_lettered_messages_total[10m])
+          ) > 0
         labels:
           severity: warning
         annotations:

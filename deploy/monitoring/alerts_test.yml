@@ -145,3 +145,32 @@ tests:
       - expr: count_over_time(ALERTS{alertstate="firing"}[25m])
         eval_time: 25m
         exp_samples: []
+
+  - name: dead letters in a new series raise an alert, unless Prometheus itself is new
+    interval: 1m
+    input_series:
+      - series: 'up{job="sprawl", instance="a"}'
+        values: 1x30
+      - series: 'sprawl_subscription_dead_lettered_messages_total{job="sprawl", instance="a", subscription="old"}'
+        values: 7x30
+      - series: 'sprawl_subscription_dead_lettered_messages_total{job="sprawl", instance="a", subscription="new"}'
+        values: _x15 3x15
+    promql_expr_test:
+      - {expr: ALERTS, eval_time: 5m, exp_samples: []}
+      - expr: sum without (alertstate, job, severity) (ALERTS{alertstate="firing"})
+        eval_time: 18m
+        exp_samples:
+          - {labels: '{alertname="SprawlDeadLetters", subscription="new"}', value: 1}
+      - {expr: ALERTS, eval_time: 28m, exp_samples: []}
+
+  - name: the scrubber finds corruption
+    interval: 1m
+    input_series:
+      - series: 'sprawl_disk_damaged_ranges_total{job="sprawl", instance="a"}'
+        values: 0x9 1x20
+    promql_expr_test:
+      - {expr: ALERTS, eval_time: 9m, exp_samples: []}
+      - expr: sum without (alertstate, job, severity) (ALERTS{alertstate="firing"})
+        eval_time: 25m
+        exp_samples:
+          - {labels: '{alertname="SprawlDiskCorrupt", instance="a"}', value: 1}
