@@ -12,6 +12,7 @@ const hex = (data) => Array.from(data, (byte) => byte.toString(16).padStart(2, "
 const isEncrypted = ({ base64 }) => base64 && atob(base64.slice(0, 12)).startsWith(ENVELOPE_MAGIC);
 
 export function Preview({ message }) {
+  if (message.tombstone) return html`<span class="tag">tombstone</span>`;
   if (isEncrypted(message)) return html`<span class="tag">encrypted</span>`;
   if (message.base64) {
     return html`<span class="tag">binary</span> ${hex(decodeBase64(message.base64.slice(0, 64)))}`;
@@ -68,6 +69,7 @@ export function Payload({ message }) {
         <span class="muted">
           ${value.data.length > SHOWN_BYTES_MAX && `First ${bytes(SHOWN_BYTES_MAX)} of `}
           ${bytes(value.data.length)}${isEncrypted(message) && ", end-to-end encrypted"}
+          ${message.tombstone && ", tombstone"}
         </span>
         <div class="actions">
           <button onClick=${() => download(message.id, value.data)}>Download</button>

@@ -35,6 +35,7 @@ export function HealthBadge({ health: { data, error }, cluster }) {
 export function Problems({ health }) {
   return health.data?.problems?.map((problem) => html`
     <${Notice} tone=${isCritical(problem) ? "bad" : "warn"}>
+      ${problem.node_id && html`<code>${problem.node_id}</code>`}
       <strong>${sentence(problem.detail)}</strong><span>${sentence(problem.action)}</span>
     <//>`);
 }
