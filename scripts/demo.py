@@ -20,6 +20,7 @@ from sprawl.client import Client, LeasedMessage, Outgoing
 from sprawl.errors import SprawlError
 from sprawl.testing import Cluster
 
+NODE_IDS = ("node-1", "node-2", "node-3")
 CUSTOMERS = ("ada", "chen", "farah", "ingrid", "kofi", "mateo", "priya", "yuki")
 TICK_S = 0.5
 WAVE_PERIOD_S = 180
@@ -99,7 +100,10 @@ async def run_shop(urls: list[str]) -> None:
             client.worker("analytics", count_view, topics=["web.>"], concurrency=200),
         ):
             tasks.create_task(worker.run(handle_signals=False))
-        print(f"\n  Console: {urls[0]}/console/\n  Nodes:   {' '.join(urls)}\n")
+        # A node forecasts its own load, so link to the one that receives the most messages.
+        busiest = await client.topics().get("web.page-views")
+        url = dict(zip(NODE_IDS, urls, strict=True)).get(busiest.partitions[0].leader, urls[0])
+        print(f"\n  Console: {url}/console/\n  Nodes:   {' '.join(urls)}\n")
         print("Press Ctrl-C to stop the demo and delete its data.", flush=True)
 
 
@@ -112,8 +116,8 @@ def main() -> None:
     print("Starting three nodes...", flush=True)
     with suppress(KeyboardInterrupt), tempfile.TemporaryDirectory(prefix="sprawl-demo-") as data:
         cluster = Cluster(data, enableAi=True, memoryToDiskAge=120)
-        for index, node in enumerate(cluster.nodes, 1):
-            node.settings["nodeId"] = f"node-{index}"
+        for node_id, node in zip(NODE_IDS, cluster.nodes, strict=True):
+            node.settings["nodeId"] = node_id
         with cluster:
             asyncio.run(run_shop(cluster.urls))
 

@@ -252,8 +252,10 @@ def test_the_publish_form_reports_errors_and_keeps_the_input(page, node, api):
     page.expect("Published to partition 2 at offset 0")
     page.click("View message")
     page.expect("ff 00", "pre")
+    page.expect("(ttl)")
     (stored,) = api.ok("GET", "topics/form/messages")["messages"]
-    assert (stored["base64"], stored["key"], stored["ttl_s"]) == ("/wA=", "k", 600)
+    assert (stored["base64"], stored["key"]) == ("/wA=", "k")
+    assert stored["headers"] == {"sprawl-delay": "0.5"}
 
 
 @pytest.mark.long

@@ -68,8 +68,10 @@ function PredictorOff() {
     <${Empty} title="The predictor is off">Start the node with <code>SPRAWL_ENABLE_AI=true</code>.<//>`;
 }
 
-export function Forecast({ nodeId, anomalies }) {
-  const { forecast: resource = "message_rate" } = useRoute().query;
+export function Forecast({ cluster, nodeId, anomalies }) {
+  // The message rate of a node that leads no slots is always zero.
+  const isFollower = cluster.members.some((one) => one.node_id === nodeId && !one.leads);
+  const { forecast: resource = isFollower ? "network" : "message_rate" } = useRoute().query;
   const select = html`
     <select aria-label="Resource" value=${resource}
       onChange=${(event) => navigate(`#/${queryString({ forecast: event.target.value })}`)}>

@@ -42,7 +42,7 @@ function Dashboard({ cluster }) {
       <${Card} title="Throughput" note="messages per second, all nodes">
         <${Chart} label="Throughput" data=${cluster.history} series=${THROUGHPUT} />
       <//>
-      <${Forecast} nodeId=${nodeId} anomalies=${anomalies} />
+      <${Forecast} cluster=${cluster} nodeId=${nodeId} anomalies=${anomalies} />
     </div>
     <${Nodes} cluster=${cluster} nodeId=${nodeId} withLoad />
     <div class="columns">
