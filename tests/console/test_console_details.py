@@ -23,3 +23,11 @@ def test_a_disk_problem_names_its_node(page, tmp_path):
         page.open(node)
         page.expect("close to its size limit", ".notice")
         page.expect("small", ".notice")
+
+
+def test_the_default_disk_limit_is_that_of_the_file_system(page, node, api):
+    disk = api.ok("GET", "tiers")["tiers"][1]
+    assert disk["limit_bytes"] != disk["capacity_bytes"]
+    page.open(node)
+    page.expect("100 MiB", "td")
+    assert "1 GiB" not in page.texts("td")

@@ -359,6 +359,7 @@ class Tier(TypedDict):
     stored_messages: Count
     stored_bytes: Count
     capacity_bytes: Count
+    limit_bytes: NotRequired[Count]
     oldest: Time | None
     newest: Time | None
     age_s: NotRequired[Count]

@@ -24,6 +24,7 @@ def get(call: Call) -> Response:
             | {
                 "path": tier_stats.path,
                 "state": tier_stats.state,
+                "limit_bytes": tier_stats.bytes_max,
                 "windows": tier_stats.windows_count,
                 "unsynced_messages": gauge(stats, "unsynced_messages"),
                 "unsynced_bytes": gauge(stats, "unsynced_bytes"),

@@ -44,12 +44,15 @@ export function Nodes({ cluster, nodeId, withLoad }) {
   return html`<${Card} title="Nodes"><${Table} columns=${columns} rows=${rows} /><//>`;
 }
 
+// The default `capacity_bytes` of the disk tier is not enforced.
+const limitOf = (tier) => tier.limit_bytes ?? tier.capacity_bytes;
+
 const TIER_COLUMNS = [
   ["Tier", ({ tier }) => html`<strong>${sentence(tier)}</strong>`],
   ["Messages", (tier) => count(tier.stored_messages), "number"],
   ["Size", (tier) => bytes(tier.stored_bytes), "number"],
-  ["Limit", (tier) => bytes(tier.capacity_bytes || null), "number"],
-  ["Used", (tier) => usage((100 * Number(tier.stored_bytes)) / Number(tier.capacity_bytes))],
+  ["Limit", (tier) => bytes(limitOf(tier) || null), "number"],
+  ["Used", (tier) => usage((100 * Number(tier.stored_bytes)) / Number(limitOf(tier)))],
 ];
 
 export function Storage({ nodeId }) {
