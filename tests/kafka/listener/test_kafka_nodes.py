@@ -9,7 +9,7 @@ import pytest
 
 from sprawl.kafka.errors import ErrorCode
 from tests.cluster.conftest import until
-from tests.kafka.listener.conftest import connect, http, kafka_node, kafka_port, three_leaders
+from tests.kafka.listener.conftest import connect, http, kafka_node, kafka_port, kcat, three_leaders
 from tests.kafka.wire import FETCH, PRODUCE, batch, batches, fetch_request, produce_request
 
 
@@ -139,3 +139,19 @@ def test_a_retry_after_failover_is_not_duplicated(tmp_path, nursery):
         leader, offset = until(lambda: produce_at_leader(others, second))
         with connect(leader) as wire:
             assert read_all(wire, "t") == [(0, b"x"), (offset, b"x")]
+
+
+@pytest.mark.long
+@pytest.mark.needs("kcat")
+def test_kcat_reads_a_compacted_topic_at_its_original_offsets(tmp_path):
+    with kafka_node(tmp_path) as node:
+        http(node, "PUT", "/v1/topics/t", json={"cleanup_policy": "compact"})
+        kcat(node, "-PZ", "-tt", "-K:", stdin="a:1\nb:1\nc:1\na:2\nc:\n")
+
+        def read_compacted():
+            http(node, "POST", "/store/tiers", json={"topic": "t", "tier": "disk"})
+            http(node, "POST", "/store/compact")
+            lines = kcat(node, "-CeZ", "-tt", "-f%o %k %s\n")
+            return len(lines) < 5 and lines
+
+        assert until(read_compacted) == ["1 b 1", "3 a 2", "4 c NULL"]
