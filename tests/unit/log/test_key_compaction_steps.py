@@ -1,0 +1,123 @@
+"""Tombstone timing, interrupted window rewrites, and revisions that change the number of pieces."""
+
+import json
+import struct
+
+from sprawl._native import (
+    SegmentManifest,
+    build_segments,
+    decode_batches,
+    encode_batch,
+    encode_envelope,
+)
+from sprawl.clock import SystemClock
+from sprawl.log.catalogue import Catalogue, slot_records, unapplied_states
+from sprawl.log.cloud.layout import next_revision_key
+from sprawl.log.store import LogStore
+from tests.unit.log.test_cleaning import NOW, SECOND, House, directory, steps
+
+__all__ = ["directory", "steps"]  # fixtures
+
+
+async def publish(house, *changes):
+    """Publish (key, value) pairs as one batch, and evict it."""
+    for key, value in changes:
+        message = {"key": key} | ({"tombstone": True} if value is None else {"payload": value})
+        house.engine.publish_json("t", json.dumps(message).encode(), house.now_ns)
+    house.engine.end_tick(house.now_ns)
+    house.tier.committer.wake()
+    await house.tier.evict_memory()
+
+
+async def offsets_after(house, seconds):
+    """Advance the clock, run two background passes and return the remaining offsets."""
+    house.now_ns += seconds * SECOND
+    for _ in range(2):
+        await house.tier.compactor.compact(is_requested=False)
+    return [offset for offset, _ in (await house.messages("t"))["t"]]
+
+
+async def test_tombstone_retention_starts_when_the_value_is_removed(directory):
+    house = House(directory, 1)
+    house.open()
+    house.engine.topic_put(
+        "t", {"compaction": True, "tombstone_retention_s": 100, "min_compaction_lag_s": 500}
+    )
+    await publish(house, ("a", "1" * 500), ("a", None), ("b", "1"))
+    assert await offsets_after(house, 499) == [0, 1, 2]
+    assert await offsets_after(house, 2) == [1, 2]
+    assert await offsets_after(house, 50) == [1, 2]
+    await house.tier.stop()
+    house = House(directory, 2, now_ns=house.now_ns)
+    house.open()
+    assert await offsets_after(house, 49) == [1, 2]
+    assert await offsets_after(house, 2) == [2]
+    await house.tier.stop()
+
+
+async def test_every_interrupted_rewrite_is_readable_and_repaired(directory, steps):
+    house = House(directory, 1)
+    house.open()
+    house.engine.topic_put("t", {"compaction": True})
+    await publish(house, ("a", "1"), ("b", "1"), ("a", "2"))
+    assert await offsets_after(house, 0) == [1, 2]
+    await house.tier.stop()
+    crashes = list(steps)
+    assert len(crashes) >= 3
+    for crash in crashes:
+        house = House(crash, 2)
+        house.open()
+        # Retention must not take a shortened entry for a removed one.
+        await house.tier.maintenance.step(full_scan=True)
+        assert (await house.messages("t"))["t"][-2:] == [(1, "1"), (2, "2")]
+        assert await offsets_after(house, 0) == [1, 2]
+        house.engine.expire()
+        assert house.held("t")["records"] == 2
+        await house.assert_intact()
+        await house.tier.stop()
+
+
+def test_a_follower_applies_a_revision_with_more_pieces_and_row_groups(directory):
+    batch = encode_batch([(b"%d" % n, b"v", None, n) for n in range(10_000)])
+    entries = [
+        encode_envelope(
+            struct.pack(">q", n * 10_000) + batch[8:],
+            slot=1,
+            epoch=1,
+            partition=0,
+            sequence=n,
+            topic_id=9,
+            append_ns=NOW,
+            records_count=10_000,
+        )
+        for n in range(10)
+    ]
+    topics = [(9, "t", [])]
+    _, [(encoded, data)] = build_segments(entries, topics)
+    old, obsolete = SegmentManifest(encoded), range(0, 100_000, 5)
+    packed = struct.pack(f"<{len(obsolete)}Q", *obsolete)
+    encoded, data = old.rewrite(data, topics, [((9, 0), packed)], next_revision_key(old.key, NOW))
+    new, found = SegmentManifest(encoded), []
+
+    with LogStore(directory, disk_bytes_max=0, is_new=True, clock=SystemClock()) as store:
+        catalogue = Catalogue(store)
+        # Recovery replays the old records too.
+        for manifest in (old, new, old):
+            [(slot, records)] = slot_records(manifest.covers, [manifest])
+            store.state_put(
+                unapplied_states(records, catalogue, lambda places: dict.fromkeys(places, 0))
+            )
+            catalogue.add(slot, records)
+        assert catalogue.segment_keys() == [new.key]
+        ranges = list(catalogue.ranges(1, 9, 0))
+    assert len(ranges) > 1
+    for one in ranges:
+        page, _, _ = SegmentManifest(one.piece).page(
+            data[new.footer_at :], 0, data, 9, 0, one.first, 0, 0, 1 << 30
+        )
+        at = 0
+        while at < len(page):
+            (length,) = struct.unpack_from("<I", page, at)
+            found += [record[:3] for record in decode_batches(page[at + 64 : at + length])]
+            at += length
+    assert found == [(n, n % 10_000, b"%d" % (n % 10_000)) for n in range(100_000) if n % 5]
