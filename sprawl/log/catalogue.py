@@ -29,9 +29,9 @@ from msgspec import Struct
 from sprawl._native import SegmentManifest, snapshot_entries
 from sprawl.errors import LogDamaged, StartError
 from sprawl.limits import CATALOGUE_BYTES, MANIFEST_PIECE_BYTES
-from sprawl.log.cloud.layout import original_key
 from sprawl.log.owner_record import OWNER_KEY, OwnerRecord, decode_owner
 from sprawl.log.retention import ColdSpan
+from sprawl.log.revision_keys import original_key
 from sprawl.log.store import (
     FOLDER_NAME,
     FORMAT_STATE,

@@ -14,14 +14,9 @@ import msgspec
 from sprawl.clock import Clock
 from sprawl.errors import ObjectDamaged, ObjectNotFound, StoreRefused
 from sprawl.limits import BUCKET_CALL_TIMEOUT_S, BUCKET_PIECE_BYTES, OBJECTS_PAGE_MAX
-from sprawl.log.cloud.layout import (
-    HISTORY_KEY,
-    MANIFESTS_PREFIX,
-    ROOT_PREFIX,
-    cluster_prefix,
-    original_key,
-)
+from sprawl.log.cloud.layout import HISTORY_KEY, MANIFESTS_PREFIX, ROOT_PREFIX, cluster_prefix
 from sprawl.log.cloud.objects import Deadline, ObjectInfo, ObjectStore
+from sprawl.log.revision_keys import original_key
 
 _MANIFEST: Final = re.compile(
     MANIFESTS_PREFIX + r"day=\d{4}-\d\d-\d\d/(?P<cover>[0-9a-f]{32})-(?P<part>\d{4})"

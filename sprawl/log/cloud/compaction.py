@@ -8,10 +8,10 @@ from typing import Final
 from sprawl.errors import LogDamaged, ObjectNotFound
 from sprawl.log.catalogue import Catalogue, ColdRange
 from sprawl.log.cloud.interfaces import Engine
-from sprawl.log.cloud.layout import original_key
 from sprawl.log.cloud.revisions import Revisions
 from sprawl.log.compaction.plan import Partition, PartitionId, Plan, require_page
 from sprawl.log.pool import Run
+from sprawl.log.revision_keys import original_key
 
 _log: Final = logging.getLogger("sprawl.log")
 

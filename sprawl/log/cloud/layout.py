@@ -28,8 +28,6 @@ TRASH_PREFIX: Final = "_sprawl/trash/"
 OWNER_PREFIX: Final = "_sprawl/owner/"
 PROBE_KEY: Final = OWNER_PREFIX + "probe"
 
-# Follows the part number of a compacted segment: a counter, then a time that makes it unique.
-_REVISION: Final = re.compile(r"(?<=-\d{4})r([0-9a-f]{8})[0-9a-f]{16}(?=(?:\.parquet)?$)")
 _SEGMENT: Final = re.compile(
     r"data/(?P<day>day=\d{4}-\d\d-\d\d)/(?P<cover>[0-9a-f]{32})-"
     r"(?P<part>\d{4}(?:r[0-9a-f]{24})?)\.parquet"
@@ -76,18 +74,6 @@ def manifest_key(key: str) -> str:
     """Return the key of the manifest for a segment key."""
     match = _parsed(key)
     return f"{MANIFESTS_PREFIX}{match['day']}/{match['cover']}-{match['part']}"
-
-
-def original_key(key: str) -> str:
-    """Return the key that a segment or manifest had before compaction."""
-    return _REVISION.sub("", key)
-
-
-def next_revision_key(key: str, now_ns: int) -> str:
-    """Return a key for a compacted copy of the segment ``key``. It sorts after ``key``."""
-    match = _REVISION.search(key)
-    number = 1 if match is None else int(match[1], 16) + 1
-    return f"{original_key(key).removesuffix('.parquet')}r{number:08x}{now_ns:016x}.parquet"
 
 
 def trash_key(key: str) -> str:

@@ -47,7 +47,6 @@ from sprawl.log.cloud.layout import (
     build_name,
     manifest_key,
     object_name,
-    original_key,
     pack_values,
     segment_name,
     topics_key,
@@ -59,6 +58,7 @@ from sprawl.log.cloud.prefix import Prefix
 from sprawl.log.cloud.remote import RemoteStore
 from sprawl.log.owner_record import OWNER_KEY
 from sprawl.log.publisher_ids import expired_publisher_id_keys
+from sprawl.log.revision_keys import original_key
 from sprawl.log.store import LogStore
 
 _log: Final = logging.getLogger("sprawl.log")
@@ -588,14 +588,17 @@ class Recorder:
         disposable, now_ns = self.ownership.disposable, self._now_ns()
         unreferenced = {object_name(info.key) for info in objects} - named - {""}
         unknown = unreferenced - disposable.keys()
-        if len(unknown) > self._unknown_count:
+        # Compaction cleans up the other revisions of a referenced segment itself.
+        originals = set(map(original_key, named)) if unknown else set()
+        foreign = {name for name in unknown if original_key(name) not in originals}
+        if len(foreign) > self._unknown_count:
             _log.warning(
                 "keeping objects under %s that this cluster has no record of (%d names, such as %s)",
                 self.prefix,
-                len(unknown),
-                min(unknown),
+                len(foreign),
+                min(foreign),
             )
-        self._unknown_count = len(unknown)
+        self._unknown_count = len(foreign)
         # An intent outlives its objects, because a deposed leader's upload can arrive late.
         gone = disposable.keys() - unreferenced - named
         expired = {name for name in gone if grace.has_expired(disposable[name], now_ns)}

@@ -17,8 +17,9 @@ from sprawl.errors import LogDamaged, ObjectDamaged, ObjectNotFound
 from sprawl.limits import CLOUD_BUILD_TIMEOUT_S, CLOUD_OBJECT_BYTES_PER_S, MANIFEST_PIECE_BYTES
 from sprawl.log.catalogue import PIECE_KEY, Catalogue, Record
 from sprawl.log.cloud.interfaces import Engine
-from sprawl.log.cloud.layout import manifest_key, next_revision_key, object_name, original_key
+from sprawl.log.cloud.layout import manifest_key, object_name
 from sprawl.log.cloud.recorder import Recorder
+from sprawl.log.revision_keys import next_revision_key, original_key
 
 _log: Final = logging.getLogger("sprawl.log")
 

@@ -30,9 +30,9 @@ from sprawl.log.cloud.layout import (
     TOPICS_PREFIX,
     build_name,
     manifest_key,
-    original_key,
     unpack_values,
 )
+from sprawl.log.revision_keys import original_key
 
 _PLACE: Final = struct.Struct(">QH")
 _OFFSET: Final = struct.Struct(">Q")

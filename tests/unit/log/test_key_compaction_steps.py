@@ -12,7 +12,7 @@ from sprawl._native import (
 )
 from sprawl.clock import SystemClock
 from sprawl.log.catalogue import Catalogue, slot_records, unapplied_states
-from sprawl.log.cloud.layout import next_revision_key
+from sprawl.log.revision_keys import next_revision_key
 from sprawl.log.store import LogStore
 from tests.unit.log.test_cleaning import NOW, SECOND, House, directory, steps
 
