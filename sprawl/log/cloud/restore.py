@@ -214,7 +214,10 @@ def _restore_metadata(
         subscriptions = _records(bucket, [SUBSCRIPTIONS_KEY], fault)
     states.put(subscription_states(subscriptions))
 
-    lows, missing = dict(totals.lows), 0
+    # Compaction removes a partition's first records without advancing its log start offset.
+    sparse = {int.from_bytes(key, "big") for key, topic in topics.items() if topic.is_sparse}
+    lows = {place: low for place, low in totals.lows.items() if place[0] not in sparse}
+    missing = 0
     for topic_id, partition, low, end in snapshot.offsets:
         place = topic_id, partition
         lows[place] = max(low, lows.get(place, 0))

@@ -15,6 +15,9 @@ _COUNT_BYTES: Final = 2
 _TTL_ENTRY_BYTES: Final = 16
 _HAS_PURGE: Final = 1
 _PURGE_ENTRY_BYTES: Final = 8
+_HAS_KEY_SETTINGS: Final = 2
+# Whether the cleanup policy compacts, and whether an earlier one did.
+_KEY_SETTINGS: Final = struct.Struct("<x??16x")
 
 
 class Topic(NamedTuple):
@@ -25,6 +28,8 @@ class Topic(NamedTuple):
     partitions: int
     created_ns: int
     is_deleted: bool
+    is_sparse: bool
+    """Whether compaction may have removed records."""
 
 
 def merge_topics(sources: Iterable[Mapping[bytes, bytes]], now_ns: int) -> dict[bytes, Topic]:
@@ -54,8 +59,14 @@ def _parse(record: bytes) -> Topic:
     if version != _VERSION:
         raise ObjectDamaged(f"topic record version {version} is not supported, expected {_VERSION}")
     rest = _skip_list(record[_HEADER.size :], _TTL_ENTRY_BYTES)
-    name = _skip_list(rest, _PURGE_ENTRY_BYTES) if flags & _HAS_PURGE else rest
-    return Topic(record, name, partitions, created_ns, is_deleted=deleted_ns != 0)
+    if flags & _HAS_PURGE:
+        rest = _skip_list(rest, _PURGE_ENTRY_BYTES)
+    is_sparse = False
+    if flags & _HAS_KEY_SETTINGS:
+        if len(rest) <= _KEY_SETTINGS.size:
+            raise ObjectDamaged("a topic record in the bucket is truncated")
+        is_sparse, rest = any(_KEY_SETTINGS.unpack_from(rest)), rest[_KEY_SETTINGS.size :]
+    return Topic(record, rest, partitions, created_ns, deleted_ns != 0, is_sparse)
 
 
 def _skip_list(data: bytes, entry_bytes: int) -> bytes:
