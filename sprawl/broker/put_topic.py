@@ -11,7 +11,7 @@ from typing import Final, Literal
 from sprawl.broker.engine import Engine
 from sprawl.broker.topic_name import check_topic_name
 from sprawl.delivery.redrive_topics import reject_redrive_topic
-from sprawl.errors import InvalidRequest, Unavailable
+from sprawl.errors import Conflict, InvalidRequest, Unavailable
 
 Durability = Literal["default", "memory", "disk", "quorum", "quorum-disk", "cloud"]
 """All durability levels. ``Engine.levels`` lists those that this node supports."""
@@ -40,7 +40,8 @@ def put_topic(
     """Create a topic or update the settings in ``config``, leaving the others unchanged.
 
     Raises InvalidRequest (also for an unsupported durability level), Conflict if the partition
-    count would shrink, and Unavailable while the cluster is enabling ``quorum`` durability.
+    count or the TTL of a compacted topic would shrink, and Unavailable while the cluster is
+    enabling ``quorum`` durability.
     """
     reject_redrive_topic(check_topic_name(name))
     policy = config.get("cleanup_policy")
@@ -50,6 +51,8 @@ def put_topic(
             code="invalid_member",
             location="/compaction",
         )
+    if config.get("ttl_s") and (topic := engine.topic_get(name)) is not None:
+        _check_ttl_change(topic["config"], config)
     durability = config.get("durability", "default")
     offered = engine.levels
     # With several replicas `disk` means `quorum-disk`, as for a single publish.
@@ -69,6 +72,22 @@ def put_topic(
             retry_after_s=1,
         )
     return engine.topic_put(name, _without_nulls(config))
+
+
+def _check_ttl_change(current: Mapping[str, object], changes: Mapping[str, object]) -> None:
+    """Raise Conflict if a key's new records would expire before the ones that they replace."""
+    policy = changes.get("cleanup_policy", current.get("cleanup_policy", "delete"))
+    if not changes.get("compaction", policy != "delete"):
+        return
+    old_s, new_s = current.get("ttl_s") or 0, changes["ttl_s"]
+    assert isinstance(old_s, int)
+    assert isinstance(new_s, int)
+    if not 0 < old_s <= new_s:
+        raise Conflict(
+            f"cannot shorten ttl_s of a compacted topic to {new_s}, because replaced and deleted "
+            "values could reappear; use cleanup_policy compact,delete with retention.age_s",
+            location="/ttl_s",
+        )
 
 
 def _without_nulls(config: Mapping[str, object]) -> dict[str, object]:
