@@ -72,7 +72,7 @@ class GroupCoordinator:
         waiter: asyncio.Future[Reply] = self._loop.create_future()
         with self._changing(name) as group:
             group.join(request, waiter, self._loop.time(), self._spare_bytes)
-        return await self._durable_reply(waiter)
+        return await self._durable_reply(name, waiter)
 
     async def sync(
         self,
@@ -88,7 +88,7 @@ class GroupCoordinator:
             group.heartbeat(identity, self._loop.time())
             group.check_protocol(*protocol)
             group.sync(identity, assignments, waiter, self._loop.time(), self._spare_bytes)
-        return await self._durable_reply(waiter)
+        return await self._durable_reply(name, waiter)
 
     def heartbeat(self, name: str, identity: Identity) -> None:
         """Renew a member's session. Raises Rejected if it must rejoin."""
@@ -177,9 +177,11 @@ class GroupCoordinator:
             _log.warning("Could not store consumer group %r: %s", group.name, error.detail)
             self.load(self._store.stored(group.name))
 
-    async def _durable_reply(self, waiter: asyncio.Future[Reply]) -> Reply:
+    async def _durable_reply(self, name: str, waiter: asyncio.Future[Reply]) -> Reply:
         reply = await waiter
         if reply.error == ErrorCode.none:
+            # If the slot was lost before this task resumed, the wait would not cover its records.
+            self.require_serving(name)
             await self.wait_durable()
         return reply
 
