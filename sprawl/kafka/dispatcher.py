@@ -13,8 +13,8 @@ from sprawl.kafka.errors import ErrorCode, ProtocolError
 from sprawl.kafka.login import Login
 
 _API_VERSIONS: Final = 18
-# A response with more topics is encoded on a thread, so that it does not stall the event loop.
-_INLINE_TOPICS_MAX: Final = 256
+# A response with a longer array is encoded on a thread, so that it does not stall the event loop.
+_INLINE_ITEMS_MAX: Final = 256
 
 
 class Dispatcher:
@@ -50,7 +50,7 @@ class Dispatcher:
             return encode_response(key, 0, correlation_id, fields)
         call = Call(decoder.body(), version, client_id, login, self._node, self._brokers)
         fields = await api.handler(call)
-        if len(fields.get("topics") or ()) > _INLINE_TOPICS_MAX:
+        if any(isinstance(one, list) and len(one) > _INLINE_ITEMS_MAX for one in fields.values()):
             return await asyncio.to_thread(encode_response, key, version, correlation_id, fields)
         return encode_response(key, version, correlation_id, fields)
 

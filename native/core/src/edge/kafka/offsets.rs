@@ -7,9 +7,10 @@ use super::error::ErrorCode;
 use super::partition::{batch_reader, led_partition};
 use super::records::{batches, records};
 use crate::edge::fetch::begin_at;
+use crate::edge::position::Place;
 use crate::edge::reader::Reader;
 use crate::edge::Edge;
-use crate::limits::READ_SCAN_BYTES_MAX;
+use crate::limits::{KAFKA_TURN_BYTES_MAX, READ_SCAN_BYTES_MAX};
 use crate::log::Start;
 
 const LATEST: i64 = -1;
@@ -57,10 +58,18 @@ impl OffsetSearch {
         // Some producers leave the largest timestamp unset.
         let candidates =
             batches(scratch).filter(|(it, _)| !(0..self.timestamp_ms).contains(&it.max_timestamp_ms));
-        for (_, bytes) in candidates {
+        let mut inflated_bytes = 0;
+        for (header, bytes) in candidates {
+            // The reader limits only the compressed size.
+            if inflated_bytes >= KAFKA_TURN_BYTES_MAX {
+                let next = header.base_offset as u64;
+                self.reader = batch_reader(Place { next, ..self.reader.places()[0] });
+                return None;
+            }
             if let Some(record) = records(bytes, inflated).find(|it| it.timestamp_ms >= self.timestamp_ms) {
                 return Some((record.offset, record.timestamp_ms));
             }
+            inflated_bytes += inflated.len();
         }
         (!pulled.more).then_some((-1, -1))
     }

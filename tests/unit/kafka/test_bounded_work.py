@@ -1,0 +1,48 @@
+"""A small request does not occupy the event loop for long."""
+
+import threading
+from unittest.mock import AsyncMock, Mock
+
+from aiokafka.record.util import calc_crc32c
+
+from sprawl._native import Engine, KafkaConnection, KafkaOffsetSearch
+from sprawl.kafka import dispatcher
+from sprawl.kafka.api import Api
+from sprawl.kafka.login import Login
+from tests.kafka.wire import PRODUCE, batch, frame, produce_request
+
+NOW_NS = 1_800_000_000 * 10**9
+DESCRIBE_CONFIGS = 32
+
+
+def without_max_timestamp(data):
+    checked = data[21:35] + b"\xff" * 8 + data[43:]
+    return data[:17] + calc_crc32c(checked).to_bytes(4) + checked
+
+
+def test_a_time_search_limits_decompression_per_step():
+    engine = Engine(
+        memory_bytes_max=1 << 22,
+        chunk_bytes=1 << 16,
+        dedup_keys_max=10,
+        topics_max=10,
+        seed=1,
+        node_id="a",
+    )
+    engine.topic_put("t", {})
+    connection = KafkaConnection(engine, "127.0.0.1")
+    Login(None, connection, "127.0.0.1", Mock())
+    for timestamp in (1, 2, 3):
+        records = without_max_timestamp(batch(*[bytes(900_000)] * 5, codec=1, timestamp=timestamp))
+        connection.receive(frame(PRODUCE, 8, produce_request("t", records)), NOW_NS)
+    engine.end_tick(NOW_NS)
+    search = KafkaOffsetSearch(engine, "t", 0, 3)
+    assert [search.step(NOW_NS) for _ in range(3)] == [None, None, (0, 10, 3)]
+
+
+async def test_a_long_response_without_topics_is_encoded_on_a_thread(monkeypatch):
+    monkeypatch.setattr(dispatcher, "encode_response", lambda *_: threading.current_thread())
+    api = Api(DESCRIBE_CONFIGS, 1, 4, AsyncMock(return_value={"results": [{}] * 1000}))
+    request = frame(DESCRIBE_CONFIGS, 4, {"resources": []})[4:]
+    used = await dispatcher.Dispatcher([api], None, None).respond(request, Mock(is_required=False))
+    assert used is not threading.current_thread()
