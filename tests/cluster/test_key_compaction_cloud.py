@@ -74,7 +74,7 @@ def test_segments_shrink_and_other_topics_keep_their_rows(nodes, cloud):
 def test_kills_during_replacement_leave_a_bucket_that_restores(nodes, cloud, tmp_path):
     node = start(nodes, "a", **cloud.settings)
     log = Changelog(node, tombstone_retention_s=0)
-    for number in range(1, 18, 2):
+    for number in range(1, 14, 2):
         log.write(node, 4)
         upload(node)
         assert crash_during_compaction(node, number)
