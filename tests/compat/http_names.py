@@ -19,7 +19,9 @@ _REQUESTS = (
 _READS = (
     "/v1/topics /v1/topics/t /v1/topics/t/messages /v1/subscriptions /v1/subscriptions/s /v1/node "
     "/v1/cluster /v1/slots /v1/tiers /topics /topics/t /consumer-groups /offsets/t/g /health "
-    "/ready /status /metrics /store /store/tiers /dht /ai/thresholds"
+    "/ready /status /metrics /store /store/tiers /dht /ai/thresholds /v1/cluster?load=true "
+    "/v1/slots?load=true /health?detailed=true /ready?detailed=true /status?detailed=true "
+    "/consumer-groups/g /ai /ai/anomalies"
 )
 
 
