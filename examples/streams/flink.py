@@ -19,6 +19,7 @@ _JVM_OPTIONS: Final = (
     "-Xmx512m",
     "-XX:TieredStopAtLevel=1",
     "-XX:+UseSerialGC",
+    "-Dpekko.remote.startup-timeout=120s",  # The default of 10 s is too short on a busy machine.
     "--add-opens=java.base/java.lang=ALL-UNNAMED",
     "--add-opens=java.base/java.util=ALL-UNNAMED",
 )
@@ -32,6 +33,7 @@ _CONFIG: Final = {
     "execution.target": "remote",
     "execution.checkpointing.interval": "2s",
     "heartbeat.interval": "2s",
+    "pekko.ask.timeout": "60s",
     "parallelism.default": 2,
     "table.local-time-zone": "UTC",
     "taskmanager.numberOfTaskSlots": 1,

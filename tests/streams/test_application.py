@@ -2,7 +2,6 @@
 
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
@@ -15,30 +14,51 @@ from tests.kafka.programs import Program, wait_for
 from tests.ports import free_port
 from tests.tls import TlsNode
 
+CHANGELOG = "changelog__totals--payments--default"
+RIGHTS = {
+    "admin": ["--admin"],
+    "job": ["--read=payments", "--publish=totals", f"--read={CHANGELOG}", f"--publish={CHANGELOG}"],
+}
+
+
+class SecureNode(TlsNode):
+    """A node with TLS, a Kafka listener and a token for each entry of ``RIGHTS``."""
+
+    def __init__(self, directory, nursery):
+        auth_file = directory / "auth.conf"
+        create = [sys.executable, "-m", "sprawl.cli.ctl", "token", "create", "--file", auth_file]
+        self.tokens = {
+            name: subprocess.check_output([*create, name, *rights], text=True)
+            for name, rights in RIGHTS.items()
+        }
+        self.kafka_port = free_port()
+        super().__init__(
+            directory, nursery, SPRAWL_AUTH_FILE=auth_file, SPRAWL_KAFKA_PORT=self.kafka_port
+        )
+
 
 @pytest.fixture(scope="module")
 def secure(tmp_path_factory, nursery):
-    """Run a node with TLS and authentication. Yield its URL, credentials and Kafka port."""
-    directory, port = tmp_path_factory.mktemp("secure"), free_port()
-    auth_file = directory / "auth.conf"
-    create = [Path(sys.executable).with_name("sprawlctl"), "token", "create", "job", "--admin"]
-    token = subprocess.check_output([*create, "--file", auth_file], text=True)
-    with TlsNode(directory, nursery, SPRAWL_AUTH_FILE=auth_file, SPRAWL_KAFKA_PORT=port) as node:
+    with SecureNode(tmp_path_factory.mktemp("secure"), nursery) as node:
         node.start()
-        yield node.url, {"token": token, "ca_file": str(node.ca.file)}, port
+        yield node
 
 
 @pytest.mark.needs("quixstreams")
-def test_documented_job_runs_with_tls_and_a_token(secure, tmp_path):
-    url, credentials, _ = secure
+def test_documented_job_runs_with_tls_and_a_restricted_token(secure, tmp_path):
     source = blocks_of((ROOT / "docs/streams.md").read_text(), "python")[0]
     source = f"import os; os.chdir({str(tmp_path)!r})\n{source}"
-    environment = {f"SPRAWL_{name.upper()}": value for name, value in credentials.items()}
-    with Client(url, **credentials) as client:
+    environment = {
+        "SPRAWL_URL": secure.url,
+        "SPRAWL_TOKEN": secure.tokens["job"],
+        "SPRAWL_CA_FILE": str(secure.ca.file),
+    }
+    with Client(secure.url, token=secure.tokens["admin"], ca_file=secure.ca.file) as client:
         client.topics().put("totals")
+        client.topics().put(CHANGELOG, cleanup_policy="compact")
         for cents in (500, -1, 250):
             client.publish("payments", json={"cents": cents}, key="alice")
-        with Program(sys.executable, "-c", source, SPRAWL_URL=url, **environment) as job:
+        with Program(sys.executable, "-c", source, **environment) as job:
 
             def totals():
                 assert job.process.poll() is None
@@ -46,20 +66,22 @@ def test_documented_job_runs_with_tls_and_a_token(secure, tmp_path):
 
             wait_for(lambda: len(totals()) >= 2, "two totals")
             assert totals() == [{"total": 500}, {"total": 750}]
-            assert credentials["token"].strip() not in job.log
+            job.process.terminate()
+            job.finish()
+            assert [one.json() for one in client.read(CHANGELOG, follow=False)][-1] == 750
+            assert secure.tokens["job"].strip() not in job.log
 
 
 async def test_discovery_skips_an_unreachable_node_and_works_inside_an_event_loop(secure):
-    url, credentials, port = secure
-    config = streams.kafka_config(f"https://127.0.0.1:{free_port()}, {url}/", **credentials)
-    assert config["bootstrap.servers"] == f"127.0.0.1:{port}"
+    urls = f"https://127.0.0.1:{free_port()}, {secure.url}/"
+    config = streams.kafka_config(urls, token=secure.tokens["job"], ca_file=secure.ca.file)
+    assert config["bootstrap.servers"] == f"127.0.0.1:{secure.kafka_port}"
     assert config["security.protocol"] == "sasl_ssl"
 
 
 def test_a_wrong_token_is_rejected_at_startup(secure):
-    url, credentials, _ = secure
     with pytest.raises(NotAllowed):
-        streams.kafka_config(url, **{**credentials, "token": "wrong"})
+        streams.kafka_config(secure.url, token="wrong", ca_file=secure.ca.file)
 
 
 def test_a_node_without_a_listener_names_the_flag(tmp_path):
@@ -69,10 +91,10 @@ def test_a_node_without_a_listener_names_the_flag(tmp_path):
 
 def test_exactly_once_is_rejected(secure):
     with pytest.raises(InvalidRequest, match="transactions"):
-        streams.application(secure[0], consumer_group="job", processing_guarantee="exactly-once")
+        streams.application(secure.url, consumer_group="job", processing_guarantee="exactly-once")
 
 
 def test_a_missing_extra_names_the_install_command(secure, monkeypatch):
     monkeypatch.setitem(sys.modules, "quixstreams", None)
     with pytest.raises(ModuleNotFoundError, match=r"pip install '\.\[streams\]'"):
-        streams.application(secure[0], consumer_group="job")
+        streams.application(secure.url, consumer_group="job")

@@ -3,7 +3,7 @@
 import itertools
 import threading
 from collections import Counter
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 
 import pytest
 
@@ -31,7 +31,8 @@ def feeding(producer):
     def feed():
         while not stop.wait(0.004):
             sent.append(Record(NOW_MS, b"key-%d" % (len(sent) % 50), b"%d" % len(sent)))
-            producer.process.stdin.write(sent[-1].encode())
+            with suppress(BrokenPipeError):  # The test reports the producer's exit status.
+                producer.process.stdin.write(sent[-1].encode())
 
     thread = threading.Thread(target=feed)
     thread.start()
