@@ -19,7 +19,7 @@ _JVM_OPTIONS: Final = (
     "-Xmx512m",
     "-XX:TieredStopAtLevel=1",
     "-XX:+UseSerialGC",
-    "-Dpekko.remote.startup-timeout=120s",  # The default of 10 s is too short on a busy machine.
+    "-Dpekko.remote.classic.startup-timeout=120s",  # 10 s is too short on a busy machine.
     "--add-opens=java.base/java.lang=ALL-UNNAMED",
     "--add-opens=java.base/java.util=ALL-UNNAMED",
 )
