@@ -103,7 +103,7 @@ fn encode_batch<'py>(
 fn record_tuple<'py>(py: Python<'py>, record: &batch::RecordRef<'_>) -> PyResult<Bound<'py, PyTuple>> {
     let bytes = |value: &[u8]| PyBytes::new(py, value);
     let headers = PyList::empty(py);
-    for (name, value) in record.headers {
+    for (name, value) in record.headers.filter(|(name, _)| !sprawl_core::delay::is_delay_header(name)) {
         headers.append((bytes(name), bytes(value)))?;
     }
     let key = record.idempotency_key.map(|key| PyString::from_bytes(py, key)).transpose()?;

@@ -1253,7 +1253,7 @@ fn stored<'py>(
     }
     answer.set_item("key", found.key.as_deref().map(|key| text_or_bytes(py, key)))?;
     let headers = PyList::empty(py);
-    for (name, value) in &found.headers {
+    for (name, value) in found.headers.iter().filter(|(name, _)| !sprawl_core::delay::is_delay_header(name)) {
         headers.append((text_or_bytes(py, name), text_or_bytes(py, value)))?;
     }
     answer.set_item("headers", headers)?;

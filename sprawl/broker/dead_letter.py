@@ -16,7 +16,6 @@ from sprawl.broker.engine import Engine
 from sprawl.broker.find_message import FoundMessage, find_message
 from sprawl.broker.publish import Record, publish
 from sprawl.broker.redrive.headers import origin_of
-from sprawl.client.delay import RAW_DELAY_HEADERS
 from sprawl.client.http import Connection
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.ack_id import Place
@@ -185,7 +184,7 @@ def _headers(
     for name, value in ((_text(n), _text(v)) for n, v in found.stored["headers"]):
         size = len(name) + len(value)
         fits = size <= free_bytes and len(copied) + len(added) < RECORD_HEADERS_COUNT_MAX
-        if fits and name not in RAW_DELAY_HEADERS and not name.startswith(b"dead-letter-"):
+        if fits and not name.startswith(b"dead-letter-"):
             copied.append((name, value))
             free_bytes -= size
     return copied + added

@@ -14,6 +14,7 @@ from sprawl.client.backend import (
     encode_batch,
     topic_id_text,
 )
+from sprawl.client.delay import DELAY_PREFIXES
 from sprawl.client.reserved_headers import (
     CONTENT_TYPE,
     CONTENT_TYPE_CODES,
@@ -110,11 +111,12 @@ def _encode_user_headers(headers: Mapping[str, str | bytes]) -> list[tuple[bytes
     for name, value in headers.items():
         _check_type("header name", name, str)
         raw = name.encode()
-        if not raw or (len(raw) == 1 and raw[0] <= RESERVED_MAX):
+        data = to_bytes(value, "header value")
+        if len(raw) <= 1 and (raw[0] <= RESERVED_MAX if raw else not data.startswith(DELAY_PREFIXES)):
             raise InvalidRequest(
                 f"header name {name!r} is empty or reserved", code="invalid_header"
             )
-        encoded.append((raw, to_bytes(value, "header value")))
+        encoded.append((raw, data))
     size = sum(len(name) + len(value) for name, value in encoded)
     if len(encoded) > limits.RECORD_HEADERS_COUNT_MAX or size > limits.RECORD_HEADERS_BYTES_MAX:
         raise TooLarge(

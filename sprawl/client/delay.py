@@ -1,4 +1,4 @@
-"""Encode ``delay_s`` and ``at`` as the record headers that delay delivery."""
+"""Encode ``delay_s`` and ``at`` as the record header that delays delivery."""
 
 from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime
@@ -9,8 +9,9 @@ from typing import Final
 from sprawl.errors import InvalidRequest
 from sprawl.limits import DELAY_S_MAX
 
-DELAY_HEADERS: Final = frozenset({"sprawl-delay", "sprawl-at"})
-RAW_DELAY_HEADERS: Final = frozenset(name.encode() for name in DELAY_HEADERS)
+# The delay header has an empty name, which no user header can have.
+DELAY_HEADER: Final = ""
+DELAY_PREFIXES: Final = (b"sprawl-delay=", b"sprawl-at=")
 
 _Record = tuple[object, object, Iterable[tuple[bytes, bytes]] | None, int]
 
@@ -18,7 +19,7 @@ _Record = tuple[object, object, Iterable[tuple[bytes, bytes]] | None, int]
 def with_delay(
     headers: Mapping[str, str | bytes] | None, delay_s: float | None, at: datetime | str | None
 ) -> Mapping[str, str | bytes] | None:
-    """Return ``headers`` with the given delay, which replaces one copied from another message.
+    """Return ``headers`` with the given delay.
 
     Raises:
         TypeError: An argument has the wrong type.
@@ -27,19 +28,18 @@ def with_delay(
     if at is not None:
         if delay_s is not None:
             raise _invalid("give either delay_s or at, not both")
-        added = {"sprawl-at": _time_text(at)}
+        added = {DELAY_HEADER: f"sprawl-at={_time_text(at)}"}
     elif delay_s is not None:
         added = _delay_header(delay_s)
     else:
         return headers
-    kept = {name: value for name, value in dict(headers or {}).items() if name not in DELAY_HEADERS}
-    return {**kept, **added}
+    return {**dict(headers or {}), **added}
 
 
 def batch_marker(records: Iterable[_Record]) -> tuple[tuple[str, str], ...]:
-    """Return the request header that makes an older node reject a batch with delays, if needed."""
+    """Return the request header that makes an older node report delays as unsupported."""
     headers = chain.from_iterable(filter(None, map(itemgetter(2), records)))
-    if RAW_DELAY_HEADERS.isdisjoint(map(itemgetter(0), headers)):
+    if all(map(itemgetter(0), headers)):
         return ()
     return (("Sprawl-Delay", "per-record"),)
 
@@ -49,7 +49,7 @@ def _delay_header(delay_s: object) -> dict[str, str]:
         raise TypeError(f"delay_s must be a number of seconds, not {type(delay_s).__name__}")
     if not 0 <= delay_s <= DELAY_S_MAX:
         raise _invalid(f"delay_s must be between 0 and {DELAY_S_MAX}, not {delay_s}")
-    return {"sprawl-delay": str(delay_s).removesuffix(".0")} if delay_s else {}
+    return {DELAY_HEADER: f"sprawl-delay={delay_s}".removesuffix(".0")} if delay_s else {}
 
 
 def _time_text(at: object) -> str:

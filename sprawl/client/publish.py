@@ -15,7 +15,7 @@ import msgspec
 
 from sprawl.client.backend import Delivery
 from sprawl.client.codec import encode_batch, headers_of
-from sprawl.client.delay import DELAY_HEADERS, batch_marker, with_delay
+from sprawl.client.delay import DELAY_HEADER, batch_marker, with_delay
 from sprawl.client.http import Request, Response
 from sprawl.client.message import Outgoing, Receipt, milliseconds
 from sprawl.client.partition_sender import placed_of
@@ -69,7 +69,11 @@ def publish_request(
         headers.append(("Sprawl-TTL", str(message.ttl_s)))
     headers.append(("Idempotency-Key", message.idempotency_key))
     for name, value in (message.headers or {}).items():
-        headers.append((name if name in DELAY_HEADERS else f"Sprawl-Header-{name}", _text(value)))
+        if name == DELAY_HEADER:
+            field, _, text = _text(value).partition("=")
+            headers.append((field, text))
+        else:
+            headers.append((f"Sprawl-Header-{name}", _text(value)))
     return Request("POST", target, tuple(headers), data)
 
 
@@ -92,7 +96,7 @@ def fits_headers(message: Outgoing) -> bool:
     return (
         not (message.content_type or "").lower().startswith(_BATCH_CONTENT_TYPES)
         and all(map(_VALUE.fullmatch, values))
-        and all(_NAME.fullmatch(str(name)) for name in message.headers or ())
+        and all(_NAME.fullmatch(str(name)) for name in message.headers or () if name != DELAY_HEADER)
     )
 
 

@@ -1,33 +1,48 @@
-//! The record headers that delay delivery to subscriptions.
+//! The record header that delays delivery to subscriptions.
 //!
-//! They are ordinary headers, so every tier and every released version stores them unchanged. A
-//! relative delay is kept as given, which makes a retried publish identical to the first one.
+//! Its name is empty. No version accepts that name for a user header, but released clients can decode
+//! it, which is not true of an unknown one-byte reserved name. A relative delay is kept as given,
+//! which makes a retried publish identical to the first one.
 
 use crate::edge::time::{parse_duration, parse_rfc3339};
 
-/// Header whose value is a number of seconds or a duration, counted from the append time.
-pub const DELAY_HEADER: &str = "sprawl-delay";
-/// Header whose value is an RFC 3339 time.
-pub const AT_HEADER: &str = "sprawl-at";
+/// Starts a value that is a number of seconds or a duration, counted from the append time.
+pub const DELAY_PREFIX: &str = "sprawl-delay=";
+/// Starts a value that is an RFC 3339 time.
+pub const AT_PREFIX: &str = "sprawl-at=";
 
-/// Returns `true` for the name of either header.
+/// Returns `true` for the name of the delay header.
 #[inline]
 #[must_use]
 pub fn is_delay_header(name: &[u8]) -> bool {
-    name == DELAY_HEADER.as_bytes() || name == AT_HEADER.as_bytes()
+    name.is_empty()
+}
+
+/// Builds the header value. Returns `None` for a delay of 0, which needs no header.
+pub(crate) fn header_value(prefix: &str, text: &str) -> Option<String> {
+    let value = [prefix, text].concat();
+    (prefix == AT_PREFIX || parse(value.as_bytes(), 0) != Some(0)).then_some(value)
+}
+
+/// Splits a header value after its prefix. Returns `None` if it has neither prefix.
+pub(crate) fn split(value: &[u8]) -> Option<(&'static str, &[u8])> {
+    [DELAY_PREFIX, AT_PREFIX]
+        .into_iter()
+        .find_map(|prefix| Some((prefix, value.strip_prefix(prefix.as_bytes())?)))
 }
 
 /// Returns when a record is due, or `None` if it was already due when it was appended.
 #[inline]
 pub fn due_ns<'a>(mut headers: impl Iterator<Item = (&'a [u8], &'a [u8])>, append_ns: i64) -> Option<i64> {
-    let (name, value) = headers.find(|(name, _)| is_delay_header(name))?;
-    parse(name, value, append_ns).filter(|due_ns| *due_ns > append_ns)
+    let (_, value) = headers.find(|(name, _)| is_delay_header(name))?;
+    parse(value, append_ns).filter(|due_ns| *due_ns > append_ns)
 }
 
-/// Converts either header to a due time. Returns `None` if the value is malformed.
-pub(crate) fn parse(name: &[u8], value: &[u8], append_ns: i64) -> Option<i64> {
-    let text = std::str::from_utf8(value.trim_ascii()).ok()?;
-    if name == AT_HEADER.as_bytes() {
+/// Converts a header value to a due time. Returns `None` if the value is malformed.
+pub(crate) fn parse(value: &[u8], append_ns: i64) -> Option<i64> {
+    let (prefix, text) = split(value)?;
+    let text = std::str::from_utf8(text.trim_ascii()).ok()?;
+    if prefix == AT_PREFIX {
         return parse_rfc3339(text);
     }
     let delay_ns = match text.parse::<f64>() {

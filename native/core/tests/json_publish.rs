@@ -47,12 +47,12 @@ fn every_member_of_a_message_is_read() {
     assert_eq!(item.key.as_deref(), Some("k"));
     assert_eq!(
         item.headers,
-        [("b".into(), "2".into()), ("a".into(), "1".into()), ("sprawl-delay".into(), "5".into())]
+        [("b".into(), "2".into()), ("a".into(), "1".into()), ("".into(), "sprawl-delay=5".into())]
     );
     assert_eq!((item.ttl_s, item.idempotency_key.as_deref()), (Some(60), Some("i")));
     assert_eq!(
         accept(r#"{"payload":"","at":"2026-01-01T00:00:00Z"}"#).headers,
-        [("sprawl-at".into(), "2026-01-01T00:00:00Z".into())]
+        [("".into(), "sprawl-at=2026-01-01T00:00:00Z".into())]
     );
 }
 

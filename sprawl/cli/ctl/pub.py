@@ -14,7 +14,7 @@ from sprawl.cli.ctl.options import Duration, WholeSeconds, nodes_option, output_
 from sprawl.cli.ctl.pub_lines import LinePublisher, ReceiptPrinter, receipt_row
 from sprawl.cli.ctl.run import run
 from sprawl.client import Client, Outgoing
-from sprawl.client.delay import DELAY_HEADERS, with_delay
+from sprawl.client.delay import with_delay
 from sprawl.client.encryption import Encryption
 from sprawl.errors import TooLarge
 from sprawl.limits import PAYLOAD_BYTES_MAX
@@ -162,7 +162,7 @@ def _read_payload(argument: str | None) -> bytes:
 def _warn_about_request_headers(names: Iterable[str]) -> None:
     """Warn about a ``-H`` that was probably copied from a curl command."""
     for name in names:
-        if name not in DELAY_HEADERS and (option := _OPTIONS_BY_HEADER.get(name.lower())):
+        if option := _OPTIONS_BY_HEADER.get(name.lower()):
             out.print_stderr(f"warning: -H {name} only stores a message header; use {option}")
 
 

@@ -135,6 +135,8 @@ def _decode_headers(scanner: Scanner) -> tuple[list[_Header], int | None, str | 
         raise ValueError(f"invalid header count {count}")
     for _ in range(count):
         name, value = scanner.take(scanner.signed()), scanner.nullable() or b""
+        if not name:  # A delay, which only the node uses.
+            continue
         if len(name) != 1 or not 0 < name[0] <= RESERVED_MAX:
             headers.append((name, value))
         elif name == TTL:

@@ -222,7 +222,7 @@ impl Builder {
         for (name, value) in headers {
             headers_count += 1;
             headers_bytes += name.len() + value.map_or(0, <[u8]>::len);
-            check_header_name(name, at)?;
+            check_header_name(name, value, at)?;
             if is_reserved(name) {
                 return Err(BatchError::invalid(at, format!("header name 0x{:02x} is reserved", name[0])));
             }

@@ -3,7 +3,7 @@ use super::record::{parts, walk_headers, Parts};
 use super::reserved::Reserved;
 use super::varint::Reader;
 use super::{BatchError, Codec, Header, HEADER_LEN};
-use crate::delay::is_delay_header;
+use crate::delay::{self, is_delay_header};
 use crate::limits::{
     BATCH_RECORDS_MAX, KEY_BYTES_MAX, PAYLOAD_BYTES_MAX, RECORD_HEADERS_BYTES_MAX, RECORD_HEADERS_COUNT_MAX,
 };
@@ -189,15 +189,15 @@ fn check_headers<'a>(parts: &Parts<'a>, has_delays: &mut bool) -> Result<Reserve
         count += 1;
         bytes += name.len() + value.map_or(0, <[u8]>::len);
         *has_delays |= is_delay_header(name);
-        check_header_name(name, at)?;
+        check_header_name(name, value, at)?;
         check_header_sizes(count, bytes, at)
     })?;
     Ok(reserved)
 }
 
-/// Checks that a header name is non-empty UTF-8.
-pub(super) fn check_header_name(name: &[u8], at: usize) -> Result<(), BatchError> {
-    if name.is_empty() {
+/// Checks that a header name is UTF-8, and is empty only for a delay.
+pub(super) fn check_header_name(name: &[u8], value: Option<&[u8]>, at: usize) -> Result<(), BatchError> {
+    if name.is_empty() && value.and_then(delay::split).is_none() {
         return Err(BatchError::invalid(at, "header name is empty"));
     }
     std::str::from_utf8(name)

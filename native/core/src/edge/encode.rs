@@ -2,6 +2,7 @@
 
 use super::time::Clock;
 use crate::batch::RecordRef;
+use crate::delay::is_delay_header;
 use crate::http::response::{chunk, write_number};
 use crate::ids::topic_id_text;
 use crate::json::{is_embeddable, write_string};
@@ -106,8 +107,12 @@ pub fn write_members(out: &mut Vec<u8>, clock: &mut Clock, origin: &Origin<'_>, 
     }
 }
 
+fn user_headers<'a>(record: &RecordRef<'a>) -> impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)> {
+    record.headers.nullable().filter(|(name, _)| !is_delay_header(name))
+}
+
 fn write_headers(out: &mut Vec<u8>, record: &RecordRef<'_>) {
-    let mut headers = record.headers.nullable().peekable();
+    let mut headers = user_headers(record).peekable();
     if headers.peek().is_none() {
         return;
     }
@@ -138,7 +143,7 @@ fn write_headers(out: &mut Vec<u8>, record: &RecordRef<'_>) {
 #[cold]
 fn write_header_list(out: &mut Vec<u8>, record: &RecordRef<'_>) {
     out.extend_from_slice(b",\"header_list\":");
-    for (index, (name, value)) in record.headers.nullable().enumerate() {
+    for (index, (name, value)) in user_headers(record).enumerate() {
         out.extend_from_slice(if index == 0 { b"[[" } else { b",[" });
         write_string(out, &String::from_utf8_lossy(name));
         out.push(b',');

@@ -9,7 +9,7 @@ use super::state::Edge;
 use super::time::parse_whole_seconds;
 use super::warnings::Warnings;
 use crate::batch::{self, BatchError, Verified};
-use crate::delay::is_delay_header;
+use crate::delay::{self, AT_PREFIX, DELAY_PREFIX};
 use crate::http::known::{is_cloud_event_attribute, record_header_name};
 use crate::http::response::{self, write_number};
 use crate::http::{Head, Known};
@@ -213,8 +213,10 @@ impl Edge {
                 headers.push((known.name().as_bytes(), value));
             }
         }
+        let delays;
         if head.get(Known::SprawlDelay).is_some() || head.get(Known::SprawlAt).is_some() {
-            replace_delay(head, &mut headers);
+            delays = delay_values(head);
+            headers.extend(delays.iter().map(|value| (&b""[..], value.as_bytes())));
         }
         let idempotency_key = head.get(Known::IdempotencyKey);
         check_record(head, &headers)?;
@@ -666,13 +668,13 @@ fn item_record<'a>(item: &'a Item<'_>, headers: &'a [(&'a [u8], &'a [u8])]) -> N
     }
 }
 
-/// Stores `Sprawl-Delay` and `Sprawl-At` as record headers, in place of any copied from another message.
+/// Converts `Sprawl-Delay` and `Sprawl-At` to values of the delay header.
 #[cold]
-fn replace_delay<'a>(head: &Head<'a>, headers: &mut Vec<(&'a [u8], &'a [u8])>) {
-    headers.retain(|(name, _)| !is_delay_header(name));
-    for known in [Known::SprawlDelay, Known::SprawlAt] {
-        headers.extend(head.get(known).map(|value| (known.name().as_bytes(), value)));
-    }
+fn delay_values(head: &Head<'_>) -> Vec<String> {
+    [(Known::SprawlDelay, DELAY_PREFIX), (Known::SprawlAt, AT_PREFIX)]
+        .into_iter()
+        .filter_map(|(known, prefix)| delay::header_value(prefix, &String::from_utf8_lossy(head.get(known)?)))
+        .collect()
 }
 
 /// Validates the headers that become record fields, so that errors can name the HTTP header.

@@ -14,7 +14,7 @@ use serde_json::value::RawValue;
 
 use super::scan::{is_depth_within, pointer, Name, Scalar};
 use super::{base64, strip_bom};
-use crate::delay::{is_delay_header, AT_HEADER, DELAY_HEADER};
+use crate::delay::{self, AT_PREFIX, DELAY_PREFIX};
 use crate::edge::time::parse_rfc3339;
 use crate::limits::{
     BATCH_RECORDS_MAX, DELAY_S_MAX, IDEMPOTENCY_KEY_BYTES_MAX, JSON_DEPTH_MAX, KEY_BYTES_MAX,
@@ -249,8 +249,8 @@ fn item(text: &str, strict: bool) -> Result<Item<'_>, Problem> {
             return Err(Problem::new(Code::InvalidMember, detail));
         }
     };
-    if let Some((name, value)) = message.delay {
-        replace_delay(&mut message.headers, name, value);
+    if let Some((prefix, text)) = message.delay {
+        add_delay(&mut message.headers, prefix, &text);
     }
     Ok(Item {
         content,
@@ -262,9 +262,8 @@ fn item(text: &str, strict: bool) -> Result<Item<'_>, Problem> {
 }
 
 #[cold]
-fn replace_delay<'a>(headers: &mut RecordHeaders<'a>, name: &'static str, value: Cow<'a, str>) {
-    headers.retain(|(name, _)| !is_delay_header(name.as_bytes()));
-    headers.push((name.into(), value));
+fn add_delay(headers: &mut RecordHeaders<'_>, prefix: &str, text: &str) {
+    headers.extend(delay::header_value(prefix, text).map(|value| ("".into(), value.into())));
 }
 
 const MESSAGE_MEMBERS: [&str; 10] =
@@ -304,13 +303,13 @@ impl<'a> Message<'a> {
         let delay = match (name, value) {
             (_, Scalar::Null) => return,
             _ if self.delay.is_some() => Err("give either delay_s or at, not both".to_owned()),
-            ("at", Scalar::Text(text)) if parse_rfc3339(text.trim_ascii()).is_some() => Ok((AT_HEADER, text)),
+            ("at", Scalar::Text(text)) if parse_rfc3339(text.trim_ascii()).is_some() => Ok((AT_PREFIX, text)),
             ("at", other) => {
                 Err(format!("at must be an RFC 3339 time with a zone, not {}", other.describe()))
             }
-            (_, Scalar::Natural(seconds @ ..=DELAY_S_MAX)) => Ok((DELAY_HEADER, seconds.to_string().into())),
+            (_, Scalar::Natural(seconds @ ..=DELAY_S_MAX)) => Ok((DELAY_PREFIX, seconds.to_string().into())),
             (_, Scalar::Number(seconds)) if seconds >= 0.0 && seconds.ceil() as u64 <= DELAY_S_MAX => {
-                Ok((DELAY_HEADER, seconds.to_string().into()))
+                Ok((DELAY_PREFIX, seconds.to_string().into()))
             }
             (_, other) => {
                 Err(format!("delay_s must be a number from 0 to {DELAY_S_MAX}, not {}", other.describe()))

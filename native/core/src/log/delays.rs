@@ -2,7 +2,7 @@
 
 use super::{seconds, Log, NewRecord};
 use crate::batch;
-use crate::delay::{self, is_delay_header, AT_HEADER};
+use crate::delay::{self, is_delay_header, AT_PREFIX};
 use crate::limits::DELAY_S_MAX;
 use crate::problem::{Code, Problem};
 
@@ -11,7 +11,7 @@ impl Log {
     ///
     /// # Errors
     /// `code` if the delay is malformed or outlasts the message. `not_available` while a member of
-    /// the cluster would ignore it.
+    /// the cluster does not support it.
     #[inline(always)]
     pub(crate) fn check_delay(
         &self,
@@ -48,16 +48,13 @@ impl Log {
         now_ns: i64,
     ) -> Result<(), Problem> {
         let mut delays = headers.filter(|(name, _)| is_delay_header(name));
-        let Some((name, value)) = delays.next() else { return Ok(()) };
+        let Some((_, value)) = delays.next() else { return Ok(()) };
         if delays.next().is_some() {
             return Err(Problem::new(code, "a message can have one delay or one delivery time, not several"));
         }
-        let due_ns =
-            delay::parse(name, value, now_ns).ok_or_else(|| Problem::new(code, malformed(name, value)))?;
-        let delay_ns = due_ns - now_ns;
-        if delay_ns <= 0 {
-            return Ok(());
-        }
+        let due_ns = delay::parse(value, now_ns).ok_or_else(|| Problem::new(code, malformed(value)))?;
+        let delay_ns = due_ns.saturating_sub(now_ns);
+        // Older nodes reject the header even if its time has passed.
         if self.has_members_without_delays {
             let detail = "delayed delivery is not available until every node of the cluster is upgraded";
             return Err(Problem::new(Code::NotAvailable, detail));
@@ -86,9 +83,10 @@ impl Log {
     }
 }
 
-fn malformed(name: &[u8], value: &[u8]) -> String {
-    let excerpt: String = String::from_utf8_lossy(value).chars().take(80).collect();
-    if name == AT_HEADER.as_bytes() {
+fn malformed(value: &[u8]) -> String {
+    let (prefix, text) = delay::split(value).unwrap_or_default();
+    let excerpt: String = String::from_utf8_lossy(text).chars().take(80).collect();
+    if prefix == AT_PREFIX {
         format!("Sprawl-At is {excerpt:?}, expected an RFC 3339 time such as 2030-01-31T09:00:00Z")
     } else {
         format!("Sprawl-Delay is {excerpt:?}, expected seconds or a duration, such as 90, 1.5 or 15m")

@@ -16,8 +16,8 @@ impl Queue {
 
     fn publish(&mut self, key: Option<u8>, delay_s: i64) {
         let Harness { log, now_ns, .. } = &mut self.0;
-        let delay = delay_s.to_string();
-        let headers = [(&b"sprawl-delay"[..], delay.as_bytes())];
+        let delay = format!("sprawl-delay={delay_s}");
+        let headers = [(&b""[..], delay.as_bytes())];
         let key = key.as_ref().map(std::slice::from_ref);
         let record = NewRecord { key, headers: &headers[..usize::from(delay_s > 0)], ..NewRecord::default() };
         let topic = log.topic(b"jobs.a").unwrap();

@@ -179,7 +179,7 @@ impl Log {
             return Err(Problem::new(Code::InvalidBatch, detail));
         }
         let keys = batch::keyed_with(batch, &mut Vec::new(), |record| {
-            if delay::due_ns(record.headers, envelope.append_ns).is_some() {
+            if record.headers.into_iter().any(|(name, _)| delay::is_delay_header(name)) {
                 self.require_queue_format();
             }
         })?;
