@@ -342,7 +342,7 @@ def snapshot_pack(states: Sequence[tuple[_Buffer, _Buffer | None]]) -> list[Slic
     """Encode the latest state of each key into snapshot values, sorted by key.
 
     Raises LogDamaged for an empty key, a key over ``KEY_BYTES_MAX``, or a state over
-    ``TOPIC_STATE_BYTES_MAX``.
+    ``PROGRESS_BYTES_MAX``.
     """
 
 @final

@@ -66,7 +66,9 @@ DELAY_S_MAX: Final = 366 * 86_400
 # Leased messages per subscription and partition.
 SUBSCRIPTION_IN_FLIGHT_MAX: Final = 2_000
 # Leased and retrying messages per subscription and partition. Their progress must fit in one record.
-SUBSCRIPTION_OPEN_MAX: Final = 4_000
+SUBSCRIPTION_OPEN_MAX: Final = 64_000
+# Bytes of the progress record of one subscription and partition.
+PROGRESS_BYTES_MAX: Final = 1000 * KIB
 # Delayed messages that a subscription tracks per partition. Later messages wait at the limit.
 SUBSCRIPTION_DELAYED_MAX: Final = 16_000_000
 # Messages per partition that a subscription tracks while they wait behind their key. A key with an
@@ -183,6 +185,7 @@ SHARED: Final = (
     "FORWARDED_REQUESTS_MAX",
     "SUBSCRIPTION_IN_FLIGHT_MAX",
     "SUBSCRIPTION_OPEN_MAX",
+    "PROGRESS_BYTES_MAX",
     "SUBSCRIPTION_DELAYED_MAX",
     "SUBSCRIPTION_HELD_MAX",
     "SHOWN_PARTITIONS_MAX",

@@ -112,7 +112,9 @@ def _encode_user_headers(headers: Mapping[str, str | bytes]) -> list[tuple[bytes
         _check_type("header name", name, str)
         raw = name.encode()
         data = to_bytes(value, "header value")
-        if len(raw) <= 1 and (raw[0] <= RESERVED_MAX if raw else not data.startswith(DELAY_PREFIXES)):
+        if len(raw) <= 1 and (
+            raw[0] <= RESERVED_MAX if raw else not data.startswith(DELAY_PREFIXES)
+        ):
             raise InvalidRequest(
                 f"header name {name!r} is empty or reserved", code="invalid_header"
             )

@@ -96,7 +96,9 @@ def fits_headers(message: Outgoing) -> bool:
     return (
         not (message.content_type or "").lower().startswith(_BATCH_CONTENT_TYPES)
         and all(map(_VALUE.fullmatch, values))
-        and all(_NAME.fullmatch(str(name)) for name in message.headers or () if name != DELAY_HEADER)
+        and all(
+            _NAME.fullmatch(str(name)) for name in message.headers or () if name != DELAY_HEADER
+        )
     )
 
 

@@ -4,7 +4,8 @@ import pytest
 
 from tests.cluster.conftest import ask, publish, unrefused, until, until_all_vote
 from tests.cluster.test_delivery import NAMES, topic_of
-from tests.contract.test_delayed_delivery import HOUR_S, receive
+from tests.contract.test_delayed_delivery import HOUR_S, labeled, receive
+from tests.contract.test_many_retries import check_only_new_jobs_arrive, fail_jobs
 from tests.contract.test_queue_combinations import Queue
 from tests.contract.test_queue_log_format import log_format
 from tests.contract.tier_calls import publish_lines, put
@@ -32,12 +33,23 @@ def test_pending_messages_survive_the_loss_of_their_leader(nodes):
     put(one, topic)
     queue = Queue(one, topic_of("three", "work"), topics=[topic])
     delays = (HOUR_S, 15, 1, 0)
-    publish_lines(one, topic, [{"payload": str(s), "delay_s": s} for s in delays] * 5)
+    publish_lines(one, topic, [{"payload": str(s), **labeled(delay_s=s)} for s in delays] * 5)
     received = receive(queue, 10)
     two.kill()
     until(lambda: leaders(one) | leaders(three) <= {"one", "three"})
     assert sorted(received + receive(queue, 5)) == sorted(["0", "1", "15"] * 5)
     assert (queue.pull(), queue.stat("delayed"), queue.stat("backlog")) == ([], 5, 5)
+
+
+def test_a_large_progress_record_survives_the_loss_of_its_leader(nodes):
+    one, two, three = start_three(nodes, *["spread"] * 3)
+    until(lambda: leaders(one) == set(NAMES))
+    queue = Queue(one, topic_of("two", "jobs"), hold_retention=True)
+    count = len(fail_jobs(queue, 56_000, 12 * HOUR_S))
+    until(lambda: [log_format(node) for node in nodes.all] == [6, 6, 6])
+    two.kill()
+    until(lambda: leaders(one) | leaders(three) <= {"one", "three"})
+    check_only_new_jobs_arrive(queue, count)
 
 
 def test_delays_are_rejected_until_every_node_is_upgraded(nodes):
@@ -47,6 +59,10 @@ def test_delays_are_rejected_until_every_node_is_upgraded(nodes):
         return unrefused(lambda: publish(one, "jobs", "x", headers={"Sprawl-Delay": "1h"}))
 
     assert publish_delayed().json()["code"] == "not_available"
+    past = unrefused(
+        lambda: publish(one, "jobs", "x", headers={"Sprawl-At": "2020-01-01T00:00:00Z"})
+    )
+    assert past.json()["code"] == "not_available"
     three.stop()
     three.program = "sprawl"
     three.start()

@@ -8,7 +8,7 @@ from sprawl.client import Outgoing
 from sprawl.client.delay import batch_marker
 from sprawl.client.sync import Client
 from sprawl.errors import InvalidRequest
-from tests.contract.test_delayed_delivery import DELAY_S, HOUR_S, after, receive
+from tests.contract.test_delayed_delivery import DELAY_S, HOUR_S, after, labeled, receive
 from tests.contract.test_queue_combinations import Queue
 from tests.contract.test_sprawlctl import ctl
 
@@ -17,8 +17,8 @@ def test_every_publish_method_delays(node):
     queue = Queue(node, "client-delays")
     with Client(node.url) as client:
         for text, delay_s in (("late", HOUR_S), ("soon", DELAY_S)):
-            for when in ({"delay_s": delay_s}, {"at": after(delay_s)}):
-                client.publish(queue.name, text, headers={"sprawl-delay": "1d"}, **when)
+            for when in (labeled(delay_s=delay_s), labeled(at=after(delay_s))):
+                client.publish(queue.name, text, **when)
                 client.publish(queue.name, text, key="sent as a batch: é", **when)
                 client.publish_batch(queue.name, [Outgoing(data=text, **when)])
                 with client.producer() as producer:
@@ -52,9 +52,9 @@ def test_invalid_arguments_are_named(node, when, error, text):
 
 
 def test_only_batches_with_delays_are_marked_for_older_nodes():
-    plain = [(None, b"", None, 0), (None, b"", [(b"name", b"sprawl-at")], 0)]
+    plain = [(None, b"", None, 0), (None, b"", [(b"sprawl-delay", b"1")], 0)]
     assert batch_marker(plain) == ()
-    delayed = (None, b"", [(b"sprawl-delay", b"1")], 0)
+    delayed = (None, b"", [(b"", b"sprawl-delay=1")], 0)
     assert batch_marker([*plain, delayed]) == (("Sprawl-Delay", "per-record"),)
 
 

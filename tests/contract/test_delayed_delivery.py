@@ -12,6 +12,7 @@ from tests.contract.test_cloud_tier import settings_of, to_cloud
 from tests.contract.test_queue_combinations import Queue
 from tests.contract.tier_calls import WAIT_S, ask, offsets, post, put, to_disk, until
 from tests.faults.node import NodeProcess
+from tests.models.batch import decode
 from tests.receiver import OK, Receiver
 from tests.unit.log.cloud import servers
 
@@ -37,11 +38,16 @@ def after(seconds):
     return datetime.now(UTC) + timedelta(seconds=seconds)
 
 
+def labeled(**when):
+    """Return publish fields that repeat ``delay_s`` or ``at`` in a header, for ``check_due``."""
+    return {**when, "headers": {name: str(value) for name, value in when.items()}}
+
+
 def check_due(message):
     """Assert that a message that just arrived is not early. Node time may differ slightly."""
     headers = message.get("headers", {})
-    start = datetime.fromisoformat(headers.get("sprawl-at", message["timestamp"]))
-    assert after(0.01 - float(headers.get("sprawl-delay", 0))) >= start, message
+    start = datetime.fromisoformat(headers.get("at", message["timestamp"]))
+    assert after(0.01 - float(headers.get("delay_s", 0))) >= start, message
 
 
 def receive(queue, count):
@@ -62,11 +68,16 @@ def test_every_publish_format_delays_without_blocking_its_key(broker):
     for text, delay_s in (("late", HOUR_S), ("soon", DELAY_S)):
         at = after(delay_s).isoformat()
         for header, field in (("Sprawl-Delay", {"delay_s": delay_s}), ("Sprawl-At", {"at": at})):
-            message = {"payload": text, "key": "a", **field}
-            send(queue, {header: str(*field.values()), "Sprawl-Key": "a"}, content=text)
+            message = {"payload": text, "key": "a", **labeled(**field)}
+            ((name, value),) = message["headers"].items()
+            send(
+                queue,
+                {header: value, f"Sprawl-Header-{name}": value, "Sprawl-Key": "a"},
+                content=text,
+            )
             send(queue, BATCH, json={"messages": [message]})
             send(queue, BATCH, "?atomic=true", json={"messages": [message]})
-            queue.publish(text, **field)
+            queue.publish(text, **labeled(**field))
             with connect(f"ws://127.0.0.1:{broker.port}/v1/topics/formats/messages") as socket:
                 socket.send(json.dumps({"publish": message}))
                 assert any("receipt" in json.loads(frame) for frame in socket)
@@ -158,7 +169,12 @@ def test_a_dead_letter_is_not_delayed_again(broker):
     queue.publish("x", delay_s=0.01)
     queue.respond("term", queue.pull(wait_s=WAIT_S / 2))
     (letter,) = queue.dead_letters()
-    assert "sprawl-delay" not in letter["headers"]
+    url = f"{broker.url}/v1/topics/{queue.stat('config')['dead_letter']}/messages?from=earliest"
+    ((_, record),) = decode(
+        httpx.get(url, headers={"Accept": "application/x-sprawl-batch"}, timeout=WAIT_S).content
+    )
+    assert letter["payload"] == "x"
+    assert all(name.startswith(b"dead-letter-") for name, _ in record.headers)
 
 
 def test_nacked_messages_do_not_use_up_max_in_flight(broker):
@@ -174,14 +190,14 @@ def test_nacked_messages_do_not_use_up_max_in_flight(broker):
 def check_crash_recovery(node, move, delay_s, count):
     queue = Queue(node, "jobs", order="none")
     queue.publish("late", delay_s=HOUR_S)
-    queue.publish("done", delay_s=0.01)
+    queue.publish("done", **labeled(delay_s=0.01))
     queue.publish("now")
     assert sorted(receive(queue, 2)) == ["done", "now"]
     payload = "x" * 1000
-    queue.publish(payload, "a" * count, delay_s=delay_s)
+    queue.publish(payload, "a" * count, **labeled(delay_s=delay_s))
     queue.publish("now")
     received = receive(queue, 1)
-    queue.publish("unread", delay_s=delay_s)
+    queue.publish("unread", **labeled(delay_s=delay_s))
     move(node, "jobs")
     node.kill()
     node.start()

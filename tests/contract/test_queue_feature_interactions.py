@@ -43,7 +43,8 @@ def test_private_topics_cannot_be_deleted_or_purged(node):
 
 def test_explain_names_the_retry_limit(node):
     queue = Queue(node, "retries")
-    publish_lines(node, "retries", [{"payload": "x"}] * SUBSCRIPTION_OPEN_MAX)
+    for _ in range(SUBSCRIPTION_OPEN_MAX // 1000):
+        publish_lines(node, "retries", [{"payload": "x"}] * 1000)
     while messages := queue.pull(max=1000):
         queue.respond("nack", messages, delay_s=HOUR_S)
     last = post(node, "/v1/topics/retries/messages", {}).json()["id"]

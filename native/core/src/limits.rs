@@ -118,7 +118,9 @@ pub const LAPSES_COUNT_MAX: usize = 64;
 pub const SUBSCRIPTION_IN_FLIGHT_MAX: usize = 2_000;
 /// Leased and retrying records per subscription and partition. They must all fit in one progress
 /// record.
-pub const SUBSCRIPTION_OPEN_MAX: usize = 4_000;
+pub const SUBSCRIPTION_OPEN_MAX: usize = 64_000;
+/// Bytes of one `$sys.subscriptions` value. Only progress exceeds `TOPIC_STATE_BYTES_MAX`.
+pub const PROGRESS_BYTES_MAX: usize = 1000 * 1024;
 /// Delayed records that a subscription tracks per partition.
 pub const SUBSCRIPTION_DELAYED_MAX: u64 = 16_000_000;
 /// Records per subscription and partition that wait for an earlier record with the same key.

@@ -166,23 +166,27 @@ fn subscription(log: &Log, policy: &Policy) -> Subscription {
     made
 }
 
+fn new_log(memory_bytes_max: usize) -> Log {
+    let setup = Setup {
+        memory_bytes_max,
+        chunk_bytes: 1 << 16,
+        dedup_keys_max: 10,
+        topics_max: 100,
+        seed: 1,
+        auto_create: true,
+        delete_grace_s: 1 << 30,
+        disk_lsn: None,
+    };
+    Log::new(setup, Arc::new(SlotTable::single("n", 1).unwrap()))
+}
+
 impl Harness {
     fn new(in_flight_max: usize, by_key: bool, drops_oldest: bool) -> Self {
         Self::with_held(in_flight_max, 99, by_key, drops_oldest)
     }
 
     fn with_held(in_flight_max: usize, held_max: usize, by_key: bool, drops_oldest: bool) -> Self {
-        let setup = Setup {
-            memory_bytes_max: 1 << 20,
-            chunk_bytes: 1 << 16,
-            dedup_keys_max: 10,
-            topics_max: 100,
-            seed: 1,
-            auto_create: true,
-            delete_grace_s: 1 << 30,
-            disk_lsn: None,
-        };
-        let log = Log::new(setup, Arc::new(SlotTable::single("n", 1).unwrap()));
+        let log = new_log(1 << 20);
         let policy =
             Policy { in_flight_max, held_max, by_key, retry_ns: vec![RETRY], attempts_max: 0, drops_oldest };
         let subscription = subscription(&log, &policy);

@@ -13,6 +13,7 @@
 
 mod age;
 mod attempts;
+mod compression;
 mod delayed;
 mod encoding;
 mod gates;
@@ -395,6 +396,9 @@ impl Progress {
         if offset >= self.next {
             let known = Saved::new(*self.attempts(offset), status);
             self.resumed.listed.insert(offset, known);
+            if matches!(status, Status::Dead(_)) {
+                self.resumed.dead.insert(offset);
+            }
             return;
         }
         if let Some(held) = self.held.get_mut(&offset) {

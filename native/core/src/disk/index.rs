@@ -217,7 +217,10 @@ pub(super) fn open(value: &[u8], section: Section) -> Result<(usize, &[u8]), Dam
     if head[1] != section as u8 || head[2..4] != [0, 0] {
         return Err(damage(format!("header has section {} and reserved bytes {:?}", head[1], &head[2..4])));
     }
-    if value.len() > DISK_VALUE_BYTES_MAX {
+    let is_single_state = matches!(section, Section::Snapshot)
+        && u32_at(head, 4) == 1
+        && value.len() <= super::snapshot::VALUE_BYTES_MAX;
+    if value.len() > DISK_VALUE_BYTES_MAX && !is_single_state {
         let length = value.len();
         return Err(damage(format!("{length} bytes exceed disk_value_bytes_max {DISK_VALUE_BYTES_MAX}")));
     }
@@ -253,7 +256,7 @@ pub(super) fn put(
     body_len: usize,
     fill: impl FnOnce(&mut [u8]),
 ) -> Range<usize> {
-    debug_assert!(body_len <= BODY_BYTES_MAX);
+    debug_assert!(body_len <= BODY_BYTES_MAX || (matches!(section, Section::Snapshot) && count == 1));
     let start = tail.append(HEAD_LEN + body_len, |out| {
         let (head, body) = out.split_at_mut(HEAD_LEN);
         fill(body);

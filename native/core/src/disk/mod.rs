@@ -3,7 +3,8 @@
 //! This module encodes log bytes into keys and values, searches within values, and scans a log
 //! after a crash. It does no I/O: the caller owns the transactions.
 //!
-//! Every value is at most `DISK_VALUE_BYTES_MAX` bytes, starts with its version and can be
+//! Only a large progress record makes a value exceed `DISK_VALUE_BYTES_MAX`.
+//! Every value starts with its version and can be
 //! validated by itself. Lengths are checked before allocating, and corruption is returned as an
 //! error, never a panic. Keys are big-endian so that they sort numerically. Other numbers are
 //! little-endian.

@@ -1,16 +1,19 @@
 //! State snapshots: the latest value of each key in the internal topics, as opaque bytes.
 //!
 //! An entry is a u16 key length, a u32 value length (0xffffffff for a tombstone), the key and the
-//! value. An entry never spans two index values.
+//! value. An entry never spans two index values, so a large progress record gets an oversized value of
+//! its own.
 use super::index::{open, put, Section, BODY_BYTES_MAX, HEAD_LEN};
 use super::{u16_at, u32_at, Damage};
 use crate::arena::{Slice, Tail};
 use crate::batch;
-use crate::limits::{KEY_BYTES_MAX, TOPIC_STATE_BYTES_MAX};
+use crate::limits::{KEY_BYTES_MAX, PROGRESS_BYTES_MAX};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 const ENTRY_HEAD_LEN: usize = 6;
+/// Size of a value that holds the largest entry.
+pub(super) const VALUE_BYTES_MAX: usize = HEAD_LEN + ENTRY_HEAD_LEN + KEY_BYTES_MAX + PROGRESS_BYTES_MAX;
 const TOMBSTONE: u32 = u32::MAX;
 
 /// A key and its latest value. `None` is a tombstone.
@@ -46,10 +49,10 @@ impl States {
     /// Sets the state of a key.
     pub(super) fn put(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), Damage> {
         let size = value.map_or(0, <[u8]>::len);
-        if key.is_empty() || key.len() > KEY_BYTES_MAX || size > TOPIC_STATE_BYTES_MAX {
+        if key.is_empty() || key.len() > KEY_BYTES_MAX || size > PROGRESS_BYTES_MAX {
             let length = key.len();
             return Err(Damage::new(format!(
-                "state with a key of {length} (1 to {KEY_BYTES_MAX}) and a value of {size} bytes (at most {TOPIC_STATE_BYTES_MAX})"
+                "state with a key of {length} (1 to {KEY_BYTES_MAX}) and a value of {size} bytes (at most {PROGRESS_BYTES_MAX})"
             )));
         }
         match self.states.get_mut(key) {

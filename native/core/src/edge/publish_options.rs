@@ -11,7 +11,7 @@ use crate::log::{Expect, Options};
 use crate::problem::{Code, Problem};
 
 /// The `Sprawl-Delay` of a batch whose records carry their own delays. It has no effect here, but makes
-/// older nodes reject the batch instead of delivering it early.
+/// older nodes report delays as unsupported instead of the batch as invalid.
 const DELAY_PER_RECORD: &[u8] = b"per-record";
 
 /// The options in a publish request's query and headers.

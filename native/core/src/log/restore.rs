@@ -9,13 +9,24 @@ use super::{Log, Place};
 use crate::batch::{Builder, Record};
 use crate::envelope::{Envelope, ENVELOPE_LEN, KIND_MANIFEST, KIND_SUBSCRIPTIONS, KIND_TOPICS};
 use crate::ids::redrive_slot;
-use crate::limits::{BATCH_RECORDS_MAX, KEY_BYTES_MAX, SLOTS_COUNT, TOPIC_STATE_BYTES_MAX};
+use crate::limits::{
+    BATCH_RECORDS_MAX, KEY_BYTES_MAX, PROGRESS_BYTES_MAX, SLOTS_COUNT, TOPIC_STATE_BYTES_MAX,
+};
 use crate::problem::{Code, Problem};
 
 /// Maximum size of an internal-topic batch.
 const STATES_BYTES_MAX: usize = 1024 * 1024;
 /// Upper bound on the encoding overhead per record, including its share of the batch header.
 const STATE_HEAD_MAX: usize = 64;
+
+/// Returns the size limit of a value in the internal topic of this kind.
+pub(super) fn state_bytes_max(kind: u8) -> usize {
+    if kind == KIND_SUBSCRIPTIONS {
+        PROGRESS_BYTES_MAX
+    } else {
+        TOPIC_STATE_BYTES_MAX
+    }
+}
 
 /// A record of an internal topic.
 fn state<'a>(key: &'a [u8], value: Option<&'a [u8]>, now_ns: i64) -> Record<'a> {
@@ -129,6 +140,13 @@ impl Log {
         }
     }
 
+    /// Prevents a downgrade if older versions would treat a value of this size as corrupt.
+    pub(super) fn require_format_for_state(&self, size: usize) {
+        if size > TOPIC_STATE_BYTES_MAX {
+            self.require_queue_format();
+        }
+    }
+
     fn record_states(
         &mut self,
         kind: u8,
@@ -147,12 +165,14 @@ impl Log {
         for (key, value) in records {
             let (key_len, size) = (key.len(), value.map_or(0, <[u8]>::len));
             let is_key = (1..=KEY_BYTES_MAX).contains(&key_len) && key_len != TOPIC_KEY_LEN;
-            if !is_key || size > TOPIC_STATE_BYTES_MAX {
+            let size_max = state_bytes_max(kind);
+            if !is_key || size > size_max {
                 return refused(format!(
                     "record of kind {kind} with a key of {key_len} bytes (1 to {KEY_BYTES_MAX}, not {TOPIC_KEY_LEN}) and a value \
-                     of {size} bytes (at most {TOPIC_STATE_BYTES_MAX})"
+                     of {size} bytes (at most {size_max})"
                 ));
             }
+            self.require_format_for_state(size);
             builder.push(&state(key, *value, now_ns))?;
         }
         let size = builder.encoded_len();

@@ -1,7 +1,7 @@
 //! Delayed records are never early, block nothing and survive failovers in a small progress record.
 
 use super::*;
-use sprawl_core::limits::{SUBSCRIPTION_IN_FLIGHT_MAX, SUBSCRIPTION_OPEN_MAX, TOPIC_STATE_BYTES_MAX};
+use sprawl_core::limits::{PROGRESS_BYTES_MAX, SUBSCRIPTION_IN_FLIGHT_MAX, SUBSCRIPTION_OPEN_MAX};
 
 /// A subscription to a single partition.
 struct Queue(Harness);
@@ -9,6 +9,7 @@ struct Queue(Harness);
 impl Queue {
     fn new(in_flight_max: usize, held_max: usize, drops_oldest: bool) -> Self {
         let mut harness = Harness::with_held(in_flight_max, held_max, true, drops_oldest);
+        harness.log = new_log(1 << 25);
         harness.log.put_topic(b"jobs.a", &Config::default(), harness.now_ns).unwrap();
         harness.subscription = subscription(&harness.log, &harness.policy);
         Self(harness)
@@ -258,7 +259,7 @@ fn retries_are_limited_only_by_the_progress_record() {
         assert_eq!(queue.state()[0], version);
         queue.fail_over();
         assert!(queue.drain().is_empty());
-        queue.wait(5);
+        queue.wait(6);
         assert_eq!(queue.drain().len(), limit + 1);
     }
 }
@@ -268,15 +269,51 @@ fn the_largest_list_of_retries_fits_a_record() {
     let policy = Queue::new(1, 99, false).0.policy;
     let mut progress = Progress::new(0);
     for at in 0..u32::try_from(SUBSCRIPTION_OPEN_MAX).unwrap() {
-        let offset = u64::from(at) << 30;
+        // Random gaps, attempt counts and delays of up to a year defeat the compression.
+        let random = xxhash_rust::xxh3::xxh3_64(&at.to_le_bytes());
+        let offset = (u64::from(at) << 30) + (random >> 34);
+        let last_ns = i64::try_from(random % 31_000_000 + 1).unwrap() * SECOND;
         progress.offer(&policy, offset, 0, 0);
-        for delay_ns in [0; 20].into_iter().chain([i64::from(at + 1) * 3_600 * SECOND]) {
+        for delay_ns in (0..random % 21).map(|_| 0).chain([last_ns]) {
             let attempt = progress.deliver(offset, 1, 1).delivered;
             progress.defer(&policy, offset, attempt, delay_ns, 0).unwrap();
         }
     }
     let state = progress.encode(&policy);
-    assert!(state.len() <= TOPIC_STATE_BYTES_MAX, "{} bytes", state.len());
+    assert!(state.len() <= PROGRESS_BYTES_MAX, "{} bytes", state.len());
     assert_eq!(Progress::decode(&state).unwrap().encode(&policy), state);
     assert!(Progress::decode(&state[..state.len() - 1]).is_none());
+}
+
+#[test]
+fn many_restored_retries_are_never_early_and_under_a_second_late() {
+    let policy = Queue::new(1, 99, false).0.policy;
+    let due_ns = |offset: u64| i64::try_from(offset * 7_919 % 20_000 + 1).unwrap() * 999_983;
+    let retries = || (0..75_000).filter(|offset| offset % 3 != 0);
+    let mut progress = Progress::new(0);
+    for offset in retries() {
+        assert!(progress.has_room(&policy));
+        progress.offer(&policy, offset, offset, 0);
+        progress.deliver(offset, 1, 1);
+        progress.defer(&policy, offset, 1, due_ns(offset), 0).unwrap();
+    }
+    for _ in 0..2 {
+        let state = progress.encode(&policy);
+        assert_eq!(state[0], 4);
+        progress = Progress::inherit(&state, &[]).unwrap();
+        for offset in progress.next()..75_000 {
+            progress.offer(&policy, offset, offset, 0);
+        }
+    }
+    let mut delivered = std::collections::BTreeSet::new();
+    for now_ns in (0..=40).map(|step| step * SECOND / 2) {
+        progress.expire(&policy, now_ns);
+        while let Some(offset) = progress.first_ready(0) {
+            assert!((0..SECOND).contains(&(now_ns - due_ns(offset))));
+            assert_eq!(progress.deliver(offset, i64::MAX, 1).delivered, 2);
+            progress.settle(offset);
+            delivered.insert(offset);
+        }
+    }
+    assert!(delivered.into_iter().eq(retries()));
 }

@@ -253,9 +253,11 @@ impl Progress {
             _ => None,
         });
         // Include restored records, which are not replayed until the first pull.
-        let ahead = self.resumed.listed.range(self.next..).filter_map(|(offset, known)| match known {
-            Saved::Dead(attempts, cause) => Some((*offset, attempts.count(), *cause)),
-            _ => None,
+        let ahead = self.resumed.dead.range(self.next..).filter_map(|offset| {
+            match self.resumed.listed.get(offset)? {
+                Saved::Dead(attempts, cause) => Some((*offset, attempts.count(), *cause)),
+                _ => None,
+            }
         });
         dead.take(self.dead_count).chain(ahead)
     }
@@ -264,6 +266,7 @@ impl Progress {
     pub fn settle_dead(&mut self, offset: u64) -> bool {
         if matches!(self.resumed.listed.get(&offset), Some(Saved::Dead(..))) {
             self.resumed.listed.insert(offset, Saved::Settled);
+            self.resumed.dead.remove(&offset);
             return true;
         }
         let is_dead = self.open.get(&offset).is_some_and(|open| matches!(open.status, Status::Dead(_)));

@@ -1,6 +1,6 @@
 //! Encodes and decodes progress records. See `docs/design/formats.md`.
 
-use super::{Attempts, Cause, Policy, Progress, Resumed, Saved, Schedule, Status, Totals};
+use super::{compression, Attempts, Cause, Policy, Progress, Resumed, Saved, Schedule, Status, Totals};
 use crate::delivery::{leases, leb};
 use crate::limits::{SUBSCRIPTION_IN_FLIGHT_MAX, SUBSCRIPTION_OPEN_MAX};
 use std::collections::BTreeMap;
@@ -10,6 +10,8 @@ const VERSION: u32 = 2;
 /// Adds delayed records and lists retries compactly. Older nodes reject it, so it is written only when
 /// needed.
 const VERSION_WITH_DELAYS: u32 = 3;
+/// Above this many listed records, retry times are rounded up to seconds and the record is compressed.
+const PRECISE_COUNT_MAX: usize = 4_000;
 const MS_NS: u64 = 1_000_000;
 /// Encoded record states. Open records use values from `OPEN` upwards.
 const SETTLED: u64 = 0;
@@ -114,7 +116,7 @@ impl Progress {
             leb::write(&mut out, replay_from);
             self.schedule.as_deref().unwrap_or(&Schedule::default()).encode(&mut out);
             write_listed_v3(&mut out, listed);
-            return out;
+            return if listed.len() > PRECISE_COUNT_MAX { compression::compress(out) } else { out };
         }
         write_runs(&mut out, listed.iter().map(|(offset, known)| (*offset, known.code())));
         let waiting = listed.iter().map(|(offset, known)| (*offset, known.waits_until_ns() as u64));
@@ -125,6 +127,7 @@ impl Progress {
     /// Parses the output of [`Progress::encode`]; `None` if it is corrupt or of an unknown version.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let bytes = compression::decompress(bytes)?;
         let (head, rest) = bytes.split_first_chunk()?;
         let (count, rest) = rest.split_first_chunk()?;
         let (end, rest) = rest.split_first_chunk()?;
@@ -156,7 +159,12 @@ impl Progress {
         let schedule = schedule.floor().map(|_| Box::new(schedule));
         let next = listed.keys().next().copied().unwrap_or(end).min(end);
         let leased_until_ns = i64::from_le_bytes(*leased_until_ns);
-        let resumed = Resumed { end, replay_from, listed, leased_until_ns, ..Resumed::default() };
+        let dead = listed
+            .iter()
+            .filter(|(_, known)| matches!(known, Saved::Dead(..)))
+            .map(|(offset, _)| *offset)
+            .collect();
+        let resumed = Resumed { end, replay_from, listed, dead, leased_until_ns, ..Resumed::default() };
         let keyed_from = u64::from_le_bytes(*keyed_from);
         let (since_ns, seeks) = (i64::from_le_bytes(*since_ns), head >> 8);
         Some(Self { schedule, release_ns, keyed_from, resumed, since_ns, seeks, totals, ..Self::new(next) })
@@ -170,6 +178,7 @@ impl Progress {
         for (offset, known) in &mut progress.resumed.listed {
             if let Saved::Open { is_in_flight: true, until_ns, .. } = known {
                 *until_ns = ends.of(*offset);
+                progress.resumed.leased.insert(*offset);
             }
         }
         progress.due_ns = progress.leases_ahead().map(|(_, until_ns)| until_ns).min().unwrap_or(i64::MAX);
@@ -198,9 +207,16 @@ fn read_listed_v2(mut rest: &[u8], count: usize) -> Option<BTreeMap<u64, Saved>>
     Some(listed)
 }
 
-/// Writes runs of equal state. Retry times are rounded up to milliseconds after the earliest one.
+/// Writes runs of equal state. Retry times are rounded up, and count from the earliest one.
 fn write_listed_v3(out: &mut Vec<u8>, listed: &[(u64, Saved)]) {
-    let retry_ms = |known: Saved| (known.waits_until_ns() as u64).div_ceil(MS_NS);
+    let retry_ms = |known: Saved| {
+        let until_ns = known.waits_until_ns() as u64;
+        if listed.len() > PRECISE_COUNT_MAX {
+            until_ns.div_ceil(1_000 * MS_NS) * 1_000
+        } else {
+            until_ns.div_ceil(MS_NS)
+        }
+    };
     let base_ms = listed.iter().map(|(_, known)| retry_ms(*known)).filter(|ms| *ms != 0).min().unwrap_or(0);
     leb::write(out, base_ms);
     let state = |known: Saved| (known.code(), retry_ms(known));

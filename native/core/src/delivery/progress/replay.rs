@@ -1,7 +1,7 @@
 //! Restored state, which is matched against the log to find the keys of the open records.
 
 use super::{Attempts, Cause, Progress, Status};
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 /// The persisted state of one record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,6 +61,9 @@ pub(super) struct Resumed {
     /// Listed records below this offset were delayed, so their keys do not matter.
     pub replay_from: u64,
     pub listed: BTreeMap<u64, Saved>,
+    /// The listed records that may be leased or dead, so that finding them does not scan every retry.
+    pub leased: BTreeSet<u64>,
+    pub dead: BTreeSet<u64>,
     /// Keys of the listed records replayed so far, each with its newest settled offset.
     pub keys: HashMap<u64, Option<u64>>,
     /// Whether a listed record disappeared before replay, so any later record may have been held by
@@ -137,8 +140,8 @@ impl Progress {
 
     /// Returns the offset and expiry of each restored lease that has not been replayed.
     pub(super) fn leases_ahead(&self) -> impl Iterator<Item = (u64, i64)> + '_ {
-        let listed = self.resumed.listed.range(self.next..);
-        listed.filter_map(|(offset, known)| Some((*offset, known.lease_end_ns()?)))
+        let leased = self.resumed.leased.range(self.next..);
+        leased.filter_map(|offset| Some((*offset, self.resumed.listed.get(offset)?.lease_end_ns()?)))
     }
 
     /// Returns `true` if a restored record is still leased or dead. Expiry must not free its key yet.

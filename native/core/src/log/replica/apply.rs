@@ -16,6 +16,7 @@ use super::super::durable::{Level, VisibilityUpdate};
 use super::super::internal_topics::internal_id;
 use super::super::parse::{base_offset, parsed};
 use super::super::partition::Entry;
+use super::super::restore::state_bytes_max;
 use super::super::time::{millis, seconds};
 use super::super::{Log, TopicRecord};
 use super::{finish_creation, Location, Role, Stream, Uncommitted, OPEN_BYTES_MAX};
@@ -23,7 +24,7 @@ use crate::batch::{self, Builder, Header, Keyed, Record};
 use crate::delay;
 use crate::disk::verify_all;
 use crate::envelope::{Envelope, ENVELOPE_LEN, KIND_BATCH, KIND_TOPICS, KIND_TRUNCATION};
-use crate::limits::{CLOCK_STEP_S_MAX, KEY_BYTES_MAX, PARTITIONS_MAX, TOPIC_STATE_BYTES_MAX};
+use crate::limits::{CLOCK_STEP_S_MAX, KEY_BYTES_MAX, PARTITIONS_MAX};
 use crate::problem::{Code, Problem};
 use crate::ring::Position;
 
@@ -362,7 +363,7 @@ impl Log {
     }
 
     fn apply_states(&mut self, envelope: &Envelope, bytes: &[u8]) -> Result<(), Problem> {
-        let records = read_states(envelope.kind, &bytes[ENVELOPE_LEN..])?;
+        let records = read_states(self, envelope.kind, &bytes[ENVELOPE_LEN..])?;
         let (base, kind, slot) = (base_offset(&bytes[ENVELOPE_LEN..]), envelope.kind, envelope.slot);
         let is_place = (internal_id(kind), slot) == (Some(envelope.topic_id), envelope.partition);
         let disk = self.disk.as_mut().filter(|_| is_place);
@@ -676,7 +677,7 @@ fn producer_of(header: &Header) -> Producer {
 
 /// Validates an internal-topic batch, which window sealing later trusts, and returns its topic
 /// records.
-fn read_states(kind: u8, batch: &[u8]) -> Result<Vec<TopicRecord>, Problem> {
+fn read_states(log: &Log, kind: u8, batch: &[u8]) -> Result<Vec<TopicRecord>, Problem> {
     let (mut scratch, mut topics) = (Vec::new(), Vec::new());
     for record in batch::records(batch, &mut scratch)? {
         let record = record?;
@@ -684,10 +685,11 @@ fn read_states(kind: u8, batch: &[u8]) -> Result<Vec<TopicRecord>, Problem> {
         // Recovery recognizes topic records by their key.
         let is_topic = TopicRecord::has_key(key);
         let topic = if is_topic { TopicRecord::decode(key, value) } else { None };
-        let is_sound = (1..=KEY_BYTES_MAX).contains(&key.len()) && value.len() <= TOPIC_STATE_BYTES_MAX;
+        let is_sound = (1..=KEY_BYTES_MAX).contains(&key.len()) && value.len() <= state_bytes_max(kind);
         if !is_sound || is_topic != (kind == KIND_TOPICS) || is_topic != topic.is_some() {
             return Err(Problem::new(Code::InvalidBatch, format!("invalid internal record of kind {kind}")));
         }
+        log.require_format_for_state(value.len());
         topics.extend(topic);
     }
     Ok(topics)
