@@ -22,6 +22,13 @@ def test_kcat_shares_topics_with_http(bootstrap, name):
     assert http(bootstrap, "GET", "/v1/whoami")["kafka_address"] == address(bootstrap)
 
 
+@pytest.mark.needs("kcat")
+def test_delayed_message_is_fetched_without_its_delay_header(bootstrap, name):
+    headers = {"Sprawl-Delay": "1h", "ce-id": "7"}
+    http(bootstrap, "POST", f"/v1/topics/{name}/messages", content="later", headers=headers)
+    assert kcat(bootstrap, "-C", "-t", name, "-e", "-f", "%s|%h\n") == ["later|ce-id=7"]
+
+
 def test_confluent_idempotent_producer_keeps_each_partition_in_order(bootstrap, name):
     http(bootstrap, "PUT", f"/v1/topics/{name}", json={"partitions": 6})
     config = {"bootstrap.servers": address(bootstrap)}

@@ -2,6 +2,7 @@
 
 use super::wire::Encode;
 use crate::batch::{self, Builder, Header, Record, RecordRef};
+use crate::delay::is_delay_header;
 
 /// Slot epochs do not map to offsets, so clients must not validate positions against them.
 const NO_LEADER_EPOCH: i32 = -1;
@@ -29,8 +30,12 @@ pub(super) fn records<'a>(
 /// Appends a batch without its leader epoch. It is re-encoded only if it has reserved headers.
 pub(super) fn write_batch(header: &Header, bytes: &[u8], inflated: &mut Vec<u8>, out: &mut Vec<u8>) {
     let records = records(bytes, inflated);
-    let has_reserved =
-        |it: RecordRef<'_>| it.ttl_s.is_some() || it.idempotency_key.is_some() || it.content_type.is_some();
+    let has_reserved = |mut it: RecordRef<'_>| {
+        it.ttl_s.is_some()
+            || it.idempotency_key.is_some()
+            || it.content_type.is_some()
+            || it.headers.any(|(name, _)| is_delay_header(name))
+    };
     if !records.clone().any(has_reserved) {
         let at = out.len();
         out.extend_from_slice(bytes);
@@ -40,7 +45,8 @@ pub(super) fn write_batch(header: &Header, bytes: &[u8], inflated: &mut Vec<u8>,
     for record in records {
         let RecordRef { offset, timestamp_ms, key, value, mut headers, .. } = record;
         let copy = Record { timestamp_ms, key, value, ..Record::default() };
-        let headers = std::iter::from_fn(move || headers.next_nullable());
+        let headers =
+            std::iter::from_fn(move || headers.next_nullable()).filter(|(name, _)| !is_delay_header(name));
         let is_next = offset == base + i64::from(builder.next_delta());
         if !is_next || builder.push_with(&copy, headers.clone()).is_err() {
             if !builder.is_empty() {
