@@ -23,7 +23,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from tests import shared_memory
-from tests.faults.nursery import Nursery
+from tests.faults.fork_server import ForkServer
 from tests.needs import FINDERS
 
 _SELECTION = os.environ.get("SPRAWL_TESTS", "all")
@@ -57,9 +57,9 @@ def _collect_garbage() -> Iterator[None]:
 
 
 @pytest.fixture(scope="session")
-def nursery() -> Iterator[Nursery]:
+def fork_server() -> Iterator[ForkServer]:
     """Provide the fork server, which starts nodes without repeating their imports."""
-    made = Nursery()
+    made = ForkServer()
     yield made
     made.close()
 

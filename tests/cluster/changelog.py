@@ -6,7 +6,7 @@ from pathlib import Path
 import httpx
 
 from sprawl._native import encode_batch
-from tests.cluster.conftest import ask, unrefused, until
+from tests.cluster.conftest import ask, retry_unavailable, until
 from tests.cluster.test_bucket_restore import call
 from tests.models.compaction import assert_consistent, compacted
 
@@ -21,7 +21,7 @@ def start(nodes, name, *seeds, **settings):
 
 
 def compact(node):
-    response = unrefused(lambda: httpx.post(f"{node.url}/store/compact", timeout=60))
+    response = retry_unavailable(lambda: httpx.post(f"{node.url}/store/compact", timeout=60))
     assert response.status_code in (200, 202, 409), response.text
 
 
@@ -108,6 +108,6 @@ class Changelog:
 
 def send(node, topic, batch, partition=0):
     url = f"{node.url}/v1/topics/{topic}/messages?partition={partition}"
-    response = unrefused(lambda: httpx.post(url, content=batch, headers=BATCH, timeout=60))
+    response = retry_unavailable(lambda: httpx.post(url, content=batch, headers=BATCH, timeout=60))
     assert response.status_code == 200, response.text
     return response.json()["results"][0]

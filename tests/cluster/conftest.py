@@ -8,8 +8,8 @@ from typing import Any
 import httpx
 import pytest
 
+from tests.faults.fork_server import ForkServer
 from tests.faults.node import NodeProcess
-from tests.faults.nursery import Nursery
 
 Pair = tuple[NodeProcess, NodeProcess]
 DEADLINE_S = 60
@@ -31,9 +31,9 @@ def until(condition: Callable[[], Any], seconds: float = DEADLINE_S) -> Any:
 class Nodes:
     """Creates nodes by name and cleans them up after the test."""
 
-    def __init__(self, folder: Path, nursery: Nursery | None = None) -> None:
+    def __init__(self, folder: Path, fork_server: ForkServer | None = None) -> None:
         self._folder = folder
-        self._nursery = nursery
+        self._fork_server = fork_server
         self.all: list[NodeProcess] = []
 
     def make(self, name: str, *seeds: NodeProcess, **settings: str) -> NodeProcess:
@@ -43,7 +43,7 @@ class Nodes:
             settings = {"SPRAWL_CLUSTER_SEEDS": named, **settings}
         settings = {"SPRAWL_NODE_ID": name, **settings}
         node = NodeProcess(self._folder / name, self._folder / f"{name}.log", settings)
-        node.nursery = self._nursery
+        node.fork_server = self._fork_server
         self.all.append(node)
         return node
 
@@ -60,8 +60,8 @@ class Nodes:
 
 
 @pytest.fixture
-def nodes(tmp_path: Path, nursery: Nursery) -> Iterator[Nodes]:
-    made = Nodes(tmp_path, nursery)
+def nodes(tmp_path: Path, fork_server: ForkServer) -> Iterator[Nodes]:
+    made = Nodes(tmp_path, fork_server)
     yield made
     made.close()
     # Print the logs for failure reports: pytest deletes the directory after three more runs.
@@ -71,7 +71,7 @@ def nodes(tmp_path: Path, nursery: Nursery) -> Iterator[Nodes]:
 
 def ask(node: NodeProcess, path: str, **more: Any) -> Any:
     """GET a path and return the JSON body, retrying during leader changes."""
-    response = unrefused(lambda: httpx.get(node.url + path, timeout=60, **more))
+    response = retry_unavailable(lambda: httpx.get(node.url + path, timeout=60, **more))
     assert response.status_code == 200, response.text
     return response.json()
 
@@ -101,7 +101,7 @@ def _active_voters(node: NodeProcess) -> int:
     return sum(m["voter"] and m["state"] == "active" for m in ask(node, "/v1/cluster")["members"])
 
 
-def unrefused(request: Callable[[], httpx.Response]) -> httpx.Response:
+def retry_unavailable(request: Callable[[], httpx.Response]) -> httpx.Response:
     """Return the first response that is not a 503.
 
     A one-second stall triggers an election. A 503 means the request had no effect.
@@ -132,7 +132,7 @@ def publish(node: NodeProcess, topic: str, payload: str, **more: Any) -> httpx.R
 
 def store(node: NodeProcess, topic: str, payload: str, **more: Any) -> None:
     """Publish a message, retrying rejections until it is stored."""
-    response = unrefused(lambda: publish(node, topic, payload, **more))
+    response = retry_unavailable(lambda: publish(node, topic, payload, **more))
     assert response.status_code == 201, response.text
 
 

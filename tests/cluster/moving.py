@@ -22,7 +22,9 @@ _PATIENCE_S: Final = 180
 class Moving:
     """Runs a program from ``tests.faults.node`` on each node and tracks acked messages by topic."""
 
-    def __init__(self, nodes: Nodes, folder: Path, seed: int, program: str = "brisk") -> None:
+    def __init__(
+        self, nodes: Nodes, folder: Path, seed: int, program: str = "fast-janitor"
+    ) -> None:
         self.acknowledged: Final[dict[str, list[str]]] = {topic: [] for topic in _TOPICS}
         # Objects uploaded by a deposed leader are deleted within seconds.
         self._program = program

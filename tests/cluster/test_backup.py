@@ -17,8 +17,8 @@ from tests.cluster.conftest import (
     Nodes,
     ask,
     payloads,
+    retry_unavailable,
     store,
-    unrefused,
     until,
     until_all_vote,
 )
@@ -38,7 +38,9 @@ JOBS = [f"job-{number}" for number in range(10)]
 
 
 def call(node, method, path, body=None):
-    response = unrefused(lambda: httpx.request(method, node.url + path, json=body, timeout=60))
+    response = retry_unavailable(
+        lambda: httpx.request(method, node.url + path, json=body, timeout=60)
+    )
     assert response.is_success, response.text
     return response.json() if response.content else None
 
@@ -61,7 +63,7 @@ def fill(node):
 
 def assert_filled(node):
     url = f"{node.url}/v1/topics/jobs/messages"
-    repeated = unrefused(
+    repeated = retry_unavailable(
         lambda: httpx.post(url, content=JOBS[0], headers={"Idempotency-Key": JOBS[0]}, timeout=60)
     )
     assert repeated.json()["duplicate"]
@@ -80,8 +82,8 @@ def step(node, body, **options):
 
 
 @pytest.fixture(scope="module")
-def source(tmp_path_factory, nursery):
-    nodes = Nodes(tmp_path_factory.mktemp("source"), nursery)
+def source(tmp_path_factory, fork_server):
+    nodes = Nodes(tmp_path_factory.mktemp("source"), fork_server)
     try:
         fill(node := nodes.start("source"))
         yield node

@@ -7,7 +7,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from tests.cluster.conftest import DISKLESS, ask, payloads, publish, store, unrefused, until
+from tests.cluster.conftest import DISKLESS, ask, payloads, publish, retry_unavailable, store, until
 from tests.ports import free_ports
 
 MANIFEST = Path(__file__).parents[2] / "deploy/kubernetes/sprawl.yaml"
@@ -40,7 +40,7 @@ def pods(nodes):
 
 def test_the_first_publish_to_a_ready_node_is_replicated(pods):
     ready = until(lambda: next((pod for pod in pods if pod.is_ready()), None))
-    response = unrefused(lambda: publish(ready, "t", "first"))
+    response = retry_unavailable(lambda: publish(ready, "t", "first"))
     assert response.json()["durability"]["fsynced"] >= 2
 
 
@@ -94,6 +94,6 @@ def test_the_first_pod_rejoins_after_losing_its_volume(pods):
     store(second, "t", "after")
     first.spawn()
     url = f"{second.url}/v1/cluster/members/{first.node_id}:remove"
-    assert unrefused(lambda: httpx.post(url, timeout=60)).is_success
+    assert retry_unavailable(lambda: httpx.post(url, timeout=60)).is_success
     until(first.is_ready)
     assert payloads(first, "t") == ["before", "after"]

@@ -6,7 +6,7 @@ import httpx
 import pytest
 
 from sprawl.log.cloud.metadata import METADATA_KEY, decode_snapshot
-from tests.cluster.conftest import ask, payloads, publish, unrefused, until, until_all_vote
+from tests.cluster.conftest import ask, payloads, publish, retry_unavailable, until, until_all_vote
 from tests.cluster.test_cloud_replicas import move, restore
 from tests.contract.test_cloud_tier import minio_place, to_cloud
 from tests.contract.test_cloud_tier import settings_of as s3_settings
@@ -20,7 +20,7 @@ __all__ = ["minio_place"]  # fixture
 
 def call(node, method, path, **body):
     url = f"{node.url}/v1/{path}"
-    response = unrefused(lambda: httpx.request(method, url, json=body or None, timeout=60))
+    response = retry_unavailable(lambda: httpx.request(method, url, json=body or None, timeout=60))
     assert response.is_success, response.text
     return response
 

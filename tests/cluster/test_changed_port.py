@@ -4,11 +4,11 @@ from tests.faults.node import NodeProcess
 from tests.ports import free_port
 
 
-def test_a_new_directory_warns_about_stopped_siblings_only(nodes, nursery, tmp_path):
+def test_a_new_directory_warns_about_stopped_siblings_only(nodes, fork_server, tmp_path):
     def start():
         port = free_port()
         node = NodeProcess(tmp_path / "data" / str(port), tmp_path / f"{port}.log", bind_port=port)
-        node.nursery = nursery
+        node.fork_server = fork_server
         nodes.all.append(node)
         node.start()
         return node

@@ -35,7 +35,7 @@ def test_a_leader_with_its_clock_a_day_ahead_causes_no_deletions(nodes: Nodes) -
     (leader,) = leaders(first)
     wrong = next(node for node in all_nodes if node.name != leader)
     assert wrong.stop() == 0
-    wrong.program = "ahead and sure"
+    wrong.program = "ahead-without-step-down"
     wrong.start()
     until(lambda: replicas(wrong) == {3})
     # The leader stops last and transfers leadership to the remaining node.

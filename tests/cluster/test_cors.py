@@ -16,8 +16,8 @@ MESSAGES = "/v1/topics/t/messages"
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory, nursery):
-    nodes = Nodes(tmp_path_factory.mktemp("cors"), nursery)
+def cluster(tmp_path_factory, fork_server):
+    nodes = Nodes(tmp_path_factory.mktemp("cors"), fork_server)
     try:
         for name in "abc":
             nodes.start(

@@ -10,7 +10,7 @@ import pytest
 from sprawl.cli.ctl.app import main
 from sprawl.security.auth_file import create_token, revoke_token
 from sprawl.security.principal import Principal
-from tests.cluster.conftest import DISKLESS, unrefused, until
+from tests.cluster.conftest import DISKLESS, retry_unavailable, until
 from tests.faults.node import StartFailed
 from tests.issuer import Issuer
 
@@ -38,7 +38,9 @@ def http():
 
 def send(http, node, token, method="GET", path="/v1/topics", body=None):
     headers = {"Authorization": f"Bearer {token}"} if token else {}
-    return unrefused(lambda: http.request(method, node.url + path, json=body, headers=headers))
+    return retry_unavailable(
+        lambda: http.request(method, node.url + path, json=body, headers=headers)
+    )
 
 
 @pytest.mark.parametrize(

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.cluster.conftest import ask, publish, unrefused, until, until_all_vote
+from tests.cluster.conftest import ask, publish, retry_unavailable, until, until_all_vote
 from tests.cluster.test_delivery import NAMES, topic_of
 from tests.contract.test_delayed_delivery import HOUR_S, labeled, receive
 from tests.contract.test_many_retries import check_only_new_jobs_arrive, fail_jobs
@@ -56,10 +56,10 @@ def test_delays_are_rejected_until_every_node_is_upgraded(nodes):
     one, _, three = start_three(nodes, "sprawl", "sprawl", "former")
 
     def publish_delayed():
-        return unrefused(lambda: publish(one, "jobs", "x", headers={"Sprawl-Delay": "1h"}))
+        return retry_unavailable(lambda: publish(one, "jobs", "x", headers={"Sprawl-Delay": "1h"}))
 
     assert publish_delayed().json()["code"] == "not_available"
-    past = unrefused(
+    past = retry_unavailable(
         lambda: publish(one, "jobs", "x", headers={"Sprawl-At": "2020-01-01T00:00:00Z"})
     )
     assert past.json()["code"] == "not_available"

@@ -10,7 +10,15 @@ import pytest
 from sprawl._native import slot_of
 from sprawl.delivery.groups import slot_of_group
 from sprawl.limits import SLOTS_COUNT
-from tests.cluster.conftest import Nodes, ask, payloads, publish, unrefused, until, until_all_vote
+from tests.cluster.conftest import (
+    Nodes,
+    ask,
+    payloads,
+    publish,
+    retry_unavailable,
+    until,
+    until_all_vote,
+)
 from tests.faults.node import NodeProcess
 
 # In slot leadership order.
@@ -38,7 +46,7 @@ def topic_of(leader: str, prefix: str) -> str:
 def subscribe(node: NodeProcess, *topics: str, name: str = "work", **settings: object) -> None:
     body = {"topics": topics, "from": "earliest", "order": "none"} | settings
     url = f"{node.url}/v1/subscriptions/{name}"
-    response = unrefused(lambda: httpx.put(url, json=body, timeout=60))
+    response = retry_unavailable(lambda: httpx.put(url, json=body, timeout=60))
     assert response.status_code == 201, response.text
 
 
@@ -63,7 +71,7 @@ def pull(node: NodeProcess, count: int, name: str = "work") -> list[dict[str, An
 def judge(node: NodeProcess, verb: str, *messages: dict[str, Any], name: str = "work") -> None:
     ids = {"ack_ids": [message["ack_id"] for message in messages]}
     url = f"{node.url}/v1/subscriptions/{name}:{verb}"
-    response = unrefused(lambda: httpx.post(url, json=ids, timeout=60))
+    response = retry_unavailable(lambda: httpx.post(url, json=ids, timeout=60))
     assert response.json() == {"results": ["ok"] * len(messages)}
 
 
@@ -246,7 +254,10 @@ def test_consumers_keep_their_leases_during_a_rolling_restart(nodes: Nodes) -> N
     for node, other, message in zip(made, [*made[1:], made[0]], given, strict=True):
         assert node.stop() == 0
         url = f"{other.url}/v1/subscriptions/work:pull"
-        assert unrefused(partial(httpx.post, url, json={}, timeout=60)).json()["messages"] == []
+        assert (
+            retry_unavailable(partial(httpx.post, url, json={}, timeout=60)).json()["messages"]
+            == []
+        )
         judge(other, "extend", message)
         judge(other, "ack", message)
         node.start()

@@ -31,7 +31,7 @@ def objects(tmp_path: Path) -> Path:
 def make(nodes: Nodes, objects: Path):
     def make_node(name, *seeds, copy_of=None, **settings):
         node = nodes.make(name, *seeds, **settings_of(objects) | settings)
-        node.program = "brisk"
+        node.program = "fast-janitor"
         if copy_of is not None:
             # A node uses the subdirectory that is named after its cluster port.
             shutil.copytree(copy_of.directory, node.directory / str(node.bind_port))

@@ -150,7 +150,7 @@ def members(node: NodeProcess, cluster_id: str, rng: Random, numbers: "count[int
 def test_the_cluster_survives_malformed_peer_traffic(nodes: Nodes) -> None:
     first = nodes.make("one", SPRAWL_CLUSTER_SECRET=SECRET)
     # The test measures this node's memory.
-    first.nursery = None
+    first.fork_server = None
     first.start()
     others = [nodes.start(name, first, SPRAWL_CLUSTER_SECRET=SECRET) for name in ("two", "three")]
     cluster_id = ask(first, "/v1/cluster")["cluster_id"]

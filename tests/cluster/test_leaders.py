@@ -21,7 +21,7 @@ def three(nodes: Nodes) -> list[NodeProcess]:
     made = [nodes.make("one")]
     made += [nodes.make(name, made[0]) for name in ("two", "three")]
     for node in made:
-        node.program = "restless"
+        node.program = "transferring"
         node.start()
     until(lambda: len(leaders(made[0])) > 1)
     return made

@@ -119,7 +119,7 @@ def three(nodes: Nodes) -> list[NodeProcess]:
     made = [nodes.make("one")]
     made += [nodes.make(name, made[0]) for name in ("two", "three")]
     for node in made:
-        node.program = "restless"
+        node.program = "transferring"
         node.start()
     until(lambda: len({row["leader"] for row in ask(made[0], "/v1/slots")["slots"]}) > 1)
     return made

@@ -7,7 +7,7 @@ from typing import Any
 import httpx
 import pytest
 
-from tests.cluster.conftest import Nodes, ask, payloads, unrefused, until, until_all_vote
+from tests.cluster.conftest import Nodes, ask, payloads, retry_unavailable, until, until_all_vote
 from tests.cluster.test_two_nodes import ctl
 from tests.faults.bucket import rows_of, settings_of
 from tests.faults.node import NodeProcess
@@ -20,7 +20,7 @@ Sent = dict[str, list[str]]
 
 
 def _storage_nodes(
-    nodes: Nodes, count: int, program: str = "impatient", **settings: str
+    nodes: Nodes, count: int, program: str = "fast-reassign", **settings: str
 ) -> list[NodeProcess]:
     """Start the nodes and wait until each has replica assignments."""
     first = nodes.make("n0", **_YOUNG, **settings)
@@ -136,7 +136,7 @@ def test_a_new_node_installs_a_pruned_snapshot_and_fetches_its_history(nodes: No
     _publish(holders[0], sent)
     until(_are_three(holders, sent))
     fifth = nodes.make("n4", holders[0], **_YOUNG)
-    fifth.program = "impatient"
+    fifth.program = "fast-reassign"
     fifth.start()
     holders.append(fifth)
     _until_held_by(holders)
@@ -156,7 +156,7 @@ def test_a_new_node_installs_a_pruned_snapshot_and_fetches_its_history(nodes: No
 def test_dropping_the_last_copy_requires_force_and_is_reported_to_readers(
     nodes: Nodes,
 ) -> None:
-    holders, sent = _storage_nodes(nodes, 5, "reluctant"), Sent()
+    holders, sent = _storage_nodes(nodes, 5, "deferred-pruning"), Sent()
     coordinator, last = holders[0], holders[2]
 
     def post(path: str) -> httpx.Response:
@@ -172,7 +172,7 @@ def test_dropping_the_last_copy_requires_force_and_is_reported_to_readers(
     until_all_vote(holders[:3])
     last.kill()
     path = f"/v1/cluster/members/{last.name}:remove"
-    assert unrefused(lambda: post(path)).json()["code"] == "last_replica"
+    assert retry_unavailable(lambda: post(path)).json()["code"] == "last_replica"
     reported = ctl(
         coordinator, "cluster", "remove", last.name, "--force", "--dry-run", "-o", "json"
     ).stdout
@@ -193,7 +193,7 @@ def test_a_leader_uploads_pruned_data_and_the_last_copy_blocks_removal(
     nodes: Nodes, tmp_path: Path
 ) -> None:
     objects, moved, kept = tmp_path / "objects", Sent(), Sent()
-    holders = _storage_nodes(nodes, 4, "reluctant", **settings_of(objects))
+    holders = _storage_nodes(nodes, 4, "deferred-pruning", **settings_of(objects))
     coordinator = holders[0]
 
     def post(path: str, **body: str) -> httpx.Response:

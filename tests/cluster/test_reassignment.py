@@ -95,7 +95,7 @@ def test_a_fourth_node_joins_and_two_others_fail_in_turn(nodes: Nodes, clients: 
     first = nodes.make("one")
     four = [first, *(nodes.make(name, first) for name in ("two", "three", "four"))]
     for node in four:
-        node.program = "impatient"
+        node.program = "fast-reassign"
     first.start()
     clients.publish("t0", first)
     # After this the log cannot be rebuilt from its entries alone, so new nodes need a snapshot.

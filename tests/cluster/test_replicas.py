@@ -527,7 +527,7 @@ def test_a_replica_that_detects_corruption_resyncs_once_it_can_be_spared(
     assert third.stop() == 0
     data = third.directory / "log/data.mdb"
     data.write_bytes(data.read_bytes().replace(b"here it is damaged", b"here it is Damaged"))
-    third.program = "wary"
+    third.program = "scrub-at-start"
     second.kill()
     third.start()
     until(lambda: "The log is corrupt, but its repair is postponed" in third.log.read_text())

@@ -9,7 +9,7 @@ import pytest
 
 from sprawl._native import cursor_decode, cursor_encode
 from tests.cluster.backups import create_backup, move_to, restore_and_start, sprawlctl
-from tests.cluster.conftest import ask, store, unrefused, until, until_all_vote
+from tests.cluster.conftest import ask, retry_unavailable, store, until, until_all_vote
 from tests.cluster.test_pruning import _storage_nodes
 from tests.faults.bucket import settings_of
 
@@ -35,7 +35,9 @@ def read_from(node, cursor):
 
 
 def assert_diverged(node, cursor, unseen):
-    response = unrefused(lambda: httpx.get(f"{node.url}{READ}?from=cursor:{cursor}", timeout=60))
+    response = retry_unavailable(
+        lambda: httpx.get(f"{node.url}{READ}?from=cursor:{cursor}", timeout=60)
+    )
     assert (response.status_code, response.json().get("code")) == (410, "cursor_diverged")
     assert read_from(node, response.json()["cursor"]) == unseen
     if unseen:
@@ -50,7 +52,7 @@ def assert_diverged(node, cursor, unseen):
 def assert_subscription_rejects(node, name, stale, valid, unseen=NEW):
     def send(method, action="", **body):
         url = f"{node.url}/v1/subscriptions/{name}{action}"
-        return unrefused(lambda: httpx.request(method, url, json=body, timeout=60))
+        return retry_unavailable(lambda: httpx.request(method, url, json=body, timeout=60))
 
     def start(cursor):
         return {"from": f"cursor:{cursor}"}
@@ -73,7 +75,7 @@ def assert_subscription_rejects(node, name, stale, valid, unseen=NEW):
 
 def assert_binary_stream_ends(node, cursor):
     url = f"{node.url}{READ}?from=cursor:{cursor}&follow=true"
-    response = unrefused(lambda: httpx.get(url, headers={"Accept": BATCH}, timeout=30))
+    response = retry_unavailable(lambda: httpx.get(url, headers={"Accept": BATCH}, timeout=30))
     assert (response.status_code, response.content) == (200, b"")
 
 
@@ -150,7 +152,7 @@ def test_every_node_of_a_restored_cluster_rejects_the_cursor(nodes):
     cluster = _storage_nodes(nodes, 3, "sprawl")
     until_all_vote(cluster)
     url = f"{cluster[0].url}/v1/topics/t"
-    assert unrefused(lambda: httpx.put(url, json={"partitions": 3}, timeout=60)).is_success
+    assert retry_unavailable(lambda: httpx.put(url, json={"partitions": 3}, timeout=60)).is_success
     valid = publish_and_read(cluster[0], ["a", "b"])
     restart(cluster, save_copy)
     stale = publish_and_read(cluster[1], ["lost"] * 3)

@@ -43,7 +43,7 @@ def test_each_leader_uploads_and_a_coordinator_without_its_store_steps_down(
         (tmp_path / f"{name}.share").symlink_to(objects)
         made.append(nodes.make(name, *made[:1], **settings_of(tmp_path / f"{name}.share")))
     coordinator, _, last = made
-    coordinator.program = "spread and yielding"
+    coordinator.program = "spread-fast-step-down"
     for node in made:
         node.start()
     until(lambda: len(ask(coordinator, "/v1/slots")["slots"]) == 4_096)

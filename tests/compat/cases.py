@@ -6,7 +6,7 @@ from pathlib import Path
 
 import httpx
 
-from tests.cluster.conftest import unrefused
+from tests.cluster.conftest import retry_unavailable
 from tests.faults.bucket import settings_of
 
 FROZEN = Path(__file__).with_name("frozen")
@@ -58,7 +58,7 @@ CASES = (
 
 def call(node, method, path, body=None, **options):
     """Send a request, retrying on 503, and return the JSON body of the successful response."""
-    response = unrefused(
+    response = retry_unavailable(
         lambda: httpx.request(method, node.url + path, json=body, timeout=60, **options)
     )
     assert response.is_success, f"{method} {path}: {response.text}"

@@ -12,8 +12,8 @@ import httpx
 import pytest
 
 from tests.contract.tier_calls import START, Start
+from tests.faults.fork_server import ForkServer
 from tests.faults.node import NodeProcess
-from tests.faults.nursery import Nursery
 from tests.ports import free_port
 
 START_TIMEOUT_S = 60
@@ -79,23 +79,23 @@ def http(node: RunningNode) -> Iterator[httpx.Client]:
 
 
 @pytest.fixture
-def own_http(tmp_path: Path, nursery: Nursery) -> Iterator[httpx.Client]:
+def own_http(tmp_path: Path, fork_server: ForkServer) -> Iterator[httpx.Client]:
     """Yield a client for a dedicated node, so that only this test affects its counters."""
     with NodeProcess(tmp_path / "own", tmp_path / "own.log") as node:
-        node.nursery = nursery
+        node.fork_server = fork_server
         node.start()
         with httpx.Client(base_url=node.url, timeout=60) as client:
             yield client
 
 
 @pytest.fixture
-def start(tmp_path: Path, nursery: Nursery) -> Iterator[Start]:
+def start(tmp_path: Path, fork_server: ForkServer) -> Iterator[Start]:
     """Yield a function that starts a node with the given settings for this test."""
     nodes: list[NodeProcess] = []
 
     def begin(**settings: str) -> NodeProcess:
         node = NodeProcess(tmp_path / "data", tmp_path / "log", START | settings)
-        node.nursery = nursery
+        node.fork_server = fork_server
         nodes.append(node)
         node.start()
         return node

@@ -18,7 +18,7 @@ MUTATING = [
 
 
 @pytest.fixture(scope="module")
-def audited(tmp_path_factory, nursery):
+def audited(tmp_path_factory, fork_server):
     folder = tmp_path_factory.mktemp("audit")
     settings = {
         "SPRAWL_LOG_LEVEL": "error",
@@ -26,7 +26,7 @@ def audited(tmp_path_factory, nursery):
         "SPRAWL_AUDIT_FILE": str(folder / "audit"),
     }
     with NodeProcess(folder / "data", folder / "log", settings) as node:
-        node.nursery = nursery
+        node.fork_server = fork_server
         node.start()
         yield node
 

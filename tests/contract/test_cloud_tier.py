@@ -468,7 +468,7 @@ def silent() -> Iterator[str]:
 
 def test_node_serves_and_stops_with_unresponsive_store(silent: str, tmp_path: Path) -> None:
     settings = START | settings_of(silent, "sprawl-silent", "access", "secret")
-    with NodeProcess(tmp_path / "data", tmp_path / "log", settings, "patient") as node:
+    with NodeProcess(tmp_path / "data", tmp_path / "log", settings, "long-cloud-timeouts") as node:
         node.start("/health")
         publish(node, "a", 10)
         assert offsets(node, "a") == list(range(10))
@@ -482,7 +482,7 @@ def test_node_serves_and_stops_with_unresponsive_store(silent: str, tmp_path: Pa
 
 def test_unresponsive_store_degrades_tier(silent: str, tmp_path: Path) -> None:
     settings = START | settings_of(silent, "sprawl-silent", "access", "secret")
-    with NodeProcess(tmp_path / "data", tmp_path / "log", settings, "hasty") as node:
+    with NodeProcess(tmp_path / "data", tmp_path / "log", settings, "short-cloud-timeouts") as node:
         node.start()
         assert tiers(node)["cloud"]["state"] == "degraded"
         publish(node, "a", 10)
@@ -500,7 +500,9 @@ def test_messages_published_before_store_denies_access_are_kept(
         place = servers.through(minio_place, proxy.endpoint)
         right = settings_of(place.shown, servers.new_bucket(), place.access_key, place.secret_key)
         settings = START | right | {"MINIO_SECRET_KEY": "not-the-secret"}
-        with NodeProcess(tmp_path / "data", tmp_path / "log", settings, "patient") as node:
+        with NodeProcess(
+            tmp_path / "data", tmp_path / "log", settings, "long-cloud-timeouts"
+        ) as node:
             node.start("/health")
             publish(node, "a", 10)
             put(node, "quick", durability="memory")
@@ -551,7 +553,7 @@ def test_wrong_credentials_on_restart_leave_directory_unchanged(
     assert node.stop() == 0
     before = content(tmp_path / "data")
     node.settings["MINIO_SECRET_KEY"] = "not-the-secret"
-    node.program = "asking"
+    node.program = "blocking-cloud-check"
     with pytest.raises(StartFailed, match="does not accept the keys") as failed:
         node.start()
     assert (failed.value.status, "listening" in failed.value.text) == (1, False)
@@ -567,7 +569,7 @@ def test_wrong_credentials_fail_startup_with_one_line(
     )
     data, log = tmp_path / "data", tmp_path / "log"
     with (
-        NodeProcess(data, log, START | settings, "asking") as node,
+        NodeProcess(data, log, START | settings, "blocking-cloud-check") as node,
         pytest.raises(StartFailed) as failed,
     ):
         node.start()
@@ -582,7 +584,9 @@ def test_bucket_creation_failure_fails_startup_with_one_line(tmp_path: Path) -> 
     (tmp_path / "file").touch()
     settings = settings_of(f"file://{tmp_path}/file/objects", "sprawl-never")
     with (
-        NodeProcess(tmp_path / "data", tmp_path / "log", START | settings, "asking") as node,
+        NodeProcess(
+            tmp_path / "data", tmp_path / "log", START | settings, "blocking-cloud-check"
+        ) as node,
         pytest.raises(StartFailed) as failed,
     ):
         node.start()
@@ -593,7 +597,9 @@ def test_bucket_creation_failure_fails_startup_with_one_line(tmp_path: Path) -> 
 
 def test_object_directory_can_be_inside_new_data_directory(tmp_path: Path) -> None:
     settings = settings_of(f"file://{tmp_path}/data/objects", "sprawl-inside")
-    with NodeProcess(tmp_path / "data", tmp_path / "log", START | settings, "asking") as node:
+    with NodeProcess(
+        tmp_path / "data", tmp_path / "log", START | settings, "blocking-cloud-check"
+    ) as node:
         node.start()
         publish(node, "a", 3)
         to_cloud(node, "a")
@@ -611,7 +617,7 @@ def test_no_bucket_is_created_if_data_directory_is_rejected(
     settings = settings_of(place.shown, place.bucket, place.access_key, place.secret_key)
     (tmp_path / "file").touch()
     path = tmp_path / ("data" if why == "log format" else "file/data")
-    with NodeProcess(path, tmp_path / "log", START | settings, "asking") as node:
+    with NodeProcess(path, tmp_path / "log", START | settings, "blocking-cloud-check") as node:
         if why == "log format":
             open_directory(str(path), node.bind_port, "", "0.1.0", lambda: "mine").release()
             with LogStore(path, disk_bytes_max=0, is_new=True, clock=SystemClock()) as log:
@@ -636,7 +642,7 @@ def test_objects_of_another_log_are_not_modified(start: Start, tmp_path: Path) -
     (history,) = (tmp_path / "objects").rglob("history")
     document = json.loads(history.read_text())
     history.write_text(json.dumps(document | {"history": "0" * 32}))
-    node.program = "asking"
+    node.program = "blocking-cloud-check"
     kept, local = content(tmp_path / "objects"), content(tmp_path / "data")
     with pytest.raises(StartFailed, match="holds objects of another log under sprawl/") as failed:
         node.start()
@@ -657,7 +663,7 @@ def test_bucket_missing_uploaded_messages_is_rejected_without_changes(
     assert node.stop() == 0
     node.settings |= settings_of(f"file://{tmp_path}/objects", "sprawl-wrong")
     before = content(tmp_path / "data")
-    node.program = "asking"
+    node.program = "blocking-cloud-check"
     with pytest.raises(StartFailed) as failed:
         node.start()
     assert (failed.value.status, "listening" in failed.value.text) == (1, False)
@@ -720,7 +726,7 @@ def test_foreign_objects_found_after_startup_degrade_tier(
         store.put(history.key, json.dumps(document | {"history": "0" * 32}).encode(), soon)
         store.close()
         proxy.add(Rule(reset_at(0), count=None))
-        node.program = "hasty"
+        node.program = "short-cloud-timeouts"
         node.start()
         publish(node, "a", 10)
         assert tiers(node)["cloud"]["state"] == "degraded"
@@ -857,7 +863,7 @@ def test_binary_values_and_headers_round_trip(start: Start, tmp_path: Path) -> N
 
 def test_obsolete_segments_are_deleted(tmp_path: Path) -> None:
     settings = START | settings_of(f"file://{tmp_path}/objects", "sprawl-dead")
-    with NodeProcess(tmp_path / "data", tmp_path / "log", settings, "brisk") as node:
+    with NodeProcess(tmp_path / "data", tmp_path / "log", settings, "fast-janitor") as node:
         node.start()
         put(node, "short", ttl_s=2)
         for topic in ("a", "short", "b"):

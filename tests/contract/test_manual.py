@@ -27,12 +27,12 @@ PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")])
         "docs/monitoring.md",
     ],
 )
-def test_console_examples_print_the_documented_output(page, tmp_path, nursery):
+def test_console_examples_print_the_documented_output(page, tmp_path, fork_server):
     console = "".join(blocks_of((ROOT / page).read_text(), "console"))
     examples = re.findall(r"^\$ (.+)\n(.+)", console, re.MULTILINE)
     assert examples
     with NodeProcess(tmp_path / "data", tmp_path / "log") as node:
-        node.nursery = nursery
+        node.fork_server = fork_server
         node.start()
         ack_id = ""
         for command, expected in examples:

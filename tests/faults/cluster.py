@@ -1,6 +1,6 @@
 """Fault test harness for a cluster with one network namespace per node.
 
-Each node has its own clients, which can reach it during any partition. ``verdict`` audits the files
+Each node has its own clients, which can reach it during any partition. ``check_history`` audits the files
 of a majority, then reads every partition through every node, and again without the leader. A
 history fails if a slot changed leader but its publishes show only one epoch.
 """
@@ -25,10 +25,10 @@ from tests.faults.administrators import Administrators
 from tests.faults.bucket import moved_offsets, settings_of
 from tests.faults.checker import EPOCHS, Report, check
 from tests.faults.files import Ranges, held_offsets
+from tests.faults.harness import FORM, note_result
 from tests.faults.history import History, now, read_records
 from tests.faults.node import NodeProcess
 from tests.faults.resumption import pauses_s
-from tests.faults.scene import FORM, note_result
 from tests.faults.spaces import Network, Space
 from tests.faults.workload import Plan, Workload
 
@@ -295,14 +295,14 @@ class Cluster:
 
     def judge(self, row: str, title: str, count: int, **more: object) -> Report:
         """Assert that the history is valid and record its stats."""
-        report = self.verdict()
+        report = self.check_history()
         assert report.is_good, report.lines()
         self.note(row, title, report, times=count, **more, lost=0)
         return report
 
     def note(self, row: str, title: str, report: Report, **figures: object) -> None:
         """Record the stats for a row of the fault matrix."""
-        if self.program in {"restless", "roaming"}:
+        if self.program in {"transferring", "transferring-fast-janitor"}:
             row, title = f"{row}-slots", f"{title}, while slots change their leaders"
         named = {name.replace("_", " "): figure for name, figure in figures.items()}
         named["acknowledged"] = report.figures[f"acknowledged at {LEVEL}"]
@@ -322,7 +322,7 @@ class Cluster:
         for workload in self._workloads.values():
             workload.stop()
 
-    def verdict(self, damage: Callable[[], None] | None = None) -> Report:
+    def check_history(self, damage: Callable[[], None] | None = None) -> Report:
         """Stop the clients, restart the nodes, read everything and check the history.
 
         ``damage`` modifies files while the nodes are down. Reported corruption gaps are then

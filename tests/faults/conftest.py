@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.faults.cluster import Cluster
-from tests.faults.scene import FORM, PROGRAM, Scene, per_form
+from tests.faults.harness import FORM, PROGRAM, Harness, per_form
 from tests.faults.volume import Volume
 
 _ROWS = "K1 K2 K3 P1 P2 P3 P4 P5 P6 D1 D2 B1 B2 B3 N1 N2 N3 N4 N5 N6 M1 M2 M3 M4 M5 M6 T1 T2 T3 X1"
@@ -56,10 +56,10 @@ def seed() -> int:
 
 
 @pytest.fixture
-def scene(tmp_path: Path, seed: int) -> Iterator[Scene]:
+def harness(tmp_path: Path, seed: int) -> Iterator[Harness]:
     """A node on the host filesystem."""
-    with Scene(tmp_path, tmp_path / "data", seed) as scene:
-        yield scene
+    with Harness(tmp_path, tmp_path / "data", seed) as harness:
+        yield harness
 
 
 @pytest.fixture
@@ -70,13 +70,13 @@ def volume(tmp_path: Path) -> Iterator[Volume]:
 
 
 @pytest.fixture
-def volume_scene(tmp_path: Path, volume: Volume, seed: int) -> Iterator[Scene]:
+def volume_harness(tmp_path: Path, volume: Volume, seed: int) -> Iterator[Harness]:
     """A node on a small dedicated filesystem."""
-    with Scene(tmp_path, volume.path / "data", seed) as scene:
-        yield scene
+    with Harness(tmp_path, volume.path / "data", seed) as harness:
+        yield harness
 
 
-@pytest.fixture(params=["sprawl", "restless"])
+@pytest.fixture(params=["sprawl", "transferring"])
 def program(request: pytest.FixtureRequest) -> str:
     """The program that cluster nodes run."""
     name: str = request.param

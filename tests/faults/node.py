@@ -19,7 +19,7 @@ from typing import Final, Self
 import httpx
 
 from sprawl.log.readers import TABLE_NAME
-from tests.faults.nursery import Forked, Nursery
+from tests.faults.fork_server import Forked, ForkServer
 from tests.ports import free_port
 
 READY_S: Final = 60
@@ -28,7 +28,7 @@ _ROOT: Final = Path(__file__).resolve().parents[2]
 _PROGRAMS: Final = {
     "sprawl": ["-c", "from sprawl.cli.node import main; raise SystemExit(main())"],
     # Transfers slot leadership continuously.
-    "restless": ["-m", "tests.cluster.transferring_node"],
+    "transferring": ["-m", "tests.cluster.transferring_node"],
     # Compacts keys in small steps, and can crash between them.
     "compacting": ["-m", "tests.cluster.compacting_node"],
     # Each of three nodes leads a third of the slots.
@@ -37,7 +37,7 @@ _PROGRAMS: Final = {
         "from tests.cluster.transferring_node import spread; raise SystemExit(spread())",
     ],
     # As above, but steps down seconds after losing the bucket instead of a minute.
-    "spread and yielding": [
+    "spread-fast-step-down": [
         "-c",
         (
             "from sprawl.log.cloud import outage; outage.CLOUD_OUTAGE_POLL_S = outage.CLOUD_LOCAL_OUTAGE_S = 1; "
@@ -45,7 +45,7 @@ _PROGRAMS: Final = {
         ),
     ],
     # Reassigns an offline node's replicas after two seconds instead of a minute.
-    "impatient": [
+    "fast-reassign": [
         "-c",
         (
             "from sprawl import limits; limits.REPLICA_REPLACE_TICKS = 20; "
@@ -55,7 +55,7 @@ _PROGRAMS: Final = {
     ],
     # Prunes only after an upgrade is finished, backfills only for uploads, and drops uploaded data
     # immediately.
-    "reluctant": [
+    "deferred-pruning": [
         "-c",
         (
             "import asyncio; from sprawl.cluster.replication import driver; from sprawl import limits; from sprawl.log.pruning import pruner; "
@@ -67,7 +67,7 @@ _PROGRAMS: Final = {
     ],
     # Runs the janitor every second, even after a leader change. Released segments have no grace
     # period.
-    "brisk": [
+    "fast-janitor": [
         "-c",
         (
             "from sprawl.log.cloud import mover; mover.JANITOR_INTERVAL_S = mover.JANITOR_LATE_S = 1; "
@@ -76,7 +76,7 @@ _PROGRAMS: Final = {
         ),
     ],
     # Transfers leadership continuously and runs the janitor every second.
-    "roaming": [
+    "transferring-fast-janitor": [
         "-c",
         (
             "from sprawl.log.cloud import mover; mover.JANITOR_INTERVAL_S = mover.JANITOR_LATE_S = 1; "
@@ -85,7 +85,7 @@ _PROGRAMS: Final = {
         ),
     ],
     # Scrubs at startup instead of after a minute.
-    "wary": [
+    "scrub-at-start": [
         "-c",
         (
             "from sprawl.log import scrub; scrub.SCRUB_START_S = 0; "
@@ -94,7 +94,7 @@ _PROGRAMS: Final = {
     ],
     # Uses short object store timeouts, so that persistent faults are reported quickly. A long
     # worker timeout tolerates CPU starvation.
-    "hasty": [
+    "short-cloud-timeouts": [
         "-c",
         (
             "from sprawl import limits; from sprawl.log.cloud import builder, mover, session; "
@@ -105,7 +105,7 @@ _PROGRAMS: Final = {
         ),
     ],
     # Waits long enough for an object store error to fail startup, even on a busy machine.
-    "asking": [
+    "blocking-cloud-check": [
         "-c",
         (
             "from sprawl import limits; limits.CLOUD_REACH_TIMEOUT_S = limits.CLOUD_ACCESS_CHECK_TIMEOUT_S = 60; "
@@ -114,7 +114,7 @@ _PROGRAMS: Final = {
         ),
     ],
     # Starts serving before the object store responds, and waits an hour for it.
-    "patient": [
+    "long-cloud-timeouts": [
         "-c",
         (
             "from sprawl import limits; from sprawl.log.cloud import session; "
@@ -132,7 +132,7 @@ _PROGRAMS: Final = {
         ),
     ],
     # As above, but does not step down because of the skew.
-    "ahead and sure": [
+    "ahead-without-step-down": [
         "-c",
         (
             "import time; from sprawl.clock import SystemClock; "
@@ -197,7 +197,7 @@ _PROGRAMS: Final = {
     "model": ["-m", "tests.faults.model_node"],
 }
 # These programs' patches still work when the modules are already imported.
-_FORKED: Final = {"sprawl", "impatient", "brisk", "wary"}
+_FORKED: Final = {"sprawl", "fast-reassign", "fast-janitor", "scrub-at-start"}
 
 
 class StartFailed(Exception):
@@ -237,7 +237,7 @@ class NodeProcess:
         # Optional wrapper command for the next start.
         self.run_by: Sequence[str] = ()
         # Fork server to use where possible. With None, each start runs a new interpreter.
-        self.nursery: Nursery | None = None
+        self.fork_server: ForkServer | None = None
         self._planted = planted
         self.bind_port: Final = bind_port or free_port()
         self._health_port = free_port()
@@ -302,8 +302,8 @@ class NodeProcess:
         kept |= {"SPRAWL_HEALTH_PORT": str(self._health_port), "PLANTED_BUG": self._planted}
         kept["PYTHONPATH"] = str(self.root)
         with self.log.open("ab") as stderr:
-            if self.nursery is not None and self._can_be_forked():
-                self._process = self.nursery.start(command, kept, stderr)
+            if self.fork_server is not None and self._can_be_forked():
+                self._process = self.fork_server.start(command, kept, stderr)
             else:
                 self._process = subprocess.Popen(
                     command, cwd=self.root, env=kept, stdout=subprocess.DEVNULL, stderr=stderr

@@ -13,7 +13,7 @@ import httpx
 import pytest
 
 from tests.faults.faults import ClockStep, ClockStrobe, set_clock
-from tests.faults.scene import Scene, note_result, per_form
+from tests.faults.harness import Harness, note_result, per_form
 from tests.needs import faked_clock, faketime
 
 pytestmark = [pytest.mark.fault, pytest.mark.timeout(600), pytest.mark.needs("faketime")]
@@ -26,23 +26,23 @@ _PATIENCE_S = 60
 
 
 @pytest.fixture
-def clock(scene: Scene) -> Path:
-    """The timestamp file of the scene's node."""
+def clock(harness: Harness) -> Path:
+    """The timestamp file of the harness's node."""
     library = faketime()
     assert library is not None
-    file = scene.folder / "clock"
+    file = harness.folder / "clock"
     set_clock(file, 0)
-    scene.node.settings.update(faked_clock(library))
-    scene.node.settings.update(FAKETIME_TIMESTAMP_FILE=str(file), FAKETIME_NO_CACHE="1")
+    harness.node.settings.update(faked_clock(library))
+    harness.node.settings.update(FAKETIME_TIMESTAMP_FILE=str(file), FAKETIME_NO_CACHE="1")
     return file
 
 
 class Node:
-    """The scene's node with a topic of each kind, whose messages are on disk alone."""
+    """The harness's node with a topic of each kind, whose messages are on disk alone."""
 
-    def __init__(self, scene: Scene, http: httpx.Client) -> None:
-        self._node = scene.node
-        self._draw = scene.draw
+    def __init__(self, harness: Harness, http: httpx.Client) -> None:
+        self._node = harness.node
+        self._draw = harness.draw
         self._http = http
         self._node.start()
         self.put("lifetime", {"ttl_s": _HOUR_S})
@@ -92,32 +92,32 @@ class Node:
 
 
 @pytest.fixture
-def node(scene: Scene, clock: Path) -> Iterator[Node]:
+def node(harness: Harness, clock: Path) -> Iterator[Node]:
     """A node whose clock is ``clock``."""
     assert clock.exists()
-    with httpx.Client(base_url=scene.node.url, timeout=_PATIENCE_S) as http:
-        yield Node(scene, http)
+    with httpx.Client(base_url=harness.node.url, timeout=_PATIENCE_S) as http:
+        yield Node(harness, http)
 
 
 @pytest.mark.T2
 def test_a_clock_years_ahead_across_restarts_removes_nothing(
-    scene: Scene, clock: Path, node: Node
+    harness: Harness, clock: Path, node: Node
 ) -> None:
-    with ClockStep(scene.history, 5 * 365 * _DAY_S).active(clock):
+    with ClockStep(harness.history, 5 * 365 * _DAY_S).active(clock):
         for _ in range(per_form(1, 2, 10)):
             node.restart()
             node.wait(lambda: node.clock()["suspect"])
             assert (node.held("lifetime"), node.held("retention")) == (_COUNT, _COUNT)
     node.wait(lambda: not node.clock()["suspect"])
     assert (node.held("lifetime"), node.held("retention")) == (_COUNT, _COUNT)
-    note_result("T2", "clock 5 years ahead over restarts", scene.seed, {"lost": 0})
+    note_result("T2", "clock 5 years ahead over restarts", harness.seed, {"lost": 0})
 
 
 @pytest.mark.T2
 def test_a_jump_that_looks_like_a_downtime_removes_nothing(
-    scene: Scene, clock: Path, node: Node
+    harness: Harness, clock: Path, node: Node
 ) -> None:
-    with ClockStep(scene.history, 300 * _DAY_S).active(clock):
+    with ClockStep(harness.history, 300 * _DAY_S).active(clock):
         node.restart()
         assert abs(node.clock()["difference_s"]) < _HOUR_S, "it is believed"
         node.put("short", {"retention": {"age_s": 1}})
@@ -127,9 +127,9 @@ def test_a_jump_that_looks_like_a_downtime_removes_nothing(
 
 @pytest.mark.T2
 def test_an_accepted_jump_removes_nothing_and_persists(
-    scene: Scene, clock: Path, node: Node
+    harness: Harness, clock: Path, node: Node
 ) -> None:
-    with ClockStep(scene.history, 5 * 365 * _DAY_S).active(clock):
+    with ClockStep(harness.history, 5 * 365 * _DAY_S).active(clock):
         node.wait(lambda: node.clock()["suspect"])
         node.ask("POST", "/v1/node/clock:accept")
         for is_restarted in (False, True):
@@ -141,16 +141,18 @@ def test_an_accepted_jump_removes_nothing_and_persists(
 
 
 @pytest.mark.T1
-def test_a_clock_that_strobes_loses_nothing_and_keeps_the_order(scene: Scene, clock: Path) -> None:
-    workload = scene.begin(ttl_share=0.2, ttl_s=_HOUR_S)
-    strobe = ClockStrobe(scene.history, 600, 0.2)
+def test_a_clock_that_strobes_loses_nothing_and_keeps_the_order(
+    harness: Harness, clock: Path
+) -> None:
+    workload = harness.begin(ttl_share=0.2, ttl_s=_HOUR_S)
+    strobe = ClockStrobe(harness.history, 600, 0.2)
     with strobe.active(clock):
         for _ in range(per_form(1, 3, 100)):
             workload.wait_for(500)
-            scene.node.kill()
-            scene.node.start()
+            harness.node.kill()
+            harness.node.start()
         workload.wait_for(500)
-    report = scene.verdict(workload)
+    report = harness.check_history(workload)
     assert report.is_good, report.lines()
     figures = {"acknowledged": workload.acked_count, "lost": 0}
-    note_result("T1", "wall clock 10 minutes off, strobing", scene.seed, figures)
+    note_result("T1", "wall clock 10 minutes off, strobing", harness.seed, figures)

@@ -21,8 +21,8 @@ import pytest
 from tests.contract.tier_calls import metric
 from tests.faults.checker import Report, check
 from tests.faults.faults import SyscallKill
+from tests.faults.harness import Harness, note_result, per_form
 from tests.faults.history import History, Poll, Publish, Record, read_records
-from tests.faults.scene import Scene, note_result, per_form
 from tests.faults.test_corruption import Kept
 from tests.faults.workload import Plan, Workload
 
@@ -49,8 +49,8 @@ class Compaction:
 
     def __init__(self, kept: Kept) -> None:
         self._kept = kept
-        self._scene = kept.scene
-        self._folder = kept.scene.folder
+        self._harness = kept.harness
+        self._folder = kept.harness.folder
         self._cases = 0
         self._clients = 100
 
@@ -66,7 +66,7 @@ class Compaction:
 
     def die_at(self, call: str, nth: int) -> tuple[Report, bool]:
         """Return the report and whether the ``nth`` call was reached."""
-        node = self._scene.node
+        node = self._harness.node
         self._cases += 1
         path = self._folder / f"case-{self._cases}.jsonl"
         node.start()
@@ -93,13 +93,13 @@ class Compaction:
 
     @property
     def _files(self) -> list[Path]:
-        return [self._scene.directory / "log" / name for name in ("data.mdb", "journal")]
+        return [self._harness.directory / "log" / name for name in ("data.mdb", "journal")]
 
     def _publish(self, history: History, count: int) -> Workload:
         """Publish with a temporary workload and wait for it to stop."""
         self._clients += 1
         plan = self._kept.workload.plan
-        workload = Workload(self._scene.node.port, history, plan, self._clients)
+        workload = Workload(self._harness.node.port, history, plan, self._clients)
         workload.start()
         workload.wait_for(count)
         workload.stop()
@@ -108,11 +108,11 @@ class Compaction:
     def _act(self) -> None:
         """Run the operation during which the node may be killed."""
         try:
-            with httpx.Client(base_url=self._scene.node.url, timeout=40) as client:
+            with httpx.Client(base_url=self._harness.node.url, timeout=40) as client:
                 self._ask(client, self._kept.workload.plan)
         except httpx.TransportError:
             # The node died during the request.
-            self._scene.node.wait(10)
+            self._harness.node.wait(10)
 
     def _ask(self, client: httpx.Client, plan: Plan) -> None:
         """Set retention and request a compaction."""
@@ -147,10 +147,10 @@ class Cleaning(Compaction):
 
     def _ask(self, client: httpx.Client, plan: Plan) -> None:
         super()._ask(client, plan)
-        self._cleaned = metric(self._scene.node, "sprawl_disk_windows_cleaned_total")
+        self._cleaned = metric(self._harness.node, "sprawl_disk_windows_cleaned_total")
 
     def _look(self) -> None:
-        response = httpx.get(f"{self._scene.node.url}/v1/topics/{_QUIET}/messages?from=earliest")
+        response = httpx.get(f"{self._harness.node.url}/v1/topics/{_QUIET}/messages?from=earliest")
         self._quiet = [message["payload"] for message in response.json()["messages"]]
 
     def _require_more(self, report: Report) -> None:
@@ -213,30 +213,30 @@ def _require_newest(records: Iterable[Record], report: Report) -> None:
             report.add("lost-newest", f"{place[0]}/{place[1]}", f"{sorted(missing)}")
 
 
-def test_a_crash_at_any_syscall_of_a_compaction_loses_nothing(scene: Scene) -> None:
-    _die_everywhere(scene, Compaction(Kept(scene, is_clean=True)), "compaction")
+def test_a_crash_at_any_syscall_of_a_compaction_loses_nothing(harness: Harness) -> None:
+    _die_everywhere(harness, Compaction(Kept(harness, is_clean=True)), "compaction")
 
 
-def test_a_crash_at_any_syscall_of_a_cleaning_loses_nothing(scene: Scene) -> None:
-    scene.node.start()
-    response = httpx.post(f"{scene.node.url}/publish", json={"topic": _QUIET, "payload": _QUIET})
+def test_a_crash_at_any_syscall_of_a_cleaning_loses_nothing(harness: Harness) -> None:
+    harness.node.start()
+    response = httpx.post(f"{harness.node.url}/publish", json={"topic": _QUIET, "payload": _QUIET})
     assert response.status_code == 200, response.text
-    assert scene.node.stop() == 0
-    _die_everywhere(scene, Cleaning(Kept(scene, is_clean=True)), "cleaning")
+    assert harness.node.stop() == 0
+    _die_everywhere(harness, Cleaning(Kept(harness, is_clean=True)), "cleaning")
 
 
-def test_a_crash_at_any_syscall_of_an_upload_loses_nothing(scene: Scene) -> None:
-    bucket = scene.folder / "objects"
-    scene.node.settings["SPRAWL_STORAGE_CLOUD_ENABLED"] = "true"
-    scene.node.settings["MINIO_ENDPOINT"] = f"file://{bucket}"
-    _die_everywhere(scene, Move(Kept(scene, is_clean=True), bucket), "move")
+def test_a_crash_at_any_syscall_of_an_upload_loses_nothing(harness: Harness) -> None:
+    bucket = harness.folder / "objects"
+    harness.node.settings["SPRAWL_STORAGE_CLOUD_ENABLED"] = "true"
+    harness.node.settings["MINIO_ENDPOINT"] = f"file://{bucket}"
+    _die_everywhere(harness, Move(Kept(harness, is_clean=True), bucket), "move")
 
 
-def _die_everywhere(scene: Scene, compaction: Compaction, name_of_it: str) -> None:
+def _die_everywhere(harness: Harness, compaction: Compaction, name_of_it: str) -> None:
     calls = compaction.calls()
     assert calls["fdatasync"] > 3, calls
     points = [(name, nth) for name in sorted(calls) for nth in range(1, calls[name] + 1)]
-    scene.draw.shuffle(points)
+    harness.draw.shuffle(points)
     deaths = per_form(2, 12, len(points))
     died, cases, wrong = 0, 0, []
     for name, nth in points[: deaths * _CASES_A_DEATH]:
@@ -252,4 +252,4 @@ def _die_everywhere(scene: Scene, compaction: Compaction, name_of_it: str) -> No
     assert died >= min(deaths, len(points) // _CASES_A_DEATH)
     figures = {"calls": dict(calls), "died_at": died, "lost": 0}
     title = f"kill at the n-th call of a {name_of_it}"
-    note_result(f"K3-{name_of_it}", title, scene.seed, figures)
+    note_result(f"K3-{name_of_it}", title, harness.seed, figures)

@@ -27,9 +27,9 @@ from tests.faults.faults import (
     written_ranges,
 )
 from tests.faults.files import live_ranges
+from tests.faults.harness import Harness, note_result, per_form
 from tests.faults.history import Event, History, read_events, record_of
 from tests.faults.node import NodeProcess, StartFailed
-from tests.faults.scene import Scene, note_result, per_form
 from tests.faults.workload import Workload
 
 pytestmark = [pytest.mark.fault, pytest.mark.timeout(3_600)]
@@ -47,54 +47,54 @@ _LAST_COMMITS = 20
 class Kept:
     """A saved directory from a cleanly stopped node, with checks for the effects of corruption."""
 
-    def __init__(self, scene: Scene, *, is_clean: bool) -> None:
-        self.scene = scene
-        first = scene.begin()
+    def __init__(self, harness: Harness, *, is_clean: bool) -> None:
+        self.harness = harness
+        first = harness.begin()
         first.wait_for(100)
         first.stop()
-        assert scene.node.stop() == 0
+        assert harness.node.stop() == 0
         # Copy from the previous run. Within one run, a stale copy is indistinguishable from a
         # crash.
-        self.older = scene.folder / "older"
-        copy_tree(scene.directory, self.older)
-        scene.node.start()
-        self.workload = scene.clients()
+        self.older = harness.folder / "older"
+        copy_tree(harness.directory, self.older)
+        harness.node.start()
+        self.workload = harness.clients()
         self.workload.start()
         self.workload.wait_for(1_000)
         self.workload.stop()
         if is_clean:
-            assert scene.node.stop() == 0
+            assert harness.node.stop() == 0
         else:
-            scene.node.kill()
+            harness.node.kill()
         self.keep()
 
     def keep(self) -> None:
         """Save the current directory and history as the state that ``end`` restores."""
-        self.events: list[Event] = list(read_events(self.scene.history.path))
+        self.events: list[Event] = list(read_events(self.harness.history.path))
         self.records = [record_of(event) for event in self.events]
-        self._whole = self.scene.folder / "whole"
+        self._whole = self.harness.folder / "whole"
         shutil.rmtree(self._whole, ignore_errors=True)
-        copy_tree(self.scene.directory, self._whole)
+        copy_tree(self.harness.directory, self._whole)
 
     def files(self) -> list[Path]:
         """Return the files whose contents matter."""
-        found = sorted(p for p in self.scene.directory.rglob("*") if p.is_file())
+        found = sorted(p for p in self.harness.directory.rglob("*") if p.is_file())
         return [p for p in found if p.name not in _UNREAD_FILES]
 
     def old(self, file: Path) -> Path:
-        return self.older / file.relative_to(self.scene.directory)
+        return self.older / file.relative_to(self.harness.directory)
 
     def end(self, *faults: Fault[Path]) -> None:
         """Stop the node, revert the faults and restore the directory, undoing any repairs."""
-        self.scene.node.close()
+        self.harness.node.close()
         for fault in faults:
             fault.stop()
-        shutil.rmtree(self.scene.directory)
-        copy_tree(self._whole, self.scene.directory)
+        shutil.rmtree(self.harness.directory)
+        copy_tree(self._whole, self.harness.directory)
 
     def outcome(self) -> tuple[str, Report | None]:
         """Classify the result as ``refused``, ``named`` (loss reported), ``whole`` or ``wrong``."""
-        node = self.scene.node
+        node = self.harness.node
         self._log_at = node.log.stat().st_size
         refusal = start_failure(node)
         if refusal is not None:
@@ -119,7 +119,7 @@ class Kept:
         """Return True if the running node reports a problem by the end of its scrub."""
         end = time.monotonic() + _LOOK_S
         while time.monotonic() < end:
-            with self.scene.node.log.open("rb") as log:
+            with self.harness.node.log.open("rb") as log:
                 log.seek(self._log_at)
                 if _COMPLAINT.search(log.read()):
                     return True
@@ -128,7 +128,7 @@ class Kept:
 
     @property
     def _read(self) -> Path:
-        return self.scene.folder / "read.jsonl"
+        return self.harness.folder / "read.jsonl"
 
 
 def start_failure(node: NodeProcess) -> StartFailed | None:
@@ -152,13 +152,13 @@ def copy_tree(source: Path, target: Path) -> None:
 
 
 @pytest.fixture(params=["clean", "killed"])
-def kept(scene: Scene, request: pytest.FixtureRequest) -> Kept:
-    return Kept(scene, is_clean=request.param == "clean")
+def kept(harness: Harness, request: pytest.FixtureRequest) -> Kept:
+    return Kept(harness, is_clean=request.param == "clean")
 
 
 def harms(kept: Kept, file: Path) -> Iterator[tuple[str, Fault[Path]]]:
     """Yield every B2 corruption for one file."""
-    history, size = kept.scene.history, file.stat().st_size
+    history, size = kept.harness.history, file.stat().st_size
     yield "cut at 0", Truncate(history, 0)
     yield "cut at half", Truncate(history, size // 2)
     yield "cut by one byte", Truncate(history, -1)
@@ -198,24 +198,24 @@ def harm_files(kept: Kept) -> None:
 
 
 @pytest.mark.B1
-def test_a_bit_flip_in_the_journal_of_a_crashed_node_is_reported(scene: Scene) -> None:
+def test_a_bit_flip_in_the_journal_of_a_crashed_node_is_reported(harness: Harness) -> None:
     """Every second flip is in the last record, which is followed only by the end marker."""
-    kept = Kept(scene, is_clean=False)
-    scene.node.start()
+    kept = Kept(harness, is_clean=False)
+    harness.node.start()
     for _ in range(_LAST_COMMITS):
         # The only producer idles after its first ack, so each of these is a separate commit.
-        with scene.clients(producers=1, readers=0, pace_s=3_600) as one:
+        with harness.clients(producers=1, readers=0, pace_s=3_600) as one:
             # wait_for would not count an ack that has already arrived.
             one.wait_until(lambda: one.acked_count == 1)
-    scene.node.kill()
+    harness.node.kill()
     kept.keep()
     journal = next(file for file in kept.files() if file.name == "journal")
     records = journal_records(journal.read_bytes())
     assert len(records) >= _LAST_COMMITS, "the journal holds what was published last"
     for nth in range(per_form(2, 10, 100)):
-        record = scene.draw.choice(records) if nth % 2 else records[-1]
-        bit = scene.draw.randrange(record.start * 8, record.stop * 8)
-        fault = BitFlip(scene.history, scene.draw, bit)
+        record = harness.draw.choice(records) if nth % 2 else records[-1]
+        bit = harness.draw.randrange(record.start * 8, record.stop * 8)
+        fault = BitFlip(harness.history, harness.draw, bit)
         fault.start(journal)
         outcome, report = kept.outcome()
         assert outcome == "named", (outcome, record, bit, report and report.lines())
@@ -234,22 +234,22 @@ def journal_records(content: bytes) -> list[range]:
 
 
 @pytest.mark.B1
-def test_a_flipped_bit_is_never_served(scene: Scene) -> None:
-    figures = flip_bits(scene, per_form(10, 1_000, 10_000))
-    note_result("B1", "flipped bits, by what became of them", scene.seed, figures)
+def test_a_flipped_bit_is_never_served(harness: Harness) -> None:
+    figures = flip_bits(harness, per_form(10, 1_000, 10_000))
+    note_result("B1", "flipped bits, by what became of them", harness.seed, figures)
 
 
-def flip_bits(scene: Scene, count: int) -> Counter[str]:
+def flip_bits(harness: Harness, count: int) -> Counter[str]:
     """Flip ``count`` bits: 90% in messages, many per start, and 10% anywhere, one per start.
 
     A flip is detected if a read reports its message as a gap, or the node fails to start or logs
     it.
     """
-    kept = Kept(scene, is_clean=True)
-    if scene.node.program == "sprawl":
+    kept = Kept(harness, is_clean=True)
+    if harness.node.program == "sprawl":
         # Scrub at startup.
-        scene.node.program = "wary"
-    draw = scene.draw
+        harness.node.program = "scrub-at-start"
+    draw = harness.draw
     figures: Counter[str] = Counter({"wrong": 0})
     wrong: list[object] = []
     files = kept.files()
@@ -268,7 +268,7 @@ def flip_bits(scene: Scene, count: int) -> Counter[str]:
             size = min(_FLIPS_A_START, left - single)
             aimed = dict(message_bits(data, kept, draw, size))
         file = data if is_aimed else draw.choice(files)
-        faults = [BitFlip(scene.history, draw, bit) for bit in aimed]
+        faults = [BitFlip(harness.history, draw, bit) for bit in aimed]
         for fault in faults:
             fault.start(file)
         outcome, report = kept.outcome()

@@ -8,8 +8,8 @@ import httpx
 import pytest
 
 from tests.faults.faults import Fault, Kill9, PowerCut
+from tests.faults.harness import FORM, LEVEL, Harness, note_result, per_form
 from tests.faults.node import NodeProcess
-from tests.faults.scene import FORM, LEVEL, Scene, note_result, per_form
 from tests.faults.volume import BYTES_MIN, Volume
 
 pytestmark = [pytest.mark.fault, pytest.mark.timeout(3_600)]
@@ -19,18 +19,20 @@ _ACKS_MAX = per_form(400, 1_000, 10_000)
 _BATCH_COUNT = per_form(1, 1, 50)
 
 
-def cycles(scene: Scene, fault: Fault[NodeProcess], count: int, **plan: Any) -> dict[str, object]:
+def cycles(
+    harness: Harness, fault: Fault[NodeProcess], count: int, **plan: Any
+) -> dict[str, object]:
     """Inject a fault ``count`` times under load, check the history and return its stats."""
-    workload = scene.begin(**plan)
+    workload = harness.begin(**plan)
     slowest_s = 0.0
     for _ in range(count):
-        workload.wait_for(scene.draw.randint(1, _ACKS_MAX))
-        fault.start(scene.node)
-        scene.node.start()
+        workload.wait_for(harness.draw.randint(1, _ACKS_MAX))
+        fault.start(harness.node)
+        harness.node.start()
         fault.stop()
-        slowest_s = max(slowest_s, scene.node.ready_s)
+        slowest_s = max(slowest_s, harness.node.ready_s)
     workload.wait_for(50)
-    report = scene.verdict(workload)
+    report = harness.check_history(workload)
     print(f"{count} cycles, slowest start {slowest_s:.2f} s")  # noqa: T201
     assert report.is_good, report.lines()
     assert report.figures["faults"] == count
@@ -45,28 +47,30 @@ def cycles(scene: Scene, fault: Fault[NodeProcess], count: int, **plan: Any) -> 
 
 
 @pytest.mark.K1
-def test_nothing_acknowledged_is_lost_by_kill_9(scene: Scene) -> None:
-    figures = cycles(scene, Kill9(scene.history), per_form(3, 20, 200), batch_count=_BATCH_COUNT)
-    note_result("K1", "kill -9 at random moments", scene.seed, figures)
+def test_nothing_acknowledged_is_lost_by_kill_9(harness: Harness) -> None:
+    figures = cycles(
+        harness, Kill9(harness.history), per_form(3, 20, 200), batch_count=_BATCH_COUNT
+    )
+    note_result("K1", "kill -9 at random moments", harness.seed, figures)
 
 
 @pytest.mark.K1
 @pytest.mark.skipif(FORM == "test", reason="a longer form")
-def test_a_crash_during_startup_loses_nothing(scene: Scene) -> None:
-    workload = scene.begin()
-    fault = Kill9(scene.history)
+def test_a_crash_during_startup_loses_nothing(harness: Harness) -> None:
+    workload = harness.begin()
+    fault = Kill9(harness.history)
     for _ in range(per_form(0, 3, 40)):
-        workload.wait_for(scene.draw.randint(1, _ACKS_MAX))
-        fault.start(scene.node)
+        workload.wait_for(harness.draw.randint(1, _ACKS_MAX))
+        fault.start(harness.node)
         for _ in range(3):
-            scene.node.spawn()
+            harness.node.spawn()
             # Randomize the kill across the whole startup sequence.
-            time.sleep(scene.draw.uniform(0.1, 0.8))
-            scene.node.kill()
-        scene.node.start()
+            time.sleep(harness.draw.uniform(0.1, 0.8))
+            harness.node.kill()
+        harness.node.start()
         fault.stop()
     workload.wait_for(50)
-    report = scene.verdict(workload)
+    report = harness.check_history(workload)
     assert report.is_good, report.lines()
 
 
@@ -74,39 +78,41 @@ def test_a_crash_during_startup_loses_nothing(scene: Scene) -> None:
 @pytest.mark.skipif(FORM == "test", reason="a longer form")
 def test_crashes_during_sealing_and_eviction_lose_nothing(tmp_path: Path, seed: int) -> None:
     settings = {"SPRAWL_STORAGE_MEMORY_MAX_SIZE": str(16 << 20)}
-    with Scene(tmp_path, tmp_path / "data", seed, settings=settings) as scene:
-        workload = scene.begin(body_bytes=32_768)
-        fault = Kill9(scene.history)
+    with Harness(tmp_path, tmp_path / "data", seed, settings=settings) as harness:
+        workload = harness.begin(body_bytes=32_768)
+        fault = Kill9(harness.history)
         for _ in range(per_form(0, 3, 40)):
             # Each cycle exceeds a 4 MiB window, and the total exceeds the memory tier.
-            workload.wait_for(scene.draw.randint(200, 400))
-            fault.start(scene.node)
-            scene.node.start()
+            workload.wait_for(harness.draw.randint(200, 400))
+            fault.start(harness.node)
+            harness.node.start()
             fault.stop()
         workload.wait_for(50)
-        report = scene.verdict(workload)
+        report = harness.check_history(workload)
         assert report.is_good, report.lines()
 
 
 @pytest.mark.K1
 @pytest.mark.skipif(FORM == "test", reason="a longer form")
-def test_offsets_visible_at_memory_level_are_never_reused(scene: Scene) -> None:
-    workload = scene.begin(level="memory")
-    fault = Kill9(scene.history)
+def test_offsets_visible_at_memory_level_are_never_reused(harness: Harness) -> None:
+    workload = harness.begin(level="memory")
+    fault = Kill9(harness.history)
     count = per_form(0, 3, 40)
     for _ in range(count):
         # Enough that every partition has something to lose.
-        workload.wait_for(scene.draw.randint(100, _ACKS_MAX))
-        fault.start(scene.node)
-        scene.node.start()
+        workload.wait_for(harness.draw.randint(100, _ACKS_MAX))
+        fault.start(harness.node)
+        harness.node.start()
         fault.stop()
     workload.wait_for(50)
     # This stops the node gracefully, which loses no messages or offsets at any level.
-    report = scene.verdict(workload)
+    report = harness.check_history(workload)
     assert report.is_good, report.lines()
     partitions = len(workload.plan.all_partitions())
     assert report.figures["gaps lost_tail"] >= partitions * count, "every partition, at every death"
-    reported = [gap for gap in gaps_of_batches(scene.node.url, "faults-0") if gap.startswith("0;")]
+    reported = [
+        gap for gap in gaps_of_batches(harness.node.url, "faults-0") if gap.startswith("0;")
+    ]
     assert len(reported) == count and all(gap.endswith(";lost_tail") for gap in reported), reported
 
 
@@ -130,18 +136,20 @@ def gaps_of_batches(url: str, topic: str) -> list[str]:
 
 @pytest.mark.P1
 @pytest.mark.needs("power-cut")
-def test_nothing_acknowledged_is_lost_by_a_power_cut(volume_scene: Scene, volume: Volume) -> None:
-    fault = PowerCut(volume_scene.history, volume)
-    figures = cycles(volume_scene, fault, per_form(1, 10, 100), batch_count=_BATCH_COUNT)
-    note_result("P1", "power failure under a living node, ext4", volume_scene.seed, figures)
+def test_nothing_acknowledged_is_lost_by_a_power_cut(
+    volume_harness: Harness, volume: Volume
+) -> None:
+    fault = PowerCut(volume_harness.history, volume)
+    figures = cycles(volume_harness, fault, per_form(1, 10, 100), batch_count=_BATCH_COUNT)
+    note_result("P1", "power failure under a living node, ext4", volume_harness.seed, figures)
 
 
 @pytest.mark.P1
 @pytest.mark.needs("power-cut", "xfs")
 @pytest.mark.skipif(per_form(0, 0, 1) == 0, reason="make faults")
-def test_nothing_acknowledged_is_lost_by_a_power_cut_on_xfs(scene: Scene) -> None:
-    with Volume(scene.folder / "xfs", BYTES_MIN["xfs"], "xfs") as volume:
-        on_xfs = Scene(scene.folder / "xfs", volume.path / "data", scene.draw.getrandbits(32))
+def test_nothing_acknowledged_is_lost_by_a_power_cut_on_xfs(harness: Harness) -> None:
+    with Volume(harness.folder / "xfs", BYTES_MIN["xfs"], "xfs") as volume:
+        on_xfs = Harness(harness.folder / "xfs", volume.path / "data", harness.draw.getrandbits(32))
         with on_xfs:
             figures = cycles(on_xfs, PowerCut(on_xfs.history, volume), 100)
             note_result("P1-xfs", "power failure under a living node, XFS", on_xfs.seed, figures)

@@ -19,8 +19,8 @@ import pytest
 
 from tests.faults.cluster import REFUSES_S, RESUMES_S, Cluster, assert_in_time
 from tests.faults.faults import Kill9, Partition, Removal, Shape
+from tests.faults.harness import FORM, per_form
 from tests.faults.node import NodeProcess
-from tests.faults.scene import FORM, per_form
 
 pytestmark = [pytest.mark.fault, pytest.mark.timeout(3_600), pytest.mark.needs("namespaces")]
 
@@ -230,7 +230,7 @@ def wait_until_shared(cluster: Cluster) -> int:
 def test_nodes_are_killed_during_pruning_and_backfill(tmp_path: Path, seed: int) -> None:
     """Kill a node while an offline node's data is backfilled, and a third after both return."""
     count = per_form(1, 2, 20)
-    with Cluster(tmp_path, [tmp_path / name for name in _NAMES], seed, "impatient") as five:
+    with Cluster(tmp_path, [tmp_path / name for name in _NAMES], seed, "fast-reassign") as five:
         for node in five.nodes:
             node.settings["SPRAWL_STORAGE_MEMORY_TO_DISK_AGE"] = "1"
         five.begin(producers=1, readers=1, topics=2, partitions=4, pace_s=0.04)

@@ -4,8 +4,8 @@ import httpx
 import pytest
 
 from tests.faults.faults import DiskFull
+from tests.faults.harness import Harness, per_form
 from tests.faults.node import NodeProcess
-from tests.faults.scene import Scene, per_form
 from tests.faults.volume import Volume
 from tests.faults.workload import Workload
 
@@ -34,23 +34,25 @@ def assert_reads_go_on(node: NodeProcess) -> None:
 
 @pytest.mark.parametrize("leave_bytes", [0, 4 << 20], ids=["at-once", "gradually"])
 def test_a_full_disk_rejects_writes_serves_reads_and_recovers(
-    volume_scene: Scene, volume: Volume, leave_bytes: int
+    volume_harness: Harness, volume: Volume, leave_bytes: int
 ) -> None:
-    fill(volume_scene, volume, leave_bytes, per_form(1, 2, 20))
+    fill(volume_harness, volume, leave_bytes, per_form(1, 2, 20))
 
 
-def fill(scene: Scene, volume: Volume, leave_bytes: int, count: int) -> None:
+def fill(harness: Harness, volume: Volume, leave_bytes: int, count: int) -> None:
     """Fills the volume ``count`` times."""
     # Requests blocked on a full disk get no response, so time out early and retry.
-    workload = scene.begin(body_bytes=4_096, answer_s=1)
+    workload = harness.begin(body_bytes=4_096, answer_s=1)
     workload.wait_for(200)
-    pid = scene.node.pid
+    pid = harness.node.pid
     for _ in range(count):
-        fault = DiskFull(scene.history, leave_bytes)
+        fault = DiskFull(harness.history, leave_bytes)
         with fault.active(volume):
             until_full(workload)
-            assert_reads_go_on(scene.node)
+            assert_reads_go_on(harness.node)
         workload.wait_for(100)
-    assert scene.node.is_running() and scene.node.pid == pid, "it must recover without a restart"
-    report = scene.verdict(workload)
+    assert harness.node.is_running() and harness.node.pid == pid, (
+        "it must recover without a restart"
+    )
+    report = harness.check_history(workload)
     assert report.is_good, report.lines()

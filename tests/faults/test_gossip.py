@@ -14,7 +14,7 @@ from typing import Final
 import pytest
 
 from sprawl.cluster.gossip import LAN, LOCAL, GossipTiming
-from tests.faults.scene import per_form
+from tests.faults.harness import per_form
 from tests.unit.cluster.gossip.network import Network
 
 pytestmark = [pytest.mark.fault, pytest.mark.N3]

@@ -7,7 +7,7 @@ import httpx
 import pytest
 
 from tests.faults.faults import HangingDisk, SyscallDelay
-from tests.faults.scene import Scene, note_result, per_form
+from tests.faults.harness import Harness, note_result, per_form
 from tests.faults.volume import Volume
 
 pytestmark = [
@@ -34,15 +34,15 @@ def test_a_hanging_disk_blocks_only_durable_publishes(tmp_path: Path, seed: int)
     times = per_form(0, 1, 10)
     with (
         Volume(tmp_path / "volume", _VOLUME_BYTES) as volume,
-        Scene(tmp_path, volume.path / "data", seed, settings=settings) as scene,
+        Harness(tmp_path, volume.path / "data", seed, settings=settings) as harness,
     ):
-        durable = scene.begin(level="disk", producers=_DURABLE_PRODUCERS)
-        pid = scene.node.pid
+        durable = harness.begin(level="disk", producers=_DURABLE_PRODUCERS)
+        pid = harness.node.pid
         for _ in range(times):
             durable.wait_for(100)
-            quick = scene.clients(level="memory", producers=4, readers=0, body_bytes=_BODY_BYTES)
+            quick = harness.clients(level="memory", producers=4, readers=0, body_bytes=_BODY_BYTES)
             # On failure, thaw the disk before waiting for the clients.
-            with quick, HangingDisk(scene.history).active(volume):
+            with quick, HangingDisk(harness.history).active(volume):
                 end_s = time.monotonic() + _HANG_S
                 durable_count = durable.acked_count
                 goal = quick.acked_count + _TAKEN_COUNT
@@ -54,15 +54,15 @@ def test_a_hanging_disk_blocks_only_durable_publishes(tmp_path: Path, seed: int)
                 refused_count = quick.statuses.get(503, 0) + _REFUSED_COUNT
                 quick.wait_until(lambda: quick.statuses.get(503, 0) >= refused_count)  # noqa: B023
                 read = httpx.get(
-                    f"{scene.node.url}/v1/topics/faults-0/messages?limit=10", timeout=60
+                    f"{harness.node.url}/v1/topics/faults-0/messages?limit=10", timeout=60
                 )
                 assert read.status_code == 200 and len(read.json()["messages"]) == 10
                 # One already synced publish per producer may still be acknowledged.
                 assert durable.acked_count <= durable_count + _DURABLE_PRODUCERS
             assert quick.statuses.keys() <= {201, 503}, quick.statuses
         durable.wait_for(100)
-        assert scene.node.is_running() and scene.node.pid == pid
-        report = scene.verdict(durable)
+        assert harness.node.is_running() and harness.node.pid == pid
+        report = harness.check_history(durable)
         assert report.is_good, report.lines()
         figures = {
             "times": times,
@@ -76,19 +76,19 @@ def test_a_hanging_disk_blocks_only_durable_publishes(tmp_path: Path, seed: int)
 
 @pytest.mark.needs("strace")
 @pytest.mark.parametrize("delay_ms", [20, 200, 2_000])
-def test_slow_syncs_do_not_block_memory_publishes(scene: Scene, delay_ms: int) -> None:
-    durable = scene.begin(level="disk", producers=_DURABLE_PRODUCERS)
-    pid = scene.node.pid
+def test_slow_syncs_do_not_block_memory_publishes(harness: Harness, delay_ms: int) -> None:
+    durable = harness.begin(level="disk", producers=_DURABLE_PRODUCERS)
+    pid = harness.node.pid
     durable.wait_for(100)
-    quick = scene.clients(level="memory", producers=4, readers=0, pace_s=0.01)
-    trace = scene.folder / "trace"
-    fault = SyscallDelay(scene.history, trace, "fdatasync", delay_ms)
-    with fault.active(scene.node), quick:
+    quick = harness.clients(level="memory", producers=4, readers=0, pace_s=0.01)
+    trace = harness.folder / "trace"
+    fault = SyscallDelay(harness.history, trace, "fdatasync", delay_ms)
+    with fault.active(harness.node), quick:
         quick.wait_for(500)
         durable.wait_for(_DURABLE_PRODUCERS)
     assert "(DELAYED)" in trace.read_text()
     assert quick.statuses.keys() == {201}, quick.statuses
     durable.wait_for(100)
-    assert scene.node.is_running() and scene.node.pid == pid
-    report = scene.verdict(durable)
+    assert harness.node.is_running() and harness.node.pid == pid
+    report = harness.check_history(durable)
     assert report.is_good, report.lines()

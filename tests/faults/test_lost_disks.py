@@ -9,9 +9,9 @@ import pytest
 
 from tests.faults.cluster import RESUMES_S, Cluster, assert_in_time
 from tests.faults.faults import BitFlip, LostDisk, Removal
+from tests.faults.harness import per_form
 from tests.faults.history import Poll, Publish, read_records
 from tests.faults.node import NodeProcess
-from tests.faults.scene import per_form
 
 pytestmark = [pytest.mark.fault, pytest.mark.timeout(3_600), pytest.mark.needs("namespaces")]
 
@@ -20,7 +20,7 @@ _REFUSAL: Final = "started without its data"
 
 
 @pytest.mark.P4
-@pytest.mark.parametrize("program", ["restless", "sprawl"][: per_form(1, 1, 2)])
+@pytest.mark.parametrize("program", ["transferring", "sprawl"][: per_form(1, 1, 2)])
 def test_a_wiped_node_can_rejoin_only_as_a_new_member(cluster: Cluster, program: str) -> None:
     cluster.begin()
     count = per_form(1, 1, 20)
@@ -76,7 +76,7 @@ def test_corruption_on_all_replicas_is_reported_and_the_rest_is_served(
         for node in cluster.draw.sample(cluster.nodes, 2):
             flip(cluster, node, damaged[count:])
 
-    report = cluster.verdict(damage)
+    report = cluster.check_history(damage)
     assert report.is_good, report.lines()
     places = {(publish.topic, publish.partition, publish.offset) for publish in damaged}
     for gap in gaps_read(cluster):

@@ -13,8 +13,8 @@ import pytest
 
 from tests.faults.cluster import Cluster
 from tests.faults.faults import LostDatagrams, Partition, Reset, SlowProcessor, put_text
+from tests.faults.harness import FORM, per_form
 from tests.faults.node import NodeProcess
-from tests.faults.scene import FORM, per_form
 
 pytestmark = [pytest.mark.fault, pytest.mark.timeout(3_600), pytest.mark.needs("namespaces")]
 
@@ -37,7 +37,7 @@ def dials(node: NodeProcess) -> int:
 
 @pytest.mark.N2
 @pytest.mark.needs("resets")
-@pytest.mark.parametrize("program", ["restless", "sprawl"][: per_form(1, 1, 2)])
+@pytest.mark.parametrize("program", ["transferring", "sprawl"][: per_form(1, 1, 2)])
 def test_reset_connections_are_reestablished(cluster: Cluster, program: str) -> None:
     cluster.begin()
     count = per_form(1, 3, 300)

@@ -25,8 +25,8 @@ from sprawl.log.cloud.work import open_store
 from tests.contract.tier_calls import post
 from tests.faults import s3_proxy as broken
 from tests.faults.faults import Kill9, StoreBroken
+from tests.faults.harness import Harness, note_result, per_form
 from tests.faults.s3_proxy import Fault, Rule, S3Proxy
-from tests.faults.scene import Scene, note_result, per_form
 from tests.faults.workload import ANSWER_S, Workload
 from tests.unit.log.cloud import servers
 
@@ -38,7 +38,7 @@ _PACE_S = 0.01
 _SEGMENTS = r".*/(data|_sprawl/(manifest|topics))/.*"
 
 
-class CloudScene(Scene):
+class CloudHarness(Harness):
     """A node that reaches its object store through ``proxy``."""
 
     proxy: S3Proxy
@@ -99,7 +99,7 @@ class CloudScene(Scene):
     def judge(self, workload: Workload) -> dict[str, object]:
         """Upload the rest, read it all back, check the history and return its stats."""
         self.move_all(workload)
-        report = self.verdict(workload)
+        report = self.check_history(workload)
         assert report.is_good, report.lines()
         assert self._bucket_faults() == []
         acked = report.figures["acknowledged at disk"]
@@ -122,9 +122,13 @@ def minio_place(tmp_path_factory: pytest.TempPathFactory) -> Iterator[StorePlace
 
 
 @contextmanager
-def cloud_scene(
-    folder: Path, place: StorePlace, seed: int, program: str = "hasty", **options: Any
-) -> Iterator[CloudScene]:
+def cloud_harness(
+    folder: Path,
+    place: StorePlace,
+    seed: int,
+    program: str = "short-cloud-timeouts",
+    **options: Any,
+) -> Iterator[CloudHarness]:
     """A node on a bucket of its own."""
     host, port = place.host.split(":")
     bucket = servers.new_bucket()
@@ -138,17 +142,17 @@ def cloud_scene(
             "SPRAWL_STORAGE_CLOUD_BUCKET": bucket,
             **options.pop("settings", {}),
         }
-        with CloudScene(
+        with CloudHarness(
             folder, folder / "data", seed, program=program, settings=settings, **options
-        ) as scene:
-            scene.proxy, scene.place = proxy, replace(place, bucket=bucket)
-            yield scene
+        ) as harness:
+            harness.proxy, harness.place = proxy, replace(place, bucket=bucket)
+            yield harness
 
 
 @pytest.fixture
-def scene(tmp_path: Path, seed: int, minio_place: StorePlace) -> Iterator[CloudScene]:
-    with cloud_scene(tmp_path, minio_place, seed) as scene:
-        yield scene
+def harness(tmp_path: Path, seed: int, minio_place: StorePlace) -> Iterator[CloudHarness]:
+    with cloud_harness(tmp_path, minio_place, seed) as harness:
+        yield harness
 
 
 def wait_all_seen(cold: Workload, count: int) -> None:
@@ -163,39 +167,39 @@ def always(fault: Fault) -> Rule:
 
 @pytest.mark.M1
 def test_outages_before_during_and_after_uploads_lose_nothing(
-    scene: CloudScene,
+    harness: CloudHarness,
 ) -> None:
-    away = StoreBroken(scene.history, "away", always(broken.reset_at(0)))
-    away.start(scene.proxy)
-    workload = scene.begin(pace_s=_PACE_S)
+    away = StoreBroken(harness.history, "away", always(broken.reset_at(0)))
+    away.start(harness.proxy)
+    workload = harness.begin(pace_s=_PACE_S)
     workload.wait_for(_ACKS)
-    assert not scene.ask_to_move()
-    scene.wait_degraded(workload, "cannot be reached")
-    assert scene.tier()["messages"] == 0
+    assert not harness.ask_to_move()
+    harness.wait_degraded(workload, "cannot be reached")
+    assert harness.tier()["messages"] == 0
     away.stop()
-    scene.move(workload)
+    harness.move(workload)
     for _ in range(_ROUNDS):
         workload.wait_for(_ACKS)
         # Fail in the middle of an upload, after any one of its objects.
-        seen = len(scene.proxy.requests) + scene.draw.randint(1, 12)
-        workload.wait_until(scene.ask_to_move)
-        workload.wait_until(lambda: len(scene.proxy.requests) >= seen)  # noqa: B023
-        away.start(scene.proxy)
+        seen = len(harness.proxy.requests) + harness.draw.randint(1, 12)
+        workload.wait_until(harness.ask_to_move)
+        workload.wait_until(lambda: len(harness.proxy.requests) >= seen)  # noqa: B023
+        away.start(harness.proxy)
         workload.wait_for(_ACKS)
-        assert not scene.ask_to_move()
-        scene.wait_degraded(workload, "")
+        assert not harness.ask_to_move()
+        harness.wait_degraded(workload, "")
         # Data that is not uploaded yet must be recovered locally.
-        with Kill9(scene.history).active(scene.node):
-            scene.node.start()
+        with Kill9(harness.history).active(harness.node):
+            harness.node.start()
         workload.wait_for(_ACKS)
         away.stop()
-        scene.move(workload)
+        harness.move(workload)
     # Read from the beginning, which is only in the bucket.
-    with scene.clients(producers=0) as cold:
-        with away.active(scene.proxy):
+    with harness.clients(producers=0) as cold:
+        with away.active(harness.proxy):
             workload.wait_for(_ACKS)
         wait_all_seen(cold, workload.acked_count)
-    note_result("M1", "object store away around moves", scene.seed, scene.judge(workload))
+    note_result("M1", "object store away around moves", harness.seed, harness.judge(workload))
 
 
 @pytest.mark.M1
@@ -203,15 +207,15 @@ def test_a_long_outage_does_not_fill_the_disk(
     tmp_path: Path, seed: int, minio_place: StorePlace
 ) -> None:
     settings = {"SPRAWL_STORAGE_DISK_MAX_SIZE": str(8 << 20)}
-    with cloud_scene(tmp_path, minio_place, seed, settings=settings) as scene:
-        away = StoreBroken(scene.history, "away", always(broken.reset_at(0)))
-        with away.active(scene.proxy):
-            workload = scene.begin(body_bytes=32_768, pace_s=_PACE_S)
-            workload.wait_until(lambda: scene.tier("disk")["state"] == "refusing")
+    with cloud_harness(tmp_path, minio_place, seed, settings=settings) as harness:
+        away = StoreBroken(harness.history, "away", always(broken.reset_at(0)))
+        with away.active(harness.proxy):
+            workload = harness.begin(body_bytes=32_768, pace_s=_PACE_S)
+            workload.wait_until(lambda: harness.tier("disk")["state"] == "refusing")
             rejected = workload.statuses.get(507, 0)
             workload.wait_until(lambda: workload.statuses.get(507, 0) >= rejected + 200)
         workload.wait_for(50)
-        scene.judge(workload)
+        harness.judge(workload)
 
 
 LIES: dict[str, tuple[str, Fault]] = {
@@ -235,63 +239,63 @@ SILENT = ("stall", "hang after the head")
 
 @pytest.mark.M2
 def test_data_stays_on_disk_until_its_upload_is_verified(
-    scene: CloudScene,
+    harness: CloudHarness,
 ) -> None:
     # Do not read uploaded data: an injected 404 would be reported as a lost segment.
-    workload = scene.begin(readers=0, pace_s=_PACE_S)
+    workload = harness.begin(readers=0, pace_s=_PACE_S)
     names = list(LIES) * _ROUNDS
     # Give the janitor a stale listing. One response is replayed, so the rule must not match
     # listings of other prefixes.
     listing = r".*list-type=2.*prefix=sprawl(/|%2F)[0-9a-f]{32}(/|%2F)(&.*)?$"
     stale = Rule(broken.StaleAnswers(), "GET", listing, count=None)
-    with StoreBroken(scene.history, "stale list", stale).active(scene.proxy):
-        for name in scene.draw.sample(names, len(names)):
+    with StoreBroken(harness.history, "stale list", stale).active(harness.proxy):
+        for name in harness.draw.sample(names, len(names)):
             method, fault = LIES[name]
             # Each stalled request takes seconds to time out.
-            count = 1 if name in SILENT else scene.draw.randint(1, 4)
-            rule = Rule(fault, method, _SEGMENTS, count, skip=scene.draw.randint(0, 2))
-            with StoreBroken(scene.history, name, rule).active(scene.proxy):
+            count = 1 if name in SILENT else harness.draw.randint(1, 4)
+            rule = Rule(fault, method, _SEGMENTS, count, skip=harness.draw.randint(0, 2))
+            with StoreBroken(harness.history, name, rule).active(harness.proxy):
                 workload.wait_for(_ACKS)
-                scene.move(workload)
+                harness.move(workload)
                 assert rule.hits, f"{name}: no request met it"
     assert stale.hits
-    figures = scene.judge(workload)
-    note_result("M2", "object store that fails and lies during moves", scene.seed, figures)
+    figures = harness.judge(workload)
+    note_result("M2", "object store that fails and lies during moves", harness.seed, figures)
 
 
 @pytest.mark.M2
 def test_skipping_upload_verification_is_detected(
     tmp_path: Path, seed: int, minio_place: StorePlace
 ) -> None:
-    with cloud_scene(tmp_path, minio_place, seed, "planted", planted="move-unchecked") as scene:
-        workload = scene.begin(readers=0, pace_s=_PACE_S)
+    with cloud_harness(tmp_path, minio_place, seed, "planted", planted="move-unchecked") as harness:
+        workload = harness.begin(readers=0, pace_s=_PACE_S)
         rule = Rule(broken.forgotten, "PUT", r".*\.parquet")
-        with StoreBroken(scene.history, "a segment forgotten", rule).active(scene.proxy):
+        with StoreBroken(harness.history, "a segment forgotten", rule).active(harness.proxy):
             workload.wait_for(_ACKS)
-            scene.move(workload)
+            harness.move(workload)
         with pytest.raises(AssertionError, match="lost-"):
-            scene.judge(workload)
+            harness.judge(workload)
 
 
 @pytest.mark.M2
-def test_cloud_reads_from_a_failing_store_lose_nothing(scene: CloudScene) -> None:
+def test_cloud_reads_from_a_failing_store_lose_nothing(harness: CloudHarness) -> None:
     # Previously read data is cached and needs no request.
-    workload = scene.begin(readers=0, pace_s=_PACE_S)
+    workload = harness.begin(readers=0, pace_s=_PACE_S)
     for name in ("500", "503", "stall", "hang after the head", "half body", "reset before"):
         workload.wait_for(_ACKS)
-        scene.move(workload)
+        harness.move(workload)
         _, fault = LIES[name]
         rule = Rule(fault, "GET", r".*\.parquet.*", count=1 if name in SILENT else 3)
 
         def is_met() -> bool:
-            with scene.clients(producers=0) as cold:
+            with harness.clients(producers=0) as cold:
                 wait_all_seen(cold, workload.acked_count)
             return rule.hits > 0  # noqa: B023
 
-        with StoreBroken(scene.history, name, rule).active(scene.proxy):
+        with StoreBroken(harness.history, name, rule).active(harness.proxy):
             # Uploaded data is still read from disk until it is deleted there.
             workload.wait_until(is_met)
-    scene.judge(workload)
+    harness.judge(workload)
 
 
 REFUSALS: dict[str, tuple[Fault, str]] = {
@@ -305,31 +309,31 @@ REFUSALS: dict[str, tuple[Fault, str]] = {
 
 
 @pytest.mark.M4
-def test_store_rejections_degrade_the_tier_and_lose_nothing(scene: CloudScene) -> None:
-    workload = scene.begin(pace_s=_PACE_S)
+def test_store_rejections_degrade_the_tier_and_lose_nothing(harness: CloudHarness) -> None:
+    workload = harness.begin(pace_s=_PACE_S)
     for name in list(REFUSALS) * _ROUNDS:
         fault, reason = REFUSALS[name]
         workload.wait_for(_ACKS)
-        with StoreBroken(scene.history, name, always(fault)).active(scene.proxy):
+        with StoreBroken(harness.history, name, always(fault)).active(harness.proxy):
             workload.wait_for(_ACKS)
-            assert not scene.ask_to_move()
-            scene.wait_degraded(workload, reason)
-        scene.move(workload)
-    note_result("M4", "object store that refuses", scene.seed, scene.judge(workload))
+            assert not harness.ask_to_move()
+            harness.wait_degraded(workload, reason)
+        harness.move(workload)
+    note_result("M4", "object store that refuses", harness.seed, harness.judge(workload))
 
 
 @pytest.mark.M5
-def test_a_bit_flip_in_an_object_never_returns_a_wrong_message(scene: CloudScene) -> None:
+def test_a_bit_flip_in_an_object_never_returns_a_wrong_message(harness: CloudHarness) -> None:
     # Do not read beforehand, or an intact copy would be cached.
-    workload = scene.begin(readers=0, pace_s=_PACE_S)
+    workload = harness.begin(readers=0, pace_s=_PACE_S)
     for _ in range(1 + _ROUNDS):
         workload.wait_for(_ACKS)
-        scene.move(workload)
-    scene.move_all(workload)
-    flipped = scene.flip()
-    report = scene.verdict(workload, allows_damage=True)
+        harness.move(workload)
+    harness.move_all(workload)
+    flipped = harness.flip()
+    report = harness.check_history(workload, allows_damage=True)
     assert report.is_good, report.lines()
-    damaged = scene.tier()["damaged_count"]
+    damaged = harness.tier()["damaged_count"]
     assert damaged, "corruption must be reported to readers and the operator"
     figures = {"objects": flipped, "ranges_named": damaged, "wrong": 0}
-    note_result("M5", "a flipped bit in every object", scene.seed, figures)
+    note_result("M5", "a flipped bit in every object", harness.seed, figures)

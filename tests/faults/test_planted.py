@@ -14,9 +14,9 @@ import pytest
 
 from tests.faults import test_corruption, test_crashes, test_full_disk, test_syscalls
 from tests.faults.faults import Kill9, PowerCut
+from tests.faults.harness import FORM, PROGRAM, Harness
 from tests.faults.node import StartFailed
 from tests.faults.planted import MODEL_BUGS, PRODUCT_BUGS
-from tests.faults.scene import FORM, PROGRAM, Scene
 from tests.faults.volume import Volume
 
 pytestmark = [
@@ -31,59 +31,59 @@ Scenario = Callable[[Path, str, str, int], None]
 
 
 @contextmanager
-def _on_volume(folder: Path, program: str, bug: str, seed: int) -> Iterator[tuple[Scene, Volume]]:
+def _on_volume(folder: Path, program: str, bug: str, seed: int) -> Iterator[tuple[Harness, Volume]]:
     with (
         Volume(folder / "volume", _VOLUME_BYTES) as volume,
-        Scene(folder, volume.path / "data", seed, program=program, planted=bug) as scene,
+        Harness(folder, volume.path / "data", seed, program=program, planted=bug) as harness,
     ):
-        yield scene, volume
+        yield harness, volume
 
 
 def _kill(folder: Path, program: str, bug: str, seed: int) -> None:
-    with Scene(folder, folder / "data", seed, program=program, planted=bug) as scene:
-        test_crashes.cycles(scene, Kill9(scene.history), 4)
+    with Harness(folder, folder / "data", seed, program=program, planted=bug) as harness:
+        test_crashes.cycles(harness, Kill9(harness.history), 4)
 
 
 def _kill_large(folder: Path, program: str, bug: str, seed: int) -> None:
-    with Scene(folder, folder / "data", seed, program=program, planted=bug) as scene:
+    with Harness(folder, folder / "data", seed, program=program, planted=bug) as harness:
         # Each commit then spans several log fragments.
-        test_crashes.cycles(scene, Kill9(scene.history), 4, body_bytes=32_768)
+        test_crashes.cycles(harness, Kill9(harness.history), 4, body_bytes=32_768)
 
 
 def _power(folder: Path, program: str, bug: str, seed: int) -> None:
-    with _on_volume(folder, program, bug, seed) as (scene, volume):
-        test_crashes.cycles(scene, PowerCut(scene.history, volume), 3)
+    with _on_volume(folder, program, bug, seed) as (harness, volume):
+        test_crashes.cycles(harness, PowerCut(harness.history, volume), 3)
 
 
 def _order(folder: Path, program: str, bug: str, seed: int) -> None:
-    with Scene(folder, folder / "data", seed, program=program, planted=bug) as scene:
-        test_syscalls.trace_order(scene, 1_000)
+    with Harness(folder, folder / "data", seed, program=program, planted=bug) as harness:
+        test_syscalls.trace_order(harness, 1_000)
 
 
 def _order_large(folder: Path, program: str, bug: str, seed: int) -> None:
-    with Scene(folder, folder / "data", seed, program=program, planted=bug) as scene:
+    with Harness(folder, folder / "data", seed, program=program, planted=bug) as harness:
         # Too large for the journal.
-        test_syscalls.trace_order(scene, 200, body_bytes=100_000)
+        test_syscalls.trace_order(harness, 200, body_bytes=100_000)
 
 
 def _eio(folder: Path, program: str, bug: str, seed: int) -> None:
-    with Scene(folder, folder / "data", seed, program=program, planted=bug) as scene:
-        test_syscalls.fail_sync(scene, 1)
+    with Harness(folder, folder / "data", seed, program=program, planted=bug) as harness:
+        test_syscalls.fail_sync(harness, 1)
 
 
 def _full(folder: Path, program: str, bug: str, seed: int) -> None:
-    with _on_volume(folder, program, bug, seed) as (scene, volume):
-        test_full_disk.fill(scene, volume, leave_bytes=0, count=1)
+    with _on_volume(folder, program, bug, seed) as (harness, volume):
+        test_full_disk.fill(harness, volume, leave_bytes=0, count=1)
 
 
 def _flips(folder: Path, program: str, bug: str, seed: int) -> None:
-    with Scene(folder, folder / "data", seed, program=program, planted=bug) as scene:
-        test_corruption.flip_bits(scene, 10)
+    with Harness(folder, folder / "data", seed, program=program, planted=bug) as harness:
+        test_corruption.flip_bits(harness, 10)
 
 
 def _harms(folder: Path, program: str, bug: str, seed: int) -> None:
-    with Scene(folder, folder / "data", seed, program=program, planted=bug) as scene:
-        kept = test_corruption.Kept(scene, is_clean=True)
+    with Harness(folder, folder / "data", seed, program=program, planted=bug) as harness:
+        kept = test_corruption.Kept(harness, is_clean=True)
         test_corruption.harm_files(kept)
 
 

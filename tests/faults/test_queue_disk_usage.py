@@ -7,7 +7,7 @@ import httpx
 import pytest
 
 from tests.faults.faults import Kill9
-from tests.faults.scene import Scene, note_result, per_form
+from tests.faults.harness import Harness, note_result, per_form
 
 pytestmark = [pytest.mark.fault, pytest.mark.K1, pytest.mark.timeout(3_600)]
 
@@ -59,10 +59,10 @@ def _used_bytes(client: httpx.Client) -> int:
 
 
 @pytest.mark.long
-def test_a_queue_reclaims_settled_data_and_resumes_after_kill_9(scene: Scene) -> None:
-    scene.node.start()
-    fault, used = Kill9(scene.history), list[int]()
-    with httpx.Client(base_url=scene.node.url, timeout=120) as client:
+def test_a_queue_reclaims_settled_data_and_resumes_after_kill_9(harness: Harness) -> None:
+    harness.node.start()
+    fault, used = Kill9(harness.history), list[int]()
+    with httpx.Client(base_url=harness.node.url, timeout=120) as client:
         kept = {"retention": {"count": MESSAGES}}
         assert client.put("/v1/topics/jobs", json=kept).status_code == 201
         # This pins the oldest window.
@@ -86,10 +86,10 @@ def test_a_queue_reclaims_settled_data_and_resumes_after_kill_9(scene: Scene) ->
         _publish(client, "jobs", last)
         given = _pull(client, len(last))
         _ack(client, [given[number] for number in last[::3]])
-    fault.start(scene.node)
-    scene.node.start()
+    fault.start(harness.node)
+    harness.node.start()
     fault.stop()
-    with httpx.Client(base_url=scene.node.url, timeout=120) as client:
+    with httpx.Client(base_url=harness.node.url, timeout=120) as client:
         asked = {"max": len(last), "wait_s": 10, "lease_s": LEASE_S}
         again: dict[int, str] = {}
         while len(again) < len(last) - len(last[::3]):
@@ -103,4 +103,4 @@ def test_a_queue_reclaims_settled_data_and_resumes_after_kill_9(scene: Scene) ->
     # Each round wrote 100 acks of up to 2 KB. Only the metadata of a cleaned window remains.
     assert max(used) < 300_000, used
     figures = {"acks": ROUNDS * MESSAGES, "used_bytes": used[-1], "used_bytes_max": max(used)}
-    note_result("K1-room", "kill -9 after many acks", scene.seed, figures)
+    note_result("K1-room", "kill -9 after many acks", harness.seed, figures)

@@ -10,7 +10,7 @@ import httpx
 import pytest
 
 from tests.faults.faults import Reboot
-from tests.faults.scene import Scene, note_result, per_form
+from tests.faults.harness import Harness, note_result, per_form
 from tests.faults.test_clock import Node
 
 pytestmark = [
@@ -25,10 +25,10 @@ _YEARS_S = 10 * 365 * 86_400
 _COUNT = 20
 
 
-def test_a_monotonic_clock_reset_removes_nothing(scene: Scene) -> None:
-    with httpx.Client(base_url=scene.node.url, timeout=60) as http:
-        node = Node(scene, http)
-        workload = scene.clients(ttl_share=0.2, ttl_s=_HOUR_S)
+def test_a_monotonic_clock_reset_removes_nothing(harness: Harness) -> None:
+    with httpx.Client(base_url=harness.node.url, timeout=60) as http:
+        node = Node(harness, http)
+        workload = harness.clients(ttl_share=0.2, ttl_s=_HOUR_S)
         workload.make_topics()
         workload.start()
         count = per_form(1, 2, 20)
@@ -36,13 +36,13 @@ def test_a_monotonic_clock_reset_removes_nothing(scene: Scene) -> None:
             # Simulate an uptime of one second, then of years.
             for ahead_s in (1 - int(time.monotonic()), _YEARS_S):
                 workload.wait_for(200)
-                fault = Reboot(scene.history, ahead_s)
-                with fault.active(scene.node):
-                    scene.node.start()
+                fault = Reboot(harness.history, ahead_s)
+                with fault.active(harness.node):
+                    harness.node.start()
                 assert (node.held("lifetime"), node.held("retention")) == (_COUNT, _COUNT)
                 assert not node.clock()["suspect"], node.clock()
         workload.wait_for(200)
-    report = scene.verdict(workload)
+    report = harness.check_history(workload)
     assert report.is_good, report.lines()
     figures = {"reboots": 2 * count, "acknowledged": workload.acked_count, "lost": 0}
-    note_result("T3", "monotone clock elsewhere after a restart", scene.seed, figures)
+    note_result("T3", "monotone clock elsewhere after a restart", harness.seed, figures)

@@ -9,7 +9,7 @@ import pytest
 
 from tests.cluster.conftest import Nodes
 from tests.cluster.moving import Moving
-from tests.faults.scene import note_result, per_form
+from tests.faults.harness import note_result, per_form
 
 pytestmark = [pytest.mark.fault, pytest.mark.M6, pytest.mark.timeout(3_600)]
 
@@ -24,7 +24,7 @@ def nodes(tmp_path: Path) -> Iterator[Nodes]:
 
 
 @pytest.mark.needs("duckdb")
-@pytest.mark.parametrize("program", ["brisk", "roaming"])
+@pytest.mark.parametrize("program", ["fast-janitor", "transferring-fast-janitor"])
 def test_each_message_is_in_the_bucket_once_after_all_kills(
     nodes: Nodes, tmp_path: Path, seed: int, program: str
 ) -> None:
@@ -48,6 +48,10 @@ def test_each_message_is_in_the_bucket_once_after_all_kills(
         "in the bucket": messages,
         "there twice": messages - places,
     }
-    row, what = ("M6-slots", ", whose slots change theirs") if program == "roaming" else ("M6", "")
+    row, what = (
+        ("M6-slots", ", whose slots change theirs")
+        if program == "transferring-fast-janitor"
+        else ("M6", "")
+    )
     note_result(row, f"leaders killed while they move to the cloud{what}", seed, figures)
     assert (messages, places) == (acknowledged, acknowledged)

@@ -14,8 +14,8 @@ from sprawl._native import slot_of
 from tests.faults.cluster import Cluster
 from tests.faults.consumers import Consumers
 from tests.faults.faults import Kill9
+from tests.faults.harness import per_form
 from tests.faults.node import NodeProcess
-from tests.faults.scene import per_form
 
 pytestmark = [
     pytest.mark.fault,
@@ -65,7 +65,7 @@ def _has_settled(consumers: Consumers, end: int) -> bool:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("program", ["spread", "restless"][: per_form(1, 1, 2)])
+@pytest.mark.parametrize("program", ["spread", "transferring"][: per_form(1, 1, 2)])
 def test_subscriptions_of_all_leaders_lose_nothing_by_kill_9(cluster: Cluster) -> None:
     is_calm = cluster.program == "spread"
     if is_calm:
@@ -105,7 +105,7 @@ def test_subscriptions_of_all_leaders_lose_nothing_by_kill_9(cluster: Cluster) -
         (partition,) = _asked(cluster, "GET", f"/v1/topics/{TOPIC}")["partitions"]
         for consumers in asking:
             cluster.wait_until(partial(_has_settled, consumers, partition["high_offset"]))
-    report = cluster.verdict()
+    report = cluster.check_history()
     assert report.is_good, report.lines()
     again = (
         report.figures["redelivered after a crash"]

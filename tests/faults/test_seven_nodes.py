@@ -6,7 +6,7 @@ import pytest
 
 from tests.faults.cluster import REFUSES_S, Cluster, assert_in_time
 from tests.faults.faults import Kill9
-from tests.faults.scene import FORM
+from tests.faults.harness import FORM
 from tests.faults.test_five_nodes import cut
 
 pytestmark = [pytest.mark.fault, pytest.mark.timeout(3_600), pytest.mark.needs("namespaces")]
@@ -21,7 +21,7 @@ _ROUNDS = 2
 def test_each_of_seven_nodes_is_partitioned_and_killed_during_transfers(
     tmp_path: Path, seed: int
 ) -> None:
-    with Cluster(tmp_path, [tmp_path / str(n) for n in range(7)], seed, "restless") as seven:
+    with Cluster(tmp_path, [tmp_path / str(n) for n in range(7)], seed, "transferring") as seven:
         for node in seven.nodes:
             node.settings["SPRAWL_STORAGE_MEMORY_TO_DISK_AGE"] = "1"
         seven.begin(producers=1, readers=1, topics=2, partitions=4, pace_s=0.06)

@@ -6,7 +6,7 @@ import httpx
 import pytest
 
 from tests.faults.faults import SlowDisk
-from tests.faults.scene import Scene, note_result, per_form
+from tests.faults.harness import Harness, note_result, per_form
 from tests.faults.volume import Volume
 
 pytestmark = [
@@ -33,24 +33,24 @@ def test_a_slow_disk_does_not_block_memory_publishes_below_the_backlog_limit(
     settings = {"SPRAWL_STORAGE_MEMORY_MAX_SIZE": str(_MEMORY_BYTES)}
     with (
         Volume(tmp_path / "volume", _VOLUME_BYTES) as volume,
-        Scene(tmp_path, volume.path / "data", seed, settings=settings) as scene,
+        Harness(tmp_path, volume.path / "data", seed, settings=settings) as harness,
     ):
-        durable = scene.begin(level="disk", producers=2)
-        pid = scene.node.pid
+        durable = harness.begin(level="disk", producers=2)
+        pid = harness.node.pid
         for _ in range(_TIMES):
             durable.wait_for(100)
-            quick = scene.clients(level="memory", producers=4, readers=0, body_bytes=_BODY_BYTES)
-            with SlowDisk(scene.history, _BYTES_A_SECOND).active(volume), quick:
+            quick = harness.clients(level="memory", producers=4, readers=0, body_bytes=_BODY_BYTES)
+            with SlowDisk(harness.history, _BYTES_A_SECOND).active(volume), quick:
                 quick.wait_for(_TAKEN_COUNT)
                 quick.wait_until(lambda: quick.statuses.get(503, 0) >= _REFUSED_COUNT)  # noqa: B023
                 read = httpx.get(
-                    f"{scene.node.url}/v1/topics/faults-0/messages?limit=10", timeout=60
+                    f"{harness.node.url}/v1/topics/faults-0/messages?limit=10", timeout=60
                 )
                 assert read.status_code == 200 and len(read.json()["messages"]) == 10
             assert quick.statuses.keys() <= {201, 503, None}, quick.statuses
         durable.wait_for(100)
-        assert scene.node.is_running() and scene.node.pid == pid
-        report = scene.verdict(durable)
+        assert harness.node.is_running() and harness.node.pid == pid
+        report = harness.check_history(durable)
         assert report.is_good, report.lines()
         figures = {
             "times": _TIMES,

@@ -12,8 +12,8 @@ import pytest
 
 from tests.faults.cluster import Cluster
 from tests.faults.faults import Kill9, Partition, Pause, Shape
+from tests.faults.harness import FORM
 from tests.faults.node import NodeProcess
-from tests.faults.scene import FORM
 
 # The test terminates at any configured length, because every wait has a deadline.
 pytestmark = [pytest.mark.fault, pytest.mark.X1, pytest.mark.timeout(0)]
@@ -79,7 +79,7 @@ def strikes(draw: random.Random) -> Iterator[Strike]:
 
 @pytest.mark.needs("namespaces", "duckdb")
 @pytest.mark.skipif(FORM != "long", reason="make faults")
-@pytest.mark.parametrize("program", ["brisk", "roaming"])
+@pytest.mark.parametrize("program", ["fast-janitor", "transferring-fast-janitor"])
 def test_successive_faults_lose_nothing(cluster: Cluster, tmp_path: Path, program: str) -> None:
     cluster.add_bucket(tmp_path / "objects")
     cluster.begin(batch_count=_BATCH_COUNT, pace_s=_PACE_S)
@@ -94,7 +94,7 @@ def test_successive_faults_lose_nothing(cluster: Cluster, tmp_path: Path, progra
             time.sleep(cluster.draw.uniform(*_FAULT_S))
         cluster.start_all()
         count += 1
-    report = cluster.verdict()
+    report = cluster.check_history()
     assert report.is_good, report.lines()
     assert cluster.moved_count
     title = "kills, pauses and cuts, one after another, while messages move to the cloud"

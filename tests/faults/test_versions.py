@@ -8,8 +8,8 @@ import httpx
 import pytest
 
 from tests.faults.cluster import ASIDE, Cluster
+from tests.faults.harness import FORM, per_form
 from tests.faults.node import NodeProcess
-from tests.faults.scene import FORM, per_form
 from tests.needs import OLDER
 
 pytestmark = [pytest.mark.fault, pytest.mark.timeout(3_600), pytest.mark.needs("namespaces")]

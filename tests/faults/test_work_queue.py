@@ -12,7 +12,7 @@ import pytest
 
 from tests.faults.consumers import Consumers, publish_keyed
 from tests.faults.faults import Kill9
-from tests.faults.scene import Scene, note_result, per_form
+from tests.faults.harness import Harness, note_result, per_form
 
 pytestmark = [pytest.mark.fault, pytest.mark.K1, pytest.mark.timeout(3_600)]
 
@@ -27,10 +27,10 @@ TOPIC: Final = "faults-0"
 
 
 @pytest.mark.long
-def test_a_shared_queue_keeps_order_and_loses_nothing_by_kill_9(scene: Scene) -> None:
-    scene.node.start()
-    url = scene.node.url
-    group = scene.clients(
+def test_a_shared_queue_keeps_order_and_loses_nothing_by_kill_9(harness: Harness) -> None:
+    harness.node.start()
+    url = harness.node.url
+    group = harness.clients(
         level="disk", topics=1, partitions=1, producers=0, readers=2, group="readers"
     )
     group.make_topics()
@@ -39,14 +39,14 @@ def test_a_shared_queue_keeps_order_and_loses_nothing_by_kill_9(scene: Scene) ->
     assert made.status_code == 201, made.text
     consumers = Consumers(
         url,
-        scene.history,
+        harness.history,
         subscription="work",
         topic=TOPIC,
         count=WORKERS,
         pull_count=PULL,
         lease_s=LEASE_S,
     )
-    fault = Kill9(scene.history)
+    fault = Kill9(harness.history)
     share = MESSAGES // (DEATHS + 1)
     deadline = time.monotonic() + RUN_S
     group.start()
@@ -57,25 +57,25 @@ def test_a_shared_queue_keeps_order_and_loses_nothing_by_kill_9(scene: Scene) ->
             with httpx.Client(base_url=url, timeout=60) as client:
                 for first in range(cycle * share, last, 1_000):
                     numbers = range(first, min(first + 1_000, last))
-                    publish_keyed(client, scene.history, TOPIC, numbers, KEYS)
+                    publish_keyed(client, harness.history, TOPIC, numbers, KEYS)
             if cycle == DEATHS:
                 break
             # Make sure that the consumers are active before the next crash.
-            moment = last - scene.draw.randrange(1, share)
+            moment = last - harness.draw.randrange(1, share)
             while consumers.settled() < moment:
                 assert time.monotonic() < deadline, f"{moment} are not settled"
-            fault.start(scene.node)
-            scene.node.start()
+            fault.start(harness.node)
+            harness.node.start()
             fault.stop()
             # Interval between crashes.
-            time.sleep(scene.draw.uniform(0, per_form(0, 0, 16)))
+            time.sleep(harness.draw.uniform(0, per_form(0, 0, 16)))
         while (settled := consumers.settled()) < MESSAGES:
             assert time.monotonic() < deadline, f"{settled} of {MESSAGES} are settled"
             time.sleep(0.1)
         group.wait_until(lambda: group.seen_count >= 2 * MESSAGES)
     finally:
         consumers.stop()
-    report = scene.verdict(group)
+    report = harness.check_history(group)
     assert report.is_good, report.lines()
     assert report.figures["acknowledged at disk"] == MESSAGES
     assert report.figures["commits"], "the group has committed"
@@ -91,4 +91,4 @@ def test_a_shared_queue_keeps_order_and_loses_nothing_by_kill_9(scene: Scene) ->
         "lost": 0,
         "out_of_order": 0,
     }
-    note_result("K1-queue", "8 workers, kill -9 under a shared subscription", scene.seed, figures)
+    note_result("K1-queue", "8 workers, kill -9 under a shared subscription", harness.seed, figures)

@@ -20,10 +20,10 @@ from tests.faults.faults import (
     copy_sparse,
     written_ranges,
 )
+from tests.faults.harness import Harness
 from tests.faults.history import History, read_events, read_records
 from tests.faults.order import check_order
 from tests.faults.planted import PRODUCT_BUGS
-from tests.faults.scene import Scene
 from tests.faults.volume import Volume
 
 _ROOT = Path(__file__).resolve().parents[2]
@@ -47,11 +47,11 @@ def file(tmp_path: Path) -> Path:
 
 
 def test_a_healthy_node_produces_a_valid_history(tmp_path: Path) -> None:
-    with Scene(tmp_path, tmp_path / "data", 1, program="sprawl") as scene:
-        workload = scene.begin(level="memory", ttl_share=0.1, group="readers")
+    with Harness(tmp_path, tmp_path / "data", 1, program="sprawl") as harness:
+        workload = harness.begin(level="memory", ttl_share=0.1, group="readers")
         workload.wait_for(1_000)
         workload.wait_until(lambda: workload.seen_count >= 500)
-        report = scene.verdict(workload)
+        report = harness.check_history(workload)
         assert report.is_good and not report.counts, report.lines()
         assert report.figures["acknowledged at memory"] >= 1_000
         # The check covers the readers and the final read as well as receipts.
@@ -61,12 +61,12 @@ def test_a_healthy_node_produces_a_valid_history(tmp_path: Path) -> None:
 
 
 def test_a_message_missing_from_reads_is_detected(tmp_path: Path) -> None:
-    with Scene(tmp_path, tmp_path / "data", 1, program="sprawl") as scene:
-        workload = scene.begin(level="memory")
+    with Harness(tmp_path, tmp_path / "data", 1, program="sprawl") as harness:
+        workload = harness.begin(level="memory")
         workload.wait_for(100)
-        assert scene.verdict(workload).is_good
-        httpx.delete(f"{scene.node.url}/v1/topics/faults-0", timeout=60).raise_for_status()
-        events = [e for e in read_events(scene.history.path) if not e.get("final")]
+        assert harness.check_history(workload).is_good
+        httpx.delete(f"{harness.node.url}/v1/topics/faults-0", timeout=60).raise_for_status()
+        events = [e for e in read_events(harness.history.path) if not e.get("final")]
         with History(tmp_path / "again") as again:
             for event in events:
                 again.write(event)

@@ -5,9 +5,9 @@ from tests import shared_memory
 from tests.faults.node import NodeProcess
 
 
-def test_table_is_removed_only_after_its_node_is_killed(tmp_path, nursery):
+def test_table_is_removed_only_after_its_node_is_killed(tmp_path, fork_server):
     with NodeProcess(tmp_path / "data", tmp_path / "log") as node:
-        node.nursery = nursery
+        node.fork_server = fork_server
         node.start()
         table = (node.directory / "log" / TABLE_NAME).resolve()
         assert (table in shared_memory.list_tables()) == MEMORY.is_dir()

@@ -8,7 +8,7 @@ from websockets.sync.client import connect
 
 from sprawl.security.auth_file import create_token
 from sprawl.security.principal import Principal, Quotas
-from tests.cluster.conftest import Nodes, unrefused, until
+from tests.cluster.conftest import Nodes, retry_unavailable, until
 
 ORDERS = ("orders.*",)
 PRINCIPALS = (
@@ -45,7 +45,7 @@ class Secured:
     def call(self, role, method, path, node=None, headers=(), **more):
         url = (node or self.nodes[-1]).url + path
         headers = self.headers(role) | dict(headers)
-        return unrefused(lambda: self.http.request(method, url, headers=headers, **more))
+        return retry_unavailable(lambda: self.http.request(method, url, headers=headers, **more))
 
     def ok(self, role, method, path, **more):
         response = self.call(role, method, path, **more)
@@ -90,10 +90,10 @@ class Secured:
     params=[1, pytest.param(3, marks=pytest.mark.long)],
     ids=["one-node", "three-nodes"],
 )
-def secured(request, tmp_path_factory, nursery):
+def secured(request, tmp_path_factory, fork_server):
     folder = tmp_path_factory.mktemp("access")
     with ExitStack() as stack:
-        nodes = stack.enter_context(closing(Nodes(folder, nursery)))
+        nodes = stack.enter_context(closing(Nodes(folder, fork_server)))
         made = Secured(folder / "auth", stack.enter_context(httpx.Client(timeout=60)))
         settings = {"SPRAWL_AUTH_FILE": str(made.path)}
         if request.param > 1:

@@ -66,12 +66,14 @@ def test_rules_hold_if_either_node_of_a_forwarded_request_has_them(nodes, own, a
 
 
 @pytest.mark.long
-def test_a_certificate_identity_crosses_the_peer_link(nodes, own, tmp_path, nursery):
+def test_a_certificate_identity_crosses_the_peer_link(nodes, own, tmp_path, fork_server):
     own.path.write_text(own.path.read_text() + "certificate worker read=orders.*\n")
     settings = SECRET | {"SPRAWL_AUTH_FILE": str(own.path)}
     leader = nodes.start("leader", **settings)
     settings |= {"SPRAWL_CLUSTER_SEEDS": f"127.0.0.1:{leader.bind_port}"}
-    with TlsNode(tmp_path, nursery, SPRAWL_TLS_CLIENT_CA=tmp_path / "ca.crt", **settings) as proxy:
+    with TlsNode(
+        tmp_path, fork_server, SPRAWL_TLS_CLIENT_CA=tmp_path / "ca.crt", **settings
+    ) as proxy:
         proxy.start()
         context = proxy.ca.context()
         context.load_cert_chain(*proxy.ca.issue("worker"))

@@ -6,7 +6,7 @@ import httpx
 import pytest
 from prometheus_client.openmetrics.parser import text_string_to_metric_families
 
-from tests.cluster.conftest import Nodes, ask, unrefused, until, until_all_vote
+from tests.cluster.conftest import Nodes, ask, retry_unavailable, until, until_all_vote
 
 
 def start_cluster(nodes, *settings):
@@ -27,7 +27,7 @@ def cluster(request, tmp_path_factory):
 
 
 def call(node, method, path, **more):
-    response = unrefused(lambda: httpx.request(method, node.url + path, timeout=60, **more))
+    response = retry_unavailable(lambda: httpx.request(method, node.url + path, timeout=60, **more))
     assert response.is_success, response.text
     return response
 

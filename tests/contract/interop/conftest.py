@@ -12,9 +12,9 @@ from tests.nginx import nginx_proxy
 @pytest.fixture(
     scope="module", params=[1, pytest.param(3, marks=pytest.mark.long)], ids=["single", "cluster"]
 )
-def node_urls(request, tmp_path_factory, nursery):
+def node_urls(request, tmp_path_factory, fork_server):
     """In the cluster each node leads a third of the slots, so most requests are forwarded."""
-    nodes = Nodes(tmp_path_factory.mktemp("interop"), nursery)
+    nodes = Nodes(tmp_path_factory.mktemp("interop"), fork_server)
     try:
         for name in "abc"[: request.param]:
             node = nodes.make(name, *nodes.all[:1], SPRAWL_PUSH_ALLOW="127.0.0.1")

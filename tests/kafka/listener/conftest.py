@@ -8,7 +8,7 @@ import httpx
 import pytest
 
 from sprawl.testing import Node
-from tests.cluster.conftest import Nodes, unrefused
+from tests.cluster.conftest import Nodes, retry_unavailable
 from tests.cluster.test_delivery import spread
 from tests.kafka.wire import Wire
 from tests.ports import free_port
@@ -24,9 +24,9 @@ class KafkaNodes(Nodes):
 
 
 @contextmanager
-def three_leaders(directory, nursery):
+def three_leaders(directory, fork_server):
     """Run three nodes that each lead a third of the slots."""
-    with closing(KafkaNodes(directory, nursery)) as nodes:
+    with closing(KafkaNodes(directory, fork_server)) as nodes:
         yield list(spread(nodes).values())
 
 
@@ -43,7 +43,9 @@ def connect(node):
 
 
 def http(node, method, path, **options):
-    response = unrefused(lambda: httpx.request(method, node.url + path, timeout=60, **options))
+    response = retry_unavailable(
+        lambda: httpx.request(method, node.url + path, timeout=60, **options)
+    )
     assert response.is_success, response.text
     return response.json() if response.content else None
 
@@ -65,12 +67,12 @@ def node(tmp_path_factory):
 
 
 @pytest.fixture(scope="package", params=[1, pytest.param(3, marks=pytest.mark.long)])
-def bootstrap(request, tmp_path_factory, nursery, node):
+def bootstrap(request, tmp_path_factory, fork_server, node):
     """The only node, or one of three."""
     if request.param == 1:
         yield node
     else:
-        with three_leaders(tmp_path_factory.mktemp("kafka"), nursery) as nodes:
+        with three_leaders(tmp_path_factory.mktemp("kafka"), fork_server) as nodes:
             yield nodes[-1]
 
 

@@ -18,7 +18,7 @@ from sprawl.log.retention import indexed_expiry
 from sprawl.log.snapshot.receive import install_copy
 from sprawl.log.store import FORMAT_SHARDED, FORMAT_STATE, LogStore, Pruned, counter
 from sprawl.model import slots_of
-from tests.unit.log.holders import (
+from tests.unit.log.storage_nodes import (
     COUNT,
     KEPT,
     NAMES,

@@ -12,7 +12,7 @@ from sprawl.log.catalogue import ColdRange
 from sprawl.log.pruning.state import plan_step
 from sprawl.log.reads import ColdWant
 from sprawl.model import Absence
-from tests.unit.log.holders import (
+from tests.unit.log.storage_nodes import (
     COUNT,
     KEPT,
     NAMES,

@@ -1,6 +1,6 @@
 """Single-node fault test harness: a node, its clients and a history.
 
-``verdict`` restarts the node, reads all stored data and checks the history, which is kept next to
+``check_history`` restarts the node, reads all stored data and checks the history, which is kept next to
 the node's log in the test's folder.
 """
 
@@ -53,7 +53,7 @@ def note_result(row: str, title: str, seed: int, figures: Mapping[str, object]) 
     file.write_text(json.dumps(result, indent=1) + "\n", encoding="utf-8")
 
 
-class Scene:
+class Harness:
     """A node with clients; use it as a context manager."""
 
     def __init__(
@@ -91,7 +91,7 @@ class Scene:
         self._workloads.append(workload)
         return workload
 
-    def verdict(self, workload: Workload, *, allows_damage: bool = False) -> Report:
+    def check_history(self, workload: Workload, *, allows_damage: bool = False) -> Report:
         """Stop the clients, restart the node, read everything and check the history."""
         workload.stop()
         self._restart(workload)

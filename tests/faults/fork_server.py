@@ -28,7 +28,9 @@ _ROOT: Final = Path(__file__).resolve().parents[2]
 _PARENTS_COUNT: Final = 5
 """One parent per node of the largest test cluster."""
 _NUMBER: Final = struct.Struct("i")
-_PARENT: Final = "from tests.faults.nursery import serve; exec(serve(), {'__name__': '__main__'})"
+_PARENT: Final = (
+    "from tests.faults.fork_server import serve; exec(serve(), {'__name__': '__main__'})"
+)
 _IMPORTED: Final = (
     "ctypes",
     "uvloop",
@@ -42,7 +44,7 @@ _IMPORTED: Final = (
 )
 
 
-class Nursery:
+class ForkServer:
     """A pool of lazily started parent processes."""
 
     def __init__(self) -> None:
