@@ -1,11 +1,12 @@
 """``python -m bench.auth [name …]``: compare publish throughput with and without token checks.
 
-Each benchmark alternates between two memory-only nodes, one of them with ``-authFile``, and reports
-the median ratio of their rates. The token is not an admin's, and its last pattern is the one that
-matches. The target is 0.95 or more.
+Each benchmark loads two memory-only nodes at the same time on the same CPU, so that a noisy machine
+slows both alike, and reports the median ratio of their rates. One node has ``-authFile``. The token
+is not an admin's, and its last pattern is the one that matches. The target is 0.95 or more.
 """
 
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
@@ -43,8 +44,8 @@ def start(
     return f"127.0.0.1:{port}"
 
 
-def compare(folder: Path, load: tuple[str, ...], pairs: int = 6) -> dict[str, float]:
-    """Measure both nodes ``pairs`` times for one second, swapping their order each time."""
+def compare(folder: Path, load: tuple[str, ...], pairs: int = 9) -> dict[str, float]:
+    """Measure both nodes ``pairs`` times for one second."""
     token = create_token(folder / "auth.conf", PUBLISHER)
     with ExitStack() as stack:
         plain = start(stack, folder / "plain", {})
@@ -53,15 +54,16 @@ def compare(folder: Path, load: tuple[str, ...], pairs: int = 6) -> dict[str, fl
             "plain": load_command(["http-post", *load], plain, 1),
             "token": load_command(["http-post", *load, "--token", token], secured, 1),
         }
-        return alternate(commands, pairs)
+        return side_by_side(commands, pairs)
 
 
-def alternate(commands: dict[str, list[str]], pairs: int) -> dict[str, float]:
-    """Run two loads in alternating order. ``value`` is the second's rate divided by the first's."""
+def side_by_side(commands: dict[str, list[str]], pairs: int) -> dict[str, float]:
+    """Run two loads at the same time. ``value`` is the second's rate divided by the first's."""
     rates: dict[str, list[float]] = {name: [] for name in commands}
-    for number in range(pairs):
-        for name in sorted(commands, reverse=number % 2 == 1):
-            report = run_load(commands[name])
+    for _ in range(pairs):
+        with ThreadPoolExecutor() as pool:
+            reports = pool.map(run_load, commands.values())
+        for name, report in zip(commands, reports, strict=True):
             assert not report["errors"], report
             rates[name].append(report["rate"])
     ratios = [second / first for first, second in zip(*rates.values(), strict=True)]

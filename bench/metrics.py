@@ -1,6 +1,6 @@
 """Measure the cost of metrics. Usage: ``python -m bench.metrics``.
 
-The publish figures alternate one-second loads between this build (or ``SPRAWL_BIN``) and the
+The publish figures run simultaneous one-second loads on this build (or ``SPRAWL_BIN``) and the
 ``sprawl`` program in ``SPRAWL_BASELINE_BIN``, and report the median ratio. The target is 0.97 or
 more. ``scrape`` needs no baseline.
 """
@@ -14,12 +14,12 @@ from http.client import HTTPConnection
 from pathlib import Path
 from statistics import median
 
-from bench.auth import LOADS, alternate, start
+from bench.auth import LOADS, side_by_side, start
 from bench.disk import Benchmark, run_benchmarks
 from bench.peers.measure import Missing, load_command
 
 
-def compare(folder: Path, load: tuple[str, ...], pairs: int = 6) -> dict[str, float]:
+def compare(folder: Path, load: tuple[str, ...], pairs: int = 9) -> dict[str, float]:
     """Compare the publish rates of the two builds."""
     if not (baseline := os.environ.get("SPRAWL_BASELINE_BIN")):
         raise Missing("set SPRAWL_BASELINE_BIN to the sprawl program to compare with")
@@ -28,7 +28,7 @@ def compare(folder: Path, load: tuple[str, ...], pairs: int = 6) -> dict[str, fl
             name: load_command(["http-post", *load], start(stack, folder / name, {}, binary), 1)
             for name, binary in (("baseline", baseline), ("current", None))
         }
-        return alternate(commands, pairs)
+        return side_by_side(commands, pairs)
 
 
 def scrape(folder: Path, topics: int = 100_000) -> dict[str, float]:

@@ -1,8 +1,8 @@
 """Compare single publishes over TLS with nginx and nchan: ``python -m bench.tls``.
 
 Both servers keep 128-byte messages in memory, use the same certificate, TLS 1.3 and AES-256-GCM,
-and run on one CPU. wrk runs on another with 16 keep-alive connections. Each sample uses a fresh
-server, and the order alternates. CPU time per publish shows the cost if wrk is the bottleneck.
+and run at the same time on one CPU, so that a noisy machine slows both alike. wrk runs on another
+with 16 keep-alive connections to each. CPU time per publish shows the cost if wrk is the bottleneck.
 """
 
 import argparse
@@ -14,8 +14,12 @@ import ssl
 import subprocess
 import sys
 import tempfile
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 from statistics import median
 
@@ -67,8 +71,17 @@ def run_wrk(url: str, script: Path, seconds: int) -> tuple[int, float]:
     return int(found[1]), float(found[2])
 
 
-def sample(name: str, seconds: int) -> tuple[float, float]:
+def sample(server: Server, url: str, script: Path, seconds: int) -> tuple[float, float]:
     """Return publishes per second and the server's CPU microseconds per publish."""
+    before = server.cpu()
+    count, rate = run_wrk(url, script, seconds)
+    used = server.cpu().since(before)
+    return rate, (used.user_s + used.system_s) / count * 1e6
+
+
+@contextmanager
+def serve(name: str) -> Iterator[Callable[[int], tuple[float, float]]]:
+    """Run a server, and yield a function that samples it for a number of seconds."""
     configure, path = SERVERS[name]
     binary = SYSTEMS[name].find() or sys.exit(f"{name} is missing: {SYSTEMS[name].install}")
     authority = create_authority("bench", datetime.now(UTC))
@@ -84,10 +97,7 @@ def sample(name: str, seconds: int) -> tuple[float, float]:
         ) as server:
             check_suite(port, authority.certificate_pem)
             run_wrk(url, script, 1)  # Warm-up.
-            before = server.cpu()
-            count, rate = run_wrk(url, script, seconds)
-            used = server.cpu().since(before)
-    return rate, (used.user_s + used.system_s) / count * 1e6
+            yield partial(sample, server, url, script)
 
 
 def main() -> None:
@@ -98,11 +108,14 @@ def main() -> None:
     if shutil.which("wrk") is None:
         sys.exit("wrk is missing: run scripts/bench-peers.sh")
     rates: dict[str, list[float]] = {name: [] for name in SERVERS}
-    for number in range(options.rounds):
-        for name in sorted(SERVERS, reverse=bool(number % 2)):
-            rate, cpu_us = sample(name, options.seconds)
-            rates[name].append(rate)
-            print(f"round {number + 1} {name:6} {rate:9,.0f}/s {cpu_us:5.1f} µs CPU per publish")
+    with ExitStack() as stack, ThreadPoolExecutor() as pool:
+        samplers = {name: stack.enter_context(serve(name)) for name in SERVERS}
+        for number in range(1, options.rounds + 1):
+            running = {name: pool.submit(take, options.seconds) for name, take in samplers.items()}
+            for name, future in running.items():
+                rate, cpu_us = future.result()
+                rates[name].append(rate)
+                print(f"round {number} {name:6} {rate:9,.0f}/s {cpu_us:5.1f} µs CPU per publish")
     ours, peer = median(rates["sprawl"]), median(rates["nchan"])
     print(f"sprawl {ours:,.0f}/s, nchan {peer:,.0f}/s: {ours / peer:.2f}× (target {TARGET}×)")
 
