@@ -136,10 +136,10 @@ class Connection(asyncio.Protocol):
             self._set_unsent(unsent)
             self._active_s = now_s
         since_s, timeout_s, reason = self._active_s, limits.KAFKA_IDLE_TIMEOUT_S, ""
-        if self._task is not None or self._commits_pending:
-            return
         if self._login.is_required:
             since_s, timeout_s, reason = self._opened_s, limits.HEAD_TIMEOUT_S, "authentication"
+        elif self._task is not None or self._commits_pending:
+            return
         elif unsent:
             timeout_s, reason = limits.KAFKA_WRITE_STALL_TIMEOUT_S, "the client to read"
         elif self._native.buffered:

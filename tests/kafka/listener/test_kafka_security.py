@@ -71,6 +71,20 @@ def test_requests_require_a_valid_credential(secured):
             assert wire.is_closed()
 
 
+@pytest.mark.long
+def test_version_requests_do_not_postpone_the_authentication_timeout(secured):
+    def is_disconnected():
+        try:
+            for _ in range(50):
+                wire.call(18, 0, {})
+        except (OSError, EOFError):
+            return True
+        return False
+
+    with connect(secured.node) as wire:
+        until(is_disconnected)
+
+
 def test_topic_rights_apply_and_hide_other_topics(secured):
     with secured.login("producer") as producer, secured.login("consumer") as consumer:
         assert (
