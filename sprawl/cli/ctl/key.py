@@ -13,6 +13,7 @@ from pathlib import Path
 
 import click
 
+from sprawl import portable
 from sprawl.cli.ctl import output as out
 from sprawl.cli.ctl.options import output_option
 from sprawl.text import clean_path
@@ -126,7 +127,7 @@ def _replace(path: Path, data: bytes, mode: int) -> None:
                 os.chown(staged, path.stat().st_uid, path.stat().st_gid)
             file.write(data)
             file.flush()
-            os.fsync(file.fileno())
+            portable.fsync(file.fileno())
         staged.replace(path)
     with _open_directory(path.parent) as directory:
-        os.fsync(directory)
+        portable.fsync(directory)
