@@ -117,7 +117,8 @@ def main() -> None:
                 rates[name].append(rate)
                 print(f"round {number} {name:6} {rate:9,.0f}/s {cpu_us:5.1f} µs CPU per publish")
     ours, peer = median(rates["sprawl"]), median(rates["nchan"])
-    print(f"sprawl {ours:,.0f}/s, nchan {peer:,.0f}/s: {ours / peer:.2f}× (target {TARGET}×)")
+    ratio = median(a / b for a, b in zip(rates["sprawl"], rates["nchan"], strict=True))
+    print(f"sprawl {ours:,.0f}/s, nchan {peer:,.0f}/s: {ratio:.2f}× (target {TARGET}×)")
 
 
 if __name__ == "__main__":
