@@ -454,7 +454,7 @@ def number(value: int, size: int) -> bytes:
 
 VALID = encode([Record(NOW_MS, b"key", b"value")])
 RECORD_AT = 61
-BOMB = encode([Record(NOW_MS, None, bytes(1024 * 1024))], codec=1)
+BOMB = encode([Record(NOW_MS, None, bytes(1024 * 1024))] * 65, codec=1)
 NESTED = b'{"messages":[{"json":' + b"[" * 70 + b"]" * 70 + b"}]}"
 
 BAD_BATCHES = {
@@ -485,7 +485,7 @@ BAD_BATCHES = {
         400,
         "invalid_batch",
     ),
-    "more inflated than 100 to 1": (BOMB, 413, "too_large"),
+    "over 64 MiB decompressed": (BOMB, 413, "too_large"),
     "a sound one and a bad one": (VALID + VALID[:-1], 400, "invalid_batch"),
 }
 BAD_DOCUMENTS = {

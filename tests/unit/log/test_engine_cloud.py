@@ -394,7 +394,7 @@ class Store:
     def index_seek_ge(self, key: bytes, prefix: bytes) -> tuple[bytes, bytes] | None:
         return next((item for item in self.index_iter(prefix) if item[0] >= key), None)
 
-    def read_ranges(self, ranges: list[tuple[int, int]]) -> list[bytes]:
+    def read_entries(self, ranges: list[tuple[int, int]]) -> list[bytes]:
         return [self._world.log[lsn : lsn + length] for lsn, length in ranges]
 
 
