@@ -71,12 +71,13 @@ class PageReader:
 
         ``done`` is called on the event loop with the page, or with None if the read fails.
         """
-        future = self._pool.submit(self._read_local, want, is_last=False)
 
-        def finished(_: object) -> None:
+        # A future keeps its callbacks. If this one referred to the future, each page would stay in
+        # memory until the next garbage collection.
+        def finished(future: "Future[_Result]") -> None:
             self._loop.call_soon_threadsafe(self._on_local_read, want, future, done)
 
-        future.add_done_callback(finished)
+        self._pool.submit(self._read_local, want, is_last=False).add_done_callback(finished)
 
     async def page(self, want: Want) -> Page | None:
         """Read a page from whichever tier has it. Return None if the read fails."""

@@ -1,0 +1,27 @@
+"""Lifetime of the pages that are read from disk."""
+
+import asyncio
+import gc
+import weakref
+from unittest.mock import Mock
+
+from sprawl.log import page_reader
+from sprawl.log.pool import DiskPool
+
+
+class Page:
+    """A page that can be weakly referenced, unlike the native one."""
+
+
+async def test_page_is_freed_without_a_garbage_collection(monkeypatch):
+    monkeypatch.setattr(page_reader, "read_page", lambda *_, **__: Page())
+    hooks = ("find_cold", "fetch_pruned", "report_corruption", "rebuild_index", "is_unrepairable")
+    gc.disable()
+    try:
+        with DiskPool() as pool:
+            reader = page_reader.PageReader(Mock(), Mock(), pool, **dict.fromkeys(hooks, Mock()))
+            page = weakref.ref(await reader.page((1, 0, 0, 0, 1, 0)))
+        await asyncio.sleep(0)
+        assert page() is None
+    finally:
+        gc.enable()
