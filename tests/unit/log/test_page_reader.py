@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import threading
 import weakref
 from unittest.mock import Mock
 
@@ -14,7 +15,10 @@ class Page:
 
 
 async def test_page_is_freed_without_a_garbage_collection(monkeypatch):
-    monkeypatch.setattr(page_reader, "read_page", lambda *_, **__: Page())
+    # A read that finishes before its callback is added would not store the callback.
+    submitted = threading.Event()
+    asyncio.get_running_loop().call_soon(submitted.set)
+    monkeypatch.setattr(page_reader, "read_page", lambda *_, **__: submitted.wait() and Page())
     hooks = ("find_cold", "fetch_pruned", "report_corruption", "rebuild_index", "is_unrepairable")
     gc.disable()
     try:
