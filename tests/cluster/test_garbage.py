@@ -33,10 +33,10 @@ SAID: Final = {
     Channel.RAFT: "raft",
     Channel.PUSH_PULL: "gossip_state",
     Channel.REPLICATION: "copy",
-    Channel.ACKS: "stands",
+    Channel.ACKS: "positions",
     Channel.FORWARD: "forward",
     Channel.TABLE: "load",
-    Channel.JOIN: "question",
+    Channel.JOIN: "join_request",
     Channel.CLOUD: "cloud",
 }
 
@@ -136,7 +136,7 @@ def members(node: NodeProcess, cluster_id: str, rng: Random, numbers: "count[int
             body = garbage(rng, "gossip_body")[:1_200]
             udp.sendto(sealed(body, boot, next(numbers)), ("127.0.0.1", node.bind_port))
     peer = Peer(node, cluster_id, rng)
-    more = (Channel.TABLE, "shares"), (Channel.FORWARD, "part_question")
+    more = (Channel.TABLE, "shares"), (Channel.FORWARD, "shard_request")
     for channel, name in (*SAID.items(), *more):
         for is_question in (True, False) * 5 if channel in TAKES_MESSAGES else (True,) * 5:
             is_runs = channel is Channel.REPLICATION and not is_question
