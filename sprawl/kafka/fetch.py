@@ -12,17 +12,23 @@ from sprawl.log.reads import Want
 async def complete_fetch(services: Services, fetch: KafkaFetch) -> bytes:
     """Return the response once it has enough data or its wait has expired."""
 
-    async def load(index: int, want: Want) -> None:
+    async def load(index: int, want: Want) -> bool:
+        """Load a page, and return whether it came from disk."""
         try:
             page = await services.context.disk.page(want)
         except Unavailable:
             page = None
         fetch.feed(index, page)
+        return page is not None and not page.is_cold
 
     if not fetch.is_ready():
         await _wait(services, fetch)
-    if wants := fetch.wants():
-        await asyncio.gather(*(load(*want) for want in wants))
+    # Disk reads run one at a time, because concurrent ones mostly contend for the GIL. Bucket reads
+    # mostly wait, so they overlap.
+    wants = iter(fetch.wants())
+    for want in wants:
+        if not await load(*want):
+            await asyncio.gather(*(load(*other) for other in wants))
     return fetch.respond(services.context.view.now_ns())
 
 
