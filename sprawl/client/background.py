@@ -11,6 +11,11 @@ from sprawl.client import forking
 from sprawl.client.exit_flush import InlineExecutor
 from sprawl.errors import Closed
 
+try:
+    from uvloop import new_event_loop
+except ModuleNotFoundError:  # sprawl-client does not depend on uvloop, because of its size.
+    from asyncio import new_event_loop  # type: ignore[assignment]
+
 _T = TypeVar("_T")
 
 
@@ -31,16 +36,6 @@ class LoopCaller(Protocol):
 
     def call(self, work: Coroutine[Any, Any, _T]) -> _T:
         """Run ``work`` and return its result."""
-
-
-def _new_loop() -> asyncio.AbstractEventLoop:
-    try:
-        import uvloop
-    except ModuleNotFoundError:  # sprawl-client does not depend on uvloop, because of its size.
-        loop = asyncio.new_event_loop()
-        loop.set_default_executor(_ResolverExecutor())
-        return loop
-    return uvloop.new_event_loop()
 
 
 def _run(loop: asyncio.AbstractEventLoop, _keep_alive: object) -> None:
@@ -65,7 +60,9 @@ class BackgroundLoop:
         forking.register(self)
 
     def _start(self) -> asyncio.AbstractEventLoop:
-        loop = _new_loop()
+        loop: asyncio.AbstractEventLoop = new_event_loop()
+        if isinstance(loop, asyncio.BaseEventLoop):  # uvloop has its own resolver threads.
+            loop.set_default_executor(_ResolverExecutor())
         self._thread = threading.Thread(
             target=_run, args=(loop, self._keep_alive), name="sprawl client", daemon=True
         )

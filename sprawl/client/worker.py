@@ -13,7 +13,6 @@ from typing import Any, Final
 import msgspec
 
 from sprawl.client import bounds
-from sprawl.client.handler_threads import HandlerThreads
 from sprawl.client.lease import LeasedMessage
 from sprawl.client.stop_signals import on_stop_signal
 from sprawl.client.subscription import Subscription
@@ -102,6 +101,9 @@ class Worker:
                 await stack.enter_async_context(self._subscription)
                 handler = self._handler
                 if not _is_async(handler):
+                    # Imported here because it loads uvloop, which slows the start of sprawlctl.
+                    from sprawl.client.handler_threads import HandlerThreads
+
                     threads = HandlerThreads(handler)
                     stack.callback(threads.close)
                     handler = threads.handle
