@@ -12,10 +12,7 @@ from typing import Any, Self, Unpack
 
 from msgspec import UNSET
 
-from sprawl.client import (
-    bounds,
-    handler_threads,  # noqa: F401 # the background thread must not import it
-)
+from sprawl.client import bounds
 from sprawl.client.background import BackgroundLoop
 from sprawl.client.client import Client as AsyncClient
 from sprawl.client.credentials import FilePath
