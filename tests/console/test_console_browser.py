@@ -1,5 +1,6 @@
 """The console's views in Chromium, against one node."""
 
+import httpx
 import pytest
 
 from sprawl.security.rules import hash_token
@@ -255,7 +256,10 @@ def test_the_publish_form_reports_errors_and_keeps_the_input(page, node, api):
     page.expect("(ttl)")
     (stored,) = api.ok("GET", "topics/form/messages")["messages"]
     assert (stored["base64"], stored["key"]) == ("/wA=", "k")
-    assert stored["headers"] == {"sprawl-delay": "0.5"}
+    batch = httpx.get(
+        f"{node.url}/v1/topics/form/messages", headers={"Accept": "application/x-sprawl-batch"}
+    )
+    assert b"sprawl-delay=0.5" in batch.content
 
 
 @pytest.mark.long
