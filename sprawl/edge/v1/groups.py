@@ -19,6 +19,7 @@ from sprawl.broker.group_report import (
     report_group,
 )
 from sprawl.delivery.groups import group_not_found, subscription_of
+from sprawl.delivery.live import not_leader_error
 from sprawl.edge.call import Call
 from sprawl.edge.formats import json_response, rfc3339
 from sprawl.edge.query import integer
@@ -38,10 +39,14 @@ async def page(call: Call) -> Response:
     """Return one page of groups, merged from the pages of all coordinators."""
     limit = integer(call.query, "limit", TOPICS_PAGE_DEFAULT, 1, TOPICS_PAGE_MAX)
     # The engine has already routed the request by this parameter.
-    is_local = integer(call.query, "leader_of", -1, 0, SLOTS_COUNT - 1) >= 0
+    leader_of = integer(call.query, "leader_of", -1, 0, SLOTS_COUNT - 1)
+    served = frozenset(call.context.delivery.table.slots)
+    if leader_of >= 0 and leader_of not in served:
+        # A new leader has not loaded its groups yet, so its page would be incomplete.
+        raise not_leader_error()
     pages = [await _local_page(call, limit)]
-    if not is_local:
-        pages += await _remote_pages(call)
+    if leader_of < 0:
+        pages += await _remote_pages(call, served)
     # A group that is moving can be on two pages.
     by_name = {group["name"]: group for one in pages for group in one["groups"]}
     has_more = len(by_name) > limit or any(one["next_page_token"] for one in pages)
@@ -90,11 +95,10 @@ async def _local_page(call: Call, limit: int) -> GroupPage:
     return _page(call, found, has_more=len(names) > limit)
 
 
-async def _remote_pages(call: Call) -> list[GroupPage]:
+async def _remote_pages(call: Call, served: frozenset[int]) -> list[GroupPage]:
     """Repeat the request, with the caller's rights, on each leader of a slot not served here."""
     assert call.context.connect_as is not None, "the HTTP port always has a loopback connector"
     api = ClusterApi(partial(call.context.connect_as, (call.peer, 0), call.guard))
-    served = call.context.delivery.table.slots
     slots = enumerate(call.view.cluster.slots())
     by_leader = {slot.leader: number for number, slot in slots if number not in served}
     pages: list[GroupPage] = await asyncio.gather(
