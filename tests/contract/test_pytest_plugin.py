@@ -47,7 +47,9 @@ def run_project(directory, selection):
     command += ["-Werror", "--strict-markers", f"--basetemp={directory / 'tmp'}"]
     # A node that inherited either setting would not start.
     inherited = {"SPRAWL_LOG_LEVEL": "invalid", "AI_DEBUG": "invalid"}
-    environment = os.environ | inherited | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    environment = (
+        os.environ | inherited | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTEST_ADDOPTS": ""}
+    )
     result = subprocess.run(
         command, cwd=directory, env=environment, capture_output=True, text=True, check=False
     )
