@@ -25,7 +25,7 @@ PROBLEMS: Final[Mapping[str, tuple[Severity, str]]] = {
     ),
     "node_down": (
         "critical",
-        "Restart the node. If it is lost for good, run: sprawlctl cluster remove {node_id}",
+        "Restart the node. If it is permanently lost, run: sprawlctl cluster remove {node_id}",
     ),
     "node_unresponsive": (
         "critical",

@@ -33,7 +33,7 @@ _HEADER: Final = """\
 
 
 def read_text(path: Path) -> str:
-    """Read the file, following symbolic links anew on each call. Raises SettingsError."""
+    """Read the file, resolving symbolic links on each call. Raises SettingsError."""
     try:
         with path.open("rb") as file:
             data = file.read(FILE_BYTES_MAX + 1)

@@ -1010,7 +1010,7 @@ def test_problem_responses_have_consistent_shape(http: httpx.Client, topic: str)
         (lambda: http.get("/v1/messages/nobody"), 404, "message_not_found"),
         (lambda: http.put(f"/v1/topics/{topic}", content=b"{"), 400, "bad_json"),
         (lambda: http.post("/v1/topics"), 405, "method_not_allowed"),
-        (lambda: http.get("/v1/messages/nobody:explain"), 404, "message_not_found"),
+        (lambda: http.get("/v1/messages/missing:explain"), 404, "message_not_found"),
     ]
     for ask, status, code in answers:
         assert_problem(ask(), status, code)

@@ -105,8 +105,8 @@ def test_expiry(node, client, topic, config, ttl_s, cause):
 
 def test_errors(node, client, topic):
     queue, sent = Queue(node, topic), client.publish(topic, "job")
-    with pytest.raises(NotFound, match="subscription nobody"):
-        client.explain(sent.id, subscription="nobody")
+    with pytest.raises(NotFound, match="subscription missing"):
+        client.explain(sent.id, subscription="missing")
     foreign = client.publish(f"{topic}-other", "job").id
     for wrong in ("nonsense", f"{sent.id[:-1]}7", f"{sent.id[:-1]}{'9' * 19}", foreign):
         response = httpx.get(f"{node.url}{queue.path}/messages/{wrong}")

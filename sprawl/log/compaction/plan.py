@@ -1,4 +1,4 @@
-"""What a compaction pass may remove, and the interfaces between the scheduler and the tiers."""
+"""Removal rules of a compaction pass, and the interfaces between the scheduler and the tiers."""
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass

@@ -13,7 +13,7 @@ from tests.cluster.conftest import Nodes, retry_unavailable, until
 ORDERS = ("orders.*",)
 PRINCIPALS = (
     Principal("admin", admin=True),
-    Principal("nobody"),
+    Principal("unprivileged"),
     Principal("monitor", monitor=True),
     Principal("observer", describe=ORDERS),
     Principal("producer", publish=ORDERS),

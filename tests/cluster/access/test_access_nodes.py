@@ -25,7 +25,7 @@ def test_failed_logins_are_limited_without_locking_out_the_address(nodes, own):
     node = nodes.start("a", SPRAWL_AUTH_FILE=str(own.path))
     count = FAILED_LOGINS_BURST * 2
     guesses = (own.head(None, "GET /v1/whoami", f"Authorization: Bearer {n}") for n in range(count))
-    with dial(node, b"".join(guesses) + own.head("nobody", "GET /v1/whoami")) as connection:
+    with dial(node, b"".join(guesses) + own.head("unprivileged", "GET /v1/whoami")) as connection:
         *failed, valid = statuses(connection, count + 1)
     assert set(failed[:FAILED_LOGINS_BURST]) == {401}
     assert 429 in failed

@@ -8,7 +8,7 @@ from websockets.exceptions import InvalidStatus
 from sprawl.edge.endpoints import ENDPOINTS
 
 READERS = {"admin", "consumer", "owner"}
-AUTHENTICATED = READERS | {"nobody", "monitor", "observer", "producer", "outsider"}
+AUTHENTICATED = READERS | {"unprivileged", "monitor", "observer", "producer", "outsider"}
 ALLOWED = {
     "public": AUTHENTICATED | {None, "invalid"},
     "authenticated": AUTHENTICATED,
@@ -92,7 +92,7 @@ def test_websocket_handshakes_need_the_read_right(secured, path):
 def test_unknown_routes_and_methods_need_a_credential(secured):
     for method, path, status in (("GET", "/nowhere", 404), ("PATCH", "/status", 405)):
         assert secured.call(None, method, path).status_code == 401
-        assert secured.call("nobody", method, path).status_code == status
+        assert secured.call("unprivileged", method, path).status_code == status
 
 
 def test_the_health_port_has_the_same_rules(secured):
