@@ -490,6 +490,12 @@ class Replicas:
     def follow(self, slots: Sequence[tuple[int, int]], leader: int, now_ns: int) -> None:
         """Follow peer ``leader`` for the given (slot, epoch) pairs."""
 
+    def unassign(self, slots: Sequence[tuple[int, int]], now_ns: int) -> None:
+        """Stop storing these (slot, epoch) pairs, and truncate their uncommitted entries."""
+    def stores(self, slot: int) -> bool:
+        """Return whether this node is a replica or a learner of a slot."""
+    def caught_up(self, peer: int, slots: Sequence[int], entries_max: int) -> list[int]:
+        """Return led slots in which ``peer`` lacks at most ``entries_max`` entries in total."""
     def rest(self, slots: Sequence[tuple[int, int]], now_ns: int) -> None:
         """Mark the given (slot, epoch) pairs as leaderless, which stops all writes to them."""
 
@@ -654,6 +660,10 @@ class HashRing:
         Weights are 1 to 4096, where 128 is an ordinary machine.
         """
 
+    def placement_across(
+        self, replicas: int, domains: Sequence[tuple[int, int]], *, epsilon_permille: int
+    ) -> list[list[int]]:
+        """Like ``placement``, but in distinct zones and then hosts, given for each member."""
     def placement(self, replicas: int, *, epsilon_permille: int) -> list[list[int]]:
         """Return each slot's member indexes, preferred leader first.
 

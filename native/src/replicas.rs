@@ -48,6 +48,18 @@ impl Replicas {
         self.engine.get().lock().edge.log.replicate(&slots, &Duty::Rest, now_ns);
     }
 
+    fn unassign(&self, slots: Vec<(u16, u32)>, now_ns: i64) {
+        self.engine.get().lock().edge.log.replicate(&slots, &Duty::Unassigned, now_ns);
+    }
+
+    fn stores(&self, slot: u16) -> bool {
+        self.engine.get().lock().edge.log.stores(slot)
+    }
+
+    fn caught_up(&self, peer: u16, slots: Vec<u16>, entries_max: u64) -> Vec<u16> {
+        self.engine.get().lock().edge.log.caught_up(peer, &slots, entries_max)
+    }
+
     fn replay(&self, bytes: View, was_clean: bool) -> PyResult<()> {
         self.engine.get().lock().edge.log.replay(&bytes, was_clean).map_err(to_py)
     }

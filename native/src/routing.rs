@@ -199,6 +199,17 @@ impl HashRing {
     fn placement(&self, py: Python<'_>, replicas: usize, epsilon_permille: u32) -> PyResult<Vec<Vec<u16>>> {
         py.detach(|| self.0.placement(replicas, epsilon_permille)).map_err(invalid)
     }
+
+    #[pyo3(signature = (replicas, domains, *, epsilon_permille))]
+    fn placement_across(
+        &self,
+        py: Python<'_>,
+        replicas: usize,
+        domains: Vec<hashring::Domain>,
+        epsilon_permille: u32,
+    ) -> PyResult<Vec<Vec<u16>>> {
+        py.detach(|| self.0.placement_across(replicas, &domains, epsilon_permille)).map_err(invalid)
+    }
 }
 
 #[pyclass(frozen, module = "sprawl._native")]

@@ -24,6 +24,9 @@ pub const EPSILON_PERMILLE_MAX: u32 = 10_000;
 
 const SLOTS: u64 = SLOTS_COUNT as u64;
 
+/// The failure domain of a member: arbitrary numbers for its zone and its host.
+pub type Domain = (u16, u16);
+
 /// Why a ring or a placement cannot be computed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HashRingError(String);
@@ -103,6 +106,58 @@ impl HashRing {
     /// # Errors
     /// `replicas` is not 1 to `REPLICAS_COUNT_MAX`, or ε exceeds [`EPSILON_PERMILLE_MAX`].
     pub fn placement(&self, replicas: usize, epsilon_permille: u32) -> Result<Vec<Vec<u16>>, HashRingError> {
+        self.place(replicas, epsilon_permille, |work, slot, limit| {
+            let held = &mut work.slots[usize::from(slot)];
+            let found =
+                self.walk(slot, |member| has_room(member, &work.load, limit) && !held.contains(&member));
+            held.extend(found);
+            found.unwrap_or_else(|| work.make_room(usize::from(slot), limit))
+        })
+    }
+
+    /// Like [`HashRing::placement`], but puts a slot's replicas in as many zones as possible, and
+    /// then on as many hosts. This takes priority over the load bound.
+    ///
+    /// # Errors
+    /// As for [`HashRing::placement`], or `domains` does not have one entry per member.
+    pub fn placement_across(
+        &self,
+        replicas: usize,
+        domains: &[Domain],
+        epsilon_permille: u32,
+    ) -> Result<Vec<Vec<u16>>, HashRingError> {
+        if domains.len() != self.given.len() {
+            return Err(HashRingError(format!("{} domains for {} members", domains.len(), self.given.len())));
+        }
+        let domains: Vec<Domain> = self.given.iter().map(|index| domains[usize::from(*index)]).collect();
+        self.place(replicas, epsilon_permille, |work, slot, limit| {
+            let held = &work.slots[usize::from(slot)];
+            let overlap = |member: u16| {
+                let (zone, host) = domains[usize::from(member)];
+                let others = || held.iter().map(|other| domains[usize::from(*other)]);
+                let has_zone = others().any(|other| other.0 == zone);
+                (held.contains(&member), has_zone, others().any(|other| other.1 == host))
+            };
+            let spare = |member: u16| has_room(member, &work.load, limit);
+            let members = (0_u16..).take(domains.len());
+            let best = members.min_by_key(|it| (overlap(*it), !spare(*it), work.load[usize::from(*it)]));
+            let mut member = best.expect("a ring has members");
+            if spare(member) {
+                member = self.walk(slot, |it| spare(it) && overlap(it) == overlap(member)).unwrap_or(member);
+            }
+            work.slots[usize::from(slot)].push(member);
+            member
+        })
+    }
+
+    /// Calls `add` once per replica with the slot and the load limits. It must extend the slot and
+    /// return the member whose load grew.
+    fn place(
+        &self,
+        replicas: usize,
+        epsilon_permille: u32,
+        add: impl Fn(&mut Work, u16, &[u64]) -> u16,
+    ) -> Result<Vec<Vec<u16>>, HashRingError> {
         if !(1..=REPLICAS_COUNT_MAX).contains(&replicas) {
             return Err(HashRingError(format!("{replicas} replicas, not 1 to {REPLICAS_COUNT_MAX}")));
         }
@@ -115,18 +170,11 @@ impl HashRing {
         let copies = bounds(&self.weights, replicas as u64, epsilon_permille);
         for rank in 0..replicas {
             let limit = if rank == 0 { &leaders } else { &copies };
-            for (slot, number) in (0u16..).take(SLOTS_COUNT).enumerate() {
-                let member = match self.walk(number, &work.slots[slot], &work.load, limit) {
-                    Some(member) => {
-                        work.slots[slot].push(member);
-                        member
-                    }
-                    None => work.make_room(slot, limit),
-                };
+            for slot in (0u16..).take(SLOTS_COUNT) {
+                let member = add(&mut work, slot, limit);
                 work.load[usize::from(member)] += 1;
             }
         }
-        debug_assert!(work.load.iter().zip(&copies).all(|(load, bound)| load <= bound));
         for held in &mut work.slots {
             for member in held {
                 *member = self.given[usize::from(*member)];
@@ -135,14 +183,14 @@ impl HashRing {
         Ok(work.slots)
     }
 
-    /// The first member clockwise from the slot's point that has room and is not in `held`.
-    fn walk(&self, slot: u16, held: &[u16], load: &[u64], limit: &[u64]) -> Option<u16> {
+    /// The first member clockwise from the slot's point that `accepts` allows.
+    fn walk(&self, slot: u16, accepts: impl Fn(u16) -> bool) -> Option<u16> {
         let [low, high] = slot.to_le_bytes();
         let point = xxh3_64(&[b's', b'l', b'o', b't', low, high]);
         let start = self.tokens.partition_point(|&(token, _)| token < point);
         let (before, after) = self.tokens.split_at(start);
         let mut clockwise = after.iter().chain(before).map(|&(_, member)| member);
-        clockwise.find(|&member| has_room(member, load, limit) && !held.contains(&member))
+        clockwise.find(|&member| accepts(member))
     }
 }
 

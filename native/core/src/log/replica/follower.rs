@@ -157,12 +157,12 @@ impl Log {
         stream.is_some_and(|stream| stream.uncommitted.iter().any(is_of))
     }
 
-    /// Returns whether all replicated slots have caught up to their last reported high watermark.
+    /// Returns whether all stored slots have caught up to their last reported high watermark.
     /// False without replication.
     #[must_use]
     pub fn is_in_sync(&self) -> bool {
         let replicas = self.replicas.as_deref();
-        replicas.is_some_and(|replicas| replicas.streams.iter().flatten().all(|stream| stream.is_in_sync()))
+        replicas.is_some_and(|replicas| replicas.stored().all(Stream::is_in_sync))
     }
 
     /// Like [`Log::is_in_sync`], but true without replication.
@@ -180,11 +180,11 @@ impl Log {
         stream.is_some_and(|stream| stream.is_behind) && self.slots().leader(slot) != NO_LEADER
     }
 
-    /// Returns whether any slot is still in its initial catch-up.
+    /// Returns whether any stored slot is still in its initial catch-up.
     #[must_use]
     pub fn may_be_behind(&self) -> bool {
         let replicas = self.replicas.as_deref();
-        replicas.is_some_and(|replicas| replicas.streams.iter().flatten().any(|stream| stream.is_behind))
+        replicas.is_some_and(|replicas| replicas.stored().any(|stream| stream.is_behind))
     }
 
     /// Returns whether this node can serve reads of a topic as an in-sync replica.

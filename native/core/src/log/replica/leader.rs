@@ -25,6 +25,7 @@ impl Follower {
         Self {
             peer,
             counts,
+            has_acked: false,
             next: None,
             end: 0,
             synced: 0,
@@ -164,6 +165,7 @@ impl Log {
             let Some(follower) = stream.follower(peer) else { continue };
             let from = begin(&self.ends, entry);
             follower.next = Some(from);
+            follower.has_acked &= entry.end >= follower.synced;
             follower.max_reported.get_or_insert(from);
             // The synced position moves back only if the follower lost its disk.
             follower.synced = follower.synced.min(entry.end);
@@ -188,6 +190,7 @@ impl Log {
             let (had, had_synced) = (follower.end, follower.synced);
             (follower.end, follower.synced) = (end.max(had), synced.max(had_synced));
             follower.max_reported = follower.max_reported.max(Some(end));
+            follower.has_acked = true;
             if synced > had_synced {
                 replicas.advance_high_watermark(entry.slot, &self.ends, shown);
             }

@@ -8,6 +8,7 @@
 //! See `docs/design/replication.md` and Ongaro 2014.
 
 mod apply;
+mod assignment;
 mod follower;
 mod leader;
 mod subscription_records;
@@ -43,6 +44,8 @@ pub enum Duty<'a> {
     Follow(u16),
     /// The slots have no leader.
     Rest,
+    /// This node does not store the slots.
+    Unassigned,
 }
 
 /// A replica's log position in one slot.
@@ -84,10 +87,13 @@ struct Uncommitted {
     creates_topic: Option<u64>,
 }
 
+#[allow(clippy::struct_excessive_bools, reason = "independent flags")]
 struct Follower {
     peer: u16,
     /// Whether the follower counts toward the quorum.
     counts: bool,
+    /// Whether it has acknowledged in this epoch, over its current connection.
+    has_acked: bool,
     /// Next sequence to send. `None` before the follower reports its position, and during a disk
     /// read.
     next: Option<u64>,
@@ -128,6 +134,8 @@ enum Role {
 struct Stream {
     epoch: u32,
     role: Role,
+    /// Whether this node is a replica or a learner of the slot.
+    is_stored: bool,
     /// The high watermark: the first sequence that is not committed, as far as this node knows.
     committed: u64,
     /// End of the prefix written before the slot was replicated. It counts as committed, but
@@ -579,6 +587,7 @@ impl Log {
             let is_same = stream.epoch == epoch;
             replicas.awaited_bytes -= stream.awaited_bytes();
             stream.epoch = epoch;
+            stream.is_stored = !matches!(duty, Duty::Unassigned);
             let mut waits = 0;
             match (duty, &mut stream.role) {
                 (Duty::Lead(peers), Role::Leading(followers)) if is_same => {
@@ -625,6 +634,10 @@ impl Log {
                     });
                 }
                 (Duty::Rest, role) => *role = Role::Leaderless,
+                (Duty::Unassigned, role) => {
+                    *role = Role::Leaderless;
+                    (stream.may_have_lost_acked, stream.is_behind) = (false, true);
+                }
             }
             replicas.awaited_bytes += stream.awaited_bytes();
             (0..waits).for_each(|_| replicas.wait_for(tick));
@@ -632,6 +645,9 @@ impl Log {
         }
         for slot in begun {
             self.begin_epoch(slot, now_ns);
+        }
+        if matches!(duty, Duty::Unassigned) {
+            self.discard_uncommitted(slots);
         }
     }
 
@@ -705,8 +721,8 @@ impl Log {
         self.counters.doubtful_slots += count;
     }
 
-    /// Returns the number of envelopes that `peer` has not fsynced, over all slots that this node
-    /// leads.
+    /// Returns the number of envelopes that `peer` has not fsynced, over the led slots in which
+    /// it counts toward the quorum.
     #[must_use]
     pub fn behind(&self, peer: u16) -> u64 {
         let Some(replicas) = &self.replicas else { return 0 };
@@ -715,7 +731,7 @@ impl Log {
         let missing = |(slot, stream): (u16, &Stream)| match &stream.role {
             Role::Leading(followers) => followers
                 .iter()
-                .find(|follower| follower.peer == peer)
+                .find(|follower| follower.peer == peer && follower.counts)
                 .map_or(0, |follower| self.ends.next(slot) - follower.synced),
             _ => 0,
         };
@@ -874,6 +890,7 @@ impl Log {
                 *stream = Some(Box::new(Stream {
                     epoch,
                     role: Role::Leaderless,
+                    is_stored: true,
                     committed: self.ends.next(slot),
                     unreplicated_end: self.ends.next(slot),
                     synced: self.ends.next(slot),

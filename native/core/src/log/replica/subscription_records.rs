@@ -112,7 +112,7 @@ impl Log {
         (replicas.subscription_records, replicas.reported_shard_slots) = (told, parted);
     }
 
-    /// Returns whether this node has the committed state of every slot. It must lead the slot or
+    /// Returns whether this node has the committed state of every stored slot. It must lead it or
     /// have caught up, and all envelopes from before that point must be committed or truncated.
     #[must_use]
     pub fn knows_committed(&self) -> bool {
@@ -121,7 +121,7 @@ impl Log {
             let has_all = match &stream.role {
                 Role::Leading(_) => true,
                 Role::Following(following) => following.is_started && following.is_caught_up,
-                Role::Leaderless => false,
+                Role::Leaderless => !stream.is_stored,
             };
             has_all && stream.uncommitted.front().is_none_or(|open| open.sequence >= stream.initial_end)
         };
