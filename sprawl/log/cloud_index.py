@@ -1,0 +1,63 @@
+"""Export and import one slot's part of the cloud catalogue, for slot snapshots.
+
+A snapshot carries only the batches above the slot's upload watermark. The receiver reads the
+others from the bucket. These functions block, so call them on pool threads.
+"""
+
+from collections.abc import Callable, Iterator, Sequence
+from typing import Final
+
+from sprawl.log.catalogue import (
+    BUILD_KEY,
+    COLD_STATE,
+    PIECE_KEY,
+    Catalogue,
+    Record,
+    slot_records,
+    states_of_records,
+)
+from sprawl.log.owner_record import OWNER_KEY, decode_owner
+from sprawl.log.store import LogStore
+from sprawl.model import COORDINATOR_SLOT
+
+_WINDOW_END_BYTES: Final = 8
+
+
+def export_cloud_index(store: LogStore, slot: int, cover: int) -> Iterator[Record]:
+    """Yield a slot's manifest records up to the upload watermark ``cover``, which is -1 if none.
+
+    Pieces above it are included too: their commit is in progress, and may precede the snapshot.
+    """
+    for name, value in store.state_iter(COLD_STATE + slot.to_bytes(2, "big")):
+        yield name.removeprefix(COLD_STATE), value[_WINDOW_END_BYTES:]
+    if cover >= 0:
+        yield from slot_records([(slot, 0, 0, cover)], [])[0][1]
+    if slot == COORDINATOR_SLOT:
+        for key in (BUILD_KEY, OWNER_KEY):
+            if (stored := store.state_get(key)) is not None:
+                yield key, stored
+
+
+def cloud_index_states(catalogue: Catalogue, records: Sequence[Record]) -> dict[bytes, bytes]:
+    """Return the state records to store for a page of exported records."""
+    states = states_of_records(records, 0)
+    # Every node also learns the owner record from the coordinator.
+    if decode_owner(states.get(OWNER_KEY)).serial <= catalogue.owner().serial:
+        states.pop(OWNER_KEY, None)
+    return states
+
+
+def load_cloud_index(
+    restore_cold: Callable[[bytes, int], None],
+    catalogue: Catalogue,
+    slot: int,
+    records: Sequence[Record],
+) -> None:
+    """Add a stored page of exported records to the catalogue and the engine's partitions.
+
+    The engine must know the topics and log start offsets, and have none of the slot's batches yet.
+    """
+    catalogue.add(slot, records)
+    for key, piece in records:
+        if len(key) == PIECE_KEY.size:
+            restore_cold(piece, 0)
