@@ -23,6 +23,7 @@ class Channel(IntEnum):
     JOIN = 7
     """The only channel open to non-members."""
     CLOUD = 8
+    READS = 9
 
 
 URGENT: Final = frozenset({Channel.RAFT, Channel.PUSH_PULL, Channel.ACKS})
@@ -30,7 +31,7 @@ URGENT: Final = frozenset({Channel.RAFT, Channel.PUSH_PULL, Channel.ACKS})
 
 CREDIT: Final[Mapping[int, int]] = {
     channel: LINK_BULK_CREDIT_BYTES
-    if channel in (Channel.REPLICATION, Channel.FORWARD)
+    if channel in (Channel.REPLICATION, Channel.FORWARD, Channel.READS)
     else LINK_CREDIT_BYTES
     for channel in Channel
 }
