@@ -238,6 +238,16 @@ def build_window(
     envelope or out-of-order offsets or sequences.
     """
 
+def index_without_slots(
+    index: Sequence[tuple[_Buffer, _Buffer]], slots: bytes
+) -> tuple[_WindowHeader, list[tuple[bytes, Slice]]] | None:
+    """Filter a complete window index by a slot bitmap. Returns None if nothing changes."""
+
+def dedup_without_partitions(
+    values: Sequence[_Buffer], partitions: Sequence[tuple[int, int]]
+) -> list[bytes | None]:
+    """Filter values of index sections 6 and 7. A value with no entries left becomes None."""
+
 def seal_window(
     first_lsn: int, parts: Sequence[_Buffer], keyed: _Buffer
 ) -> tuple[_WindowHeader, list[tuple[bytes, Slice]]]:
@@ -537,6 +547,18 @@ class Replicas:
 
         Returns None if the follower no longer needs them.
         """
+
+    def prepare_drop(self, slots: Sequence[int]) -> None:
+        """Truncate the slots' uncommitted entries. Raises Unavailable if one is led or followed."""
+
+    def drop_slots(self, slots: Sequence[int]) -> list[tuple[int, int]]:
+        """Run ``prepare_drop``, then reset the slots in memory. Their topics are kept.
+
+        Returns their partitions as (topic id, number).
+        """
+
+    def unblock_sealing(self) -> bool:
+        """Re-append all uncommitted entries. Returns False if they cannot be moved yet."""
 
     def lose_peer(self, peer: int) -> None:
         """Reset replication with a peer after messages may have been lost."""

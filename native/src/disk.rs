@@ -64,6 +64,32 @@ fn build_window(
     Ok((header_dict(py, &window.header)?, to_pairs(py, window.pairs)))
 }
 
+#[pyfunction]
+#[allow(clippy::large_types_passed_by_value)] // PyO3 extracts arrays only by value.
+fn index_without_slots(
+    py: Python<'_>,
+    index: Vec<(View, View)>,
+    slots: disk::SlotBits,
+) -> PyResult<Option<PyWindow<'_>>> {
+    let index: Vec<_> = index.iter().map(|(key, value)| (&**key, &**value)).collect();
+    let window = py.detach(|| disk::without_slots(&index, &slots)).map_err(damaged)?;
+    window.map(|window| Ok((header_dict(py, &window.header)?, to_pairs(py, window.pairs)))).transpose()
+}
+
+#[pyfunction]
+fn dedup_without_partitions(
+    py: Python<'_>,
+    values: Vec<View>,
+    partitions: Vec<(u64, u16)>,
+) -> PyResult<Vec<Option<Bound<'_, PyBytes>>>> {
+    let (values, total) = slices(&values);
+    let filtered = released(py, total, || {
+        let partitions = partitions.into_iter().collect();
+        values.iter().map(|value| disk::dedup_without(value, &partitions)).collect::<Result<Vec<_>, _>>()
+    });
+    Ok(filtered.map_err(damaged)?.into_iter().map(|value| Some(PyBytes::new(py, &value?))).collect())
+}
+
 /// Decodes the little-endian u32 positions returned by `Engine.window`.
 fn positions(bytes: &[u8]) -> Vec<u32> {
     bytes.chunks_exact(4).map(|at| u32::from_le_bytes([at[0], at[1], at[2], at[3]])).collect()
@@ -334,6 +360,8 @@ impl LogScan {
 pub fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(cut_log, module)?)?;
     module.add_function(wrap_pyfunction!(build_window, module)?)?;
+    module.add_function(wrap_pyfunction!(index_without_slots, module)?)?;
+    module.add_function(wrap_pyfunction!(dedup_without_partitions, module)?)?;
     module.add_function(wrap_pyfunction!(seal_window, module)?)?;
     module.add_function(wrap_pyfunction!(find_key, module)?)?;
     module.add_function(wrap_pyfunction!(key_hash, module)?)?;

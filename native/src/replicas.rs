@@ -106,6 +106,18 @@ impl Replicas {
         to_bytes(py, self.engine.get().lock().edge.log.feed_stored(peer, &want, &envelopes, next))
     }
 
+    fn prepare_drop(&self, slots: Vec<u16>) -> PyResult<()> {
+        self.engine.get().lock().edge.log.prepare_drop(&slots).map_err(to_py)
+    }
+
+    fn drop_slots(&self, slots: Vec<u16>) -> PyResult<Vec<(u64, u16)>> {
+        self.engine.get().lock().edge.log.drop_slots(&slots).map_err(to_py)
+    }
+
+    fn unblock_sealing(&self) -> bool {
+        self.engine.get().lock().edge.log.unblock_sealing()
+    }
+
     fn lose_peer(&self, peer: u16) {
         self.engine.get().lock().edge.log.lose_peer(peer);
     }

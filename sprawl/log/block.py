@@ -9,16 +9,21 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
 
-from sprawl._native import build_window, check_index_value, window_header
+from sprawl._native import build_window, check_index_value, index_without_slots, window_header
 from sprawl.errors import LogDamaged
 from sprawl.limits import WINDOW_BYTES_MAX
+from sprawl.log.floors.state import dead_slots, load_floors
 from sprawl.log.store import Cleaned, Item, LogBytes, LogStore, Pruned
+from sprawl.model import slot_bits
 
 if TYPE_CHECKING:
     # This type exists only in the stub file.
     from sprawl._native import _WindowHeader
 
 _SECTIONS_COUNT: Final = 8
+
+PRUNED_STATE: Final = b"shed:"
+"""State key prefix of the windows that lack the bytes of batches which their index lists."""
 
 
 class Block(Struct, frozen=True):
@@ -71,15 +76,34 @@ def build_block(
         )
     parts: list[bytes] = []
     cleaned: list[tuple[int, int]] = []
+    reclaimed: list[tuple[int, int]] = []
+    gaps_are_dead = dead_slots(load_floors(store), first_lsn) and not any(
+        first_lsn <= int.from_bytes(name[len(PRUNED_STATE) :], "big") < end_lsn
+        for name in store.state_names(PRUNED_STATE)
+    )
     for part in store.iter_log(first_lsn, end_lsn):
         if isinstance(part, LogBytes):
             parts.append(part.data)
             continue
         if isinstance(part, Pruned):
-            raise LogDamaged(f"the log has no index for the pruned batches at {part.lsn}")
+            if not gaps_are_dead:
+                raise LogDamaged(f"the log has no index for the pruned batches at {part.lsn}")
+            reclaimed.append((part.lsn, part.end_lsn))
         # Pad absent ranges to preserve positions.
         parts.append(bytes(part.end_lsn - part.lsn))
         if isinstance(part, Cleaned):
             cleaned.append((part.lsn, part.end_lsn))
-    header, items = build_window(first_lsn, parts, True, sorted([*damaged, *cleaned]))
+    header, items = build_live_index(
+        store, first_lsn, parts, sorted([*damaged, *cleaned, *reclaimed])
+    )
     return Block(header, items, sum(end - start for start, end in cleaned))
+
+
+def build_live_index(
+    store: LogStore, first_lsn: int, parts: Sequence[bytes], skip: Sequence[tuple[int, int]]
+) -> tuple["_WindowHeader", Sequence[Item]]:
+    """Index a window's bytes, except for the ``skip`` ranges and the entries of dropped slots."""
+    built = build_window(first_lsn, parts, True, skip)
+    if dead := dead_slots(load_floors(store), first_lsn):
+        return index_without_slots(built[1], slot_bits(dead)) or built
+    return built

@@ -219,6 +219,17 @@ class Catalogue:
             self._count_segment(SegmentManifest(piece))
             yield end_lsn, piece
 
+    def reload(self) -> None:
+        """Recompute the statistics and clear the cache, after whole slots were deleted."""
+        with self._lock:
+            fresh = Catalogue(self._store)
+            for _, manifest in self.pieces():
+                fresh._count_segment(manifest)
+            self._sizes, self._times, self._revisions = fresh._sizes, fresh._times, fresh._revisions
+            self._slots.clear()
+            self._loaded_bytes = 0
+            self.changes += 1
+
     def count(self, states: Mapping[bytes, bytes]) -> None:
         """Add the segments in the state records ``states`` to the size and time statistics.
 

@@ -31,7 +31,7 @@ _SLOT: Final = b"slot:"
 _SUBSCRIPTION: Final = b"sub:"
 _SUBSCRIPTIONS_END: Final = b"subscriptions"
 _CLEANED: Final = b"cleaned:"
-_KNOWN: Final = b"known:"
+DEDUP_STATE: Final = b"known:"
 _KNOWN_PLACE: Final = struct.Struct(">QqBI")
 _ID: Final = struct.Struct(">Q")
 _PLACE: Final = struct.Struct(">QH")
@@ -213,11 +213,11 @@ def dedup_states(store: LogStore, window: Window) -> Iterator[dict[bytes, bytes]
     """
     if window.cleaned_bytes:
         return
-    there = set(store.state_names(_KNOWN + _ID.pack(window.first_lsn)))
+    there = set(store.state_names(DEDUP_STATE + _ID.pack(window.first_lsn)))
     for section in (_KEYS, _PRODUCERS):
         place = window.first_lsn, window.newest_ns, section
         named = (
-            (_KNOWN + _KNOWN_PLACE.pack(*place, number), value)
+            (DEDUP_STATE + _KNOWN_PLACE.pack(*place, number), value)
             for number, (_, value) in enumerate(
                 store.index_iter(_SECTION.pack(window.first_lsn, section))
             )
@@ -233,8 +233,8 @@ def load_dedup_states(store: LogStore, since_ns: int) -> dict[int, list[tuple[in
     The result maps each window's first position to its (section, index value) pairs.
     """
     found: dict[int, list[tuple[int, bytes]]] = {}
-    for name, value in store.state_iter(_KNOWN):
-        first_lsn, newest_ns, section, _ = _KNOWN_PLACE.unpack(name[len(_KNOWN) :])
+    for name, value in store.state_iter(DEDUP_STATE):
+        first_lsn, newest_ns, section, _ = _KNOWN_PLACE.unpack(name[len(DEDUP_STATE) :])
         if newest_ns >= since_ns:
             found.setdefault(first_lsn, []).append((section, value))
     return found
@@ -244,8 +244,8 @@ def expired_dedup_keys(store: LogStore, since_ns: int) -> list[bytes]:
     """Return the keys of the deduplication checkpoints that are older than ``since_ns``."""
     return [
         name
-        for name in store.state_names(_KNOWN)
-        if _KNOWN_PLACE.unpack(name[len(_KNOWN) :])[1] < since_ns
+        for name in store.state_names(DEDUP_STATE)
+        if _KNOWN_PLACE.unpack(name[len(DEDUP_STATE) :])[1] < since_ns
     ]
 
 

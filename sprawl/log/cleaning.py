@@ -12,7 +12,7 @@ from typing import Final, Protocol
 
 from msgspec import Struct
 
-from sprawl._native import Lifespans, build_window, cut_log
+from sprawl._native import Lifespans, cut_log
 from sprawl.errors import LogDamaged
 from sprawl.limits import (
     CLEANED_BYTES_MIN,
@@ -22,6 +22,7 @@ from sprawl.limits import (
     LOG_READ_BYTES_MAX,
     LOG_STRETCH_BYTES,
 )
+from sprawl.log.block import build_live_index
 from sprawl.log.checkpoint import cleaned_state, end_states, slot_states
 from sprawl.log.pruning.state import prune_state_key
 from sprawl.log.store import (
@@ -209,7 +210,7 @@ def plan_cleaning(store: LogStore, sparse: Sparse) -> tuple[Cleaning, Window]:
             skip.append((at, start))
         parts.append(data)
         at = end
-    header, index = build_window(window.first_lsn, parts, True, skip)
+    header, index = build_live_index(store, window.first_lsn, parts, skip)
     keys = {bytes(key) for key, _ in index}
     existing = store.index_iter(window.first_lsn.to_bytes(8, "big"))
     cleaned_bytes = sum(end - start for start, end in skip)

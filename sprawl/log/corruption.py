@@ -1,7 +1,7 @@
 """Collect the corrupt ranges found by reads, the scrubber and recovery. Each counts once."""
 
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 from typing import Final
 
 from sprawl.errors import LogDamaged
@@ -21,7 +21,7 @@ class CorruptionRegistry:
         self._is_known = is_known
         self._known: Final[set[tuple[int, ...]]] = set()
         self._listed: Final[list[DamagedRange]] = []
-        self._unrecoverable_count = 0
+        self._unrecoverable: Final[set[tuple[int, ...]]] = set()
         self._lock = threading.Lock()
 
     @property
@@ -32,7 +32,7 @@ class CorruptionRegistry:
     @property
     def own_count(self) -> int:
         """The number of corrupt ranges that may be intact on another node."""
-        return len(self._known) - self._unrecoverable_count
+        return len(self._known) - len(self._unrecoverable)
 
     @property
     def listed(self) -> Sequence[DamagedRange]:
@@ -56,7 +56,8 @@ class CorruptionRegistry:
         Return False if the range was already known.
         """
         is_new = self.note(found)
-        self._unrecoverable_count += is_new
+        if is_new:
+            self._unrecoverable.add((found.topic_id, found.partition, found.first, found.end))
         return is_new
 
     def record_unindexed(self, lsn: int, claim: Claim | None, why: str) -> None:
@@ -70,6 +71,18 @@ class CorruptionRegistry:
             return
         with self._lock:
             self._add((lsn,))
+
+    def forget(self, partitions: Container[tuple[int, ...]], live_lsn: int) -> None:
+        """Remove the ranges of dropped ``partitions``, and unindexed ones below ``live_lsn``."""
+        with self._lock:
+            self._known.difference_update(
+                [key for key in self._known if key[:2] in partitions]
+                + [key for key in self._known if len(key) == 1 and key[0] < live_lsn]
+            )
+            self._unrecoverable.intersection_update(self._known)
+            self._listed[:] = [
+                one for one in self._listed if (one.topic_id, one.partition) not in partitions
+            ]
 
     def _claimed(self, claim: Claim | None, why: str) -> DamagedRange | None:
         """Return the offsets in a corrupt entry's header if they are plausible, else None.

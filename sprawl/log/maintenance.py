@@ -240,6 +240,10 @@ class LogMaintenance:
             await self._enforce_size_limit()
             return self.dropped_windows - dropped
 
+    def suspended(self) -> contextlib.AbstractAsyncContextManager[None]:
+        """Return a context in which retention pauses and no window is deleted or cleaned."""
+        return self._round_lock
+
     def _is_frozen(self) -> bool:
         """Return True if windows must not change: they are being copied and space is sufficient."""
         return self._is_pinned() and self.state == "ok"

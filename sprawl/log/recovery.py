@@ -10,7 +10,7 @@ import struct
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from itertools import groupby
+from itertools import groupby, pairwise
 from typing import Final, Protocol
 
 from msgspec import Struct
@@ -44,6 +44,8 @@ from sprawl.log.checkpoint import (
     subscriptions_end,
 )
 from sprawl.log.corruption import Claim
+from sprawl.log.floors.indexes import finish_drop
+from sprawl.log.floors.state import dead_bytes_key, dead_slots, load_floors
 from sprawl.log.starts import Starts, start_state, was_clean_shutdown
 from sprawl.log.store import (
     FORMAT_IN_SLOTS,
@@ -191,10 +193,10 @@ def log_end(store: LogStore, windows: Sequence[Window]) -> int:
 
 
 def find_log(store: LogStore, starts: Starts) -> Found:
-    """Scan the log at startup, verifying its index and unsealed tail without writing.
+    """Scan the log at startup, verifying its index and unsealed tail.
 
     ``starts`` is the boot history from ``node.json``. Raises StartError if it does not match the
-    log, and LogDamaged for unrecoverable corruption.
+    log, and LogDamaged for unrecoverable corruption. Writes only to finish an interrupted drop.
     """
     index = _read_index(store)
     sealed_lsn = index.end_lsn
@@ -218,7 +220,7 @@ def find_log(store: LogStore, starts: Starts) -> Found:
         # The newest windows lost their headers. Rebuild them separately from the tail, because
         # their subscription records may be older than the checkpoint.
         tail = [(sealed_lsn, settled_lsn, index.fault), (settled_lsn, end_lsn, index.fault)]
-    for first_lsn, stop_lsn, fault in (*index.lost, *tail):
+    for first_lsn, stop_lsn, fault in _split_at_floors(store, [*index.lost, *tail]):
         bad = damaged_bytes(store, first_lsn, stop_lsn)
         lost += bad
         skip = [(one.lsn, one.end_lsn) for one in bad]
@@ -238,7 +240,7 @@ def find_log(store: LogStore, starts: Starts) -> Found:
         # Count every crash, even at the same position: readers may have seen unsynced messages.
         unclean[end_lsn] = unclean.get(end_lsn, 0) + 1
     return Found(
-        windows=tuple(windows),
+        windows=finish_drop(store, windows, built),
         end_lsn=end_lsn,
         built=built,
         stale=tuple(index.stale),
@@ -248,6 +250,16 @@ def find_log(store: LogStore, starts: Starts) -> Found:
         open_lsn=open_lsn,
         was_clean=was_clean,
     )
+
+
+def _split_at_floors(
+    store: LogStore, ranges: Sequence[tuple[int, int, str]]
+) -> Iterator[tuple[int, int, str]]:
+    """Split (start, end, fault) ranges whose window boundaries were lost. No window spans a floor."""
+    floors = sorted(set(load_floors(store).values()))
+    for start, end, fault in ranges:
+        for bounds in pairwise([start, *(lsn for lsn in floors if start < lsn < end), end]):
+            yield *bounds, fault
 
 
 def restore(
@@ -308,6 +320,8 @@ def restore(
     for window in found.windows:
         if window.first_lsn in found.built and window.cleaned_bytes:
             state |= cleaned_state(window.first_lsn, window.cleaned_bytes)
+    floors = load_floors(store)
+    state |= {dead_bytes_key(lsn): b"1" for lsn in found.built if dead_slots(floors, lsn)}
     items = [item for block in found.built.values() for item in block]
     store.put_commit((), items, deletes=found.stale, state=state, state_deletes=forgotten)
     return {key: record for key, record in (subscriptions | later).items() if record is not None}

@@ -19,6 +19,7 @@ from sprawl.limits import SCRUB_BYTES_PER_S, SCRUB_PAUSE_S, SCRUB_START_S
 from sprawl.log.block import build_block
 from sprawl.log.committer import Committer
 from sprawl.log.corruption import Claim, CorruptionRegistry
+from sprawl.log.floors.state import dead_slots, load_floors
 from sprawl.log.pool import Run
 from sprawl.log.recovery import damaged_state, known_damage
 from sprawl.log.stats import DamagedRange
@@ -187,6 +188,14 @@ class Scrubber:
             [key for key, _ in existing if key not in keys],
         )
 
+    def _is_dead(self, window: Window, end_lsn: int) -> bool:
+        """Return whether the unindexed corrupt range up to ``end_lsn`` held only dropped slots."""
+        return (
+            dead_slots(load_floors(self._store), window.first_lsn) != 0
+            and end_lsn not in known_damage(self._store, ())
+            and not self._has_bad_index(window)
+        )
+
     async def _report(self, window: Window, ranges: list[CorruptRange]) -> None:
         for start, end, why, claim in ranges:
             hit = await self._run(lambda: list(self._windows.batches_at(window, start, end)))  # noqa: B023
@@ -200,7 +209,7 @@ class Scrubber:
                     base + records,
                     why,
                 )
-            if not hit:
+            if not hit and not await self._run(partial(self._is_dead, window, end)):
                 # The index was rebuilt without this range, so it cannot name the batches.
                 await self._run(partial(self._corruption.record_unindexed, start, claim, why))
                 _log.error("damaged log: positions %d to %d hold no batch: %s", start, end, why)

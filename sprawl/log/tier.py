@@ -32,6 +32,8 @@ from sprawl.log.compaction.compactor import Compactor
 from sprawl.log.compaction.disk import WindowRewriter
 from sprawl.log.compaction.plan import Engine as CompactionEngine
 from sprawl.log.corruption import CorruptionRegistry
+from sprawl.log.floors.drop import Engine as FloorsEngine
+from sprawl.log.floors.drop import SlotFloors
 from sprawl.log.index_repair import IndexRepair
 from sprawl.log.journal import Engine as JournalEngine
 from sprawl.log.locator import Engine as LocatorEngine
@@ -86,6 +88,7 @@ class Engine(
     OldestEngine,
     FetchEngine,
     CompactionEngine,
+    FloorsEngine,
     Protocol,
 ):
     """The operations of the native engine that the disk tier and its components use."""
@@ -299,6 +302,8 @@ class DiskTier:
             compacted_slots=lambda: self.compactor.slots() if catalogue is None else 0,
         )
 
+        self.floors: Final = SlotFloors(self, engine, failed)
+
         self.reader: Final = PageReader(
             store,
             windows,
@@ -408,6 +413,7 @@ class DiskTier:
         for task in (self._compaction, self._early_maintenance):
             if task is not None:
                 task.cancel()
+        self.floors.cancel()
         self.sealer.cancel()
         self.reader.cancel()
         while lows := self._engine.take_start_offsets(START_OFFSETS_TAKEN_MAX):

@@ -67,6 +67,7 @@ class ReplicaStorage:
         self.new_copy: Final = disk.new_copy
         self.read_stream: Final = disk.lookups.read_stream
         self.serve_batches: Final = disk.remote_fetcher.serve_batches
+        self.drop_slots: Final = disk.floors.drop
         self.note_shared: Final = disk.replica.set_shared
         self.record_refetched: Final = disk.replica.mark_recovered
         self._listener: Listener | None = None
@@ -74,6 +75,7 @@ class ReplicaStorage:
     def use(self, listener: Listener) -> None:
         """Attach the listener whose clients wait for commits."""
         self._listener = listener
+        self._disk.floors.use(self.replicas, lambda: listener.on_replicated([]))
         self.ownership.attach(listener, lambda: listener.on_replicated([]))
 
     @property

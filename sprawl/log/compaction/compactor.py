@@ -2,7 +2,8 @@
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
@@ -73,6 +74,14 @@ class Compactor:
     def slots(self) -> Slots:
         """Return a bitmap of the slots of those partitions."""
         return slots_of({partition.slots[0] for partition in self.partitions()})
+
+    @asynccontextmanager
+    async def forgetting(self, slots: Slots) -> AsyncIterator[None]:
+        """Suspend compaction while ``slots`` are dropped, and discard their scan results."""
+        async with self._lock:
+            kept = {one.id for one in self.partitions() if not slots >> one.slots[0] & 1}
+            self._scanned = {key: last for key, last in self._scanned.items() if key in kept}
+            yield
 
     async def run(self) -> None:
         """Compact periodically until cancelled, using at most half of the time."""

@@ -105,7 +105,7 @@ class Pruner:
         self._age_ns = int(age_s * SECOND_NS)
         self._compacted_slots = compacted_slots
         self._compacted: Slots = 0
-        self._lock = asyncio.Lock()
+        self.lock = asyncio.Lock()
         # By window start: the retained slots that a window is fully pruned to, and the retry time
         # after a failure.
         self._pruned_to: dict[int, Slots] = {}
@@ -156,7 +156,7 @@ class Pruner:
 
         Raises Unavailable if peers cannot supply them yet, or LogDamaged if the window is corrupt.
         """
-        async with self._lock:
+        async with self.lock:
             await self._backfill(window, slots)
             yield
 
@@ -198,7 +198,7 @@ class Pruner:
     async def _backfill_retained(self, window: Window, share: RetainedSlots) -> None:
         retained = share.slots | self._compacted
         if self._pruned.of(window).slots & retained and self._maintenance.state != "refusing":
-            async with self._lock:
+            async with self.lock:
                 await self._backfill(window, retained)
 
     def _is_due(self, window: Window, share: RetainedSlots) -> bool:
@@ -226,7 +226,7 @@ class Pruner:
         surplus &= ~self._compacted
         ends = await get_confirmed() if surplus else {}
         prunable = surplus & slots_of(slot for slot, at in newest.items() if at < ends.get(slot, 0))
-        async with self._lock:
+        async with self.lock:
             if prunable:
                 await self._drop(window, share, prunable)
             if prunable != surplus:

@@ -15,12 +15,12 @@ from typing import Final, NamedTuple
 from sprawl._native import entries_of_slots, reshape_log
 from sprawl.errors import LogDamaged
 from sprawl.limits import PRUNE_STEP_BYTES, SLOTS_COUNT
-from sprawl.log.checkpoint import INTERNAL_ID_MAX
+from sprawl.log.block import PRUNED_STATE
+from sprawl.log.checkpoint import INTERNAL_ID_MAX, Changes
 from sprawl.log.store import LogStore, Pruned, Rewrite
 from sprawl.log.windows import Window
 from sprawl.model import Slots, slot_bits
 
-_STATE: Final = b"shed:"
 _VERSION: Final = 1
 _BITS_BYTES: Final = SLOTS_COUNT // 8
 _VALUE: Final = struct.Struct(f"<B?6xQ{_BITS_BYTES}s")
@@ -59,8 +59,8 @@ class PrunedWindows:
 
     def __init__(self, store: LogStore) -> None:
         self._states: Final = {
-            int.from_bytes(name[len(_STATE) :], "big"): _decode_state(value)
-            for name, value in store.state_iter(_STATE)
+            int.from_bytes(name[len(PRUNED_STATE) :], "big"): _decode_state(value)
+            for name, value in store.state_iter(PRUNED_STATE)
         }
 
     def __bool__(self) -> bool:
@@ -88,6 +88,14 @@ class PrunedWindows:
         """Update a window's state in memory. Persist it with ``prune_state_record``."""
         self._states[window.first_lsn] = state
 
+    def remove_slots(self, slots: Slots) -> Changes:
+        """Stop tracking dropped slots. Return the state records to write and to delete."""
+        deletes = self.forget(lambda first_lsn: not self._states[first_lsn].slots & ~slots)
+        for first_lsn, state in self._states.items():
+            self._states[first_lsn] = state._replace(slots=state.slots & ~slots)
+        states = {prune_state_key(lsn): _encode_state(state) for lsn, state in self._states.items()}
+        return states, deletes
+
     def forget(self, is_gone: Callable[[int], bool]) -> list[bytes]:
         """Drop the windows whose first position satisfies ``is_gone``. Return their state keys."""
         gone = list(filter(is_gone, self._states))
@@ -98,19 +106,22 @@ class PrunedWindows:
 
 def prune_state_record(window: Window, state: PruneState) -> dict[bytes, bytes]:
     """Encode a window's pruning state as a state record."""
-    value = _VALUE.pack(_VERSION, state.is_settled, state.shed_bytes, slot_bits(state.slots))
-    return {prune_state_key(window.first_lsn): value}
+    return {prune_state_key(window.first_lsn): _encode_state(state)}
+
+
+def _encode_state(state: PruneState) -> bytes:
+    return _VALUE.pack(_VERSION, state.is_settled, state.shed_bytes, slot_bits(state.slots))
 
 
 def prune_state_key(first_lsn: int) -> bytes:
     """Return the pruning state key of the window that starts at ``first_lsn``."""
-    return _STATE + first_lsn.to_bytes(8, "big")
+    return PRUNED_STATE + first_lsn.to_bytes(8, "big")
 
 
 def _decode_state(value: bytes) -> PruneState:
     if len(value) != _VALUE.size or value[0] != _VERSION:
         raise LogDamaged(
-            f"a state {_STATE.decode()} of the log is malformed, expected version {_VERSION}"
+            f"a state {PRUNED_STATE.decode()} of the log is malformed, expected version {_VERSION}"
         )
     _, is_settled, shed_bytes, bits = _VALUE.unpack(value)
     return PruneState(int.from_bytes(bits, "little"), shed_bytes, is_settled)

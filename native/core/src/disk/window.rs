@@ -1,4 +1,6 @@
 //! Builds a window's index with one pass over its log bytes, two sorts and one output allocation.
+pub(super) mod filter;
+
 use super::dedup_index::{
     KeyEntry, ProducerEntry, KEY_ENTRIES_MAX, KEY_ENTRY_LEN, PRODUCER_ENTRIES_MAX, PRODUCER_ENTRY_LEN,
 };

@@ -615,7 +615,7 @@ impl Log {
     }
 
     /// Re-appends all uncommitted envelopes. Returns `false` if they cannot be moved yet.
-    fn relocate_uncommitted(&mut self) -> bool {
+    pub(super) fn relocate_uncommitted(&mut self) -> bool {
         let Some(replicas) = &self.replicas else { return true };
         let mut open: Vec<(u16, Location)> = Vec::new();
         for (slot, stream) in (0_u16..).zip(&replicas.streams) {

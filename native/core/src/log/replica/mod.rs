@@ -11,6 +11,7 @@ mod apply;
 mod assignment;
 mod follower;
 mod leader;
+mod removal;
 mod subscription_records;
 mod ticks;
 mod wire;

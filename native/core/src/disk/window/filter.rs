@@ -1,0 +1,92 @@
+//! Removes dropped slots from a window's index, without reading the log.
+use super::super::dedup_index::{key_entries, producer_entries, KEY_ENTRY_LEN, PRODUCER_ENTRY_LEN};
+use super::super::entries::{lifetime_entries, PartitionEntries, SlotEntries};
+use super::super::index::{put, Key, Section, HEAD_LEN};
+use super::super::{has_slot, snapshot, Damage, Header, SlotBits};
+use super::{Builder, Window};
+use crate::arena::Tail;
+use crate::ids::slot_of_topic_id;
+use crate::limits::SLOTS_COUNT;
+use std::collections::BTreeSet;
+
+/// Key lengths of upload watermarks and manifest pieces, which start with their slot.
+const MANIFEST_KEY_LENS: [usize; 2] = [2, 14];
+
+/// Returns the slot of a topic or manifest record. Other records are not read from old indexes.
+fn slot_of_record(key: &[u8]) -> Option<u16> {
+    match key.try_into() {
+        Ok(topic_id) => Some(slot_of_topic_id(u64::from_be_bytes(topic_id))),
+        Err(_) => MANIFEST_KEY_LENS.contains(&key.len()).then(|| u16::from_be_bytes([key[0], key[1]])),
+    }
+}
+
+/// Returns a window's index without the entries of `slots`, or `None` if it has no such entries.
+/// `index` must be complete and in key order.
+pub fn without_slots(index: &[(&[u8], &[u8])], slots: &SlotBits) -> Result<Option<Window>, Damage> {
+    let (mut builder, mut header) = (Builder::default(), None);
+    let (mut dropped, mut has_dropped_records) = (BTreeSet::new(), false);
+    for &(key, value) in index {
+        match Key::parse(key)?.section() {
+            Section::Header => header = Some(Header::parse(value)?),
+            Section::Partitions => {
+                let entries = PartitionEntries::open(value)?;
+                for entry in (0..entries.len()).map(|at| entries.get(at)) {
+                    // Local metadata records have no real partition, and can belong to several slots.
+                    if has_slot(slots, entry.slot) && usize::from(entry.partition) < SLOTS_COUNT {
+                        dropped.insert((entry.topic_id, entry.partition));
+                    } else {
+                        builder.records += u64::from(entry.records);
+                        builder.batches.push(entry);
+                    }
+                }
+            }
+            Section::Slots => {
+                let entries = SlotEntries::open(value)?;
+                builder.streams.extend((0..entries.len()).map(|at| entries.get(at)));
+            }
+            Section::Bloom => {}
+            Section::Snapshot => {
+                for (key, record) in snapshot::entries(value)? {
+                    if slot_of_record(key).is_some_and(|slot| has_slot(slots, slot)) {
+                        has_dropped_records = true;
+                    } else {
+                        builder.states.put(key, record)?;
+                    }
+                }
+            }
+            Section::Lifetimes => builder.lifetimes.extend(lifetime_entries(value)?),
+            Section::Keys => builder.keys.extend(key_entries(value)?),
+            Section::Producers => builder.producers.extend(producer_entries(value)?),
+        }
+    }
+    let header = header.ok_or_else(|| Damage::new("the index has no header"))?;
+    if dropped.is_empty() && !has_dropped_records {
+        return Ok(None);
+    }
+    builder.streams.retain(|entry| !has_slot(slots, entry.slot));
+    builder.lifetimes.retain(|entry| !dropped.contains(&(entry.topic_id, entry.partition)));
+    builder.keys.retain(|entry| !dropped.contains(&(entry.topic_id, entry.partition)));
+    builder.producers.retain(|entry| !dropped.contains(&(entry.topic_id, entry.partition)));
+    builder.finish(header.first_lsn, header.end_lsn).map(Some)
+}
+
+/// Returns a value of section 6 or 7 without the entries of `partitions`, or `None` if none remain.
+pub fn dedup_without(value: &[u8], partitions: &BTreeSet<(u64, u16)>) -> Result<Option<Vec<u8>>, Damage> {
+    let (section, size, owners): (_, _, Vec<_>) = if value.get(1) == Some(&(Section::Keys as u8)) {
+        (Section::Keys, KEY_ENTRY_LEN, key_entries(value)?.map(|it| (it.topic_id, it.partition)).collect())
+    } else {
+        let owners = producer_entries(value)?.map(|it| (it.topic_id, it.partition));
+        (Section::Producers, PRODUCER_ENTRY_LEN, owners.collect())
+    };
+    let entries = value[HEAD_LEN..].chunks_exact(size).zip(owners);
+    let body: Vec<u8> = entries
+        .filter(|(_, owner)| !partitions.contains(owner))
+        .flat_map(|(entry, _)| entry)
+        .copied()
+        .collect();
+    Ok((!body.is_empty()).then(|| {
+        let mut tail = Tail::new(HEAD_LEN + body.len());
+        let range = put(&mut tail, section, body.len() / size, body.len(), |out| out.copy_from_slice(&body));
+        tail.chunk().bytes()[range].to_vec()
+    }))
+}

@@ -1,0 +1,174 @@
+"""A dropped slot leaves nothing behind but its topics, and can be replicated again."""
+
+import shutil
+
+import pytest
+
+from sprawl._native import Replicas, slot_of
+from sprawl.errors import Unavailable
+from sprawl.limits import SLOTS_COUNT
+from sprawl.log.checkpoint import load_subscriptions, subscription_states
+from tests.unit.log.storage_nodes import feed
+from tests.unit.log.test_cleaning import SECOND, House
+from tests.unit.log.test_dedup import put
+
+SLOT = slot_of("gone", 0)
+ALL = [(slot, 1) for slot in range(SLOTS_COUNT)]
+
+
+class Replica(House):
+    def open(self):
+        super().open()
+        self.replicas = Replicas(self.engine)
+        self.tier.floors.use(self.replicas, self.end_tick)
+
+    def end_tick(self):
+        self.engine.end_tick(self.now_ns)
+        self.tier.committer.wake()
+
+    async def drop(self, **options):
+        self.replicas.rest([(SLOT, 1)], self.now_ns)
+        await self.tier.floors.drop([SLOT], **options)
+
+    async def restart(self, directory=None):
+        assert await self.tier.stop()
+        self.number = 2 if directory else self.number + 1
+        self.directory = directory or self.directory
+        self.open()
+
+    async def catch_up(self, leader):
+        self.now_ns = leader.now_ns
+        self.replicas.follow(ALL, 0, self.now_ns)
+        for node in (self, leader):
+            node.replicas.lose_peer(0)
+        await feed(leader, self)
+        await self.tier.evict_memory()
+
+    def totals(self, topic):
+        held = self.held(topic)
+        return held["low_offset"], held["high_offset"], held["records"], held["bytes"]
+
+    def record_crashes(self, monkeypatch):
+        """Return a list that gains a copy of the directory after each transaction."""
+        copies = []
+        for name in ("put_commit", "rewrite"):
+
+            def write(*arguments, original=getattr(self.tier.store, name), **options):  # noqa: B008
+                original(*arguments, **options)
+                target = self.directory.with_name(f"crash-{len(copies)}")
+                copies.append(shutil.copytree(self.directory, target))
+
+            monkeypatch.setattr(self.tier.store, name, write)
+        return copies
+
+
+@pytest.fixture
+async def pair(tmp_path):
+    """A leader and its follower, each with two topics in three windows."""
+    leader, follower = nodes = Replica(tmp_path / "leader", 1), Replica(tmp_path / "follower", 1)
+    for node in nodes:
+        node.directory.mkdir()
+        node.open()
+        await node.tier.replica.become_replica()
+    leader.replicas.lead(ALL, [(0, False)], leader.now_ns)
+    leader.engine.topic_put("gone", {"ttl_s": 1_000})
+    for number in range(3):
+        await put(leader, "gone", f"key-{number}")
+        await leader.publish("gone", 20, 8_000)
+        await leader.publish("kept", 5)
+        await leader.tier.evict_memory()
+        await follower.catch_up(leader)
+    yield nodes
+    for node in nodes:
+        await node.tier.stop()
+
+
+async def assert_dropped(leader, follower):
+    assert follower.totals("gone") == (0, 0, 0, 0)
+    assert follower.engine.topic_get("gone")["config"]["ttl_s"] == 1_000
+    assert follower.replicas.positions([SLOT])[0][2:] == (0, 0, 0, 0)
+    assert await follower.tier.lookups.read_stream(SLOT, 0, 9, 1 << 20) is None
+    assert await follower.tier.lookups.find_key("key-1", 1 << 62) is None
+    assert await follower.messages("kept") == await leader.messages("kept")
+
+
+async def assert_level(leader, follower):
+    assert follower.totals("gone") == leader.totals("gone")
+    assert await follower.messages("gone", "kept") == await leader.messages("gone", "kept")
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+async def test_slot_leaves_and_returns(pair, restarts):
+    leader, follower = pair
+    for _ in range(2):
+        await follower.drop()
+        if restarts:
+            await follower.restart()
+        await assert_dropped(*pair)
+        await follower.catch_up(leader)
+        if restarts:
+            await follower.restart()
+        await assert_level(*pair)
+    await follower.assert_intact()
+    for age_s, count in ((960, 26), (100, 0)):
+        for node in pair:
+            node.now_ns += age_s * SECOND
+            while node.engine.sweep(node.now_ns):
+                pass
+        assert follower.totals("gone") == leader.totals("gone")
+        assert bool(follower.held("gone")["records"]) == bool(count)
+
+
+async def test_drop_is_atomic_at_every_crash_point(pair, monkeypatch):
+    leader, follower = pair
+    crashes = follower.record_crashes(monkeypatch)
+    await follower.drop(states={b"installing-test": b"1"})
+    outcomes = []
+    for directory in crashes[:]:
+        await follower.restart(directory)
+        outcomes.append(follower.tier.store.state_get(b"installing-test") is not None)
+        if outcomes[-1]:
+            await assert_dropped(*pair)
+            await follower.catch_up(leader)
+        await assert_level(*pair)
+    assert outcomes.count(True) >= 4 and not outcomes[0]
+
+
+async def test_checkpoints_of_deleted_windows_are_dropped(pair):
+    _, follower = pair
+    maintenance, prefix = follower.tier.maintenance, b"/" + SLOT.to_bytes(2)
+    config, progress = {prefix + b"s" + bytes(8): b"{}"}, {prefix + b"q" + bytes(18): b"x"}
+    await maintenance.put_states(subscription_states(config | progress))
+    await maintenance._drop(follower.tier.windows.all[0], follower.engine.discard_value)
+    assert follower.tier.store.state_names(b"known:")
+    await follower.drop()
+    await follower.restart()
+    assert load_subscriptions(follower.tier.store) == config
+    assert follower.totals("kept")[:2] == (5, 15)
+    follower.replicas.lead(ALL, [], follower.now_ns)
+    receipt = await put(follower, "gone", "key-0")
+    assert (receipt["offset"], receipt["duplicate"]) == (0, False)
+
+
+async def test_rebuilt_indexes_honour_the_floor(pair):
+    leader, follower = pair
+    await follower.drop()
+    await follower.catch_up(leader)
+    store = follower.tier.store
+    store.put_commit((), deletes=[key for key, _ in store.index_iter()])
+    await follower.restart()
+    await assert_level(*pair)
+    assert sum(window.batches for window in follower.tier.windows.all) < 100
+
+
+async def test_uncommitted_entries_do_not_block_a_drop(pair):
+    leader, _ = pair
+    leader.replicas.lead(ALL, [(0, True)], leader.now_ns)
+    await leader.publish("kept", 1)
+    await leader.publish("gone", 1)
+    with pytest.raises(Unavailable, match="leads or follows"):
+        await leader.tier.floors.drop([SLOT])
+    await leader.drop()
+    await leader.restart()
+    assert leader.totals("gone") == (0, 0, 0, 0)
+    assert leader.replicas.positions([slot_of("kept", 0)])[0][3] == 17
