@@ -2,6 +2,7 @@
 
 from unittest.mock import patch
 
+from sprawl.delivery import ownership
 from sprawl.delivery.ownership import Ownership
 
 
@@ -15,6 +16,11 @@ class LegacyOwnership(Ownership):
     @staticmethod
     def initial_layout():
         return "sharded"
+
+    async def _upgrade_layout(self):
+        """Leave the upgrade to the test for as long as this node stores every slot."""
+        if not all(map(self._replicas.stores, ownership._ALL)):
+            await super()._upgrade_layout()
 
     async def begin_if_unused(self):
         if self.initial_layout() == "coordinator":

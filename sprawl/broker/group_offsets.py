@@ -9,7 +9,8 @@ from sprawl.broker.await_offset import AHEAD, await_offset
 from sprawl.broker.engine import Engine
 from sprawl.broker.subscription_admin import flush_dead_letters, seek_subscription
 from sprawl.delivery.groups import Committed, Groups, Place, subscription_of
-from sprawl.delivery.subscriptions import Offsets, Subscriptions
+from sprawl.delivery.positions import Offsets
+from sprawl.delivery.subscriptions import Subscriptions
 from sprawl.errors import InvalidRequest
 from sprawl.security import rights
 from sprawl.security.principal import Principal
@@ -54,7 +55,7 @@ async def reset_offset(
     delivery.check_here(name)
     committed = groups.reset(place, offset)
     if name in delivery and delivery.table.get(name).native.reads(topic, partition):
-        await seek_subscription(engine, delivery, name, clamp_offsets(engine, offsets))
+        await seek_subscription(delivery, name, clamp_offsets(engine, offsets))
     return committed
 
 

@@ -5,16 +5,15 @@ These functions append to the log. Wait for ``DiskWaits.synced`` before reportin
 
 from collections.abc import Callable
 
-from sprawl.broker.await_offset import await_offset
-from sprawl.broker.engine import Engine
 from sprawl.delivery.config import SubscriptionConfig
+from sprawl.delivery.live import changed_error
+from sprawl.delivery.positions import Offsets
 from sprawl.delivery.push.manager import PushManager
-from sprawl.delivery.subscriptions import Offsets, Subscriptions
+from sprawl.delivery.subscriptions import Subscriptions
 from sprawl.errors import Conflict
 
 
 async def put_subscription(
-    engine: Engine,
     delivery: Subscriptions,
     pushing: PushManager,
     name: str,
@@ -27,14 +26,13 @@ async def put_subscription(
     """Create or update a subscription and its push delivery. Return True if it was created.
 
     Raises Conflict if it exists with different settings and ``replaces`` is false. ``authorize``
-    runs before each attempt, because another request may change the subscription in between.
+    runs after the last wait, because another request may change the subscription meanwhile.
     """
-
-    def put() -> str:
-        authorize()
-        return delivery.put(name, config, replaces=replaces, creator=creator)
-
-    outcome = await await_offset(engine, put)
+    positions = None
+    if delivery.applies_start(name, config, replaces=replaces):
+        positions = await delivery.positions.resolve(name, config, config.start)
+    authorize()
+    outcome = delivery.put(name, config, replaces=replaces, positions=positions, creator=creator)
     pushing.follow(name)
     return outcome == "created"
 
@@ -65,13 +63,14 @@ async def flush_dead_letters(
             )
 
 
-async def seek_subscription(
-    engine: Engine, delivery: Subscriptions, name: str, start: str | Offsets
-) -> None:
+async def seek_subscription(delivery: Subscriptions, name: str, start: str | Offsets) -> None:
     """Move a subscription to ``start`` on every node that serves it.
 
     A seek discards pending dead letters, so call ``flush_dead_letters`` first.
     """
-    remote = await await_offset(engine, lambda: delivery.seek(name, start))
-    if remote is not None:
+    live = delivery.table.get(name)
+    positions = await delivery.positions.resolve(name, live.config, start)
+    if delivery.table.get(name) is not live:
+        raise changed_error(name)
+    if (remote := delivery.seek(name, start, positions)) is not None:
         await remote

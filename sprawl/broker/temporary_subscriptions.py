@@ -46,18 +46,24 @@ class TemporarySubscriptions:
         name = name or self._new_name()
         self._authorized_config(name, topics)
         self.logged.subscribe(topics, name)
-        if group:
-            added = set(topics) - set(self._topics_of(name))
-            await await_replicated(self.engine, self.groups.committed_in(group, added))
-        # Another request may have changed the subscription during the wait.
-        config = self._authorized_config(name, topics)
-        added = set(config.topics) - set(self._topics_of(name))
-        committed = self.groups.committed_in(group, added) if group else ()
+        while True:
+            config = self._authorized_config(name, topics)
+            before = self._topics_of(name)
+            added = set(config.topics) - set(before)
+            committed = self.groups.committed_in(group, added) if group else ()
+            await await_replicated(self.engine, committed)
+            offsets = clamp_offsets(self.engine, committed)
+            resolve = self.delivery.positions.resolve
+            positions = await resolve(name, config, config.start, offsets) if added else None
+            # Another request may have changed the subscription during the waits.
+            if (self._authorized_config(name, topics), self._topics_of(name)) == (config, before):
+                break
         self.delivery.put(
             name,
             config,
             replaces=True,
-            offsets=clamp_offsets(self.engine, committed),
+            offsets=offsets,
+            positions=positions,
             creator=self.principal.name if self.principal else "",
         )
         self.pushing.follow(name)

@@ -15,6 +15,7 @@ from sprawl.delivery.ack_id import Place
 from sprawl.delivery.config import SubscriptionConfig
 from sprawl.delivery.records import Positioned, config_record, slot_of_subscription
 from sprawl.delivery.shard_rpc import Form
+from sprawl.delivery.topic_watch import TopicWatch
 from sprawl.errors import NotFound, SprawlError, Unavailable
 from sprawl.limits import DISK_READ_S_MAX
 from sprawl.model import Slots
@@ -221,6 +222,7 @@ class LiveSubscription:
         self._counters = counters
         self._now_ns = now_ns
         self._watcher: Watcher | None = None
+        self._watched: Subscription | TopicWatch = native
         self._waiting: deque[Waiter] = deque()
         # Consumers at their in-flight limit, waiting for acks instead of new messages.
         self._awaiting_credit: dict[_WaitingTask, None] = {}
@@ -303,16 +305,19 @@ class LiveSubscription:
     def use(self, native: Subscription, revision: int) -> None:
         """Switch to the Rust state machine of a new ``revision``, keeping consumers connected."""
         assert self._watcher is not None, "attach() must be called first"
-        self._watcher.unwatch(self.native)
         self.native, self.revision, self.scope = native, revision, 0
         self.attach(self._watcher)
         self.settled()
 
     def attach(self, watcher: Watcher) -> None:
-        """Register with the watcher for new-record notifications."""
+        """Register with the watcher for new topics and, if it can have consumers, new records."""
+        if self._watcher is not None:
+            self._watcher.unwatch(self._watched)
         self._watcher = watcher
         self._is_parked = False
-        watcher.watch(self.native, self.wake)
+        is_shard = self.revision and self.shards is None
+        self._watched = TopicWatch(self.native) if is_shard else self.native
+        watcher.watch(self._watched, self.wake)
 
     def take(self, options: PullOptions) -> PulledBatch | None:
         """Lease local messages without waiting. Returns None if empty, paused or out of credit."""
@@ -482,7 +487,7 @@ class LiveSubscription:
                 waiter.set_result(True)
         elif not self._is_parked and self._watcher is not None:
             self._is_parked = True
-            self._watcher.park(self.native)
+            self._watcher.park(self._watched)
 
     def _enqueue(self, waiter: Waiter, *, is_first: bool = False) -> None:
         """Add a waiter to the queue and resume new-record notifications."""
@@ -490,7 +495,7 @@ class LiveSubscription:
         if self._is_parked:
             assert self._watcher is not None, "parking requires a watcher"
             self._is_parked = False
-            self._watcher.unpark(self.native)
+            self._watcher.unpark(self._watched)
 
     def _serve(self, waiter: Waiter, outlet: Outlet, *, is_first: bool) -> bool:
         """Write available messages to a consumer's connection, and queue it for more.
@@ -574,8 +579,7 @@ class LiveSubscription:
 
     def replace(self) -> None:
         """Close a subscription that was reconfigured, telling its waiters to retry."""
-        changed = f"subscription {self.name[:64]!r} has changed; retry the request"
-        self._end(lambda: Unavailable(changed, retry_after_s=1))
+        self._end(lambda: changed_error(self.name))
 
     def credit(self, options: PullOptions) -> tuple[int, int]:
         """Return how many messages and bytes the consumer may receive now."""
@@ -600,7 +604,7 @@ class LiveSubscription:
         self._over.set()
         self._fail_waiters(error)
         assert self._watcher is not None, "attach() must be called first"
-        self._watcher.unwatch(self.native)
+        self._watcher.unwatch(self._watched)
 
     def _wake_with_credit(self) -> None:
         for waiter in [
@@ -671,6 +675,13 @@ def not_leader_error() -> Unavailable:
     """Build the retryable error for a subscription whose slot this node does not serve."""
     detail = "the leader for this subscription or group is changing; retry the request"
     return Unavailable(detail, code="no_leader", retry_after_s=1)
+
+
+def changed_error(name: str) -> Unavailable:
+    """Build the retryable error for a request that a reconfiguration interrupted."""
+    return Unavailable(
+        f"subscription {name[:64]!r} has changed; retry the request", retry_after_s=1
+    )
 
 
 def _gap(topic_id: int, partition: int, start: int, end: int, reason: str) -> dict[str, object]:

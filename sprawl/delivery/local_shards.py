@@ -1,26 +1,24 @@
-"""Run subscription shards for the partitions that this node leads, and handle owners' requests.
+"""Route subscription requests to slot leaders, and handle those for this node's shards.
 
 Invariants:
 
-- A shard serves a partition only under a committed revision, with all committed progress loaded.
 - A request has no effect unless the shard serves every slot that it names.
 - Acks and seeks are committed before the response is sent.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from contextlib import suppress
-from itertools import count, islice
+from itertools import count
 from typing import Any, Final, Protocol
 
-from sprawl._native import SlotSet
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.coordination import follow_directive, report_withheld
-from sprawl.delivery.inactive_shards import SavedProgress, effective_progress
 from sprawl.delivery.live import NEVER_NS, LiveSubscription, PullOptions, not_leader_error
-from sprawl.delivery.records import Records, progress_keys, progress_prefixes
-from sprawl.delivery.registry import SubscriptionInfo
+from sprawl.delivery.records import Records
 from sprawl.delivery.remote_shards import RemoteShards
+from sprawl.delivery.retention_holds import RetentionHolds
+from sprawl.delivery.shard_lifecycle import Read, ShardLifecycle
 from sprawl.delivery.shard_rpc import (
     Acknowledge,
     Address,
@@ -30,7 +28,10 @@ from sprawl.delivery.shard_rpc import (
     Inspect,
     NextChunk,
     Pull,
+    Query,
+    ReadStarts,
     Request,
+    Resolve,
     Response,
     Seek,
     Sent,
@@ -49,14 +50,9 @@ from sprawl.limits import (
     SHARD_RESPONSE_BYTES_MAX,
     SHARD_RPC_TIMEOUT_S,
 )
-from sprawl.model import Slots, slot_bits
+from sprawl.model import Slots
 
-# Number of subscriptions whose start positions are read in one batch.
-_AT_ONCE: Final = 64
 _DEAD_NS: Final = int(SHARD_DEAD_LETTER_POLL_S * SECOND_NS)
-
-Read = Callable[[Iterable[int], Sequence[bytes]], Awaitable[list[SavedProgress]]]
-"""Reads the committed progress records with the given key prefixes from the given slots."""
 
 
 class Leaders(Protocol):
@@ -83,7 +79,7 @@ class LocalShards:
     """Runs this node's shards: each subscription's state for the partitions that it leads.
 
     Also routes requests to other nodes' shards. ``read`` reads committed progress, ``learn``
-    applies newly committed records, and ``load_soon`` schedules a call to ``load``.
+    applies newly committed records, and ``load_soon`` schedules a call to ``lifecycle.load``.
     """
 
     def __init__(
@@ -91,6 +87,7 @@ class LocalShards:
         delivery: Subscriptions,
         records: Records,
         leaders: Leaders,
+        holds: RetentionHolds,
         *,
         read: Read,
         learn: Callable[[], None],
@@ -99,18 +96,15 @@ class LocalShards:
         self.node_id: Final = leaders.node_id
         self.spawn: Final = leaders.spawn
         self._delivery: Final = delivery
-        self._records: Final = records
+        self._holds: Final = holds
         self._leaders: Final = leaders
         assert delivery.edge is not None, "the server starts before the cluster"
         self._edge: Final = delivery.edge
-        self._read: Final = read
         self._learn: Final = learn
-        self._load_soon: Final = load_soon
         self._now_ns: Final = delivery.now_ns
-        # Subscriptions to load, and deleted subscriptions with their owner slots.
-        self._due: Final[dict[int, None]] = {}
-        self._deleted: Final[dict[int, int]] = {}
-        self._loaded = asyncio.Event()
+        self.lifecycle: Final = ShardLifecycle(
+            delivery, records, self, read=read, learn=learn, load_soon=load_soon
+        )
         # Remaining chunks of oversized responses, by token.
         self._chunks: Final[dict[int, memoryview]] = {}
         self._numbers: Final = count(1)
@@ -121,163 +115,11 @@ class LocalShards:
         """Create the client through which an owned subscription reaches other partition leaders."""
         return RemoteShards(live, self, self._now_ns)
 
-    # Loading and unloading shards
-
-    def config_changed(
-        self, number: int, before: SubscriptionInfo | None, listed: SubscriptionInfo | None
-    ) -> None:
-        """Stop or reload this node's part of subscription ``number`` after a committed change.
-
-        ``before`` is the old configuration, or None if there was none. ``listed`` is the new one,
-        or None after a deletion.
-        """
-        delivery = self._delivery
-        live = delivery.table.find(number)
-        is_old = live is not None and (listed is None or listed.revision != live.revision)
-        if live is not None and is_old and not delivery.table.is_owner(live):
-            delivery.loader.stop_shard(live)
-        if listed is None and before is not None and before.revision:
-            self._deleted[number] = before.slot
-            self._load_soon()
-        elif listed is not None and (live is not None or number in delivery.loader.inactive):
-            self._want(number)
-
-    def slots_added(self) -> None:
-        """Queue all sharded subscriptions for reloading after this node gained slots."""
-        self.slots_removed()
-        self._due.update(
-            dict.fromkeys(live.number for live in self._delivery.table.loaded if live.revision)
-        )
-
-    def slots_removed(self) -> None:
-        """Queue inactive shards for reloading after this node lost slots.
-
-        If this node had an uncommitted change as owner, its shard resumes the committed revision.
-        """
-        self._due.update(dict.fromkeys(self._delivery.loader.inactive))
-
-    def _want(self, number: int) -> None:
-        self._due[number] = None
-        self._load_soon()
-
-    async def load(self) -> None:
-        """Load local progress for the queued subscriptions, and clean up deleted ones.
-
-        Raises LogDamaged if their records are unreadable.
-        """
-        while self._due:
-            numbers = list(islice(self._due, _AT_ONCE))
-            for number in numbers:
-                del self._due[number]
-            await self._load(numbers)
-            self._loaded.set()
-            self._loaded = asyncio.Event()
-        while self._deleted:
-            await self._forget(*self._deleted.popitem())
-
-    async def _load(self, numbers: Sequence[int]) -> None:
-        wanted = {number: one for number in numbers if (one := self._to_serve(number)) is not None}
-        served = self._delivery.table.served
-        read = {number for number in wanted if self._needs_starts(number, served)}
-        prefixes = [prefix for number in read for prefix in progress_prefixes(number)]
-        starts: dict[int, list[SavedProgress]] = {}
-        for saved in await self._read({wanted[number].slot for number in read}, prefixes):
-            starts.setdefault(saved.number, []).append(saved)
-        # The records just read may belong to a revision that has not been applied yet.
-        self._learn()
-        served = self._delivery.table.served
-        scope = SlotSet(slot_bits(served))
-        for number, listed in wanted.items():
-            now = self._to_serve(number)
-            if now is None:
-                continue
-            if now.revision != listed.revision or (
-                number not in read and self._needs_starts(number, served)
-            ):
-                self._due[number] = None
-                continue
-            own = [saved for saved in starts.get(number, ()) if saved.slot == listed.slot]
-            self._serve(number, now, own, served, scope)
-
-    def _to_serve(self, number: int) -> SubscriptionInfo | None:
-        """Return the committed configuration of subscription ``number`` if it should run here."""
-        delivery = self._delivery
-        listed, live = delivery.registry.get(number), delivery.table.find(number)
-        if (
-            listed is None
-            or not listed.revision
-            or not (self._records.in_slots and delivery.table.slots)
-        ):
-            return None
-        if live is None:
-            # If this node is the owner, it has just deleted the subscription.
-            return None if listed.slot in delivery.table.slots else listed
-        return listed if live.revision == listed.revision else None
-
-    def _needs_starts(self, number: int, served: Slots) -> bool:
-        live = self._delivery.table.find(number)
-        if live is None or not live.scope or number in self._delivery.loader.inactive:
-            return True
-        return bool(int.from_bytes(live.native.remote_slots, "little") & served)
-
-    def _serve(
-        self,
-        number: int,
-        listed: SubscriptionInfo,
-        starts: Iterable[SavedProgress],
-        served: Slots,
-        scope: SlotSet,
-    ) -> None:
-        inactive = self._delivery.loader.inactive
-        live = self._delivery.table.find(number) or self._delivery.loader.create_shard(
-            number, listed
-        )
-        states = [
-            (saved.partition, saved.progress, saved.leases if _inherits(live, saved) else None)
-            for saved in effective_progress((*starts, *inactive.of(number)), listed.slot)
-        ]
-        self._delivery.loader.serve(live, served, scope, states)
-        inactive.take(number, lambda saved: live.native.serves(saved.partition))
-
-    async def _forget(self, number: int, name_slot: int) -> None:
-        """Write tombstones for a deleted subscription's progress in this node's slots.
-
-        ``number`` is its id, and ``name_slot`` the slot that its name hashes to.
-        """
-        found = self._delivery.loader.inactive.take(number)
-        if name_slot in self._delivery.table.slots:
-            found += await self._read([name_slot], progress_prefixes(number))
-        self._write_tombstones(found)
-
-    def sweep(self, is_known: Callable[[int], bool]) -> None:
-        """Delete progress of unknown subscriptions and topics. The node must be fully caught up.
-
-        ``is_known`` returns whether a topic id exists or was deleted only recently.
-        """
-        delivery = self._delivery
-        for number in delivery.loader.inactive:
-            is_gone = delivery.registry.get(number) is None and delivery.table.find(number) is None
-            inactive = delivery.loader.inactive
-            self._write_tombstones(
-                inactive.take(number)
-                if is_gone
-                else inactive.take(number, lambda saved: not is_known(saved.partition[0]))
-            )
-
-    def _write_tombstones(self, found: Iterable[SavedProgress]) -> None:
-        by_slot: dict[int, dict[bytes, None]] = {}
-        for saved in found:
-            keys = progress_keys(saved.number, saved.partition)
-            by_slot.setdefault(saved.slot, {}).update(dict.fromkeys(keys))
-        for slot in sorted(by_slot.keys() & self._delivery.table.slots):
-            # If the log is full, the slot's next leader cleans up instead.
-            with suppress(SprawlError):
-                self._records.write_all(slot, list(by_slot[slot].items()))
-
     # Owner side
 
     def tick(self) -> None:
         """Notify owned subscriptions of leader changes since the last call."""
+        self.lifecycle.tick()
         before, led = self._led, self._leaders.led()
         if led is before:
             return
@@ -307,7 +149,9 @@ class LocalShards:
         if node_id == self.node_id:
             return await self._execute(address, request, is_own=True)
         timeout_s = (
-            SHARD_RPC_TIMEOUT_S if isinstance(request, Pull | GetStats) else SHARD_COMMIT_TIMEOUT_S
+            SHARD_RPC_TIMEOUT_S
+            if isinstance(request, Pull | GetStats | Query)
+            else SHARD_COMMIT_TIMEOUT_S
         )
         return decode_response(
             await self._leaders.call(node_id, encode((address, request)), timeout_s)
@@ -339,6 +183,9 @@ class LocalShards:
         return response
 
     async def _execute(self, address: Address, request: Request, *, is_own: bool) -> Response:
+        if isinstance(request, Query):
+            slots = int.from_bytes(address.slots, "little")
+            return Response(data=encode(await self._query(slots, request)))
         live, response = await self._await_shard(address), Response()
         delivery, native = self._delivery, live.native
         match request:
@@ -372,6 +219,17 @@ class LocalShards:
                 response.has_more = True
         self._describe(live, response, wants_in_flight=address.wants_in_flight and not is_own)
         return response
+
+    async def _query(self, slots: Slots, query: Query) -> object:
+        if isinstance(query, Resolve):
+            return self._delivery.positions.handle(slots, query)
+        # Commits caused by a local fsync trigger no notification.
+        self._learn()
+        if isinstance(query, ReadStarts):
+            return await self.lifecycle.read_starts(query.numbers)
+        if slots & self._delivery.table.served:
+            raise not_leader_error()
+        return self._holds.revisions(slots)
 
     async def _take(self, live: LiveSubscription, take: Pull, response: Response) -> None:
         live.expire()
@@ -438,19 +296,14 @@ class LocalShards:
                 return live
             # Commits caused by a local fsync trigger no notification.
             self._learn()
-            listed = self._to_serve(address.number)
+            listed = self.lifecycle.to_serve(address.number)
             is_due = listed is not None and listed.revision == address.revision
             if is_due and not slots & ~self._delivery.table.served:
-                self._want(address.number)
+                self.lifecycle.want(address.number)
             left_s = deadline_s - asyncio.get_running_loop().time()
             # Fail fast if another node leads the slots; the owner will retry.
             if left_s <= 0 or slots & ~self._leaders.led().get(self.node_id, 0):
                 raise not_leader_error()
             with suppress(TimeoutError):
                 async with asyncio.timeout(min(left_s, OFFSET_WAIT_S / 50)):
-                    await self._loaded.wait()
-
-
-def _inherits(live: LiveSubscription, saved: SavedProgress) -> bool:
-    """Return True if a record's leases remain valid. They do not survive reconfiguration."""
-    return live.config.consumers_settle and max(1, saved.revision) == live.revision
+                    await self.lifecycle.changed()

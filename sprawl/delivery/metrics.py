@@ -83,7 +83,9 @@ class DeliveryMetrics:
             began_ns = self._now_ns()
             total, spent = 0, 0
             for live in tuple(loaded):
-                if self._is_scraped and (shards := remote_shards_of(live)) is not None:
+                # A hold keeps whole partitions until their shards have written their progress.
+                is_needed = self._is_scraped or live.config.hold_retention
+                if is_needed and (shards := remote_shards_of(live)) is not None:
                     spent += _REQUEST_COST * shards.start_idle()
                 backlog, first = Backlog(in_flight=live.native.in_flight_count), 0
                 is_done = False

@@ -48,6 +48,7 @@ _log: Final = logging.getLogger("sprawl.delivery")
 
 # Poll interval while waiting for this node to replicate all slots.
 _POLL_S: Final = 0.02
+_UPGRADE_RETRY_S: Final = 1.0
 _ALL: Final = frozenset(range(SLOTS_COUNT))
 # Long-running work yields to the event loop at this interval.
 _TURN_S: Final = 0.005
@@ -143,10 +144,12 @@ class Ownership:
             self._delivery,
             self._records,
             leaders,
+            self._holds,
             read=self._read,
             learn=self.apply_commits,
             load_soon=self._is_due.set,
         )
+        self._delivery.positions.router = self._shards
         return self._shards.handle
 
     def lead(self, slots: frozenset[int]) -> None:
@@ -255,7 +258,7 @@ class Ownership:
             for name in self._delivery.loader.give_up(lost):
                 self._changed(name)
             if self._shards is not None:
-                self._shards.slots_removed()
+                self._shards.lifecycle.slots_removed()
             self._route()
         self._is_due.set()
 
@@ -297,7 +300,7 @@ class Ownership:
             and self._engine.has_all
         ):
             self._sweep_ns = None
-            self._shards.sweep(self._engine.is_known)
+            self._shards.lifecycle.sweep(self._engine.is_known)
 
     async def run(self) -> None:
         """Scan all subscription records, then load newly led slots until cancelled.
@@ -334,9 +337,20 @@ class Ownership:
         """Load the subscriptions and shards of slots that are led but not yet served."""
         await self._load_slots()
         if self._shards is not None:
+            await self._upgrade_layout()
             await self._shard_all()
-            await self._shards.load()
+            await self._shards.lifecycle.load()
             await self._read_hold_progress()
+
+    async def _upgrade_layout(self) -> None:
+        """On the coordinator, replace an unsharded layout, whose owners must store all partitions."""
+        is_coordinator = COORDINATOR_SLOT in self._delivery.table.slots
+        if is_coordinator and not self.is_sharded and not self._is_unused():
+            try:
+                await self.finish()
+            except SprawlError as error:
+                _log.debug("Will retry the subscription layout upgrade: %s", error.detail)
+                asyncio.get_running_loop().call_later(_UPGRADE_RETRY_S, self._is_due.set)
 
     async def _shard_all(self) -> None:
         """Move owned subscriptions' progress tracking to the partition leaders, if enabled."""
@@ -397,7 +411,7 @@ class Ownership:
         if used:
             await self._take_over(sorted(used), legacy)
         if self._shards is not None:
-            self._shards.slots_added()
+            self._shards.lifecycle.slots_added()
             self._sweep_ns = self._delivery.now_ns() + UNKNOWN_TOPIC_GRACE_S * SECOND_NS
 
     async def _read_legacy(self) -> dict[int, SlotRecords]:
@@ -506,7 +520,7 @@ class Ownership:
             self._unread[number] = None
             self._is_due.set()
         if self._shards is not None:
-            self._shards.config_changed(number, before, listed)
+            self._shards.lifecycle.config_changed(number, before, listed)
 
     def _apply_unprefixed(self, key: bytes, value: bytes | None) -> None:
         if key == ACK_KEYS_KEY:

@@ -9,9 +9,9 @@ Invariants:
 
 import asyncio
 from collections import deque
-from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
-from typing import Any, Final, Protocol, cast
+from typing import Final, cast
 
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.coordination import ROUNDS_TO_RELEASE, Coordination
@@ -22,6 +22,13 @@ from sprawl.delivery.live import (
     PullOptions,
     not_leader_error,
 )
+from sprawl.delivery.shard_router import (
+    ShardRouter,
+    at_all_leaders,
+    read_chunks,
+    unknown_outcome_error,
+    unreachable_error,
+)
 from sprawl.delivery.shard_rpc import (
     Acknowledge,
     Address,
@@ -30,7 +37,6 @@ from sprawl.delivery.shard_rpc import (
     GetStats,
     Inspect,
     MessageState,
-    NextChunk,
     Poll,
     Position,
     Pull,
@@ -59,32 +65,6 @@ ELSEWHERE: Final = "elsewhere"
 _RETRY_NS: Final = int(SHARD_RETRY_S * SECOND_NS)
 _POLL_NS: Final = int(SHARD_POLL_S * SECOND_NS)
 _BYTES_MAX: Final = 2**32 - 1
-
-
-class ShardRouter(Protocol):
-    """Routes requests to slot leaders, including this node. Implemented by ``LocalShards``."""
-
-    @property
-    def node_id(self) -> str:
-        """This node's id."""
-
-    def leaders(self, slots: Slots) -> Mapping[str | None, Slots]:
-        """Group ``slots`` by leader. The key None holds leaderless slots."""
-
-    def request(
-        self, node_id: str | None, address: Address, request: Request
-    ) -> Awaitable[Response]:
-        """Execute a subscription request on a partition leader, which may be this node.
-
-        Raises SprawlError, whose outcome ``none`` means that it had no effect. A ``node_id`` of
-        None stands for leaderless slots and always fails.
-        """
-
-    def spawn(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
-        """Run a coroutine as a background task."""
-
-    def new_consumer(self) -> int:
-        """Allocate an unused consumer id."""
 
 
 class RemoteShards:
@@ -225,7 +205,7 @@ class RemoteShards:
             if failure is None or not poll_all:
                 return None
             if waited_s >= OFFSET_WAIT_S:
-                raise _unreached(failure)
+                raise unreachable_error(failure)
             await asyncio.sleep(SHARD_RETRY_S)
 
     async def _round(
@@ -281,11 +261,8 @@ class RemoteShards:
             response = await self._request(
                 node_id, slots, request, wants_in_flight=is_stream or is_auto
             )
-            while response.rest:
-                more = await self._router.request(
-                    node_id, self._address(0), NextChunk(response.rest)
-                )
-                response.data, response.rest = response.data + more.data, more.rest
+            if response.rest:
+                await read_chunks(self._router, node_id, response)
             if request.consumer in response.stalled:
                 # Let the disconnect take effect before the consumer pulls again.
                 await asyncio.sleep(0)
@@ -363,10 +340,10 @@ class RemoteShards:
 
         wanted = slots_of(slot for slot in slots.values() if slot is not None)
         try:
-            await self._at_all_leaders(wanted, forward_to, SHARD_LEADER_WAIT_S)
+            await at_all_leaders(self._router, wanted, forward_to, SHARD_LEADER_WAIT_S)
         except Unavailable as error:
             if "ok" in outcome:
-                raise _unknown(error) from error
+                raise unknown_outcome_error(error) from error
             raise
         # No shard knows the remaining ids, so their topics were purged.
         outcome[:] = ["stale" if result == ELSEWHERE else result for result in outcome]
@@ -408,12 +385,15 @@ class RemoteShards:
 
         try:
             with self._coordination.seeking():
-                await self._at_all_leaders(
-                    slots_of({slot for slot, _ in sought}), seek_at, SHARD_LEADER_WAIT_S
+                await at_all_leaders(
+                    self._router,
+                    slots_of({slot for slot, _ in sought}),
+                    seek_at,
+                    SHARD_LEADER_WAIT_S,
                 )
         except Unavailable as error:
             if is_begun:
-                raise _unknown(error) from error
+                raise unknown_outcome_error(error) from error
             raise
 
     async def stats(self) -> SubscriptionStats:
@@ -428,7 +408,7 @@ class RemoteShards:
 
         try:
             slots = self._remote_slots | slots_of(self._live.native.slots)
-            await self._at_all_leaders(slots, stats_at, OFFSET_WAIT_S)
+            await at_all_leaders(self._router, slots, stats_at, OFFSET_WAIT_S)
         except (Unavailable, Timeout):
             found.is_whole = False
         for stats in by_node.values():
@@ -449,7 +429,7 @@ class RemoteShards:
 
         async def check() -> None:
             try:
-                await self._at_all_leaders(self._remote_slots, check_at, OFFSET_WAIT_S)
+                await at_all_leaders(self._router, self._remote_slots, check_at, OFFSET_WAIT_S)
             except (Unavailable, Timeout):
                 ends.append(self._now_ns())
             done(max(ends))
@@ -465,35 +445,8 @@ class RemoteShards:
         async def request_at(node_id: str | None, led: Slots) -> None:
             responses.append(await self._request(node_id, led, request))
 
-        await self._at_all_leaders(slots, request_at, SHARD_LEADER_WAIT_S)
+        await at_all_leaders(self._router, slots, request_at, SHARD_LEADER_WAIT_S)
         return responses
-
-    async def _at_all_leaders(
-        self, slots: Slots, do: Callable[[str | None, Slots], Awaitable[object]], seconds: float
-    ) -> None:
-        """Run ``do`` for each leader of ``slots``, retrying failures that had no effect.
-
-        Raises Unavailable after ``seconds``, or Timeout as soon as an outcome is unknown.
-        """
-        loop = asyncio.get_running_loop()
-        deadline_s = loop.time() + seconds
-        while slots:
-            leaders = list(self._router.leaders(slots).items())
-            done = await asyncio.gather(*(do(*one) for one in leaders), return_exceptions=True)
-            failure: SprawlError | None = None
-            for (_, led), result in zip(leaders, done, strict=True):
-                if not isinstance(result, BaseException):
-                    slots &= ~led
-                elif not isinstance(result, SprawlError):
-                    raise result
-                elif result.outcome != "none":
-                    raise _unknown(result) from result
-                else:
-                    failure = result
-            if failure is not None:
-                if loop.time() >= deadline_s:
-                    raise _unreached(failure) from failure
-                await asyncio.sleep(SHARD_RETRY_S)
 
     async def _notify(self, node_id: str | None, request: Request) -> None:
         """Send a best-effort request to a node. On failure, drop its cached consumer state."""
@@ -591,13 +544,3 @@ def _joined(taken: Sequence[PulledBatch], options: PullOptions) -> PulledBatch |
     data = (b"," if options.form == "json" else b"").join(batch.data for batch in taken)
     gaps = tuple(gap for batch in taken for gap in batch.gaps)
     return PulledBatch(data, sum(batch.messages for batch in taken), gaps)
-
-
-def _unreached(failure: SprawlError) -> Unavailable:
-    detail = f"a partition leader of this subscription is unreachable: {failure.detail}"
-    return Unavailable(detail, code="no_leader", retry_after_s=1)
-
-
-def _unknown(failure: SprawlError) -> Timeout:
-    detail = f"the request may not have been applied to all partitions: {failure.detail}"
-    return Timeout(detail, code="leader_lost")

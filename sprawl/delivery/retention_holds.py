@@ -14,6 +14,8 @@ from sprawl.delivery.inactive_shards import Rank, SavedProgress
 from sprawl.delivery.live import Watcher, new_native
 from sprawl.delivery.records import Partition
 from sprawl.delivery.registry import SubscriptionInfo
+from sprawl.delivery.topic_watch import TopicWatch
+from sprawl.model import Slots
 
 _Ahead = dict[tuple[int, Partition], tuple[Subscription, bytes]]
 
@@ -24,6 +26,7 @@ class _Held(NamedTuple):
     listed: SubscriptionInfo
     native: Subscription
     ranks: dict[Partition, Rank]
+    watch: TopicWatch
 
 
 class RetentionHolds:
@@ -53,7 +56,9 @@ class RetentionHolds:
         Ignored if a record with a higher ``SavedProgress.rank`` was applied. ``is_late`` marks a
         record from a background read, which also loses ties.
         """
-        if (held := self._by_number.get(saved.number)) is None:
+        held = self._by_number.get(saved.number)
+        # An older revision may be superseded by a start position in a slot that is not stored here.
+        if held is None or saved.revision < held.listed.revision:
             return
         rank, known = saved.rank(held.listed.slot), held.ranks.get(saved.partition)
         if known is None or rank > known or (rank == known and not is_late):
@@ -82,6 +87,13 @@ class RetentionHolds:
         held = self._by_number.get(number)
         return () if held is None else (held.listed.slot, *held.native.slots)
 
+    def revisions(self, slots: Slots) -> dict[int, int]:
+        """Map the id of each holding subscription that is owned by ``slots`` to its revision."""
+        holds = self._by_number.items()
+        return {
+            number: one.listed.revision for number, one in holds if slots >> one.listed.slot & 1
+        }
+
     def replace(self, number: int, listed: SubscriptionInfo | None) -> bool:
         """Update the retention hold of subscription ``number`` to the configuration ``listed``.
 
@@ -94,19 +106,19 @@ class RetentionHolds:
         if known is not None and known.listed == listed:
             # Only the paused flag changed.
             return False
-        before = None if known is None else self._by_number.pop(number).native
+        self._by_number.pop(number, None)
         holds = listed is not None and listed.config.hold_retention
         if listed is not None and holds:
             native = new_native(self._engine, self._seal, number, None, listed.config)
             native.hold()
             # An unsharded subscription rewrites all its progress when it starts to hold.
-            for state in () if before is None else before.states():
+            for state in () if known is None or listed.revision else known.native.states():
                 native.follow(*state)
-            self._by_number[number] = _Held(listed, native, {})
-            self._watcher.watch(native, _nothing)
-        if before is not None:
-            self._watcher.unwatch(before)
-            before.release_hold()
+            held = self._by_number[number] = _Held(listed, native, {}, TopicWatch(native))
+            self._watcher.watch(held.watch, _nothing)
+        if known is not None:
+            self._watcher.unwatch(known.watch)
+            known.native.release_hold()
         return listed is not None and holds and listed.revision > 0
 
 

@@ -1,10 +1,11 @@
-"""The MessagePack requests that a subscription's owner sends to its shards, and the response.
+"""The MessagePack requests between a subscription's owner and its shards, and the response.
 
 Every request names the revision and slots it is meant for. Numbers are range-checked while
 decoding. A malformed message closes the link.
 """
 
-from typing import Annotated, Final, Literal
+from collections.abc import Sequence
+from typing import Annotated, Final, Literal, TypeVar
 
 import msgspec
 from msgspec import Meta, Struct
@@ -25,6 +26,10 @@ Verb = Literal["ack", "nack", "defer", "extend", "term"]
 Form = Literal["json", "ndjson", "sse", "ws-json"]
 """Output formats: JSON array elements, JSON lines, server-sent events or WebSocket frames."""
 
+STARTS_BATCH_MAX: Final = 64
+"""The number of subscriptions whose start positions are read together."""
+
+_T = TypeVar("_T")
 _U64 = Annotated[int, Meta(ge=0)]
 _U32 = Annotated[int, Meta(ge=0, lt=2**32)]
 _I63 = Annotated[int, Meta(ge=0, le=2**63 - 1)]
@@ -140,8 +145,43 @@ class Inspect(_Request, tag=9):
     offset: _I63
 
 
+class Resolve(_Request, tag=10):
+    """Return the positions that a seek to ``start`` would have in the addressed slots."""
+
+    number: _U64
+    name: str
+    topics: tuple[str, ...]
+    dead_letter: str
+    start: str | Sequence[tuple[str, Annotated[int, Meta(ge=0, lt=2**16)], _U64]]
+
+
+class ReadStarts(_Request, tag=11):
+    """Return the revisions and start positions of subscriptions that the receiver owns."""
+
+    numbers: Annotated[list[_U64], Meta(max_length=STARTS_BATCH_MAX)]
+
+
+class ListHolds(_Request, tag=12):
+    """Return the revision of each subscription in the addressed slots that holds retention.
+
+    Rejected if the receiver serves one of the slots, because the list could then change.
+    """
+
+
+Query = Resolve | ReadStarts | ListHolds
+"""A read-only request that needs no shard. Its result is MessagePack in ``Response.data``."""
+
 Request = (
-    Pull | Acknowledge | Sent | Poll | GetStats | FlushDeadLetters | Seek | NextChunk | Inspect
+    Pull
+    | Acknowledge
+    | Sent
+    | Poll
+    | GetStats
+    | FlushDeadLetters
+    | Seek
+    | NextChunk
+    | Inspect
+    | Query
 )
 
 
@@ -218,3 +258,11 @@ def decode_response(body: bytes) -> Response:
         return _responses.decode(body)
     except _MALFORMED as error:
         raise LinkBroken(f"malformed subscription shard response: {error}") from error
+
+
+def decode_result(data: bytes, kind: type[_T]) -> _T:
+    """Decode the result of a query. Raises LinkBroken if it is malformed."""
+    try:
+        return msgspec.msgpack.decode(data, type=kind)
+    except _MALFORMED as error:
+        raise LinkBroken(f"malformed subscription query result: {error}") from error

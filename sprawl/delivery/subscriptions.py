@@ -7,7 +7,7 @@ before they respond.
 import logging
 import secrets
 from bisect import bisect_left
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from heapq import merge
 from itertools import islice, takewhile
 from operator import attrgetter
@@ -25,6 +25,7 @@ from sprawl.delivery.live import LiveSubscription, PullOptions, not_leader_error
 from sprawl.delivery.loader import SubscriptionLoader
 from sprawl.delivery.losses import LossMonitor
 from sprawl.delivery.metrics import TICKS_PER_S, DeliveryMetrics
+from sprawl.delivery.positions import Offsets, PositionResolver, Positions, seek_locally
 from sprawl.delivery.progress_writer import ProgressWriter
 from sprawl.delivery.records import (
     ACK_KEYS_KEY,
@@ -42,7 +43,6 @@ from sprawl.delivery.stats import SubscriptionStats, collect_stats
 from sprawl.delivery.table import SubscriptionTable
 from sprawl.errors import (
     Conflict,
-    InvalidRequest,
     RateLimited,
 )
 from sprawl.limits import (
@@ -54,9 +54,6 @@ from sprawl.limits import (
 _CONSUMERS_MAX: Final = (1 << 32) - 1
 
 _log: Final = logging.getLogger("sprawl.delivery")
-
-Offsets = Sequence[tuple[str, int, int]]
-"""Seek targets as (topic, partition, offset)."""
 
 
 class Edge(Protocol):
@@ -107,6 +104,7 @@ class Subscriptions:
         self.loader: Final = SubscriptionLoader(
             self.table, self.factory, self.writer, self.scheduler, self.metrics, records, now_ns
         )
+        self.positions: Final = PositionResolver(self.table, self.factory, now_ns)
         self._background: Final = self._background_jobs()
         self.loader.take_over(slots, found)
 
@@ -188,12 +186,14 @@ class Subscriptions:
         *,
         replaces: bool = False,
         offsets: Offsets = (),
+        positions: Positions | None = None,
         creator: str = "",
     ) -> Literal["created", "replaced", "same"]:
         """Create a subscription, or reconfigure it if ``replaces`` is set. Idempotent.
 
         A replacement keeps its progress and ``creator``, and redelivers in-flight messages. New
         topics start at ``offsets`` if listed there, and otherwise at ``config.start``.
+        ``positions`` is the result of resolving both, which remote partitions require.
 
         Raises Conflict for a different existing configuration, RateLimited at the subscription
         limit, InvalidRequest for a configuration that cannot be stored, and Unavailable if the slot
@@ -217,8 +217,11 @@ class Subscriptions:
         live.creator = creator if known is None else known.creator
         has_new = self.applies_start(name, config, replaces=replaces)
         if has_new:
-            self._seek(live, config.start)
-            live.native.seek_in([one for one in offsets if live.native.reads(*one[:2])])
+            if positions is None:
+                seek_locally(live.native, config.start, self.now_ns())
+                live.native.seek_in([one for one in offsets if live.native.reads(*one[:2])])
+            else:
+                live.native.seek_to([position for _, position in positions])
             live.positioned = _positioned(
                 config.start, self.now_ns(), is_new=known is None and not offsets
             )
@@ -246,22 +249,27 @@ class Subscriptions:
         self._records.write(live.slot, *live.config_record())
         live.settled()
 
-    def seek(self, name: str, start: str | Offsets) -> "Awaitable[None] | None":
+    def seek(
+        self, name: str, start: str | Offsets, positions: Positions | None = None
+    ) -> "Awaitable[None] | None":
         """Move a subscription to a read's ``from`` position or to explicit offsets.
 
         A cursor or an offset list affects only the partitions it names. Their outstanding ack ids
         become stale. Raises NotFound or InvalidRequest without changing anything.
 
-        If there are remote shards, returns an awaitable that performs the seek and may raise
-        Unavailable or Timeout.
+        Remote partitions require ``positions``, the result of resolving ``start``. If there are
+        any, returns an awaitable that performs the seek and may raise Unavailable or Timeout.
         """
         live = self.table.get(name)
         if (shards := remote_shards_of(live)) is not None:
-            whole = self.factory.create(live.number, name, live.config)
-            self._seek(whole, start)
+            if positions is None:
+                # This node leads the partitions, but its shard has not loaded them yet.
+                whole = self.factory.create(live.number, name, live.config).native
+                seek_locally(whole, start, self.now_ns())
+                positions = whole.seek_positions()
             self._record_seek(live, start)
-            return shards.seek(whole.native.seek_positions())
-        self._seek(live, start)
+            return shards.seek(positions)
+        seek_locally(live.native, start, self.now_ns())
         self._record_seek(live, start)
         write_progress([live.native], False, self.now_ns())
         live.mark_busy()
@@ -411,16 +419,6 @@ class Subscriptions:
             idle_s = live.config.idle_expiry_s
             _log.info("subscription %s was idle for %g s: deleted", live.name, idle_s)
             self.delete(live.name)
-
-    def _seek(self, live: LiveSubscription, start: str | Offsets) -> None:
-        try:
-            if isinstance(start, str):
-                live.native.seek(start, self.now_ns())
-            else:
-                live.native.seek_in(start)
-        except InvalidRequest as error:
-            location = "/from" if isinstance(start, str) else "/offsets"
-            raise InvalidRequest(error.detail, code=error.code, location=location) from error
 
 
 def _positioned(start: str, now_ns: int, *, is_new: bool) -> Positioned:

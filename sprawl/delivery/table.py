@@ -115,6 +115,8 @@ class SubscriptionTable:
         if live.revision:
             assert self.new_shard_client is not None, "sharding requires cluster links"
             live.shards = self.new_shard_client(live)
+            if self._watcher is not None:
+                live.attach(self._watcher)
             self.unsharded.pop(live, None)
         else:
             self.unsharded[live] = None

@@ -151,6 +151,9 @@ def _parts() -> dict[str, Mapping[str, bytes]]:
         shard_rpc.FlushDeadLetters(),
         shard_rpc.Seek([((last, 3), 9, 1_700_000_000_000_000_000)]),
         shard_rpc.NextChunk(1),
+        shard_rpc.Resolve(last, "work", ("jobs.>",), "work.dead", [("jobs.eu", 3, 9)]),
+        shard_rpc.ReadStarts([1, last]),
+        shard_rpc.ListHolds(),
     )
     gap = {"topic_id": "t", "partition": 3, "from": 0, "to": 9, "reason": "retention"}
     shown = PartitionSummary("jobs", last, 3, 9, 12, 3, 1, 0, 0, 0, None)

@@ -74,6 +74,8 @@ CORES: Final = {
         "remote_shards",
         "retention_holds",
         "scheduler",
+        "shard_lifecycle",
+        "shard_router",
         "shard_rpc",
         "subscriptions",
         "table",

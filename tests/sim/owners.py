@@ -76,7 +76,8 @@ class Owner:
             if await at.ownership.begin_if_unused():
                 # Subscriptions have just moved to their slots, so retry on the new owner.
                 return False
-            if at.all.put(account.name, config, replaces=True) == "created":
+            positions = await at.all.positions.resolve(account.name, config, config.start)
+            if at.all.put(account.name, config, replaces=True, positions=positions) == "created":
                 self._ledger.check_absence(at, account)
             live, term = at.all.table.get(account.name), self._ledger.term(at, account)
             self._ledger.check_presence(at, account, live)
@@ -146,8 +147,11 @@ class Owner:
         async def seek(at: Delivery) -> bool:
             live = at.all.table.get(account.name)
             known = [topic for topic in live.config.topics if live.native.reads(topic, 0)]
+            positions = await at.all.positions.resolve(account.name, live.config, start)
+            if at.all.table.get(account.name) is not live:
+                return False
             account.seeks_count += 1
-            if (elsewhere := at.all.seek(account.name, start)) is not None:
+            if (elsewhere := at.all.seek(account.name, start, positions)) is not None:
                 await elsewhere
             await at.settled()
             if (live.number, live.config) != (account.number, account.config):

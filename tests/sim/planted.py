@@ -28,7 +28,7 @@ from sprawl.cluster.replication.messages import LogPosition
 from sprawl.cluster.replication.replicator import Replicator
 from sprawl.cluster.replication.roles import SlotRoles
 from sprawl.cluster.replication.streams import PeerStreams
-from sprawl.delivery import factory, local_shards, ownership, progress_writer, records
+from sprawl.delivery import factory, ownership, progress_writer, records, shard_lifecycle
 from sprawl.delivery.inactive_shards import SavedProgress
 from sprawl.delivery.live import LiveSubscription
 from sprawl.delivery.loader import SubscriptionLoader
@@ -521,7 +521,7 @@ def _parts_unused() -> None:
 def _leases_not_inherited() -> None:
     """A partition's new leader redelivers in-flight messages immediately."""
     consumers.every = 1
-    local_shards._inherits = lambda *_: False  # type: ignore[assignment]
+    shard_lifecycle._inherits = lambda *_: False  # type: ignore[assignment]
 
 
 def _part_not_asked_again() -> None:

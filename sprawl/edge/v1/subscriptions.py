@@ -20,9 +20,9 @@ from sprawl.broker.subscription_admin import (
 from sprawl.broker.topic_name import check_topic_name
 from sprawl.delivery.config import SubscriptionConfig, check_name, read_config
 from sprawl.delivery.live import LiveSubscription
+from sprawl.delivery.positions import Offsets
 from sprawl.delivery.redrive_topics import reject_redrive_topic
 from sprawl.delivery.stats import SubscriptionStats
-from sprawl.delivery.subscriptions import Offsets
 from sprawl.edge.call import Call
 from sprawl.edge.consumer_requests import ack_command, encode_pull_response, open_consumer
 from sprawl.edge.first_use import reroute_on_first_use
@@ -73,7 +73,6 @@ async def put(call: Call) -> Response:
         reason = "it applies only to added topics; use seek to move the subscription"
         call.warnings.append(ignored("field", "from", reason))
     is_new = await put_subscription(
-        call.engine,
         call.context.delivery,
         call.context.pushing,
         name,
@@ -174,7 +173,7 @@ async def seek(call: Call) -> Response:
     await flush_dead_letters(call.context.delivery, call.path["name"], start)
     # The subscription may have been replaced during the waits.
     subscription_access.require_manage(call.principal, call.context.delivery, call.path["name"])
-    await seek_subscription(call.engine, call.context.delivery, call.path["name"], start)
+    await seek_subscription(call.context.delivery, call.path["name"], start)
     return await _describe_when_durable(call)
 
 
