@@ -1,6 +1,6 @@
 //! Append-only memory with one writer and many readers. This is the crate's only `unsafe` code.
 //!
-//! A [`Chunk`] is a zeroed allocation of fixed capacity. Its unique [`Tail`] writes beyond `len`
+//! A [`Chunk`] is an initialized allocation of fixed capacity. Its unique [`Tail`] writes beyond `len`
 //! and publishes by raising `len`. A [`Slice`] is a reference-counted view of published, immutable
 //! bytes, so it stays valid during a socket write even if the ring evicts the chunk.
 #![allow(unsafe_code)]
@@ -27,9 +27,17 @@ impl Chunk {
     fn new(capacity: usize) -> Self {
         // Zeroed memory of this size comes from the kernel untouched, so an unused chunk costs
         // address space only.
-        let memory: Box<[u8]> = vec![0; capacity].into_boxed_slice();
-        let start = NonNull::from(Box::leak(memory)).cast::<u8>();
-        Self { start, capacity, len: AtomicUsize::new(0) }
+        let mut chunk = Self::filled(vec![0; capacity]);
+        *chunk.len.get_mut() = 0;
+        chunk
+    }
+
+    /// Creates a full chunk that owns `bytes`.
+    #[must_use]
+    pub fn filled(bytes: Vec<u8>) -> Self {
+        let capacity = bytes.len();
+        let start = NonNull::from(Box::leak(bytes.into_boxed_slice())).cast::<u8>();
+        Self { start, capacity, len: AtomicUsize::new(capacity) }
     }
 
     /// Bytes published so far.
@@ -53,8 +61,7 @@ impl Chunk {
     /// All published bytes.
     #[must_use]
     pub fn bytes(&self) -> &[u8] {
-        // SAFETY: `[0, len)` lies inside the allocation, was initialised (zeroed, then written) and
-        // is immutable.
+        // SAFETY: `[0, len)` lies inside the allocation, is initialized and is immutable.
         unsafe { std::slice::from_raw_parts(self.start.as_ptr(), self.len()) }
     }
 }
@@ -62,7 +69,7 @@ impl Chunk {
 impl Drop for Chunk {
     fn drop(&mut self) {
         let memory = std::ptr::slice_from_raw_parts_mut(self.start.as_ptr(), self.capacity);
-        // SAFETY: `memory` is exactly the box leaked in `new`, and no view outlives the last
+        // SAFETY: `memory` is exactly the box leaked in `filled`, and no view outlives the last
         // reference to the chunk.
         drop(unsafe { Box::from_raw(memory) });
     }
@@ -80,13 +87,21 @@ impl Tail {
         Self { chunk: Arc::new(Chunk::new(capacity)) }
     }
 
+    /// Empties a chunk for reuse without zeroing it. Returns `None` if it has other references.
+    #[must_use]
+    pub fn recycle(mut chunk: Arc<Chunk>) -> Option<Self> {
+        *Arc::get_mut(&mut chunk)?.len.get_mut() = 0;
+        Some(Self { chunk })
+    }
+
     /// Bytes still free.
     #[must_use]
     pub fn room(&self) -> usize {
         self.chunk.capacity - self.chunk.len()
     }
 
-    /// Calls `write` on the next `size` zeroed bytes, publishes them and returns their offset.
+    /// Calls `write` on the next `size` bytes, publishes them and returns their offset. They are
+    /// zero unless the chunk was recycled.
     ///
     /// # Panics
     /// If `size` exceeds [`Tail::room`].

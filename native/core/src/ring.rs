@@ -30,6 +30,8 @@ pub struct Ring {
     chunk_bytes: usize,
     bytes_max: usize,
     allocated: usize,
+    /// The chunk evicted last. Reusing it avoids zeroing a new one.
+    spare: Option<Arc<Chunk>>,
 }
 
 impl Ring {
@@ -51,6 +53,7 @@ impl Ring {
             chunk_bytes,
             bytes_max,
             allocated: chunk_bytes,
+            spare: None,
         }
     }
 
@@ -94,7 +97,7 @@ impl Ring {
         self.allocated + self.chunk_bytes > self.bytes_max
     }
 
-    /// Appends `size` bytes written by `write` and returns where they begin. They are contiguous.
+    /// Appends `size` contiguous bytes and returns where they begin. `write` must overwrite all of them.
     pub fn append(&mut self, size: usize, write: impl FnOnce(&mut [u8])) -> Position {
         if size > self.tail.room() {
             self.roll(size.max(self.chunk_bytes));
@@ -104,7 +107,8 @@ impl Ring {
     }
 
     fn roll(&mut self, capacity: usize) {
-        let full = std::mem::replace(&mut self.tail, Tail::new(capacity));
+        let recycled = self.spare.take().filter(|it| it.capacity() == capacity).and_then(Tail::recycle);
+        let full = std::mem::replace(&mut self.tail, recycled.unwrap_or_else(|| Tail::new(capacity)));
         let base_lsn = self.tail_lsn;
         self.tail_lsn += full.chunk().len() as u64;
         self.allocated += capacity;
@@ -204,6 +208,9 @@ impl Ring {
         let number = self.first_number;
         self.first_number += 1;
         self.allocated -= oldest.chunk.capacity();
+        if oldest.chunk.capacity() == self.chunk_bytes {
+            self.spare = Some(Arc::clone(&oldest.chunk));
+        }
         Some((number, oldest.chunk))
     }
 }
@@ -211,6 +218,20 @@ impl Ring {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_evicted_chunk_is_reused_only_without_readers() {
+        let mut ring = Ring::new(8, 4, 0);
+        let first = ring.append(4, |out| out.fill(1));
+        let held = ring.slice(first, 4).unwrap();
+        ring.append(4, |out| out.fill(2));
+        ring.evict();
+        ring.append(4, |out| out.fill(3));
+        assert_eq!(*held, [1; 4]);
+        ring.evict();
+        let reused = ring.append(1, |out| assert_eq!(out, [2]));
+        assert!(ring.slice(reused, 2).is_none());
+    }
 
     fn put(ring: &mut Ring, bytes: &[u8]) -> Position {
         ring.append(bytes.len(), |b| b.copy_from_slice(bytes))

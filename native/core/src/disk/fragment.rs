@@ -1,9 +1,10 @@
 //! Log fragments: the values of the `log` database, each keyed by its first LSN.
 use super::stream::Stream;
 use super::{field, pairs, u32_at, u64_at, Damage, Pair, VERSION};
-use crate::arena::Tail;
+use crate::arena::Chunk;
 use crate::limits::DISK_VALUE_BYTES_MAX;
 use std::ops::Range;
+use std::sync::Arc;
 
 /// Size of a fragment header.
 pub const FRAGMENT_HEADER_LEN: usize = 16;
@@ -97,7 +98,7 @@ pub fn cut(lsn: u64, parts: &[&[u8]]) -> Result<Vec<Pair>, Damage> {
     }
     let end = lsn + total;
     let count = total.div_ceil(FRAGMENT_BYTES_MAX as u64) as usize;
-    let mut tail = Tail::new(total as usize + count * FRAGMENT_HEADER_LEN);
+    let mut out = Vec::with_capacity(total as usize + count * FRAGMENT_HEADER_LEN);
     let mut placed = Vec::with_capacity(count);
     let (mut source, mut walker, mut scratch) = (Stream::new(parts), Stream::new(parts), Vec::new());
     let (mut at, mut boundary) = (lsn, lsn);
@@ -110,23 +111,18 @@ pub fn cut(lsn: u64, parts: &[&[u8]]) -> Result<Vec<Pair>, Damage> {
             walker.advance(size as u64);
             boundary += size as u64;
         }
-        let size = FRAGMENT_HEADER_LEN + length;
-        let start = tail.append(size, |out| {
-            let (head, body) = out.split_at_mut(FRAGMENT_HEADER_LEN);
-            head[0..4].copy_from_slice(&(first << 8 | u32::from(VERSION)).to_le_bytes());
-            head[4..8].copy_from_slice(&(length as u32).to_le_bytes());
-            head[8..16].copy_from_slice(&at.to_le_bytes());
-            let mut filled = 0;
-            while filled < length {
-                let run = source.run();
-                let take = run.len().min(length - filled);
-                body[filled..filled + take].copy_from_slice(&run[..take]);
-                source.advance(take as u64);
-                filled += take;
-            }
-        });
-        placed.push((at.to_be_bytes().to_vec(), start..start + size));
+        let value = out.len()..out.len() + FRAGMENT_HEADER_LEN + length;
+        out.extend_from_slice(&(first << 8 | u32::from(VERSION)).to_le_bytes());
+        out.extend_from_slice(&(length as u32).to_le_bytes());
+        out.extend_from_slice(&at.to_le_bytes());
+        while out.len() < value.end {
+            let run = source.run();
+            let take = run.len().min(value.end - out.len());
+            out.extend_from_slice(&run[..take]);
+            source.advance(take as u64);
+        }
+        placed.push((at.to_be_bytes().to_vec(), value));
         at = after;
     }
-    Ok(pairs(tail.chunk(), placed))
+    Ok(pairs(&Arc::new(Chunk::filled(out)), placed))
 }
