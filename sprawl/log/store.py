@@ -1112,7 +1112,21 @@ def _stretches(
 
 
 def _range(cursor: "lmdb.Cursor[memoryview]", lsn: int, end_lsn: int) -> bytes | Absent:
+    """Return the bytes ``[lsn, end_lsn)``, or their first absent part."""
     parts: list[memoryview] = []
+    # This runs for every batch that is read, so intact, ordinary fragments bypass `_walk`.
+    has = cursor.prev() if cursor.set_range(_KEY.pack(lsn + 1)) else cursor.last()
+    while has:
+        key, value = cursor.item()
+        start = _lsn_of(key)
+        stop = start + len(value) - PIECE_HEAD_BYTES
+        if not start <= lsn < stop or _fault(start, value):
+            break
+        skip = PIECE_HEAD_BYTES - start
+        parts.append(value[skip + lsn : skip + end_lsn])
+        if stop >= end_lsn:
+            return join_views(parts)
+        lsn, has = stop, cursor.next()
     for _, data in _walk(cursor, lsn, end_lsn):
         if not isinstance(data, memoryview):
             return data

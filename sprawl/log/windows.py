@@ -10,6 +10,7 @@ import asyncio
 import struct
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
@@ -41,6 +42,7 @@ _SLOTS: Final = 2
 _BLOOM: Final = 3
 _LIFETIMES: Final = 5
 _KEYS: Final = 6
+_FIRST_OFFSETS_CACHED: Final = 4_096
 _PLACE: Final = struct.Struct(">QBQHQ")
 _SECTION: Final = struct.Struct(">QB")
 _PARTITION: Final = struct.Struct(">QH")
@@ -153,6 +155,8 @@ class Windows:
         """Whether pruning or backfill has run since startup. Neither replaces the ``Window``."""
         self._store = store
         self._windows: tuple[Window, ...] = ()
+        # Consecutive reads of a partition probe the same windows in their binary search.
+        self._cached_first_in = lru_cache(_FIRST_OFFSETS_CACHED)(self.first_in)
 
     @property
     def all(self) -> tuple[Window, ...]:
@@ -278,7 +282,7 @@ class Windows:
             middle = at = (low + high) // 2
             first = None
             while at >= low and first is None:
-                first = self.first_in(windows[at], topic_id, partition)
+                first = self._cached_first_in(windows[at], topic_id, partition)
                 at -= first is None
             if first is None:
                 low = middle + 1
