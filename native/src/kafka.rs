@@ -106,7 +106,7 @@ impl KafkaFetch {
         self.inner.feed(index, page.map(|page| Arc::clone(&page.inner)));
     }
 
-    fn respond<'py>(&self, py: Python<'py>, now_ns: i64) -> Bound<'py, PyBytes> {
+    fn respond<'py>(&mut self, py: Python<'py>, now_ns: i64) -> Bound<'py, PyBytes> {
         let state = &mut *self.engine.get().lock();
         let mut out = std::mem::take(&mut state.out);
         self.inner.respond(&mut state.edge, now_ns, &mut out);

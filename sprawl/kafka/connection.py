@@ -16,6 +16,7 @@ from sprawl.kafka.dispatcher import Dispatcher
 from sprawl.kafka.errors import ProtocolError
 from sprawl.kafka.fetch import complete_fetch
 from sprawl.kafka.login import Login
+from sprawl.kafka.read_ahead import ReadAhead
 from sprawl.security.logins import Credential
 from sprawl.security.rights import forbidden
 
@@ -36,11 +37,13 @@ class Connection(asyncio.Protocol):
         self,
         services: Services,
         dispatcher: Dispatcher,
+        pages: ReadAhead,
         registry: set["Connection"],
         log_close: Callable[[str, str], None],
     ) -> None:
         self._services: Final = services
         self._dispatcher: Final = dispatcher
+        self._pages: Final = pages
         self._registry: Final = registry
         self._log_close: Final = log_close
         self._now_ns: Final = services.context.view.now_ns
@@ -152,7 +155,7 @@ class Connection(asyncio.Protocol):
     def _take_step(self, step: int | str | bytes | KafkaFetch) -> None:
         match step:
             case KafkaFetch():
-                self._start(complete_fetch(self._services, step))
+                self._start(complete_fetch(self._services, self._pages, step))
             case bytes():
                 self._start(self._dispatcher.respond(step, self._login))
             case True:

@@ -5,21 +5,21 @@ from contextlib import suppress
 
 from sprawl._native import KafkaFetch
 from sprawl.edge.services import Services
-from sprawl.errors import Unavailable
+from sprawl.kafka.read_ahead import ReadAhead
 from sprawl.log.reads import Want
 
 
-async def complete_fetch(services: Services, fetch: KafkaFetch) -> bytes:
+async def complete_fetch(services: Services, pages: ReadAhead, fetch: KafkaFetch) -> bytes:
     """Return the response once it has enough data or its wait has expired."""
+    on_disk: set[int] = set()
 
     async def load(index: int, want: Want) -> bool:
         """Load a page, and return whether it came from disk."""
-        try:
-            page = await services.context.disk.page(want)
-        except Unavailable:
-            page = None
+        page = await pages.page(want)
         fetch.feed(index, page)
-        return page is not None and not page.is_cold
+        if page is not None and not page.is_cold:
+            on_disk.add(index)
+        return index in on_disk
 
     if not fetch.is_ready():
         await _wait(services, fetch)
@@ -29,7 +29,11 @@ async def complete_fetch(services: Services, fetch: KafkaFetch) -> bytes:
     for want in wants:
         if not await load(*want):
             await asyncio.gather(*(load(*other) for other in wants))
-    return fetch.respond(services.context.view.now_ns())
+    response = fetch.respond(services.context.view.now_ns())
+    for index, want in fetch.wants() if on_disk else ():
+        if index in on_disk:
+            pages.prefetch(want)
+    return response
 
 
 async def _wait(services: Services, fetch: KafkaFetch) -> None:

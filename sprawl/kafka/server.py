@@ -15,6 +15,7 @@ from sprawl.kafka.brokers import Brokers
 from sprawl.kafka.connection import Connection
 from sprawl.kafka.dispatcher import Dispatcher
 from sprawl.kafka.handlers import build_apis
+from sprawl.kafka.read_ahead import ReadAhead
 from sprawl.limits import LISTEN_BACKLOG_MAX
 
 _log: Final = logging.getLogger("sprawl.kafka")
@@ -27,12 +28,13 @@ class KafkaServer:
     def __init__(self, services: Services, address: str, spawn: Spawn) -> None:
         node = services.context
         dispatcher = Dispatcher(build_apis(node, spawn), node, Brokers(node, address))
+        pages = ReadAhead(node.disk.page)
         self._spawn: Final = spawn
         self._connections: Final[set[Connection]] = set()
         self._servers: Final[list[asyncio.Server]] = []
         self._log_lines_left = _LOG_LINES_PER_S
         self._factory: Final = partial(
-            Connection, services, dispatcher, self._connections, self._log_close
+            Connection, services, dispatcher, pages, self._connections, self._log_close
         )
         self._tls: TlsAcceptor | None = None
         if services.certificate is not None:

@@ -8,14 +8,16 @@ import asyncio
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from sprawl.limits import HEAP_IDLE_COUNT, HEAP_LOAD_BYTES
+from sprawl.limits import HEAP_IDLE_COUNT, HEAP_LOAD_BYTES, KAFKA_TURN_BYTES_MAX
 
 BUFFER_GAUGES: Final = ("buffered_bytes", "held_answers_bytes", "unsent_bytes", "unsynced_bytes")
 """Gauges of buffered data: partial requests, unsent responses and data awaiting fsync."""
 
 
+# From malloc.h.
+_M_TRIM_THRESHOLD: Final = -1
+_M_MMAP_THRESHOLD: Final = -3
 _M_ARENA_MAX: Final = -8
-"""From malloc.h."""
 
 
 def held_bytes(gauges: Mapping[str, int]) -> int:
@@ -30,6 +32,15 @@ def use_single_arena() -> None:
     wastes tens of MiB after a spike.
     """
     _call("mallopt", _M_ARENA_MAX, 1)
+
+
+def retain_fetch_buffers() -> None:
+    """Keep enough free heap for the pages and response of a Kafka Fetch.
+
+    By default glibc may release that memory after each response, and fault it in for the next.
+    """
+    _call("mallopt", _M_MMAP_THRESHOLD, 2 * KAFKA_TURN_BYTES_MAX)
+    _call("mallopt", _M_TRIM_THRESHOLD, 8 * KAFKA_TURN_BYTES_MAX)
 
 
 def trim() -> None:

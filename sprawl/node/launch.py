@@ -21,7 +21,7 @@ from sprawl.node import logs
 from sprawl.node.audit_file import open_audit_file
 from sprawl.node.authentication import check_authentication
 from sprawl.node.directory import Directory, inspect_directory, open_directory
-from sprawl.node.heap import use_single_arena
+from sprawl.node.heap import retain_fetch_buffers, use_single_arena
 from sprawl.node.object_store import object_store
 from sprawl.node.peers import check_peer_authentication, secret_warnings
 from sprawl.node.ports import bind_ports
@@ -43,6 +43,8 @@ def launch(loaded: Loaded, reload: Callable[[], Loaded]) -> int:
     check_authentication(settings)
     check_peer_authentication(settings)
     use_single_arena()
+    if settings.kafka_port:
+        retain_fetch_buffers()
     clock = SystemClock()
     load_certificate(settings, clock)  # Fail before any side effect.
     logs.configure(

@@ -49,7 +49,7 @@ fn serve(input: &[u8], chunk_bytes: usize) -> Vec<u8> {
                 Step::Blocked => panic!("nothing waits for a commit without a disk tier"),
                 Step::Pause(ns) => now_ns += ns,
                 Step::Request(request) => assert!(request.len() <= 1 << 20),
-                Step::Fetch(fetch) => {
+                Step::Fetch(mut fetch) => {
                     assert!(fetch.is_ready(&mut edge) || fetch.wait_ms > 0);
                     assert!(fetch.wants(&mut edge).is_empty());
                     fetch.respond(&mut edge, now_ns, &mut out);

@@ -39,8 +39,9 @@ impl Partition {
     }
 
     /// Appends the batches that fit in `room` bytes. The first batch of a response always fits.
+    /// Advances `offset` past them.
     fn read(
-        &self,
+        &mut self,
         edge: &mut Edge,
         place: Place,
         room: usize,
@@ -65,6 +66,7 @@ impl Partition {
                     return;
                 }
                 write_batch(&header, bytes, inflated, out);
+                self.offset = header.base_offset + i64::from(header.last_offset_delta) + 1;
                 *scanned += inflated.len();
                 stats.delivered_messages += u64::from(header.records_count.unsigned_abs());
             }
@@ -76,6 +78,7 @@ impl Partition {
         }
         if out.len() == start && next > place.next {
             write_gap(next, out);
+            self.offset = next as i64;
         }
     }
 }
@@ -181,8 +184,8 @@ impl Fetch {
         }
     }
 
-    /// Appends the response.
-    pub fn respond(&self, edge: &mut Edge, now_ns: i64, out: &mut Vec<u8>) {
+    /// Appends the response. Afterwards, [`Fetch::wants`] predicts the reads of the client's next request.
+    pub fn respond(&mut self, edge: &mut Edge, now_ns: i64, out: &mut Vec<u8>) {
         let bytes_max =
             if edge.unsent.is_used_up() { self.bytes_max.min(SLICE_BYTES) } else { self.bytes_max };
         let mut written = 0;
@@ -195,13 +198,13 @@ impl Fetch {
             out.put_i32(0); // no session was created
         }
         out.put_i32(self.topics.len() as i32);
-        for (name, partitions) in &self.topics {
+        for (name, partitions) in &mut self.topics {
             out.put_string(name);
             out.put_i32(partitions.len() as i32);
             for partition in partitions {
                 let place = partition.locate(edge, name);
                 out.put_i32(partition.number);
-                self.write_status(edge, place, out);
+                Self::write_status(self.version, edge, place, out);
                 let records = out.begin_sized();
                 let room = partition.bytes_max.min(bytes_max.saturating_sub(written));
                 if let Some(place) = place.ok().filter(|it| it.next < edge.log.part(it.part).visible) {
@@ -216,16 +219,16 @@ impl Fetch {
         edge.stats.bytes_out += (out.len() - frame) as u64;
     }
 
-    fn write_status(&self, edge: &mut Edge, place: Result<Place, ErrorCode>, out: &mut Vec<u8>) {
+    fn write_status(version: i16, edge: &mut Edge, place: Result<Place, ErrorCode>, out: &mut Vec<u8>) {
         let high_watermark = place.map_or(-1, |it| edge.log.part(it.part).visible as i64);
         out.put_i16(place.err().map_or(0, |code| code as i16));
         out.put_i64(high_watermark);
         out.put_i64(high_watermark); // last stable offset
-        if self.version >= 5 {
+        if version >= 5 {
             out.put_i64(place.map_or(-1, |it| edge.log.resolve(it.part, Start::Earliest) as i64));
         }
         out.put_i32(0); // aborted transactions
-        if self.version >= 11 {
+        if version >= 11 {
             out.put_i32(-1); // preferred read replica
         }
     }
