@@ -847,8 +847,6 @@ LINK_LOG_THROTTLE_KEYS_MAX: Final = 256
 REPLICAS_WANTED_COUNT: Final = 3
 # Weight of each member on the ring: all count as ordinary machines.
 RING_WEIGHT: Final = 128
-# Storage nodes. Each follows all slots, so a leader sends each one a copy of every message.
-STORAGE_NODES_MAX: Final = 16
 # Bytes of one replication message, and messages sent to a peer per event loop iteration.
 REPLICA_MESSAGE_BYTES: Final = 256 * KIB
 REPLICA_MESSAGES_COUNT: Final = 4
@@ -885,10 +883,8 @@ LOAD_SLOTS_MAX: Final = 256
 # of later, then once a second.
 REPLICA_REPORT_SOON_TICKS: Final = 3
 REPLICA_REPORT_TICKS: Final = 10
-# Ticks without a connection after which adding a storage node is abandoned.
-REPLICA_ABANDON_TICKS: Final = 300
-# Ticks without a connection after which a replica is replaced: a minute, to allow for restarts.
-REPLICA_REPLACE_TICKS: Final = 600
+# Ticks after which a failed node's replicas move to others: five minutes, to allow for a reboot.
+REPLICA_REPLACE_TICKS: Final = 3_000
 # Ticks without a connection to a live peer before a partial partition is reported and Raft
 # leadership moves to a fully connected node. Longer than a reconnect.
 REPLICA_PARTITIONED_TICKS: Final = 5
@@ -897,24 +893,21 @@ REPLICA_FAILOVER_TICKS: Final = 15
 # Time without fsync progress after which a leader gives up its slots. Publishing must resume within
 # 5 s.
 DISK_STUCK_S: Final = 2.5
-# Ticks for which two storage nodes are disconnected before one node takes all slots. Longer than
+# Ticks for which two storage nodes are disconnected before they give up their slots. Longer than
 # failure detection.
 REPLICA_DISCONNECTED_TICKS: Final = 50
 # Ticks that an election waits for silent replicas when most others may have lost unsynced data.
 REPLICA_ELECTION_WAIT_TICKS: Final = 50
 # Ticks after which a leadership transfer to a lagging replica is cancelled.
 REPLICA_TRANSFER_TICKS: Final = 5
-# Ticks that a new replica has to catch up, and that it waits for every slot to have a leader.
+# Ticks that a new replica has to catch up.
 REPLICA_CATCH_UP_TICKS: Final = 50
 # Ticks for which the coordinator keeps all slots after the last request to gather them.
 REPLICA_CONSOLIDATE_TICKS: Final = 300
-# Fully replicated slots reassigned per step. Publishes to them are briefly delayed.
-REPLICA_STEP_SLOTS: Final = 1_024
-# Ticks from a slot table change to the next reassignment step, and half the ticks between steps.
-# Every node rescans the table per step, which should delay under 1% of publishes.
+# Ticks for which a recovered node must stay healthy before its slots return to it.
 REPLICA_STEP_TICKS: Final = 50
-# Longest backoff before a replica that failed to catch up is assigned again: an hour.
-REPLICA_BACKOFF_TICKS_MAX: Final = 36_000
+# Longest backoff before a replica that failed to catch up is tried again: five minutes.
+REPLICA_BACKOFF_TICKS_MAX: Final = 3_000
 # Log entries located per disk read for a follower.
 REPLICA_READ_ENTRIES_MAX: Final = 1_024
 # Bytes of one snapshot page, which the receiver writes in one transaction.

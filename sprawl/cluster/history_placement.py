@@ -15,7 +15,7 @@ from msgspec import Meta
 from sprawl.cluster.control import ClusterState
 from sprawl.cluster.control.commands import FEATURE_PRUNING, Count, SlotNumber
 from sprawl.cluster.links import Channel, Links
-from sprawl.cluster.replication.reassignment import ring_replicas
+from sprawl.cluster.placement import PlacedNode, placement_of
 from sprawl.errors import LinkBroken, SprawlError, Unavailable
 from sprawl.limits import (
     REMOTE_FETCH_BATCHES_MAX,
@@ -99,7 +99,7 @@ _decoder: Final = msgspec.msgpack.Decoder(_Request)
 @lru_cache(maxsize=2)
 def retained_slots_by_node(storage_nodes: frozenset[str]) -> Mapping[str, Slots]:
     """Map each storage node to a bitmap of the slots whose full history it must retain."""
-    replica_sets = ring_replicas(tuple(sorted(storage_nodes)))
+    replica_sets = placement_of(tuple(map(PlacedNode, sorted(storage_nodes)))).targets
     return {
         name: slots_of(slot for slot, named in enumerate(replica_sets) if name in named)
         for name in storage_nodes

@@ -17,7 +17,7 @@ from functools import lru_cache
 from typing import Final, NamedTuple
 
 from sprawl.cluster.load import SlotLoad
-from sprawl.limits import STORAGE_NODES_MAX
+from sprawl.limits import MEMBERS_COUNT_MAX
 
 _VERSION: Final = 1
 _HEADER: Final = struct.Struct("<B4f2H")
@@ -45,7 +45,7 @@ def encode_rates(rates: Rates) -> bytes:
 
 
 # The same report is read repeatedly until the next one arrives.
-@lru_cache(2 * STORAGE_NODES_MAX)
+@lru_cache(MEMBERS_COUNT_MAX)
 def decode_rates(body: bytes) -> Rates | None:
     """Decode a gossip report. Return None if it is invalid or has another version."""
     if len(body) < _HEADER.size:

@@ -9,6 +9,7 @@ from collections.abc import Collection
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Literal, NamedTuple
 
+from sprawl.cluster.placement import PlacedNode, placement_of
 from sprawl.errors import Conflict
 from sprawl.limits import SLOTS_COUNT
 
@@ -30,6 +31,9 @@ class MemberView:
     is_voter: bool = True
     state: Literal["active", "draining"] = "active"
     liveness: Liveness = "alive"
+    zone: str = ""
+    host_label: str = ""
+    is_decommissioned: bool = False
     is_outdated: bool = False
     """Whether its version lacks features that this version has."""
 
@@ -46,6 +50,19 @@ class SlotView(NamedTuple):
     in_sync: tuple[str, ...]
 
 
+class Reassignment(NamedTuple):
+    """How far the slot table is from the placement."""
+
+    pending_slots: int
+    """Slots whose replicas differ from their target."""
+    under_replicated_slots: int
+    """Slots with fewer live replicas than they should have."""
+    incoming: Counter[str]
+    """The number of slots that each node has yet to receive."""
+    outgoing: Counter[str]
+    """The number of slots that each node has yet to give up."""
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterView:
     """The members sorted by id, the Raft leader (None if there is none) and the slot table.
@@ -58,6 +75,7 @@ class ClusterView:
     cluster_id: str = ""
     term: int = 0
     table: "SlotTable | None" = None
+    placement: tuple[PlacedNode, ...] = ()
     pending_replicas: tuple[str, ...] = ()
     """Nodes that must become replicas before this node first reports ready."""
 
@@ -103,6 +121,26 @@ class ClusterView:
             for at in indexes:
                 held[names[at]] += len(equal)
         return leads, held
+
+    def reassignment(self) -> Reassignment:
+        """Compare the slot table with the placement."""
+        pending = under_replicated = 0
+        incoming, outgoing = Counter[str](), Counter[str]()
+        if self.table is None:
+            return Reassignment(pending, under_replicated, incoming, outgoing)
+        names, placement = self.table.members, placement_of(self.placement)
+        gone = {one.node_id for one in self.members if one.liveness in ("dead", "left")}
+        for (_, _, indexes, _), equal in self.table.groups():
+            replicas = {names[at] for at in indexes}
+            for target, slots in placement.by_target(equal).items():
+                wanted = set(target or replicas)
+                if len(replicas - gone) < len(wanted):
+                    under_replicated += len(slots)
+                if wanted != replicas:
+                    pending += len(slots)
+                    incoming.update(dict.fromkeys(wanted - replicas, len(slots)))
+                    outgoing.update(dict.fromkeys(replicas - wanted, len(slots)))
+        return Reassignment(pending, under_replicated, incoming, outgoing)
 
     def require_upgraded(self, operation: str) -> None:
         """Raise Conflict if a member could not read the records or requests of ``operation``."""

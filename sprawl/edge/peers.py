@@ -48,11 +48,8 @@ class Peers(Protocol):
     async def drain(self, node_id: str) -> None:
         """Transfer leadership away from a member until it restarts. Raises like ``remove``."""
 
-    async def finish_upgrade(self) -> bool:
-        """Allow a cluster of more than three storage nodes to prune old data to three copies.
-
-        Returns True if this call enabled pruning. Raises Conflict if a member's version is too old.
-        """
+    async def decommission(self, node_id: str, *, is_cancelled: bool) -> None:
+        """Start moving all replicas off a member, or cancel that."""
 
     def rebalance(self, *, is_dry: bool) -> Plan:
         """Plan leadership transfers and start them unless ``is_dry``. Runs on the coordinator."""

@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 
 from sprawl.log.catalogue import CLUSTER_STATE, HISTORY_STATE
 from sprawl.log.recovery import FORGOTTEN_STATE, LOST_REPLICA, SHARED_REPLICA, UNVERIFIED_STATE
-from sprawl.log.store import REPLICA_STATE, LogStore
+from sprawl.log.store import FORMAT_QUEUES, REPLICA_STATE, LogStore
 
 
 class ReplicaStatus:
@@ -31,11 +31,16 @@ class ReplicaStatus:
         self.is_shared = replica == SHARED_REPLICA
         self.has_lost_log = store.state_get(FORGOTTEN_STATE) is not None
         self.may_lack_entries = self.has_lost_log or store.state_get(UNVERIFIED_STATE) is not None
+        self._raised_format = store.raised_format(FORMAT_QUEUES)
         self._put_states = put_states
         self._has_cloud = has_cloud
 
     async def become_replica(self) -> None:
         """Record permanently that other nodes also store slots of this log."""
+        if self._raised_format:
+            # Earlier versions would assume that this log has every slot.
+            await self._put_states(self._raised_format, ())
+            self._raised_format = {}
         if not self.is_replica:
             # At startup, CLUSTER_STATE on a replica means that the cluster has a cloud tier.
             deletes = () if self._has_cloud else (CLUSTER_STATE,)

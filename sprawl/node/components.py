@@ -498,6 +498,9 @@ class _LazyCluster:
                 http_port=view.http_port,
                 boots=self._directory,
                 seeds=self._seeds,
+                zone=settings.zone,
+                host_label=settings.host_label or socket.gethostname(),
+                spreads_leaders=settings.spread_leaders,
             ),
             sockets,
             KeyRing(accepted_secrets(self._secrets)),
@@ -632,12 +635,9 @@ class _LazyCluster:
         if self._cluster is not None:
             await self._cluster.admin.evict_peers()
 
-    async def finish_upgrade(self) -> bool:
-        """Allow a cluster of more than three storage nodes to prune old data to three copies.
-
-        Returns True if this call enabled pruning. Raises Conflict if a member's version is too old.
-        """
-        return self._cluster is not None and await self._cluster.admin.finish_upgrade()
+    async def decommission(self, node_id: str, *, is_cancelled: bool) -> None:
+        """Start moving all replicas off a member, or cancel that."""
+        await self._require_cluster(node_id).admin.decommission(node_id, is_cancelled=is_cancelled)
 
     def rebalance(self, *, is_dry: bool) -> Plan:
         """Plan leadership transfers on the coordinator, and start them unless ``is_dry``."""

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Final, Literal
 
 from sprawl.errors import SettingsError
-from sprawl.limits import NODE_ID_BYTES_MAX, SETTING_BYTES_MAX
+from sprawl.limits import HOST_BYTES_MAX, NODE_ID_BYTES_MAX, SETTING_BYTES_MAX
 from sprawl.settings.origins import normalize_origin
 from sprawl.text import BOOLEANS, clean_path, clean_secret, clean_value
 from sprawl.units import parse_bytes, parse_integer, parse_seconds
@@ -34,6 +34,7 @@ Kind = Literal[
     "hosts",
     "origins",
     "identity",
+    "label",
 ]
 
 NOT_A_BOOLEAN: Final = "is not a boolean; use true/false, yes/no, on/off or 1/0"
@@ -187,6 +188,12 @@ def _identity(_: Setting, text: str) -> str:
     return text
 
 
+def _label(_: Setting, text: str) -> str:
+    if len(text) > HOST_BYTES_MAX or not text.isprintable():
+        raise ValueError(f"must have at most {HOST_BYTES_MAX} printable characters")
+    return text
+
+
 def _number(_: Setting, text: str) -> float:
     try:
         value = float(text)
@@ -292,4 +299,5 @@ _PARSERS: Final[Mapping[Kind, Callable[[Setting, str], Value]]] = {
     "hosts": _hosts,
     "origins": lambda _, text: tuple(map(normalize_origin, _items(text))),
     "identity": _identity,
+    "label": _label,
 }

@@ -98,6 +98,20 @@ class Settings:
         "SEEDS",
     )
 
+    # Placement.
+    zone: str = _option(
+        "", "label", "availability zone; replicas are spread over zones", "SPRAWL_ZONE"
+    )
+    host_label: str = _option(
+        "",
+        "label",
+        "machine name, if not the host name; replicas are spread over machines",
+        "SPRAWL_HOST_LABEL",
+    )
+    spread_leaders: bool = _option(
+        True, "boolean", "return slots to their preferred leaders", "SPRAWL_SPREAD_LEADERS"
+    )
+
     # Identity and directory.
     node_id: str = _option(
         "", "identity", "node id; generated and saved on first start if unset", "SPRAWL_NODE_ID"

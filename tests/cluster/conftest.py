@@ -37,11 +37,15 @@ class Nodes:
         self.all: list[NodeProcess] = []
 
     def make(self, name: str, *seeds: NodeProcess, **settings: str) -> NodeProcess:
-        """Create a node without starting it."""
+        """Create a node without starting it.
+
+        The first node keeps leading all slots, so that a scenario knows which node to stop.
+        ``tests.cluster.sharded`` starts clusters that spread their leaders.
+        """
         if seeds:
             named = ",".join(f"127.0.0.1:{node.bind_port}" for node in seeds)
             settings = {"SPRAWL_CLUSTER_SEEDS": named, **settings}
-        settings = {"SPRAWL_NODE_ID": name, **settings}
+        settings = {"SPRAWL_NODE_ID": name, "SPRAWL_SPREAD_LEADERS": "false", **settings}
         node = NodeProcess(self._folder / name, self._folder / f"{name}.log", settings)
         node.fork_server = self._fork_server
         self.all.append(node)

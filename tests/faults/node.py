@@ -176,7 +176,7 @@ _PROGRAMS: Final = {
         "-c",
         (
             "from sprawl.cluster.links.hello import Hello; "
-            "Hello.__init__.__defaults__ = (False, (4, 4), 8); "
+            "Hello.__init__.__defaults__ = (False, (5, 5), 8); "
             "from sprawl.cli.node import main; raise SystemExit(main())"
         ),
     ],

@@ -15,8 +15,8 @@ from sprawl._native import Replicas
 from sprawl.clock import SECOND_NS
 from sprawl.cluster.balance import Balancer
 from sprawl.cluster.control.commands import (
-    FEATURE_PRUNING,
     FEATURE_QUORUM,
+    FEATURE_SHARDING,
     KEY_BYTES,
     Boot,
     Command,
@@ -29,6 +29,7 @@ from sprawl.cluster.control.state import ClusterState
 from sprawl.cluster.control.state_machine import DEFECT, Outcome
 from sprawl.cluster.links import Channel
 from sprawl.cluster.membership.quorum import missing_quorum
+from sprawl.cluster.replication.admission import admit, applicants
 from sprawl.cluster.replication.connectivity import decode_link_report, encode_link_report
 from sprawl.cluster.replication.effects import ReadRange
 from sprawl.limits import REPLICA_MESSAGE_BYTES
@@ -60,7 +61,7 @@ COMMIT_BYTES: Final = 4 << 20
 
 def member_of(name: str, boot_count: int) -> Member:
     """Return the membership record that a node proposes at startup."""
-    return Member(name, "127.0.0.1", 7000 + ord(name), 8000, boot_count, FEATURE_PRUNING)
+    return Member(name, "127.0.0.1", 7000 + ord(name), 8000, boot_count, FEATURE_SHARDING)
 
 
 class Waiting(NamedTuple):
@@ -284,6 +285,7 @@ class Host(ReplicaNode):
                 self.state.voters,
                 link_reports,
                 self._stuck,
+                self.state.placement,
             )
             self.turn()
 
@@ -419,32 +421,15 @@ class Host(ReplicaNode):
     def _invite(self) -> None:
         """Invite connected peers to become storage nodes."""
         replicator = self.replicator
-        for peer in replicator.candidates:
-            self._send_invitation(peer)
-        room = replicator.admissible_counts
-        able = sorted(self.links.keys() - replicator.storage_nodes) if room else []
-        if able and len(able) >= room[0]:
-            chosen = able[: room[-1]]
-            self.disk.is_replica = True
-            replicator.add_candidates(chosen)
+        peers = applicants(self.state, self.links.keys() & self.world.hosts.keys() - self._stuck)
+        if peers and replicator.may_admit:
+            for host in (self, *(self.world.hosts[peer] for peer in peers)):
+                host.disk.is_replica = True
+                if host.cloud is not None:
+                    host.cloud.start()
             if self.cloud is not None:
-                self.cloud.start()
                 self.cloud.lead()
-            for peer in chosen:
-                self._send_invitation(peer)
-            self.turn()
-
-    def _send_invitation(self, peer: str) -> None:
-        other = self.world.hosts.get(peer)
-        if other is not None and peer in self.links:
-            self.world.at(other, MS, other.accept_invitation, self.name)
-
-    def accept_invitation(self, coordinator: str) -> None:
-        self.disk.is_replica = True
-        if self.cloud is not None:
-            self.cloud.start()
-        self.replicator.follow(coordinator)
-        self.turn()
+            replicator.proposals.submit(admit(self.state, peers))
 
     # --- Stand-in for the disk tier ---
 

@@ -6,15 +6,14 @@ them.
 
 import struct
 from collections.abc import Iterable, Sequence
-from functools import cache
 from typing import Any, Final
 
 import xxhash
 
 from sprawl._native import Engine, Replicas, SlotTable, slot_of
-from sprawl.cluster import tiering_rpc
+from sprawl.cluster import placement, tiering_rpc
 from sprawl.cluster.control import consensus, state_machine
-from sprawl.cluster.replication import leadership, reassignment, replica_placement, serving
+from sprawl.cluster.replication import leadership, serving
 from sprawl.delivery import ownership
 from sprawl.limits import SLOTS_COUNT
 from sprawl.node import replica_storage
@@ -139,18 +138,12 @@ def _table(members: Sequence[str], entries: Sequence[Entry], table_epoch: int) -
     return known
 
 
-@cache
-def _target_replicas(node_ids: tuple[str, ...], leader: str) -> list[tuple[str, ...]]:
-    """Call the real function with an unbounded cache, because all leaders share this process."""
-    return reassignment.target_replicas.__wrapped__(node_ids, leader)[:COUNT]
-
-
 def few() -> None:
     """Permanently switch this process to 64 slots. Call it before creating any node."""
     for module in (
         state_machine,
         leadership,
-        replica_placement,
+        placement,
         serving,
         replica_storage,
         tiering_rpc,
@@ -159,7 +152,7 @@ def few() -> None:
         module.SLOTS_COUNT = COUNT  # type: ignore[attr-defined]
     ownership._ALL = frozenset(range(COUNT))
     consensus.SlotTable = _table  # type: ignore[attr-defined,misc,assignment]
-    replica_placement.target_replicas = _target_replicas  # type: ignore[attr-defined]
+    placement.placement_of.cache_clear()
 
 
 def topics(count: int) -> list[str]:

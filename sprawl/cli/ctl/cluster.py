@@ -1,5 +1,6 @@
 """``sprawlctl cluster`` and ``slots``: inspect and manage membership and slot leadership."""
 
+import asyncio
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
@@ -8,7 +9,7 @@ import msgspec
 
 from sprawl.cli.ctl import exits
 from sprawl.cli.ctl import output as out
-from sprawl.cli.ctl.members import Member, rows
+from sprawl.cli.ctl.members import Member, members, rows
 from sprawl.cli.ctl.options import confirm, nodes_option, output_option, yes_options
 from sprawl.cli.ctl.responses import list_field, read
 from sprawl.cli.ctl.run import run
@@ -48,11 +49,12 @@ def cluster(context: click.Context, nodes: tuple[str, ...], output: str) -> None
 
 def _member_rows(members: Sequence[Member]) -> list[out.Row]:
     """Return one table row per member. Unreachable members have empty load columns."""
+    is_moving = any(member.incoming for member in members)
     return [
         {
             "node_id": member.node_id,
             "http": f"{member.address}:{member.http_port}",
-            "state": member.state,
+            "state": "decommissioned" if member.decommissioned else member.state,
             "liveness": member.liveness,
             "leads": member.leads,
             "replicas": member.replicas,
@@ -62,6 +64,7 @@ def _member_rows(members: Sequence[Member]) -> list[out.Row]:
             "memory_mib": member.load and round(member.load.memory_bytes / MIB, 1),
             "uptime_s": member.load and round(member.load.uptime_s),
             "clock_ahead_s": member.load and round(member.load.clock_ahead_s, 1),
+            **({"incoming": member.incoming, "outgoing": member.outgoing} if is_moving else {}),
         }
         for member in members
     ]
@@ -138,6 +141,42 @@ def drain(node_id: str, nodes: tuple[str, ...], output: str) -> None:
     run(work())
 
 
+@cluster.command("decommission")
+@click.argument("node_id")
+@click.option("--cancel", is_flag=True, help="Let the node store slots again.")
+@click.option("--no-wait", is_flag=True, help="Return before the replicas have moved.")
+@nodes_option
+@output_option
+def decommission(
+    node_id: str, cancel: bool, no_wait: bool, nodes: tuple[str, ...], output: str
+) -> None:
+    """Move all replicas from NODE_ID to the other nodes.
+
+    Every slot keeps three copies throughout. Afterwards, run "cluster remove NODE_ID".
+    """
+
+    async def work() -> int:
+        async with Client(nodes) as client:
+            path = f"/v1/cluster/members/{node_id}:decommission?cancel={str(cancel).lower()}"
+            row = read(await client.post(path), dict[str, object])
+            if not (cancel or no_wait):
+                await _wait_until_empty(client, node_id)
+                row["status"] = "decommissioned"
+        out.record(row, output)
+        return exits.OK
+
+    run(work())
+
+
+async def _wait_until_empty(client: Client, node_id: str) -> None:
+    shown = 0
+    while left := sum(one.replicas for one in await members(client) if one.node_id == node_id):
+        if left != shown:
+            out.print_stderr(f"{left} slots left on {node_id}")
+        shown = left
+        await asyncio.sleep(1)
+
+
 @cluster.command("rebalance")
 @click.option("--dry-run", is_flag=True, help="Show the first step without applying it.")
 @nodes_option
@@ -173,7 +212,7 @@ def upgrade(finish: bool, nodes: tuple[str, ...], output: str) -> None:  # noqa:
     """Enable new features after all nodes are upgraded.
 
     Subscriptions and groups are distributed over all nodes, and their progress is stored with their
-    partitions. Clusters of more than three nodes keep three copies of each old message.
+    partitions.
     """
 
     async def work() -> int:

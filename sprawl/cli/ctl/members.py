@@ -38,6 +38,9 @@ class Member(msgspec.Struct, frozen=True):
     leads: int
     replicas: int
     load: Load | None
+    incoming: int = 0
+    outgoing: int = 0
+    decommissioned: bool = False
 
 
 class _Cluster(msgspec.Struct, frozen=True):

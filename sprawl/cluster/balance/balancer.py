@@ -97,8 +97,7 @@ def _workloads(
 ) -> dict[str, Workload]:
     """Return the load of each reporting storage node, counting slots in cooldown as fixed.
 
-    Storage nodes follow all slots, so any of them can lead any slot. ``cooldowns`` has the slots
-    that moved too recently to move again.
+    ``cooldowns`` has the slots that moved too recently to move again.
     """
     names, leader = table.members, table.leader
     workloads: dict[str, Workload] = {}
@@ -121,7 +120,10 @@ def _workloads(
                 fixed += expected
             else:
                 movable[reported.slot] = expected
-        workloads[names[at]] = Workload(fixed + max(unattributed, 0.0), movable, load.cpu_percent)
+        replicas = {slot: [names[index] for index in table.replicas(slot)] for slot in movable}
+        workloads[names[at]] = Workload(
+            fixed + max(unattributed, 0.0), movable, load.cpu_percent, replicas
+        )
     return workloads
 
 

@@ -64,8 +64,8 @@ class Balancing:
         loads, table = self._loads(), self._table()
         if table is None or not self._mover.may_balance:
             return Plan(
-                "one node has to lead all slots now: there are fewer than three storage nodes, "
-                "one is receiving a snapshot, or two cannot connect to each other"
+                "leadership cannot move now: a slot has fewer than three replicas, "
+                "or two storage nodes cannot connect to each other"
             )
         plan = self._balancer.plan_manual(loads, table)
         if plan.moves and not is_dry:

@@ -4,7 +4,7 @@ A slot moves only if its new leader ends up no busier than its old one. The maxi
 never rises, and slots cannot oscillate under constant load.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -26,6 +26,8 @@ class Workload:
     fixed: float
     slots: Mapping[int, float] = field(default_factory=dict)
     cpu_percent: float = 0.0
+    replicas: Mapping[int, Collection[str]] = field(default_factory=dict)
+    """The nodes that can lead each slot. A slot that is not listed can move to any node."""
 
     @property
     def total(self) -> float:
@@ -71,11 +73,11 @@ def moves(workloads: Mapping[str, Workload]) -> tuple[Move, ...]:
         source = max(sources, key=lambda name: (loads[name], name))
         if loads[source] <= enough:
             break
-        target = _pick_target(source, workloads, loads)
-        slot = _pick_slot(left[source], loads[source] - loads[target])
-        if slot is None:
+        picked = _pick_move(source, left[source], workloads, loads)
+        if picked is None:
             sources.remove(source)
             continue
+        slot, target = picked
         loads[source] -= workloads[source].slots[slot]
         loads[target] += workloads[source].slots[slot]
         found[source].setdefault(target, []).append(slot)
@@ -96,22 +98,24 @@ def _busiest_first(slots: Mapping[int, float]) -> Iterator[tuple[int, float]]:
     return iter(sorted(slots.items(), key=lambda slot: (-slot[1], slot[0])))
 
 
-def _pick_target(source: str, workloads: Mapping[str, Workload], loads: Mapping[str, float]) -> str:
-    """Return the least loaded node, skipping any above both the CPU limit and the source's CPU."""
-    bound = max(workloads[source].cpu_percent, BALANCE_CPU_PERCENT_MAX)
-    eligible = [name for name, workload in workloads.items() if workload.cpu_percent <= bound]
-    return min(eligible, key=lambda name: (loads[name], name))
+def _pick_move(
+    source: str,
+    slots: Iterator[tuple[int, float]],
+    workloads: Mapping[str, Workload],
+    loads: Mapping[str, float],
+) -> tuple[int, str] | None:
+    """Return the busiest remaining slot that fits on its least loaded replica, and that replica.
 
-
-def _pick_slot(slots: Iterator[tuple[int, float]], gap: float) -> int | None:
-    """Return the busiest remaining slot whose load is at most half of ``gap``, if any.
-
-    Skipped slots are consumed. They would not fit later either, because gaps only shrink. ``slots``
-    yields (slot, load), busiest first. ``gap`` is the source node's load minus the target's.
+    ``slots`` yields (slot, load), busiest first. A slot fits if its load is at most half of the gap
+    between the two nodes. Skipped slots are consumed, because gaps only shrink. A node above both
+    the CPU limit and the source's CPU takes none.
     """
+    bound = max(workloads[source].cpu_percent, BALANCE_CPU_PERCENT_MAX)
+    eligible = {name for name, workload in workloads.items() if workload.cpu_percent <= bound}
     for slot, work in slots:
-        if work <= gap * _GAP_FRACTION_MIN:
-            return None
-        if work <= gap / 2:
-            return slot
+        options = eligible.intersection(workloads[source].replicas.get(slot, eligible))
+        target = min(options, key=lambda name: (loads[name], name), default=source)
+        gap = loads[source] - loads[target]
+        if gap * _GAP_FRACTION_MIN < work <= gap / 2:
+            return slot, target
     return None

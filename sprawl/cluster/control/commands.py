@@ -25,6 +25,7 @@ SECRET_BYTES: Final = 32
 
 NodeId = Annotated[str, Meta(min_length=1, max_length=NODE_ID_BYTES_MAX)]
 Host = Annotated[str, Meta(min_length=1, max_length=255)]
+Label = Annotated[str, Meta(max_length=255)]
 Port = Annotated[int, Meta(ge=0, le=65_535)]
 Count = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 Epoch = Annotated[int, Meta(ge=0, le=2**32 - 1)]
@@ -42,7 +43,9 @@ MemberState = Literal["active", "draining"]
 FEATURE_STORAGE_NODES: Final = 2
 FEATURE_QUORUM: Final = 3
 FEATURE_PRUNING: Final = 7
-# Purge, redrive, explain and delays. Members advertise this level; clusters are not raised to it.
+# Sharding, purge, redrive, explain and delays. A cluster is raised to this level with its fourth
+# storage node.
+FEATURE_SHARDING: Final = 8
 FEATURE_REDRIVE: Final = 8
 FEATURE_DELAYS: Final = 8
 
@@ -57,6 +60,8 @@ class Member(Struct, frozen=True, array_like=True):
     boot_count: Count
     feature_level: Count = 1
     state: MemberState = "active"
+    zone: Label = ""
+    host_label: Label = ""
 
 
 class SigningKey(Struct, frozen=True, array_like=True):
@@ -160,6 +165,23 @@ class Barrier(Struct, frozen=True, array_like=True, tag=12):
     """A no-op. Once it is applied, the local state includes every earlier committed command."""
 
 
+class ChangePlacement(Struct, frozen=True, array_like=True, tag=13):
+    """Adds storage nodes, given as (node id, boot counter), and removes failed ones.
+
+    A node that has restarted since is skipped, and a removal never leaves fewer than three.
+    """
+
+    added: Annotated[tuple[tuple[NodeId, Count], ...], Meta(max_length=MEMBERS_COUNT_MAX)] = ()
+    removed: Annotated[tuple[NodeId, ...], Meta(max_length=MEMBERS_COUNT_MAX)] = ()
+
+
+class Decommission(Struct, frozen=True, array_like=True, tag=14):
+    """Excludes a member from the placement until it is removed, or cancels that."""
+
+    node_id: NodeId
+    is_cancelled: bool = False
+
+
 Command = (
     CreateCluster
     | Join
@@ -173,6 +195,8 @@ Command = (
     | SetFeatureLevel
     | Mark
     | Barrier
+    | ChangePlacement
+    | Decommission
 )
 
 

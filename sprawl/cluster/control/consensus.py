@@ -304,6 +304,8 @@ class Consensus:
                 "table": table,
                 "feature_level": metadata.feature_level,
                 "keys": metadata.keys,
+                "placement": metadata.placement,
+                "decommissioned": metadata.decommissioned,
             }
         state = dataclasses.replace(
             last,

@@ -5,16 +5,18 @@ It may be stale, so actions based on it must be fenced by the Raft term or a slo
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from functools import cached_property
 from types import MappingProxyType
 from typing import Final
 
 from sprawl._native import SlotTable
 from sprawl.cluster.control.commands import Member, SigningKey
+from sprawl.cluster.placement import PlacedNode
 
 _NO_MEMBERS: Final[Mapping[str, Member]] = MappingProxyType({})
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class ClusterState:
     """The cluster metadata as of ``applied_index``, and this node's Raft status.
 
@@ -34,13 +36,15 @@ class ClusterState:
     applied_index: int = 0
     voters: frozenset[str] = frozenset()
     is_writable: bool = True
+    placement: tuple[PlacedNode, ...] = ()
+    decommissioned: tuple[str, ...] = ()
 
     @property
     def is_leader(self) -> bool:
         """Whether this node believes it is the Raft leader."""
         return self.leader_id == self.node_id
 
-    @property
+    @cached_property
     def leaders(self) -> frozenset[str | None]:
         """The set of slot leaders' ids. It contains None if any slot is leaderless."""
         if self.table is None:
@@ -49,7 +53,7 @@ class ClusterState:
         found = {entry[0] for entry, _ in self.table.groups()}
         return frozenset(None if leader is None else names[leader] for leader in found)
 
-    @property
+    @cached_property
     def storage_nodes(self) -> frozenset[str]:
         """The storage nodes, which are those that are a replica of at least one slot."""
         if self.table is None:

@@ -5,7 +5,7 @@ nothing. A slot's epoch only increases, and each epoch has at most one leader.
 """
 
 import logging
-from collections import OrderedDict
+from collections import Counter, OrderedDict
 from collections.abc import Iterable, Sequence
 from itertools import chain
 from operator import itemgetter
@@ -15,13 +15,16 @@ import msgspec
 from msgspec import Struct, structs
 
 from sprawl.cluster.control.commands import (
+    FEATURE_SHARDING,
     FEATURE_STORAGE_NODES,
     Barrier,
     BeginFailover,
     Boot,
+    ChangePlacement,
     ChangeSlots,
     Command,
     CreateCluster,
+    Decommission,
     Join,
     Leave,
     Mark,
@@ -34,10 +37,12 @@ from sprawl.cluster.control.commands import (
     TakeLeadership,
     decode_request,
 )
+from sprawl.cluster.placement import PlacedNode
 from sprawl.limits import (
     CONTROL_OUTCOMES_MAX,
     CONTROL_VOTERS_MAX,
     MEMBERS_COUNT_MAX,
+    REPLICAS_WANTED_COUNT,
     SIGNING_KEYS_MAX,
     SLOTS_COUNT,
 )
@@ -86,6 +91,9 @@ class State(Struct, array_like=True):
     feature_level: int = 1
     keys: tuple[SigningKey, ...] = ()
     outcomes: list[tuple[bytes, Outcome]] = []
+    placement: tuple[PlacedNode, ...] = ()
+    """The nodes that should store slots, by id. Empty until a second node is admitted."""
+    decommissioned: tuple[str, ...] = ()
 
 
 _encoder: Final = msgspec.msgpack.Encoder()
@@ -151,16 +159,29 @@ class Machine:
         return "" if outcome.is_ok or outcome.code == "unknown_member" else outcome.detail
 
     def voters(self) -> list[str]:
-        """Return the storage nodes that should be Raft voters, preferring low member indexes.
+        """Return the storage nodes that should be Raft voters.
 
+        They are spread over zones, then hosts, and otherwise have the lowest member indexes.
         Above two, the count is kept odd. Any two failures cost four voters their quorum, whereas
         three voters survive if one of the failed nodes is the non-voter.
         """
-        assigned = set(chain.from_iterable(map(_REPLICAS, self.state.slots)))
+        assigned = [self.state.members[name] for name in self._assigned_nodes()]
         count = min(len(assigned), CONTROL_VOTERS_MAX)
         if count > 2:
             count -= 1 - count % 2
-        return sorted(self.state.nodes[index] for index in sorted(assigned)[:count])
+        zones, hosts, voters = Counter[str](), Counter[str](), []
+        for _ in range(count):
+            member = min(assigned, key=lambda one: (zones[one.zone], hosts[one.host_label]))
+            assigned.remove(member)
+            zones[member.zone] += 1
+            hosts[member.host_label] += 1
+            voters.append(member.node_id)
+        return sorted(voters)
+
+    def _assigned_nodes(self) -> list[str]:
+        """Return the nodes that are a replica of any slot, by member index."""
+        indexes = set(chain.from_iterable(map(_REPLICAS, self.state.slots)))
+        return [self.state.nodes[index] for index in sorted(indexes)]
 
     def _change_or_undo(self, command: Command) -> Outcome:
         """Run a handler, and roll back if it raises.
@@ -205,6 +226,10 @@ class Machine:
                 return self._set_feature_level(level)
             case Mark(node_id, state):
                 return self._mark(node_id, state)
+            case ChangePlacement(added, removed):
+                return self._change_placement(added, removed)
+            case Decommission():
+                return self._decommission(command)
 
     def _bootstrap(self, command: CreateCluster) -> Outcome:
         state = self.state
@@ -253,7 +278,54 @@ class Machine:
         state.members = {**state.members, member.node_id: started}
         if member.node_id not in state.nodes:
             self._assign_index(member.node_id)
-        return Outcome("ok", count=self._fence(member.node_id) if is_new else 0)
+        if not state.placement:
+            return Outcome("ok", count=self._fence(member.node_id) if is_new else 0)
+        # A learner that lost its log must be admitted again. Any other node may have new labels.
+        lost = {member.node_id} if is_new and not has_replicas else set()
+        return Outcome("ok", count=self._set_placement(self._placed_ids() - lost))
+
+    def _placed_ids(self) -> set[str]:
+        return {node.node_id for node in self.state.placement} or set(self._assigned_nodes())
+
+    def _change_placement(
+        self, added: Sequence[tuple[str, int]], removed: Sequence[str]
+    ) -> Outcome:
+        state = self.state
+        boots = {(name, member.boot_count) for name, member in state.members.items()}
+        admitted = {name for name, _ in boots.intersection(added)} - {*state.decommissioned}
+        placed = (self._placed_ids() | admitted).difference(removed)
+        if removed and len(placed) < REPLICAS_WANTED_COUNT:
+            return Outcome("last_replica", "fewer than three storage nodes would remain")
+        if len(placed) > REPLICAS_WANTED_COUNT:
+            raised = self._set_feature_level(max(state.feature_level, FEATURE_SHARDING))
+            if not raised.is_ok:
+                return raised
+        return Outcome("ok", count=self._set_placement(placed))
+
+    def _decommission(self, command: Decommission) -> Outcome:
+        state, node_id = self.state, command.node_id
+        if node_id not in state.members:
+            return _unknown(node_id)
+        outcome = Outcome("ok")
+        if not command.is_cancelled and node_id in self._placed_ids():
+            outcome = self._change_placement((), (node_id,))
+        if outcome.is_ok:
+            others = tuple(name for name in state.decommissioned if name != node_id)
+            state.decommissioned = others if command.is_cancelled else (*others, node_id)
+        return outcome
+
+    def _set_placement(self, node_ids: Iterable[str]) -> int:
+        """Set the storage nodes. If they change, start a new epoch in all slots; return the count.
+
+        A node discards the slots for which it is no longer a learner. The new epoch invalidates any
+        pending promotion that relies on its acks.
+        """
+        members = [self.state.members[name] for name in sorted(node_ids)]
+        placement = tuple(PlacedNode(one.node_id, one.zone, one.host_label) for one in members)
+        if placement == self.state.placement:
+            return 0
+        self.state.placement = placement
+        return self._advance_epochs()
 
     def _fence(self, node_id: str) -> int:
         """Start a new epoch in all slots when a node that replicates none joins; return the count.
@@ -264,6 +336,9 @@ class Machine:
         """
         if self.state.feature_level < FEATURE_STORAGE_NODES or self._slots_of(node_id):
             return 0
+        return self._advance_epochs()
+
+    def _advance_epochs(self) -> int:
         entries = self.state.slots
         self._set_table(
             [(leader, at + 1, replicas, bits) for leader, at, replicas, bits in entries]
@@ -310,7 +385,10 @@ class Machine:
                 )
         state.members = {name: kept for name, kept in state.members.items() if name != node_id}
         state.nodes = ["" if name == node_id else name for name in state.nodes]
+        state.decommissioned = tuple(name for name in state.decommissioned if name != node_id)
         self._set_table(slots)
+        if state.placement:
+            self._set_placement(self._placed_ids() - {node_id})
         return Outcome("ok", count=len(assigned))
 
     def _change_slots(self, nodes: Sequence[str], changes: Sequence[SlotChange]) -> Outcome:
@@ -479,6 +557,9 @@ def _state_error(state: State) -> str:
     indexed = _named(state.nodes)
     if indexed != state.members.keys() or not state.keys:
         return "the member list and node indexes differ, or there is no signing key"
+    placed = [node.node_id for node in state.placement]
+    if len(indexed.intersection(placed)) != len(placed):
+        return "the placement repeats a node or names one that is not a member"
     indexes = {index for index, name in enumerate(state.nodes) if name}
     for slot, (leader, _, replicas, in_sync) in enumerate(state.slots):
         has_replicas = (

@@ -12,8 +12,8 @@ from sprawl.cluster.links.channels import CHANNELS_END
 from sprawl.errors import LinkBroken
 from sprawl.limits import HOST_BYTES_MAX, LINK_GREETING_BYTES_MAX, NODE_ID_BYTES_MAX
 
-VERSION_MIN: Final = 3
-VERSION_MAX: Final = 3
+VERSION_MIN: Final = 4
+VERSION_MAX: Final = 4
 NONCE_BYTES: Final = 32
 PUBLIC_BYTES: Final = 32
 CLUSTER_ID_BYTES_MAX: Final = 64
@@ -54,7 +54,7 @@ REASONS: Final = {
     Rejection.WRONG_SECRET: "the two nodes have different cluster secrets: SPRAWL_CLUSTER_SECRET must "
     "be the same on every node",
     Rejection.NO_COMMON_VERSION: "the two nodes have no version of the link protocol in common: "
-    "upgrade the older one",
+    "stop all nodes, upgrade the older ones, then start them all",
     Rejection.WRONG_CLUSTER: "the two nodes belong to different clusters",
     Rejection.NO_CLUSTER_YET: "one of the two nodes is still starting and has no cluster yet",
     Rejection.SELF: "the node connected to its own address",

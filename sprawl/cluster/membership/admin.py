@@ -9,7 +9,7 @@ import msgspec
 
 from sprawl.cluster.addresses import format_address
 from sprawl.cluster.balance import Balancing, Plan
-from sprawl.cluster.control.commands import FEATURE_PRUNING, Leave, Member, SetFeatureLevel
+from sprawl.cluster.control.commands import Decommission, Leave, Member
 from sprawl.cluster.history_placement import HistoryPlacement, is_history_request
 from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.load import LOAD_REQUEST, Load, encode_load
@@ -29,7 +29,6 @@ from sprawl.errors import (
     Timeout,
     Unavailable,
 )
-from sprawl.limits import REPLICAS_WANTED_COUNT
 from sprawl.model import short_id
 
 _log: Final = logging.getLogger("sprawl.cluster")
@@ -176,22 +175,16 @@ class Admin:
         elif await self._links.call(node_id, Channel.TABLE, _DRAIN, 2 * DRAIN_TIMEOUT_S):
             raise NotAvailable(f"the version of {node_id} cannot drain: stop it instead")
 
-    async def finish_upgrade(self) -> bool:
-        """Raise the cluster's feature level so that nodes prune history down to three copies.
-
-        Return True if it was raised, which needs a disk tier and more than three storage nodes.
-        Raises Conflict if a member's version does not support pruning.
-        """
-        state = self._raft.state
-        has_surplus = len(state.storage_nodes) > REPLICAS_WANTED_COUNT
-        has_disk = self._log is not None and not self._log.is_volatile
-        if not (has_surplus and has_disk) or state.feature_level >= FEATURE_PRUNING:
-            return False
-        outcome = await self._raft.propose(SetFeatureLevel(FEATURE_PRUNING))
+    async def decommission(self, node_id: str, *, is_cancelled: bool) -> None:
+        """Start moving all replicas off a member, or cancel that. Raises like ``remove``."""
+        outcome = await self._raft.propose(Decommission(node_id, is_cancelled))
+        if outcome.code == "unknown_member":
+            raise NotFound(outcome.detail, code="member_not_found")
+        if outcome.code == "unsupported":
+            raise Conflict(f"{outcome.detail}: upgrade it first", code="older_version")
         if not outcome.is_ok:
-            detail = f"a node has an older version ({outcome.detail}): upgrade it first"
-            raise Conflict(detail, code="older_version")
-        return True
+            detail = f"{outcome.detail}: add a node first, or remove {node_id} to keep fewer copies"
+            raise Conflict(detail, code="last_replica")
 
     def rebalance(self, *, is_dry: bool) -> Plan:
         """Plan leadership moves on the coordinator, and start them unless ``is_dry``."""

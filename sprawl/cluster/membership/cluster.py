@@ -204,6 +204,7 @@ class Cluster:
                 spawn=spawn,
                 transfer_raft_leadership=self._transfer_raft_leadership,
                 report_unreachable=self._router.set_partitioned,
+                spreads_leaders=node.spreads_leaders,
                 sole_slots=partial(self._placement.count_sole_copies, node.node_id),
             )
             self._balancing = Balancing(
@@ -460,6 +461,8 @@ class Cluster:
             loads = await self._monitor.poll(self._links)
             if self._monitor.update(loads):
                 self._refresh()
+            if self._replication is not None:
+                self._replication.avoid_leaders(self._monitor.without_bucket)
             self._router.update_latencies(loads)
 
     # --- Callbacks for the components ---
@@ -580,6 +583,7 @@ class Cluster:
                 cluster_id=state.cluster_id,
                 term=state.term,
                 table=state.table,
+                placement=state.placement,
                 pending_replicas=tuple(sorted(self._pending_replicas)),
             )
         )

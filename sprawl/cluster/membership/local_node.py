@@ -6,7 +6,7 @@ from pathlib import Path
 
 import msgspec
 
-from sprawl.cluster.control.commands import FEATURE_REDRIVE, Member
+from sprawl.cluster.control.commands import FEATURE_SHARDING, Member
 from sprawl.cluster.membership.interfaces import BootHistory
 
 
@@ -26,6 +26,9 @@ class LocalNode(msgspec.Struct, frozen=True, kw_only=True):
     http_port: int
     boots: BootHistory
     seeds: tuple[str, ...] = ()
+    zone: str = ""
+    host_label: str = ""
+    spreads_leaders: bool = True
 
     @property
     def raft_directory(self) -> Path:
@@ -41,7 +44,9 @@ class LocalNode(msgspec.Struct, frozen=True, kw_only=True):
             self.port,
             self.http_port,
             self.boot_count,
-            feature_level=FEATURE_REDRIVE,
+            feature_level=FEATURE_SHARDING,
+            zone=self.zone,
+            host_label=self.host_label,
         )
 
 

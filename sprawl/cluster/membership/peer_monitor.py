@@ -49,6 +49,8 @@ class PeerMonitor:
     ) -> None:
         self.stuck: frozenset[str] = frozenset()
         """Nodes that last reported being unable to lead, for example because of a hung disk."""
+        self.without_bucket: frozenset[str] = frozenset()
+        """Nodes that cannot use the object store while others can."""
         self.own_rates = Rates()
         """This node's latest measured rates."""
         self._me: Final = node_id
@@ -133,6 +135,7 @@ class PeerMonitor:
         self._available = frozenset(
             name for name, load in loads.items() if not load.is_store_unreachable
         )
+        self.without_bucket = self.without_bucket.union(loads) - self._available
         before = self.stuck
         self.stuck = before.difference(loads).union(
             node_id for node_id, load in loads.items() if load.is_stuck

@@ -132,6 +132,9 @@ class Peers:
                 boot_count=member.boot_count,
                 is_voter=node_id in state.voters,
                 state=member.state,
+                zone=member.zone,
+                host_label=member.host_label,
+                is_decommissioned=node_id in state.decommissioned,
                 is_outdated=member.feature_level < FEATURE_REDRIVE,
                 liveness=liveness.get(node_id, "alive" if node_id in linked else "suspect"),
             )

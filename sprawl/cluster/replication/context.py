@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 
 from sprawl._native import SlotTable
+from sprawl.cluster.placement import PlacedNode
 from sprawl.cluster.replication.local_assignments import Assignments
 
 
@@ -20,6 +21,7 @@ class Context:
         self.is_metadata_current = False
         """Whether all Raft commands committed before this process started have been applied."""
         self.table: SlotTable | None = None
+        self.placed: tuple[PlacedNode, ...] = ()
         self.assignments = Assignments(node_id)
         self.raft_leader: str | None = None
         self.voters: frozenset[str] = frozenset()
@@ -31,6 +33,8 @@ class Context:
         """For each live node, the peers that it cannot reach, or None if it has not reported."""
         self.preferred_leaders: frozenset[str] = frozenset()
         """Nodes that should lead instead of this one, because only they can use the bucket."""
+        self.without_bucket: frozenset[str] = frozenset()
+        """Nodes that cannot use the bucket while others can."""
         self.connected: dict[str, int] = {}
         """The peer number of each connected node."""
         self.ticks = 0

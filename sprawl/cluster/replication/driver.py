@@ -7,8 +7,7 @@ second node can store the log. A node records on disk that it is a replica befor
 import asyncio
 import logging
 import math
-from collections import Counter
-from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping
 from functools import partial
 from typing import Any, Final, Protocol
 
@@ -16,7 +15,6 @@ from sprawl._native import Replicas, SlotTable
 from sprawl.cluster.control import ClusterState
 from sprawl.cluster.control.commands import (
     FEATURE_DELAYS,
-    FEATURE_PRUNING,
     FEATURE_QUORUM,
     FEATURE_STORAGE_NODES,
     Command,
@@ -25,6 +23,7 @@ from sprawl.cluster.control.commands import (
 )
 from sprawl.cluster.control.state_machine import Outcome
 from sprawl.cluster.links import Channel, Links
+from sprawl.cluster.replication.admission import Admission
 from sprawl.cluster.replication.effects import ReadRange
 from sprawl.cluster.replication.lag import FollowerLag
 from sprawl.cluster.replication.replicator import Replicator
@@ -46,25 +45,21 @@ from sprawl.errors import (
 from sprawl.limits import (
     REPLICA_MESSAGE_BYTES,
     REPLICA_TICK_S,
-    REPLICAS_WANTED_COUNT,
     SNAPSHOT_REPAIR_S,
     SNAPSHOT_TIMEOUT_S,
 )
-from sprawl.model import short_id, start_of
+from sprawl.model import short_id
 
 _log: Final = logging.getLogger("sprawl.cluster")
 # Requests on the ack channel, each followed by the sender's bucket binding. The response is empty
 # on success, or else the reason for the rejection.
 _CAN_REPLICATE: Final = b"\1\6\0\0"
 _REPLICATE: Final = b"\1\7\0\0"
-_PREPARE: Final = b"\1\x08\0\0"
 _FETCH_SNAPSHOT: Final = b"\1\x09\0\0"
 # Asks the coordinator to lead all slots for a while.
 _CONSOLIDATE: Final = b"\1\x0b\0\0"
 _REQUEST_TIMEOUT_S: Final = 2.0
 _INVITE_S: Final = 1.0
-# The usual restart time after installing a snapshot. No other node starts one meanwhile.
-_RESTART_S: Final = 10.0
 # Snapshot status responses. Peers compare these texts, so they are part of the protocol.
 _IN_PROGRESS: Final = "it gets a copy of the log"
 _RETRYING: Final = "it could not get a copy of the log yet, and tries again soon"
@@ -256,6 +251,7 @@ class Replication:
         spawn: Callable[[str, Coroutine[Any, Any, None]], "asyncio.Task[None]"],
         transfer_raft_leadership: Callable[[str], None],
         report_unreachable: Callable[[frozenset[str]], None],
+        spreads_leaders: bool = True,
         sole_slots: Callable[[], Awaitable[int]] | None = None,
     ) -> None:
         self._held: Final = log
@@ -275,6 +271,14 @@ class Replication:
             is_rejoining=log.is_replica,
             is_suspended=log.is_lost,
         )
+        self._replicator.preferred.is_enabled = spreads_leaders
+        self._admission: Final = Admission(
+            self._replicator,
+            invite=lambda node_id: self._request(node_id, _REPLICATE),
+            refusal=log.refusal,
+            become_replica=lambda: log.become_replica(self._changed),
+            warn=self._warn_once,
+        )
         self._loop: Final = asyncio.get_running_loop()
         self._is_flushing = False
         self._leaders: Final = SubscriptionRpc(node_id, links, spawn)
@@ -285,20 +289,14 @@ class Replication:
         self._grown_bytes = 0
         # Spare nodes whose catch-up is paused after a large message.
         self._paused: set[str] = set()
-        # Pauses per node since the last tick.
-        self._pause_counts = Counter[str]()
         # Consecutive snapshot failures, and the status of the current or next attempt.
         self._failed_count = 0
         self._snapshot_status = _IN_PROGRESS
         self._inviting: asyncio.Task[None] | None = None
         self._invited_s = 0.0
         self._state = ClusterState(node_id)
-        # Nodes that are known to need no snapshot to become storage nodes.
-        self._ready: set[str] = set()
         # Readiness does not wait for these nodes: they cannot store this log, or need a snapshot.
         self.deferred_node_ids: Final[set[str]] = set()
-        # The node that last received a snapshot, and the deadline for its restart.
-        self._copied_by, self._restart_deadline_s = "", 0.0
         self._redundancy_task: asyncio.Task[None] | None = None
         # Followers that need a snapshot, in order of discovery.
         self._needs_snapshot: dict[str, None] = {}
@@ -322,10 +320,8 @@ class Replication:
             if self._replicator.context.is_active:
                 before, self._head_lsn = self._head_lsn, self._held.head_lsn
                 self._grown_bytes = self._head_lsn - before
-                pauses, self._pause_counts = self._pause_counts, Counter()
                 self._replicator.prefer_leaders(self._held.bucket_failover_nodes)
-                # Light traffic alone causes at most one pause per tick.
-                self._replicator.tick([name for name, count in pauses.items() if count > 1])
+                self._replicator.tick()
                 self._held.ownership.tick()
                 self._changed()
             else:
@@ -345,7 +341,7 @@ class Replication:
             if has_lost_log:
                 _log.info("Recovered the lost in-memory log, as far as other replicas had it")
         await self._repair()
-        await self._invite()
+        self.deferred_node_ids.update(await self._admission.step(self._state))
         self._begin_quorum()
         await self._check_coordinator_replicates()
 
@@ -395,8 +391,9 @@ class Replication:
                 state.voters,
                 link_reports,
                 stalled,
+                state.placement,
             )
-            if not self._replicator.roles.stores_all_slots:
+            if not self._replicator.context.assignments.stored:
                 self._suspend_retention()
             self._update_redundancy()
             self._changed()
@@ -405,6 +402,10 @@ class Replication:
         """Suspend retention, because subscriptions unknown to this node may need old messages."""
         if self._ownership_task is not None:
             self._held.ownership.suspend_retention()
+
+    def avoid_leaders(self, node_ids: frozenset[str]) -> None:
+        """Set the nodes that cannot use the bucket, to which no slot should return."""
+        self._replicator.avoid_leaders(node_ids)
 
     def begin(self) -> None:
         """Resume replication after a restart, now that the local Raft state has caught up."""
@@ -542,7 +543,7 @@ class Replication:
         try:
             self._replicator.receive(node_id, body)
         except (ValueError, InvalidRequest) as error:
-            raise LinkBroken(f"invalid replication message: {error}") from error
+            raise LinkBroken(str(error)) from error
         self._changed()
 
     async def _propose(self, command: Command) -> None:
@@ -593,7 +594,6 @@ class Replication:
         )
         if may_pause and self._replicator.is_spare(node_id):
             self._paused.add(node_id)
-            self._pause_counts[node_id] += 1
             self._loop.call_later(_PAUSE_S_MAX, self._end_pause, node_id)
 
     def _end_pause(self, node_id: str) -> None:
@@ -623,61 +623,6 @@ class Replication:
                 return
             _log.info("%s has all of this log", "Another node" if is_shared else "No other node")
 
-    async def _invite(self) -> None:
-        """On the coordinator, invite connected peers to become storage nodes."""
-        for node_id in self._replicator.candidates:
-            await self._request(node_id, _REPLICATE)
-        counts = self._admissible_counts()
-        storage_nodes = self._replicator.storage_nodes
-        self._ready |= storage_nodes
-        peers = [
-            name for name in self._links.node_ids if name not in storage_nodes | self._draining()
-        ]
-        if not counts or len(peers) < counts[0]:
-            return
-        if why := await self._held.refusal():
-            self._warn_once("", "All slots stay on this node alone", why)
-            return
-        eligible = []
-        for node_id in peers:
-            response = await self._request(node_id, _CAN_REPLICATE)
-            if response == "":
-                eligible.append(node_id)
-            elif response:
-                self.deferred_node_ids.add(node_id)
-                self._warn_once(node_id, f"Node {short_id(node_id)} cannot hold slots", response)
-        is_fourth = len(storage_nodes) + counts[0] > REPLICAS_WANTED_COUNT
-        if (
-            eligible
-            and is_fourth
-            and self._state.feature_level < (level := self._level_for(eligible))
-        ):
-            # Irreversible: older versions can no longer join.
-            self._replicator.proposals.submit_if_idle(SetFeatureLevel(level))
-            return
-        # Prefer nodes that need no snapshot, and keep the order stable between attempts.
-        eligible.sort(key=lambda node_id: (node_id not in self._ready, node_id))
-        chosen = await self._prepared(eligible, counts[-1]) if eligible else []
-        if chosen and self._admissible_counts() == counts:
-            await self._held.become_replica(self._changed)
-            self._replicator.add_candidates(chosen)
-            for node_id in chosen:
-                await self._request(node_id, _REPLICATE)
-
-    def _level_for(self, eligible: Sequence[str]) -> int:
-        """Return the feature level to enable before adding storage nodes beyond three.
-
-        A returning node does not force the highest level, which would prevent a rollback: it may
-        only have restarted for an upgrade. ``eligible`` lists the nodes that may be added.
-        """
-        state = self._state
-        known = [state.members[node_id] for node_id in eligible if node_id in state.members]
-        is_new = any(start_of(member.boot_count) == 1 for member in known)
-        may_prune = (
-            is_new or state.feature_level < FEATURE_STORAGE_NODES
-        ) and not self._held.is_volatile
-        return FEATURE_PRUNING if may_prune else FEATURE_STORAGE_NODES
-
     def _begin_quorum(self) -> None:
         """Enable durability level ``quorum`` for the cluster once a client requests it."""
         state = self._state
@@ -692,42 +637,6 @@ class Replication:
         if self._warned.get(key) != why:
             self._warned[key] = why
             _log.warning("%s: %s", what, why)
-
-    def _admissible_counts(self) -> range:
-        """Return how many storage nodes may be added.
-
-        Exceeding three needs a higher feature level, so the cluster first grows to three.
-        """
-        counts, state = self._replicator.admissible_counts, self._state
-        if not counts or state.feature_level >= FEATURE_STORAGE_NODES:
-            return counts
-        few = range(counts.start, REPLICAS_WANTED_COUNT + 1 - len(self._replicator.storage_nodes))
-        return few or counts
-
-    async def _prepared(self, node_ids: list[str], count_max: int) -> list[str]:
-        """Return up to ``count_max`` nodes that can follow this log without a further snapshot.
-
-        The others fetch snapshots one at a time, because each must restart. Failed ones are
-        skipped.
-        """
-        if await self._held.is_whole():
-            return node_ids[:count_max]
-        now_s = asyncio.get_running_loop().time()
-        if now_s < self._restart_deadline_s and self._copied_by not in self._links.node_ids:
-            return []
-        prepared: list[str] = []
-        for node_id in node_ids:
-            if len(prepared) == count_max:
-                break
-            response = await self._request(node_id, _PREPARE)
-            if response == _IN_PROGRESS:
-                # The node restarts once it has the snapshot.
-                self._copied_by, self._restart_deadline_s = node_id, now_s + _RESTART_S
-                break
-            if response == "":
-                self._ready.add(node_id)
-                prepared.append(node_id)
-        return prepared
 
     async def _request(self, node_id: str, request: bytes) -> str | None:
         """Send a replication control request, followed by this log's storage identity.
@@ -747,7 +656,7 @@ class Replication:
 
     async def _handle_request(self, node_id: str, body: bytes) -> bytes:
         request, claim = body[: len(_REPLICATE)], body[len(_REPLICATE) :]
-        if request not in (_CAN_REPLICATE, _REPLICATE, _PREPARE, _FETCH_SNAPSHOT, _CONSOLIDATE):
+        if request not in (_CAN_REPLICATE, _REPLICATE, _FETCH_SNAPSHOT, _CONSOLIDATE):
             raise LinkBroken("unknown replication request type")
         if request == _CONSOLIDATE:
             self._replicator.leadership.consolidate()
@@ -755,23 +664,18 @@ class Replication:
         why = await self._held.binding_conflict(claim)
         if not why and not self._held.is_replica and not self._held.is_empty:
             why = "its log contains data from before it joined"
-        if why or request == _PREPARE:
-            self.deferred_node_ids.add(self._state.node_id)
         if why:
+            self.deferred_node_ids.add(self._state.node_id)
             return why.encode()
         if request == _FETCH_SNAPSHOT:
             self._begin_renewal(node_id)
-        elif request == _PREPARE and self._held.is_empty:
-            self._begin_copy(node_id)
         if request != _CAN_REPLICATE and self._copying is not None:
             # Any entries that it accepted now would be lost when the snapshot replaces its log.
             return self._snapshot_status.encode()
         if request == _REPLICATE:
-            if not self._replicator.roles.stores_all_slots:
+            if not self._replicator.context.assignments.stored:
                 self._suspend_retention()
             await self._held.become_replica(self._changed)
-            self._replicator.follow(node_id)
-            self._changed()
         return b""
 
     async def _request_snapshot(self, node_id: str) -> None:

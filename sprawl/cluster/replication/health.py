@@ -29,14 +29,10 @@ class NodeHealth:
         connected_count = sum(not self.unreachable_from(name) & healthy for name in healthy)
         return 2 * connected_count > len(replicas)
 
-    def is_storage_partitioned(self) -> bool:
-        """Return whether any two live storage nodes have no connection to each other."""
-        live = self._context.assignments.storage_nodes - self._context.dead
-        return any(self.unreachable_from(name) & live for name in live)
-
-    def failed_storage_nodes(self) -> frozenset[str]:
-        """Return the storage nodes that are dead or have long been unreachable from here."""
-        return (self._context.dead | self._links.lost) & self._context.assignments.storage_nodes
+    def is_partitioned(self, node_id: str) -> bool:
+        """Return whether a node has no connection to some live storage node."""
+        unreachable = self.unreachable_from(node_id) - self._context.dead
+        return not unreachable.isdisjoint(self._context.assignments.storage_nodes)
 
     def transfer_candidates(self) -> set[str]:
         """Return the connected storage nodes that could take over leadership from this node.
@@ -65,6 +61,8 @@ class NodeHealth:
 
     def stalled_leaders(self) -> set[str]:
         """Return the leaders with a stalled disk or wrong clock whose replicas could take over."""
+        if not self._context.stalled:
+            return set()
         return {
             name
             for name, replicas in self._leaders()

@@ -1,6 +1,5 @@
 """Tracks which followers keep up with the slots that this node leads."""
 
-from collections.abc import Collection
 from typing import NamedTuple
 
 from sprawl import limits
@@ -29,8 +28,8 @@ class FollowerLag:
         """Record that a follower made progress during this tick."""
         self._acked.add(node_id)
 
-    def record_reassignment(self, node_id: str, *, succeeded: bool) -> None:
-        """Back off exponentially from a new replica that failed to catch up, or reset on success.
+    def record_transfer(self, node_id: str, *, succeeded: bool) -> None:
+        """Back off exponentially from a target that failed to catch up, or reset on success.
 
         Every attempt costs the affected slots an epoch change.
         """
@@ -39,6 +38,10 @@ class FollowerLag:
             ticks = max(limits.REPLICA_STEP_TICKS, 2 * last_ticks)
             ticks = min(ticks, limits.REPLICA_BACKOFF_TICKS_MAX)
             self._backoffs[node_id] = _Backoff(self._context.ticks + ticks, ticks)
+
+    def is_backing_off(self, node_id: str) -> bool:
+        """Return whether a recent transfer to a node failed, so that the next one should wait."""
+        return self._context.ticks < self._backoffs.get(node_id, _Backoff()).until_tick
 
     def is_caught_up(self, node_id: str) -> bool:
         """Return whether a node is a follower that kept up during the last tick."""
@@ -62,32 +65,12 @@ class FollowerLag:
             and self._log.behind(peer) > REPLICA_BEHIND_MAX
         )
 
-    def eligible_replicas(self) -> set[str]:
-        """Return the followers that have kept up recently enough to be assigned slots."""
-        lagging = self._lagging_ticks.items()
-        return {name for name, ticks in lagging if ticks < limits.REPLICA_REPLACE_TICKS}
-
-    def closest(self, node_ids: Collection[str]) -> str:
-        """Return the node that is missing the fewest entries. All must be connected."""
-        connected = self._context.connected
-        return min(sorted(node_ids), key=lambda name: self._log.behind(connected[name]))
-
-    def tick(self, fetchers: Collection[str]) -> None:
-        """Update each follower's count of consecutive ticks spent lagging.
-
-        ``fetchers`` are the peers that request entries, including those not assigned a slot yet. A
-        new follower cannot become a replica until it has caught up once.
-        """
+    def tick(self) -> None:
+        """Update each follower's count of consecutive ticks spent lagging."""
         context, lagging_ticks = self._context, dict[str, int]()
-        storage_nodes, ticks_max = context.assignments.storage_nodes, limits.REPLICA_REPLACE_TICKS
-        for name in storage_nodes.union(fetchers) & context.assignments.members - {context.me}:
+        for name in context.assignments.storage_nodes - {context.me}:
             peer = context.connected.get(name)
             behind = REPLICA_BEHIND_MAX + 1 if peer is None else self._log.behind(peer)
-            ticks = self._lagging_ticks.get(name, 0 if name in storage_nodes else ticks_max)
-            # Zero lag is not enough for a new follower, which may be far behind other leaders.
-            # It sends its first ack once it has caught up with all of them.
-            is_idle = not behind and (ticks < ticks_max or name in self._backoffs)
-            keeps_up = behind <= REPLICA_BEHIND_MAX and (is_idle or name in self._acked)
-            is_backing_off = context.ticks < self._backoffs.get(name, _Backoff()).until_tick
-            lagging_ticks[name] = 0 if keeps_up and not is_backing_off else ticks + 1
+            keeps_up = behind <= REPLICA_BEHIND_MAX and (not behind or name in self._acked)
+            lagging_ticks[name] = 0 if keeps_up else self._lagging_ticks.get(name, 0) + 1
         self._lagging_ticks, self._acked = lagging_ticks, set()

@@ -1,6 +1,6 @@
 """Decides when to move leadership voluntarily: to drain, to balance, or around a partition."""
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 
 from sprawl import limits
 from sprawl.cluster.control.commands import SlotPlan, change_slots
@@ -12,6 +12,7 @@ from sprawl.cluster.replication.elections import Elections
 from sprawl.cluster.replication.health import NodeHealth
 from sprawl.cluster.replication.lag import FollowerLag
 from sprawl.cluster.replication.messages import encode_transfer
+from sprawl.cluster.replication.preferred_leaders import PreferredLeaders
 from sprawl.cluster.replication.proposals import Proposals
 from sprawl.cluster.replication.serving import ServedSlots
 from sprawl.cluster.replication.transfers import Transfers
@@ -33,6 +34,7 @@ class Leadership:
         served: ServedSlots,
         transfers: Transfers,
         elections: Elections,
+        preferred: PreferredLeaders,
     ) -> None:
         self._context = context
         self._effects = effects
@@ -43,11 +45,12 @@ class Leadership:
         self._served = served
         self._transfers = transfers
         self._elections = elections
+        self._preferred = preferred
         self.is_withdrawing = False
         """Whether this node is leaving all slots to the other node of a two-node cluster."""
         # Remaining ticks for which the coordinator must lead all slots.
         self._consolidation_ticks = 0
-        # Consecutive ticks for which two live storage nodes have been disconnected.
+        # Consecutive ticks for which this node has had no connection to a live storage node.
         self._partitioned_ticks = 0
         self._reported_unreachable: frozenset[str] | None = None
 
@@ -55,10 +58,11 @@ class Leadership:
     def may_balance(self) -> bool:
         """Whether this node is the coordinator and may distribute leadership across nodes."""
         is_ready = self._served.is_coordinator and self._context.assignments.is_fully_replicated
-        return is_ready and not self._consolidation_ticks
+        is_split = any(map(self._health.is_partitioned, self._context.assignments.storage_nodes))
+        return is_ready and not is_split and not self._consolidation_ticks
 
     def move(self, slots: Collection[int], target: str) -> None:
-        """On the coordinator, ask the leaders of ``slots`` to transfer them to a storage node."""
+        """On the coordinator, ask the leaders of ``slots`` to transfer them to another replica."""
         context, table = self._context, self._context.table
         is_storage_node = target in context.assignments.storage_nodes
         if table is None or not self._served.is_coordinator or not is_storage_node:
@@ -71,11 +75,20 @@ class Leadership:
             if leader is not None and leader != target_index:
                 by_leader.setdefault(leader, []).append((slot, epoch))
         for leader, slot_epochs in by_leader.items():
-            if table.members[leader] == context.me:
-                self._transfers.transfer_leadership(dict(slot_epochs), target)
-            else:
-                request = encode_transfer(target, slot_epochs)
-                self._effects.send(table.members[leader], Channel.ACKS, request)
+            for node_id in (target, table.members[leader]):
+                if node_id == context.me:
+                    self.handle_transfer_request(target, slot_epochs)
+                else:
+                    self._effects.send(node_id, Channel.ACKS, encode_transfer(target, slot_epochs))
+
+    def handle_transfer_request(self, target: str, slot_epochs: Sequence[tuple[int, int]]) -> None:
+        """Act on the coordinator's request: the leader transfers, and the target keeps the slots."""
+        if target == self._context.me:
+            self._preferred.pin(slot_epochs)
+        else:
+            led = self._context.assignments.led
+            slots = [slot for slot, epoch in slot_epochs if led.get(slot) == epoch]
+            self._transfers.transfer_leadership({target: slots})
 
     def consolidate(self) -> None:
         """Make the coordinator lead all slots for a while. Call again to extend that time."""
@@ -119,7 +132,7 @@ class Leadership:
             # The other node must first catch up on the slots that this node leads.
             led = assignments.led.items()
             self._transfers.start(
-                other, {slot: SlotPlan(slot, epoch, None, only, only) for slot, epoch in led}
+                {other: {slot: SlotPlan(slot, epoch, None, only, only) for slot, epoch in led}}
             )
             return
         # A leader has all entries, and so do both in-sync replicas of a leaderless slot. The
@@ -157,30 +170,25 @@ class Leadership:
                 self._effects.transfer_raft_leadership(better)
         leaders = alive & {group.leader for group in context.assignments.groups}
         if self._served.is_coordinator and unreachable & leaders:
-            # The coordinator must replicate from every slot leader.
-            better = links.better_connected(reports, self._health.transfer_candidates(), leaders)
+            # The coordinator must reach every slot leader.
+            replicas = context.assignments.groups[0].replicas
+            options = self._health.transfer_candidates().intersection(replicas)
+            better = links.better_connected(reports, options, leaders)
             if better is not None:
-                self._transfers.transfer_leadership({0: context.assignments.led[0]}, better)
+                self._transfers.transfer_leadership({better: [0]})
 
     def check_partition(self) -> None:
-        """Consolidate leadership on the coordinator while two storage nodes stay disconnected.
+        """Pass slots to fully connected replicas while another storage node cannot reach this one.
 
-        Otherwise neither could serve reads of the slots that the other leads.
+        That node could otherwise neither follow nor read them.
         """
-        health, assignments = self._health, self._context.assignments
-        is_partitioned = health.is_storage_partitioned()
+        health = self._health
+        is_partitioned = health.is_partitioned(self._context.me)
         self._partitioned_ticks = self._partitioned_ticks + 1 if is_partitioned else 0
-        if self._partitioned_ticks < limits.REPLICA_DISCONNECTED_TICKS:
-            return
-        coordinator = assignments.coordinator
-        if self._served.is_coordinator:
-            self.consolidate()
-        elif assignments.led and coordinator in self._links.unreachable:
-            # The coordinator cannot request these slots, so pass them to a node that it reaches.
+        is_lasting = self._partitioned_ticks >= limits.REPLICA_DISCONNECTED_TICKS
+        if is_lasting and self._transfers.is_step_due:
             candidates = health.transfer_candidates()
-            self._transfer_all(
-                {name for name in candidates if coordinator not in health.unreachable_from(name)}
-            )
+            self._transfer_all({name for name in candidates if not health.is_partitioned(name)})
 
     def yield_if_unfit(self) -> None:
         """Transfer all leadership if this node is draining or cannot use the bucket.
@@ -209,16 +217,23 @@ class Leadership:
         if coordinator != context.me:
             is_leaving = coordinator in context.draining and context.me not in context.draining
             if assignments.is_undersized and assignments.led and not is_leaving:
-                self._transfers.transfer_leadership(assignments.led, coordinator)
+                self._transfers.transfer_leadership({coordinator: assignments.led})
         elif retry and not self._successors():
             self.move(range(SLOTS_COUNT), context.me)
 
     def _transfer_all(self, candidates: Collection[str]) -> bool:
-        """Transfer all led slots to the candidate with the least lag. Return whether it started."""
+        """Transfer each led slot to a replica among ``candidates``. Return whether it started.
+
+        Replicas that keep up come first, and then the order of the placement.
+        """
         if not candidates:
             return False
-        led = self._context.assignments.led
-        return self._transfers.transfer_leadership(led, self._lag.closest(candidates))
+        wanted: dict[str, list[int]] = {}
+        for group, target, slots in self._context.assignments.led_by_target:
+            replicas = (name for name in (*target, *group.replicas) if name in group.replicas)
+            if options := [name for name in replicas if name in candidates]:
+                wanted.setdefault(min(options, key=self._lag.is_lagging), []).extend(slots)
+        return self._transfers.transfer_leadership(wanted)
 
     def _successors(self) -> set[str]:
         """Return the nodes ready to replace this one as leader, if it should stop leading."""

@@ -9,6 +9,7 @@ from typing import Final, NamedTuple, Self
 
 from sprawl._native import SlotTable
 from sprawl.cluster.control.commands import SlotPlan
+from sprawl.cluster.placement import PlacedNode, Placement, placement_of
 from sprawl.cluster.replication.failover import Vacancy
 from sprawl.limits import REPLICAS_WANTED_COUNT
 
@@ -35,6 +36,14 @@ class SlotGroup(NamedTuple):
         return len(self.replicas) == 2 and self.in_sync == _BOTH
 
 
+class LedSlots(NamedTuple):
+    """Slots led by this node that have the same table entry and the same target replicas."""
+
+    group: SlotGroup
+    target: tuple[str, ...]
+    slots: list[int]
+
+
 @dataclass(frozen=True, slots=True)
 class Assignments:
     """Slot leaders and replicas, indexed for the node ``me``."""
@@ -45,7 +54,7 @@ class Assignments:
     coordinator: str | None = None
     """The leader of slot 0."""
     storage_nodes: frozenset[str] = frozenset()
-    """Nodes that are a replica of at least one slot. They also follow all other slots."""
+    """Nodes that are a replica of at least one slot."""
     has_single_leader: bool = False
     """Whether the coordinator leads all slots."""
     copies: int = 1
@@ -60,10 +69,22 @@ class Assignments:
     """Slots without a leader."""
     unsynced_pairs: tuple[tuple[int, int, int], ...] = ()
     """(slot, epoch, new mask) for each two-replica slot led here and not yet marked in sync."""
+    placement: Placement = field(default_factory=lambda: placement_of(()))
+    is_placed: bool = False
+    """Whether Raft has a placement. Until then, ``placement`` spans the current replicas, and
+    nothing may be moved or deleted because of it."""
+    stored: frozenset[int] = frozenset()
+    """The slots of which this node is a replica or a learner."""
+    learning: frozenset[int] = frozenset()
+    """The slots that this node should replicate but is not assigned yet."""
+    led_by_target: tuple[LedSlots, ...] = ()
+    promotable: Mapping[str, list[int]] = field(default_factory=dict)
+    """For each learner, the led slots that it can join without replacing this node."""
+    _led_groups: Mapping[int, SlotGroup] = field(default_factory=dict)
 
     @classmethod
-    def of(cls, table: SlotTable, me: str) -> Self:
-        """Build the summary of ``table`` for the node ``me``."""
+    def of(cls, table: SlotTable, me: str, placed: tuple[PlacedNode, ...] = ()) -> Self:
+        """Build the summary of ``table`` and the ``placed`` storage nodes, for the node ``me``."""
         names = table.members
         groups = tuple(
             SlotGroup(
@@ -85,12 +106,28 @@ class Assignments:
                 vacancies |= dict.fromkeys(group.slots, vacancy)
             elif group.leader == me:
                 led |= dict.fromkeys(group.slots, group.epoch)
+        storage_nodes = frozenset[str]().union(*(group.replicas for group in groups))
+        placement = placement_of(placed or tuple(map(PlacedNode, sorted(storage_nodes))))
+        replicated = frozenset[int]().union(*(group.slots for group in assigned))
+        led_by_target = tuple(
+            LedSlots(group, *item)
+            for group in assigned
+            if group.leader == me
+            for item in placement.by_target(group.slots).items()
+        )
         return cls(
             me,
             groups,
             frozenset(names),
             coordinator=first.leader,
-            storage_nodes=frozenset().union(*(group.replicas for group in groups)),
+            storage_nodes=storage_nodes,
+            placement=placement,
+            is_placed=bool(placed),
+            stored=replicated | placement.slots_of(me),
+            learning=placement.slots_of(me) - replicated,
+            led_by_target=led_by_target,
+            promotable=_promotable(led_by_target, me),
+            _led_groups={slot: group for group, _, slots in led_by_target for slot in slots},
             has_single_leader=all(group.leader == first.leader for group in groups)
             and not vacancies,
             copies=min(len(group.replicas) for group in groups),
@@ -109,11 +146,11 @@ class Assignments:
         )
 
     def current_plans(self, slots: Iterable[int]) -> Iterator[tuple[SlotPlan, list[int]]]:
-        """Group ``slots`` by table entry, and yield each entry as a ``SlotPlan`` with its slots."""
-        selected = frozenset(slots)
-        for group in self.groups:
-            if matching := sorted(group.slots & selected):
-                yield group.plan(matching[0]), matching
+        """Group led ``slots`` by table entry, and yield each entry as a plan with its slots."""
+        by_group: dict[SlotGroup, list[int]] = {}
+        for slot in sorted(slots):
+            by_group.setdefault(self._led_groups[slot], []).append(slot)
+        return ((group.plan(same[0]), same) for group, same in by_group.items())
 
     @property
     def is_fully_replicated(self) -> bool:
@@ -132,8 +169,20 @@ class Assignments:
 
     @property
     def is_replicated(self) -> bool:
-        """Whether this node is one of at least two storage nodes."""
-        return self.me in self.storage_nodes and len(self.storage_nodes) > 1
+        """Whether this node is one of at least two storage nodes, counting learners."""
+        nodes = self.storage_nodes | self.placement.node_ids
+        return self.me in nodes and len(nodes) > 1
+
+
+def _promotable(led: Iterable[LedSlots], me: str) -> dict[str, list[int]]:
+    """Return the slots that each learner can join next."""
+    found: dict[str, list[int]] = {}
+    for group, target, slots in led:
+        has_room = len({*target, me}.intersection(group.replicas)) < REPLICAS_WANTED_COUNT
+        for name in target if has_room else ():
+            if name not in group.replicas:
+                found.setdefault(name, []).extend(slots)
+    return dict(sorted(found.items()))
 
 
 def _is_redundant(group: SlotGroup) -> bool:

@@ -5,18 +5,20 @@
 - ``SlotRoles`` tells the log which slots to lead and follow, and ``PeerStreams`` ships entries.
 - ``ServedSlots`` decides when a leader accepts client requests.
 - ``Elections`` replaces failed leaders.
-- ``Leadership`` and ``ReplicaPlacement`` plan voluntary changes, which ``Transfers`` executes.
+- ``Leadership``, ``PreferredLeaders`` and ``ReplicaPlacement`` plan voluntary changes, which
+  ``Transfers`` executes.
 
 Invariants: the log knows an epoch before it accepts entries in it, a restarted node leads only in
 epochs that began after the restart, and a node catches up before it becomes a replica.
 """
 
 import logging
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping
 from typing import Final
 
 from sprawl import limits
 from sprawl._native import Replicas, SlotTable
+from sprawl.cluster.placement import PlacedNode
 from sprawl.cluster.replication.connectivity import LinkMonitor
 from sprawl.cluster.replication.context import Context
 from sprawl.cluster.replication.effects import Effects
@@ -33,6 +35,7 @@ from sprawl.cluster.replication.messages import (
     is_position_report,
     is_transfer_request,
 )
+from sprawl.cluster.replication.preferred_leaders import PreferredLeaders
 from sprawl.cluster.replication.proposals import Proposals
 from sprawl.cluster.replication.replica_placement import ReplicaPlacement
 from sprawl.cluster.replication.roles import SlotRoles
@@ -76,9 +79,8 @@ class Replicator:
         self.lag: Final = FollowerLag(context, log)
         self._elections = Elections(context, log, effects, proposals, health)
         self._transfers = Transfers(context, log, proposals, self.roles, self._served, self.lag)
-        self._placement = ReplicaPlacement(
-            context, log, proposals, health, self.lag, self._transfers
-        )
+        self._placement = ReplicaPlacement(context, log, proposals, self.lag, self._transfers)
+        self.preferred: Final = PreferredLeaders(context, log, health, self.lag, self._transfers)
         self.leadership: Final = Leadership(
             context,
             effects,
@@ -89,31 +91,27 @@ class Replicator:
             served=self._served,
             transfers=self._transfers,
             elections=self._elections,
+            preferred=self.preferred,
         )
-        self.candidates: tuple[str, ...] = ()
-        """Nodes invited to become storage nodes that are not replicas of any slot yet."""
-        self._candidate_offline_ticks: dict[str, int] = {}
         self._warned_peers: set[str] = set()
 
     @property
     def storage_nodes(self) -> frozenset[str]:
-        """The nodes that replicate a slot, and the invited nodes that are still catching up."""
-        return self.context.assignments.storage_nodes.union(self.candidates)
+        """The nodes that are a replica or a learner of any slot."""
+        assignments = self.context.assignments
+        return assignments.storage_nodes | assignments.placement.node_ids
 
     @property
-    def admissible_counts(self) -> range:
-        """The range of how many storage nodes may be invited now; empty unless coordinator."""
-        context, assignments = self.context, self.context.assignments
+    def may_admit(self) -> bool:
+        """Whether this node is the coordinator and may admit storage nodes."""
+        context = self.context
         is_ready = self._served.is_coordinator or not context.is_active
-        is_consolidating = assignments.is_undersized and not assignments.has_single_leader
-        if assignments.coordinator != context.me or not is_ready or is_consolidating:
-            return range(0)
-        return range(1, limits.STORAGE_NODES_MAX + 1 - len(self.storage_nodes))
+        return context.assignments.coordinator == context.me and is_ready
 
     @property
     def has_recovered(self) -> bool:
         """Whether this node, after losing unsynced entries, has refetched or leads every slot."""
-        is_replicating = self.roles.stores_all_slots and self.context.is_participating
+        is_replicating = bool(self.context.assignments.stored) and self.context.is_participating
         return is_replicating and not self._log.doubtful()
 
     @property
@@ -128,7 +126,7 @@ class Replicator:
     def has_partner(self) -> bool:
         """Whether this node is one of exactly two storage nodes, or is about to get a second."""
         context, assignments = self.context, self.context.assignments
-        joining = context.connected.keys() & set(self.candidates) - context.draining
+        joining = context.connected.keys() & assignments.placement.node_ids - context.draining
         return assignments.is_pair or (bool(joining) and assignments.storage_nodes == {context.me})
 
     def is_assigned(self, node_id: str) -> bool:
@@ -156,18 +154,19 @@ class Replicator:
         voters: Collection[str] = (),
         link_reports: Mapping[str, frozenset[str] | None] | None = None,
         stalled: Collection[str] = (),
+        placed: tuple[PlacedNode, ...] = (),
     ) -> None:
         """Apply the latest slot table, Raft roles and node health, and advance slot elections.
 
         ``link_reports`` maps each live node to the peers that it cannot reach. ``stalled`` lists
-        the nodes that report a stalled disk or a wrong clock.
+        the nodes that report a stalled disk or a wrong clock. ``placed`` is Raft's placement.
         """
         context = self.context
         context.raft_leader, context.voters = raft_leader, frozenset(voters)
         context.dead, context.draining = frozenset(dead), frozenset(draining)
         context.link_reports, context.stalled = link_reports or {}, frozenset(stalled)
         if context.table is None or table.table_epoch != context.table.table_epoch:
-            context.table = table
+            context.table, context.placed = table, placed
             self._apply(table)
         if context.is_active:
             self._elections.advance()
@@ -184,24 +183,9 @@ class Replicator:
         """Set the nodes to which this node should yield leadership. Empty means keep leading."""
         self.context.preferred_leaders = node_ids
 
-    def add_candidates(self, node_ids: Sequence[str]) -> None:
-        """On the coordinator, admit nodes that will become replicas once they have caught up."""
-        context = self.context
-        if context.table is not None:
-            if not context.is_active:
-                self._served.continue_as_coordinator()
-            self.candidates = (*self.candidates, *node_ids)
-            context.is_active = True
-            self._apply(context.table)
-
-    def follow(self, coordinator: str) -> None:
-        """Accept the coordinator's invitation: follow all slots before being assigned any."""
-        if coordinator == self.roles.invited_by:
-            return
-        self.roles.invited_by, self.context.is_active = coordinator, True
-        if self.context.table is not None:
-            self._apply(self.context.table)
-        self.streams.request_entries(coordinator)
+    def avoid_leaders(self, node_ids: frozenset[str]) -> None:
+        """Set the nodes that cannot use the bucket, to which no slot should return."""
+        self.context.without_bucket = node_ids
 
     # --- Snapshot transfer ---
 
@@ -275,8 +259,7 @@ class Replicator:
             return
         if is_transfer_request(body):
             if node_id == context.assignments.coordinator:
-                target, slot_epochs = decode_transfer(body)
-                self._transfers.transfer_leadership(dict(slot_epochs), target)
+                self.leadership.handle_transfer_request(*decode_transfer(body))
             return
         if not context.is_active or not context.is_participating:
             return
@@ -312,11 +295,8 @@ class Replicator:
         self._transfers.try_finish()
         return has_more
 
-    def tick(self, throttled: Collection[str] = ()) -> None:
-        """Run retries, timeouts and placement decisions. Call ten times per second.
-
-        ``throttled`` lists the spare nodes whose catch-up was paused repeatedly in the last tick.
-        """
+    def tick(self) -> None:
+        """Run retries, timeouts and placement decisions. Call ten times per second."""
         context = self.context
         context.ticks += 1
         context.quiet_ticks += 1
@@ -328,8 +308,7 @@ class Replicator:
         self.leadership.check_connectivity()
         self.leadership.check_partition()
         self._elections.advance()
-        self._expire_candidates()
-        self.lag.tick(self.roles.fetchers)
+        self.lag.tick()
         vacancies = context.assignments.vacancies
         if vacancies and context.table_age_ticks % limits.REPLICA_CATCH_UP_TICKS == 0:
             # These slots may stay leaderless for long, and their acks block all later acks.
@@ -338,7 +317,9 @@ class Replicator:
         self._transfers.tick()
         if context.is_participating:
             self.leadership.yield_if_unfit()
-            self._placement.reassign(throttled)
+            self._placement.replace_failed_nodes()
+            self._placement.promote_learners()
+            self.preferred.tick()
             self._placement.mark_pairs_in_sync()
         self.leadership.tick_consolidation(retry=retry)
 
@@ -348,18 +329,13 @@ class Replicator:
         Routes are published before roles are applied, so that the log knows the new epochs first.
         """
         context, served = self.context, self._served
-        was_assigned = self.is_assigned(context.me)
-        assignments = context.assignments = Assignments.of(table, context.me)
-        if was_assigned and not self.is_assigned(context.me):
-            # A replaced node needs a new invitation. A withdrawing node keeps following, because
-            # its pending publishes wait for the next leader's commit position.
-            is_withdrawing = self.leadership.is_withdrawing
-            self.roles.invited_by = min(assignments.storage_nodes) if is_withdrawing else ""
+        assignments = context.assignments = Assignments.of(table, context.me, context.placed)
         context.table_age_ticks = 0
         self._elections.table_changed()
-        unassigned = assignments.members - assignments.storage_nodes
-        self.candidates = tuple(name for name in self.candidates if name in unassigned)
-        context.is_active = context.is_active or assignments.is_replicated
+        if assignments.is_replicated and not context.is_active:
+            context.is_active = True
+            if assignments.coordinator == context.me:
+                served.continue_as_coordinator()
         if not context.is_active:
             self._effects.route(table)
             return
@@ -369,9 +345,7 @@ class Replicator:
         if context.is_suspended:
             served.publish_routes()
             return
-        has_resigned = served.update_coordinator()
-        if has_resigned:
-            self.candidates = ()
+        served.update_coordinator()
         served.begin_recovery(self.roles.newly_led())
         self._transfers.drop_finished()
         served.publish_routes()
@@ -379,6 +353,7 @@ class Replicator:
         if context.is_rejoining:
             return
         self.roles.apply()
+        self._fail_abandoned_requests()
         self._log.copies = assignments.copies
         served.check_recovery()
         served.serve_ready_slots()
@@ -391,13 +366,3 @@ class Replicator:
         if self._log.void_mark() is not None:
             self._effects.fail_pending()
             self._log.clear_void_mark()
-
-    def _expire_candidates(self) -> None:
-        """Drop invited storage nodes that stay disconnected, so that others can be invited."""
-        offline = set(self.candidates) - self.context.connected.keys()
-        ticks = {name: self._candidate_offline_ticks.get(name, 0) + 1 for name in offline}
-        self._candidate_offline_ticks = ticks
-        expired = {name for name in offline if ticks[name] >= limits.REPLICA_ABANDON_TICKS}
-        if expired and self.context.table is not None:
-            self.candidates = tuple(name for name in self.candidates if name not in expired)
-            self._apply(self.context.table)

@@ -1,6 +1,6 @@
 """Tells the native log which slots to lead and which to follow."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Mapping
 from typing import Final, Literal, NamedTuple
 
 from sprawl._native import Replicas
@@ -12,13 +12,14 @@ from sprawl.cluster.replication.reassignment import quorum_members
 class _Role(NamedTuple):
     """This node's role in a slot. Nodes are given as peer numbers."""
 
-    kind: Literal["lead", "follow", "idle"]
+    kind: Literal["lead", "follow", "idle", "unassigned"]
     leader: int = 0
     followers: tuple[tuple[int, bool], ...] = ()
     """Each follower, and whether its acks count toward the write quorum."""
 
 
 _IDLE: Final = _Role("idle")
+_UNASSIGNED: Final = _Role("unassigned")
 
 
 class SlotRoles:
@@ -28,24 +29,14 @@ class SlotRoles:
         self._context = context
         self._log = log
         self._now_ns = now_ns
-        self.invited_by = ""
-        """The coordinator that this node follows before the table assigns it a slot."""
         self.fetchers: set[str] = set()
         """Peers that have requested entries over their current connection."""
         # Slots by epoch and role, as last passed to the log.
         self._applied: dict[tuple[int, _Role], frozenset[int]] = {}
-        self._incoming = ""
-        self._incoming_slots: frozenset[int] = frozenset()
-
-    @property
-    def stores_all_slots(self) -> bool:
-        """Whether this node leads or follows every slot, as a storage node or by invitation."""
-        assignments = self._context.assignments
-        is_invited = bool(self.invited_by) and assignments.coordinator in (None, self.invited_by)
-        return is_invited or self._context.me in assignments.storage_nodes
+        self._incoming: dict[int, str] = {}
 
     def add_fetcher(self, node_id: str) -> None:
-        """Start replicating to a peer, whether or not it is an assigned replica."""
+        """Start replicating to a peer, also in the slots of which it is a learner."""
         if node_id not in self.fetchers:
             self.fetchers.add(node_id)
             self.apply()
@@ -57,9 +48,9 @@ class SlotRoles:
             if not self._context.is_suspended:
                 self.apply()
 
-    def set_incoming(self, node_id: str, slots: Iterable[int]) -> None:
-        """Include a future replica in the joint quorum of ``slots``, from the next ``apply``."""
-        self._incoming, self._incoming_slots = node_id, frozenset(slots)
+    def set_incoming(self, slots_by_node: Mapping[str, Collection[int]]) -> None:
+        """Include future replicas in the joint quorums of their slots, from the next ``apply``."""
+        self._incoming = {slot: name for name, slots in slots_by_node.items() for slot in slots}
 
     def newly_led(self) -> set[int]:
         """Return the slots that this node leads in an epoch that the log has not started yet."""
@@ -87,36 +78,35 @@ class SlotRoles:
                 self._log.lead(slot_epochs, role.followers, now_ns)
             elif role.kind == "follow":
                 self._log.follow(slot_epochs, role.leader, now_ns)
-            else:
+            elif role.kind == "idle":
                 self._log.rest(slot_epochs, now_ns)
+            else:
+                self._log.unassign(slot_epochs, now_ns)
 
     def _current_roles(self) -> dict[tuple[int, _Role], frozenset[int]]:
-        tracked = frozenset[int]().union(*self._applied.values())
+        context, assignments = self._context, self._context.assignments
         roles: dict[tuple[int, _Role], set[int]] = {}
-        for group in self._context.assignments.groups:
-            changing = group.slots & self._incoming_slots
-            stable = group.slots - changing if changing else group.slots
-            for slots, incoming in ((stable, ""), (changing, self._incoming)):
-                if not slots:
-                    continue
-                role = self._role_in(group, incoming)
-                if role is not None:
-                    roles.setdefault((group.epoch, role), set()).update(slots)
-                elif dropped := slots & tracked:
-                    roles.setdefault((group.epoch, _IDLE), set()).update(dropped)
+        for slots, leader, epoch, _, _ in assignments.groups:
+            if leader == context.me:
+                continue
+            if stored := slots & assignments.stored:
+                role = _IDLE if leader is None else _Role("follow", context.peer_number(leader))
+                roles.setdefault((epoch, role), set()).update(stored)
+            if len(stored) < len(slots):
+                roles.setdefault((epoch, _UNASSIGNED), set()).update(slots - stored)
+        for group, target, led in assignments.led_by_target:
+            by_incoming: dict[str, list[int]] = {}
+            for slot in led:
+                by_incoming.setdefault(self._incoming.get(slot, ""), []).append(slot)
+            for incoming, same in by_incoming.items():
+                role = self._leader_role(group, target, incoming)
+                roles.setdefault((group.epoch, role), set()).update(same)
         return {key: frozenset(slots) for key, slots in roles.items()}
 
-    def _role_in(self, group: SlotGroup, incoming: str) -> _Role | None:
-        """Return this node's role in a group of slots, or None if it does not store them.
-
-        ``incoming`` is the node that is about to become their replica, or empty.
-        """
+    def _leader_role(self, group: SlotGroup, target: tuple[str, ...], incoming: str) -> _Role:
+        """Return the role for led slots. ``incoming`` is the learner being promoted, or empty."""
         me, number = self._context.me, self._context.peer_number
-        if group.leader == me:
-            names = self.fetchers.union(group.replicas, [incoming] if incoming else ()) - {me}
-            quorum = quorum_members(group.replicas, incoming)
-            followers = [(number(name), name in quorum) for name in sorted(names)]
-            return _Role("lead", followers=tuple(followers))
-        if not self.stores_all_slots:
-            return None
-        return _IDLE if group.leader is None else _Role("follow", number(group.leader))
+        names = {*group.replicas, *self.fetchers.intersection(target), incoming} - {me, ""}
+        quorum = quorum_members(group.replicas, incoming)
+        followers = [(number(name), name in quorum) for name in sorted(names)]
+        return _Role("lead", followers=tuple(followers))

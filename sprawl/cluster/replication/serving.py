@@ -41,17 +41,15 @@ class ServedSlots:
         """Mark a formerly single node as coordinator. It already runs the cluster-wide tasks."""
         self._coordinator = "active"
 
-    def update_coordinator(self) -> bool:
-        """Adjust the coordinator role to the slot table. Return True if this node lost it."""
+    def update_coordinator(self) -> None:
+        """Adjust the coordinator role to the slot table."""
         context = self._context
         is_elected = context.assignments.coordinator == context.me and not context.is_rejoining
         if not is_elected and self._coordinator != "no":
             self._coordinator = "no"
             self._effects.resign_coordinator()
-            return True
-        if is_elected and self._coordinator == "no":
+        elif is_elected and self._coordinator == "no":
             self._coordinator = "elected"
-        return False
 
     def drop_lost_slots(self) -> None:
         """Stop serving the slots that this node no longer leads."""

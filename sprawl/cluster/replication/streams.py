@@ -1,11 +1,10 @@
 """Sends log entries, acks, fetch requests and commit positions to peers, under flow control."""
 
-from sprawl import limits
 from sprawl._native import Replicas
 from sprawl.cluster.links import Channel
 from sprawl.cluster.replication.context import Context
 from sprawl.cluster.replication.effects import Effects, ReadRange
-from sprawl.limits import REPLICA_BEHIND_MAX, REPLICA_MESSAGE_BYTES, REPLICA_MESSAGES_COUNT
+from sprawl.limits import REPLICA_MESSAGE_BYTES, REPLICA_MESSAGES_COUNT
 
 
 class PeerStreams:
@@ -24,17 +23,13 @@ class PeerStreams:
 
         ``send_commits`` forces commit positions to be sent now instead of on the next tick.
         """
-        effects, log, may_ack = self._effects, self._log, self._may_ack()
+        effects, log = self._effects, self._log
         assignments = self._context.assignments
         # Readers on followers wait for the commit position, and may soon have no other node to ask.
         send_commits = send_commits or not assignments.has_single_leader or assignments.is_pair
         has_more = False
         for node_id, peer in self._context.connected.items():
-            if (
-                may_ack
-                and effects.credit(node_id, Channel.ACKS) > 0
-                and (ack := log.build_ack(peer))
-            ):
+            if effects.credit(node_id, Channel.ACKS) > 0 and (ack := log.build_ack(peer)):
                 effects.send(node_id, Channel.ACKS, ack)
             for _ in range(REPLICA_MESSAGES_COUNT):
                 if effects.credit(node_id, Channel.REPLICATION) <= 0:
@@ -124,21 +119,3 @@ class PeerStreams:
                 break
             active.add(slot)
             self._effects.read(node_id, queued.pop(slot))
-
-    def _may_ack(self) -> bool:
-        """Return whether this node may acknowledge entries.
-
-        A node without assignments withholds acks until it has nearly caught up on all slots.
-        Otherwise one leader could make it a storage node while it lacks another leader's data.
-        """
-        context = self._context
-        if context.me in context.assignments.storage_nodes:
-            return True
-        # The lag of a leaderless slot is unknown, so wait a limited time for its election.
-        if (
-            context.assignments.vacancies
-            and context.table_age_ticks < limits.REPLICA_CATCH_UP_TICKS
-        ):
-            return False
-        lag = self._log.lacking()
-        return lag is not None and lag <= REPLICA_BEHIND_MAX

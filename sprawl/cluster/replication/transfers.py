@@ -22,8 +22,8 @@ from sprawl.cluster.replication.serving import ServedSlots
 class _Transfer:
     """A change in progress. A slot leaves it only when its next epoch begins."""
 
-    target: str
-    plans: dict[int, SlotPlan]
+    plans: dict[str, dict[int, SlotPlan]]
+    """For each target node, the next assignments of its slots."""
     initial_ends: dict[int, int] = field(default_factory=dict)
     """The log end of each slot when the target joined the write quorum."""
     age_ticks: int = 0
@@ -32,11 +32,16 @@ class _Transfer:
     @property
     def paused(self) -> Collection[int]:
         """The slots that change leader. They accept no writes, so that the target can catch up."""
-        return [slot for slot, plan in self.plans.items() if plan.leader is None]
+        return [
+            slot
+            for plans in self.plans.values()
+            for slot, plan in plans.items()
+            if plan.leader is None
+        ]
 
 
 class Transfers:
-    """Executes leadership transfers and replica set changes, one at a time."""
+    """Executes leadership transfers and replica set changes, one batch at a time."""
 
     def __init__(
         self,
@@ -54,45 +59,54 @@ class Transfers:
         self._served = served
         self._lag = lag
         self._current: _Transfer | None = None
+        self._next_step_tick = 0
 
     @property
     def is_running(self) -> bool:
         return self._current is not None
 
-    def transfer_leadership(self, epochs: Mapping[int, int], target: str) -> bool:
-        """Start moving the leadership of slots to ``target``. Return whether it started.
+    @property
+    def is_step_due(self) -> bool:
+        """Whether a background change may start. Each costs every node a slot table update."""
+        is_busy = self.is_running or self._proposals.is_pending
+        return not is_busy and self._context.ticks >= self._next_step_tick
 
-        ``epochs`` maps slots to epochs. Slots not led here in that epoch are skipped.
+    def transfer_leadership(self, slots_by_target: Mapping[str, Collection[int]]) -> bool:
+        """Start moving the leadership of led slots to other replicas. Return whether it started.
+
+        A slot is skipped if its target is not one of its replicas.
         """
-        assignments = self._context.assignments
-        led = [slot for slot, epoch in epochs.items() if assignments.led.get(slot) == epoch]
-        plans: dict[int, SlotPlan] = {}
-        for current, slots in assignments.current_plans(led):
-            plan = plan_with_replica(current, target, {self._context.me})
-            # The first replica wins a tied election.
-            order = (target, *plan.replicas[:-1])
-            plans |= copy_plan(SlotPlan(plan.slot, plan.epoch, None, order, plan.in_sync), slots)
-        return self.start(target, plans)
+        plans: dict[str, dict[int, SlotPlan]] = {}
+        for target, led in slots_by_target.items():
+            for current, slots in self._context.assignments.current_plans(led):
+                if target in current.replicas:
+                    plan = plan_with_replica(current, target, ())
+                    # The first replica wins a tied election.
+                    order = (target, *plan.replicas[:-1])
+                    vacant = SlotPlan(plan.slot, plan.epoch, None, order, plan.in_sync)
+                    plans.setdefault(target, {}).update(copy_plan(vacant, slots))
+        return self.start(plans)
 
-    def start(self, target: str, plans: dict[int, SlotPlan]) -> bool:
-        """Start a leader or replica change by adding ``target`` to the slots' write quorums.
+    def start(self, plans: Mapping[str, dict[int, SlotPlan]]) -> bool:
+        """Start leader or replica changes by adding each target to its slots' write quorums.
 
-        ``plans`` has each slot's next assignment, which is proposed once ``target`` has caught up.
-        Return False during another transfer, or if the target is disconnected or so far behind that
-        writes would have to wait for it.
+        ``plans`` has each target's slots with their next assignments, which are proposed once the
+        targets have caught up. A target is skipped if it is disconnected, or so far behind that
+        writes would have to wait for it. Return whether anything started.
         """
         context = self._context
-        peer = context.connected.get(target)
-        is_close = peer is not None and self._log.behind(peer) <= limits.REPLICA_BEHIND_MAX
-        is_ready = context.table is not None and context.is_participating and not self.is_running
-        if not (is_ready and is_close and plans):
+        if context.table is None or not context.is_participating or self.is_running:
             return False
-        transfer = _Transfer(target, plans)
+        close = {name: own for name, own in plans.items() if own and self._is_close(name)}
+        if not close:
+            return False
+        # This keeps the cluster's rate of table changes independent of its size.
+        self._next_step_tick = context.ticks + len(context.assignments.storage_nodes) - 1
+        transfer = _Transfer(close)
         self._set_current(transfer)
         self._roles.apply()
-        transfer.initial_ends = {
-            slot: end for slot, _, _, end, *_ in self._log.positions() if slot in plans
-        }
+        positions = self._log.positions([slot for own in close.values() for slot in own])
+        transfer.initial_ends = {slot: end for slot, _, _, end, *_ in positions}
         if transfer.paused:
             self._served.publish_routes()
         return True
@@ -100,8 +114,12 @@ class Transfers:
     def drop_finished(self) -> None:
         """Remove the slots whose epoch has ended, and end the transfer if none remain."""
         if (transfer := self._current) is not None:
-            led, plans = self._context.assignments.led, transfer.plans.items()
-            transfer.plans = {slot: plan for slot, plan in plans if led.get(slot) == plan.epoch}
+            led = self._context.assignments.led
+            transfer.plans = {
+                target: left
+                for target, plans in transfer.plans.items()
+                if (left := {at: plan for at, plan in plans.items() if led.get(at) == plan.epoch})
+            }
             self._set_current(transfer if transfer.plans else None)
 
     def tick(self) -> None:
@@ -112,7 +130,7 @@ class Transfers:
             self.try_finish()
 
     def try_finish(self) -> None:
-        """Propose the next epoch once the target has caught up, disconnected or timed out.
+        """Propose the next epoch once every target has caught up, disconnected or timed out.
 
         Slots on which it has not caught up keep their leader and replicas. Both outcomes are safe:
         entries committed during the transfer are on a majority of the old and of the new replicas.
@@ -121,49 +139,61 @@ class Transfers:
         if transfer is None or transfer.is_proposed:
             return
         context, assignments = self._context, self._context.assignments
-        peer = context.connected.get(transfer.target)
-        aborted: Collection[int] = ()
-        if peer is None or transfer.target not in assignments.members:
-            aborted = transfer.plans
-        elif self._log.lacks(peer, list(transfer.plans)):
+        peers = {
+            name: context.connected[name]
+            for name in transfer.plans
+            if name in context.connected and name in assignments.members
+        }
+        if any(self._log.lacks(peer, list(transfer.plans[name])) for name, peer in peers.items()):
             # A leadership transfer blocks publishes, so it has the shorter timeout.
             timeout = (
                 limits.REPLICA_TRANSFER_TICKS if transfer.paused else limits.REPLICA_CATCH_UP_TICKS
             )
             if transfer.age_ticks < timeout:
                 return
-            aborted = self._incomplete_slots(transfer, peer)
+        decided: dict[int, SlotPlan] = {}
+        for target, plans in transfer.plans.items():
+            aborted: Collection[int] = plans
+            if target in peers:
+                aborted = self._incomplete_slots(transfer, plans, peers[target])
             is_yielding = context.preferred_leaders and transfer.paused
             if is_yielding and assignments.is_undersized and 0 in aborted:
                 # This node remains the coordinator, so the other slots would only move back.
-                aborted = transfer.plans
-        if not transfer.paused:
-            self._lag.record_reassignment(transfer.target, succeeded=not aborted)
+                aborted = plans
+            self._lag.record_transfer(target, succeeded=len(aborted) < len(plans))
+            decided |= plans
+            for current, slots in assignments.current_plans(aborted):
+                decided |= copy_plan(current, slots)
         transfer.is_proposed = True
-        plans = dict(transfer.plans)
-        for current, slots in assignments.current_plans(aborted):
-            plans |= copy_plan(current, slots)
-        self._proposals.submit(change_slots(plans.values()))
+        self._proposals.submit(change_slots(decided.values()))
+
+    def _is_close(self, node_id: str) -> bool:
+        peer = self._context.connected.get(node_id)
+        return peer is not None and self._log.behind(peer) <= limits.REPLICA_BEHIND_MAX
 
     def _set_current(self, transfer: _Transfer | None) -> None:
         self._current = transfer
         if transfer is None:
-            self._roles.set_incoming("", ())
+            self._roles.set_incoming({})
             self._served.set_paused(())
         else:
-            self._roles.set_incoming(transfer.target, transfer.plans)
+            self._roles.set_incoming(transfer.plans)
             self._served.set_paused(transfer.paused)
 
-    def _incomplete_slots(self, transfer: _Transfer, peer: int) -> list[int]:
+    def _incomplete_slots(
+        self, transfer: _Transfer, plans: Mapping[int, SlotPlan], peer: int
+    ) -> list[int]:
         """Return the slots in which the target may be missing entries older than the transfer.
 
         The target always trails on a busy slot. That is harmless once a newer entry has been
         committed by the joint quorum, unless the target is to become the only replica.
         """
-        committed = {slot: committed for slot, *_, committed in self._log.positions()}
+        if not self._log.lacks(peer, list(plans)):
+            return []
+        committed = {slot: committed for slot, *_, committed in self._log.positions(list(plans))}
         return [
             slot
-            for slot, plan in transfer.plans.items()
+            for slot, plan in plans.items()
             if self._log.lacks(peer, [slot])
             if committed[slot] <= transfer.initial_ends[slot] or len(plan.replicas) == 1
         ]

@@ -158,6 +158,24 @@ def endpoints() -> Iterator[Endpoint]:
     )
     yield Endpoint(
         method="POST",
+        path="/v1/cluster/members/{id}:decommission",
+        name="decommission_member",
+        summary="Start moving all replicas off a member. Host-only without authentication.",
+        permission="admin",
+        handler=cluster.decommission,
+        parameters=(Parameter("cancel", bool, "Let the member store slots again."),),
+        responses={200: responses.MemberMarked},
+        errors=(
+            "member_not_found",
+            "last_replica",
+            "older_version",
+            "unavailable",
+            "publish_timeout",
+        ),
+        guard="local",
+    )
+    yield Endpoint(
+        method="POST",
         path="/v1/node/backup",
         name="run_backup_step",
         summary="Run one step of `sprawlctl backup create`. Host-only without authentication.",

@@ -267,7 +267,10 @@ class MemberLoad(TypedDict):
 
 
 class Member(TypedDict):
-    """A cluster member. `leads` and `replicas` count slots; `starts` counts process starts."""
+    """A cluster member. `starts` counts process starts.
+
+    `leads` and `replicas` count slots. `incoming` and `outgoing` count those yet to move.
+    """
 
     node_id: str
     address: str
@@ -280,7 +283,19 @@ class Member(TypedDict):
     starts: Count
     leads: Count
     replicas: Count
+    incoming: Count
+    outgoing: Count
+    decommissioned: bool
+    zone: str
+    host_label: str
     load: NotRequired[MemberLoad | None]
+
+
+class Reassignment(TypedDict):
+    """Slots whose replicas have yet to move, and slots with too few live replicas."""
+
+    pending_slots: Count
+    under_replicated_slots: Count
 
 
 class Cluster(TypedDict):
@@ -292,6 +307,7 @@ class Cluster(TypedDict):
     term: Count
     epoch: Count
     members: list[Member]
+    reassignment: Reassignment
     problems: NotRequired[list[HealthProblem]]
     slots: NotRequired[SlotHealth]
 
@@ -344,7 +360,7 @@ class Upgrade(TypedDict):
 
 
 class MemberMarked(TypedDict):
-    """The status of a member after a drain or remove request."""
+    """The status of a member after a drain, decommission or remove request."""
 
     node_id: str
     status: str

@@ -7,7 +7,7 @@ from itertools import chain, groupby
 from starlette.responses import Response
 
 from sprawl.cluster.load import Load
-from sprawl.cluster.view import ClusterView
+from sprawl.cluster.view import ClusterView, Reassignment
 from sprawl.edge.call import Call
 from sprawl.edge.cluster_health import health_fields
 from sprawl.edge.formats import json_response
@@ -27,6 +27,7 @@ async def get(call: Call) -> Response:
     """
     loads = await _loads(call)
     cluster = call.view.cluster
+    moves = cluster.reassignment()
     return json_response(
         {
             "cluster_id": cluster.cluster_id,
@@ -34,7 +35,11 @@ async def get(call: Call) -> Response:
             "leader": cluster.leader_id,
             "term": cluster.term,
             "epoch": cluster.table_epoch,
-            "members": _members(cluster, loads, call.context.scheme),
+            "members": _members(cluster, moves, loads, call.context.scheme),
+            "reassignment": {
+                "pending_slots": moves.pending_slots,
+                "under_replicated_slots": moves.under_replicated_slots,
+            },
             **({} if loads is None else health_fields(call.context)),
         }
     )
@@ -57,7 +62,7 @@ def _peers(call: Call) -> Peers:
 
 
 def _members(
-    cluster: ClusterView, loads: Mapping[str, Load] | None, scheme: str
+    cluster: ClusterView, moves: Reassignment, loads: Mapping[str, Load] | None, scheme: str
 ) -> list[dict[str, object]]:
     leads, replicas = cluster.slot_counts()
     members: list[dict[str, object]] = [
@@ -73,6 +78,11 @@ def _members(
             "starts": start_of(member.boot_count),
             "leads": leads[member.node_id],
             "replicas": replicas[member.node_id],
+            "incoming": moves.incoming[member.node_id],
+            "outgoing": moves.outgoing[member.node_id],
+            "decommissioned": member.is_decommissioned,
+            "zone": member.zone,
+            "host_label": member.host_label,
         }
         for member in cluster.members
     ]
@@ -150,12 +160,19 @@ async def drain(call: Call) -> Response:
     return json_response({"node_id": node_id, "status": "draining"})
 
 
+async def decommission(call: Call) -> Response:
+    """Start moving all replicas off a member, or stop that with ``?cancel``."""
+    node_id, is_cancelled = call.path["id"], flag(call.query, "cancel")
+    await _peers(call).decommission(node_id, is_cancelled=is_cancelled)
+    status = "active" if is_cancelled else "decommissioning"
+    return json_response({"node_id": node_id, "status": status})
+
+
 async def upgrade(call: Call) -> Response:
     """Finalize an upgrade by enabling formats that earlier versions cannot read."""
-    is_raised = call.context.peers is not None and await call.context.peers.finish_upgrade()
     is_changed = call.context.upgrade is not None and await call.context.upgrade.finish()
     await call.wait_durable()
-    return json_response({"status": "finished", "changed": is_raised or is_changed})
+    return json_response({"status": "finished", "changed": is_changed})
 
 
 async def rebalance(call: Call) -> Response:

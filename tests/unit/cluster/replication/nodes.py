@@ -14,6 +14,8 @@ import orjson
 
 from sprawl._native import Engine, Replicas, SlotTable, slot_of
 from sprawl.cluster.control.commands import (
+    FEATURE_SHARDING,
+    ChangePlacement,
     Command,
     CreateCluster,
     Join,
@@ -164,6 +166,7 @@ class Node(ReplicaNode):
             is_rejoining=bool(copied),
             seed=ord(name),
         )
+        self.replicator.preferred.is_enabled = world.spreads_leaders
 
     # --- Effects of the replicator ---
 
@@ -216,6 +219,9 @@ class Node(ReplicaNode):
 class World:
     """The nodes, their connections and the committed metadata."""
 
+    # Most tests choose the leaders themselves.
+    spreads_leaders = False
+
     def __init__(self, seed: int, copies: float = 0.5) -> None:
         """``copies`` is the relative frequency of snapshot transfers."""
         self.rng = Random(seed)
@@ -233,7 +239,7 @@ class World:
         self._machine = Machine()
         self._count = itertools.count(1)
         self.nodes = {name: Node(name, self) for name in NAMES}
-        members = [Member(name, "h", at, 1, 1) for at, name in enumerate(NAMES)]
+        members = [Member(name, "h", at, 1, 1, FEATURE_SHARDING) for at, name in enumerate(NAMES)]
         self.agree(CreateCluster("c", members[0], SigningKey(1, bytes(32))))
         for member in members[1:]:
             self.agree(Join(member))
@@ -243,9 +249,12 @@ class World:
         for one, other in itertools.combinations(NAMES, 2):
             self.connect(one, other)
         self.nodes["a"].publish("one", "before")
-        for name in NAMES[1:STORAGE_COUNT]:
-            self.nodes["a"].replicator.add_candidates([name])
-            self.nodes[name].replicator.follow("a")
+        self.admit(*NAMES[1:STORAGE_COUNT])
+
+    def admit(self, *names: str) -> None:
+        """Add nodes to the placement."""
+        members = self._machine.state.members
+        self.agree(ChangePlacement(tuple((name, members[name].boot_count) for name in names)))
 
     def storage_nodes(self) -> set[str]:
         """Return the nodes that are a replica of any slot."""
@@ -259,7 +268,9 @@ class World:
     def learn(self, name: str) -> None:
         state = self._machine.state
         table = SlotTable(state.nodes, state.slots, state.table_epoch)
-        self.nodes[name].replicator.update(table, self.raft_leader, self.dead, self.draining)
+        self.nodes[name].replicator.update(
+            table, self.raft_leader, self.dead, self.draining, placed=state.placement
+        )
 
     def connect(self, one: str, other: str) -> None:
         for pair in ((one, other), (other, one)):
@@ -317,8 +328,6 @@ class World:
         self.copied_count += 1
         self.learn(name)
         self.nodes[name].replicator.metadata_caught_up()
-        if name in source.replicator.candidates:
-            self.nodes[name].replicator.follow(source.name)
         for other in others:
             self.connect(name, other)
 

@@ -1,0 +1,76 @@
+"""Derives each slot's target replicas from the storage nodes that Raft has committed.
+
+Every node computes the same result, so a learner knows its slots without being told.
+"""
+
+from collections.abc import Iterable, Sequence
+from functools import cache, lru_cache
+from itertools import starmap
+from typing import Final, NamedTuple
+
+from sprawl._native import HashRing
+from sprawl.limits import REPLICAS_WANTED_COUNT, RING_WEIGHT, SLOTS_COUNT
+
+# No node is assigned more than 10% above its fair share, unless failure domains require it.
+_EPSILON_PERMILLE: Final = 100
+
+
+class PlacedNode(NamedTuple):
+    """A storage node and its failure domain."""
+
+    node_id: str
+    zone: str = ""
+    host: str = ""
+
+
+class Placement:
+    """The replicas that each slot should have. Use ``placement_of`` to share instances."""
+
+    def __init__(self, nodes: tuple[PlacedNode, ...]) -> None:
+        self.node_ids: Final = frozenset(node.node_id for node in nodes)
+        self.targets: Final[Sequence[tuple[str, ...]]] = _targets(nodes)
+        """Each slot's replicas, with the preferred leader first."""
+        self._slots: dict[str, frozenset[int]] = {}
+
+    def slots_of(self, node_id: str) -> frozenset[int]:
+        """Return the slots that a node should replicate."""
+        if node_id not in self._slots:
+            found = (slot for slot, target in enumerate(self.targets) if node_id in target)
+            self._slots[node_id] = frozenset(found)
+        return self._slots[node_id]
+
+    def by_target(self, slots: Iterable[int]) -> dict[tuple[str, ...], list[int]]:
+        """Group slots by their target replicas."""
+        groups: dict[tuple[str, ...], list[int]] = {}
+        for slot in slots:
+            groups.setdefault(self.targets[slot], []).append(slot)
+        return groups
+
+
+@lru_cache(maxsize=16)
+def placement_of(nodes: tuple[PlacedNode, ...]) -> Placement:
+    """Return the placement for a list of storage nodes."""
+    return Placement(nodes)
+
+
+def _targets(nodes: Sequence[PlacedNode]) -> list[tuple[str, ...]]:
+    if not nodes:
+        return [()] * SLOTS_COUNT
+    ring = HashRing([(node.node_id, RING_WEIGHT) for node in nodes])
+    zones, hosts = _numbered(node.zone for node in nodes), _numbered(node.host for node in nodes)
+    if {len(set(zones)), len(set(hosts))} <= {1, len(nodes)}:
+        # All replica sets span equally many failure domains.
+        placed = ring.placement(REPLICAS_WANTED_COUNT, epsilon_permille=_EPSILON_PERMILLE)
+    else:
+        domains = list(zip(zones, hosts, strict=True))
+        placed = ring.placement_across(
+            REPLICAS_WANTED_COUNT, domains, epsilon_permille=_EPSILON_PERMILLE
+        )
+    # This blocks the event loop, and many slots share a replica set.
+    names = cache(lambda *indexes: tuple([nodes[at].node_id for at in indexes]))
+    return list(starmap(names, placed[:SLOTS_COUNT]))
+
+
+def _numbered(labels: Iterable[str]) -> list[int]:
+    numbers: dict[str, int] = {}
+    return [numbers.setdefault(label, len(numbers)) for label in labels]
