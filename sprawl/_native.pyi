@@ -461,6 +461,48 @@ class SlotTable:
     def __eq__(self, other: object, /) -> bool: ...
     __hash__: ClassVar[None]  # type: ignore[assignment]
 
+_SlotEnd = tuple[int, int, Sequence[tuple[int, int]], Sequence[int]]
+_PartitionOffsets = tuple[int, int, int, int]
+
+@final
+class SlotSnapshots:
+    """Exports and installs slot snapshots. Slots given as bytes are a little-endian bitmap."""
+
+    def __new__(cls, engine: Engine) -> SlotSnapshots: ...
+    def sealed_ends(self, slots: Sequence[int]) -> list[_SlotEnd]:
+        """Return (slot, next sequence, epoch history, internal offsets) as of the sealed log."""
+    def partition_offsets(self, partitions: Sequence[tuple[int, int]]) -> list[_PartitionOffsets]:
+        """Return (topic id, partition, start offset, offset after recovery) of known partitions."""
+    def written_partitions(self, slots: bytes) -> tuple[list[tuple[int, int]], int]:
+        """Return the sorted partitions that were ever written, and their local size in bytes."""
+    def filter_dedup(self, value: bytes, slots: bytes) -> bytes | None:
+        """Reduce a value of index section 6 or 7 to ``slots``, or return None if nothing is left."""
+    @staticmethod
+    def is_intact(entry: bytes) -> bool:
+        """Return whether ``entry`` is one log entry with a valid checksum."""
+    def reserve_sequences(self, slots: Sequence[int]) -> list[int]:
+        """Use up sequence 0 of ``slots`` and of slots with topics or offsets. Return the changed ones."""
+    def reset_follower(self, peer: int, slots: Sequence[int]) -> None:
+        """Forget what a follower has acknowledged, because it is replacing the slots."""
+    def is_installing(self, slot: int) -> bool:
+        """Return whether a snapshot is replacing the slot."""
+    def set_installing(self, slots: Sequence[int], is_installing: bool) -> None:
+        """Start or end an installation. The slots must be neither led nor followed meanwhile."""
+    def level_slots(self, slots: Sequence[int]) -> list[int]:
+        """Select the slots in which this follower has reached and synced its leader's log end."""
+    def commit_installed(self, slots: Sequence[int]) -> None:
+        """Commit the snapshot entries that recovery has replayed."""
+    def install_downtime(self, spans: Sequence[tuple[int, int]]) -> None:
+        """Add the source's downtime intervals."""
+    def install_starts(self, partitions: Sequence[_PartitionOffsets]) -> None:
+        """Adopt the log start offsets that are beyond all local data."""
+    def install_entries(self, entries: bytes) -> bool:
+        """Append and commit entries. Return False if memory is full; repeat the call later."""
+    def install_end(self, end: _SlotEnd) -> None:
+        """Set where a slot continues after its snapshot, whose entries must be sealed."""
+    def resume_partition(self, topic_id: int, number: int, offset: int) -> int | None:
+        """Continue a partition at ``offset`` or later. Return its slot if that skips offsets."""
+
 @final
 class Replicas:
     """The replication state machine of an engine's log. The caller chooses the peer numbers.
@@ -560,6 +602,9 @@ class Replicas:
     def unblock_sealing(self) -> bool:
         """Re-append all uncommitted entries. Returns False if they cannot be moved yet."""
 
+    @property
+    def snapshots(self) -> SlotSnapshots:
+        """The snapshot operations of the same log."""
     def lose_peer(self, peer: int) -> None:
         """Reset replication with a peer after messages may have been lost."""
 
@@ -934,6 +979,9 @@ class Engine:
     ) -> list[tuple[int, str | None, list[tuple[int, int]]]]:
         """Return topic metadata for ``build_segments``. Unknown or purged topics have no name."""
 
+    @property
+    def snapshots(self) -> SlotSnapshots:
+        """The slot snapshot operations of the log."""
     def topic_states(self, ids: Sequence[int]) -> list[tuple[bytes, bytes]]:
         """Return the encoded ``$sys.topics`` key and value of each known topic."""
 

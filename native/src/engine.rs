@@ -342,6 +342,11 @@ impl Engine {
         self.lock().edge.log.ring().memory_tail()
     }
 
+    #[getter]
+    fn snapshots(slf: Py<Self>) -> crate::snapshots::SlotSnapshots {
+        crate::snapshots::SlotSnapshots::new(slf)
+    }
+
     fn head_lsn(&self) -> u64 {
         self.lock().edge.log.ring().head_lsn()
     }

@@ -21,6 +21,7 @@ mod replicas;
 mod routing;
 mod segment;
 mod slice;
+mod snapshots;
 mod state;
 mod subscription;
 
@@ -58,6 +59,8 @@ mod _native {
     use super::segment::SegmentManifest;
     #[pymodule_export]
     use super::slice::{join_views, Slice};
+    #[pymodule_export]
+    use super::snapshots::SlotSnapshots;
     #[pymodule_export]
     use super::subscription::{write_progress, AckSeal, PartitionStats, SlotSet, Subscription};
 

@@ -2,6 +2,7 @@
 use crate::engine::Engine;
 use crate::errors::to_py;
 use crate::slice::View;
+use crate::snapshots::SlotSnapshots;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use sprawl_core::log::replica::{Duty, State, Want};
@@ -116,6 +117,11 @@ impl Replicas {
 
     fn unblock_sealing(&self) -> bool {
         self.engine.get().lock().edge.log.unblock_sealing()
+    }
+
+    #[getter]
+    fn snapshots(&self, py: Python<'_>) -> SlotSnapshots {
+        SlotSnapshots::new(self.engine.clone_ref(py))
     }
 
     fn lose_peer(&self, peer: u16) {

@@ -39,7 +39,7 @@ pub use scan::{Claim, Event, Scan};
 pub use snapshot::{entries as snapshot_entries, pack as snapshot_pack, State};
 pub use sparse::{has_slot, reshape, Reshaped, SlotBits, Sparse};
 pub(crate) use truncations::truncated_ranges;
-pub use window::filter::{dedup_without, without_slots};
+pub use window::filter::{dedup_without, filter_dedup, without_slots};
 pub(crate) use window::verify_all;
 pub use window::{build, find_key, seal, Window};
 

@@ -89,6 +89,11 @@ impl Ends {
         epochs.find(|(_, first)| **first <= sequence).map_or(0, |((_, epoch), _)| *epoch)
     }
 
+    /// Returns each known epoch of a slot with its first sequence, oldest first.
+    pub fn history(&self, slot: u16) -> impl Iterator<Item = (u32, u64)> + '_ {
+        self.epochs.range((slot, 0)..=(slot, u32::MAX)).map(|((_, epoch), first)| (*epoch, *first))
+    }
+
     /// The first sequence of an epoch.
     pub fn first_of(&self, slot: u16, epoch: u32) -> Option<u64> {
         self.epochs.get(&(slot, epoch)).copied()

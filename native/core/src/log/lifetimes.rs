@@ -4,7 +4,7 @@
 //! Partitions without TTLs have no state here. Expiry does not move the log start offset and is not
 //! reported as a gap.
 
-use super::parse::{base_offset, parsed};
+use super::parse::{base_offset, is_compacted, parsed};
 use super::partition::Tier;
 use super::time::{seconds, whole_second, SECOND_NS};
 use super::topic_record::TopicRecord;
@@ -363,7 +363,13 @@ impl Log {
         let until_ns = self.lifetimes.until_ns;
         if envelope.expiry_ns == 0 || envelope.expiry_ns > until_ns {
             let end = base + u64::from(envelope.records_count);
-            let live = offsets.end.min(end).saturating_sub(offsets.start.max(base));
+            let mut live = offsets.end.min(end).saturating_sub(offsets.start.max(base));
+            if is_compacted(envelope, batch) {
+                live = 0;
+                self.each_expiry(handle, envelope, batch, |offset, _| {
+                    live += u64::from(offsets.contains(&offset))
+                });
+            }
             return Unexpired { live, next_ns: envelope.expiry_ns };
         }
         let mut rest = Unexpired { live: 0, next_ns: 0 };

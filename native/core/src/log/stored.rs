@@ -94,6 +94,10 @@ impl Lifespans {
     pub(super) fn of_batch(envelope: &Envelope, batch: &[u8]) -> Self {
         let mut runs = Vec::new();
         LifetimeEntry::push_all(envelope, batch, &mut runs).expect("stored batches were verified");
+        if super::parse::is_compacted(envelope, batch) {
+            LifetimeEntry::push_compacted(envelope, batch, &mut runs).expect("stored batches were verified");
+            runs.sort_unstable_by_key(|run| run.first);
+        }
         Self { runs }
     }
 

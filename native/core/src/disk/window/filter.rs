@@ -72,6 +72,11 @@ pub fn without_slots(index: &[(&[u8], &[u8])], slots: &SlotBits) -> Result<Optio
 
 /// Returns a value of section 6 or 7 without the entries of `partitions`, or `None` if none remain.
 pub fn dedup_without(value: &[u8], partitions: &BTreeSet<(u64, u16)>) -> Result<Option<Vec<u8>>, Damage> {
+    filter_dedup(value, |topic_id, number| !partitions.contains(&(topic_id, number)))
+}
+
+/// Like [`dedup_without`], keeping the entries whose topic id and partition pass `keep`.
+pub fn filter_dedup(value: &[u8], keep: impl Fn(u64, u16) -> bool) -> Result<Option<Vec<u8>>, Damage> {
     let (section, size, owners): (_, _, Vec<_>) = if value.get(1) == Some(&(Section::Keys as u8)) {
         (Section::Keys, KEY_ENTRY_LEN, key_entries(value)?.map(|it| (it.topic_id, it.partition)).collect())
     } else {
@@ -80,7 +85,7 @@ pub fn dedup_without(value: &[u8], partitions: &BTreeSet<(u64, u16)>) -> Result<
     };
     let entries = value[HEAD_LEN..].chunks_exact(size).zip(owners);
     let body: Vec<u8> = entries
-        .filter(|(_, owner)| !partitions.contains(owner))
+        .filter(|(_, (topic_id, number))| keep(*topic_id, *number))
         .flat_map(|(entry, _)| entry)
         .copied()
         .collect();

@@ -194,12 +194,13 @@ impl Log {
         let undo = self.undo_batch(handle, before, &header);
         let position = self.append_next(envelope, bytes);
         if !is_cold {
-            self.count_batch(handle, envelope, Entry { base, position }, bytes.len());
+            self.count_batch(handle, envelope, Entry { base, position }, &header);
             self.lifetimes.add_unreadable(handle, base.saturating_sub(before));
         }
         self.work.add(envelope.slot, u64::from(envelope.records_count), bytes.len());
         let topic = self.part(handle).topic;
-        if !keys.is_empty() {
+        // Sealing reads only these batches in full, and must index the gaps of a compacted one.
+        if !keys.is_empty() || header.is_sparse() {
             self.note_keyed(bytes.len());
         }
         let window_s = self.topics.get(topic).config().dedup_window_s;
@@ -228,13 +229,16 @@ impl Log {
     }
 
     /// Adds a replicated or replayed batch to its partition's index and totals.
-    fn count_batch(&mut self, handle: u32, envelope: &Envelope, entry: Entry, length: usize) {
-        let count = u64::from(envelope.records_count);
+    fn count_batch(&mut self, handle: u32, envelope: &Envelope, entry: Entry, header: &Header) {
+        let (span, count) =
+            (u64::from(envelope.records_count), u64::from(header.records_count.unsigned_abs()));
+        // A snapshot can contain compacted batches.
+        self.lifetimes.add_unreadable(handle, span.saturating_sub(count));
         let part = &mut self.parts[handle as usize];
         part.index.push(entry);
         part.newest_ns = part.newest_ns.max(envelope.append_ns);
-        part.bytes += length as u64;
-        part.end = entry.base + count;
+        part.bytes += (ENVELOPE_LEN + header.length) as u64;
+        part.end = entry.base + span;
         self.counters.restored_records += count;
         if self.topics.get(self.part(handle).topic).deleted_ns != 0 {
             self.hidden_records += count;

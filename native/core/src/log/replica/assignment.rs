@@ -56,7 +56,7 @@ impl Log {
     }
 
     #[inline]
-    fn stream_of(&self, slot: u16) -> Option<&Stream> {
+    pub(super) fn stream_of(&self, slot: u16) -> Option<&Stream> {
         self.replicas.as_deref()?.streams.get(usize::from(slot))?.as_deref()
     }
 }

@@ -7,7 +7,7 @@ use super::super::Log;
 use super::wire::{self, Entry, Kind, Run, FLAG_ACK_EARLY, FLAG_END, FLAG_GAPS};
 use super::{queue_ack, Following, Role, Stream};
 use crate::disk::verify_all;
-use crate::envelope::{ENVELOPE_LEN, KIND_TRUNCATION};
+use crate::envelope::{Envelope, ENVELOPE_LEN, KIND_TRUNCATION};
 use crate::problem::{Code, Problem};
 use crate::slots::NO_LEADER;
 
@@ -29,6 +29,18 @@ pub struct MessageOutcome {
 
 fn fault(detail: String) -> Problem {
     Problem::new(Code::InvalidBatch, detail)
+}
+
+/// Rejects a received envelope whose sequence, offset or time could overflow.
+pub(super) fn check_ranges(envelope: &Envelope, bytes: &[u8]) -> Result<(), Problem> {
+    let Envelope { slot, sequence, append_ns, .. } = *envelope;
+    let base = base_offset(&bytes[ENVELOPE_LEN..]);
+    if sequence.max(base).max(u64::try_from(append_ns).unwrap_or(u64::MAX)) <= NUMBER_MAX {
+        return Ok(());
+    }
+    Err(fault(format!(
+        "slot {slot}: sequence {sequence}, offset {base} or time {append_ns} is outside 0 to {NUMBER_MAX}"
+    )))
 }
 
 impl Log {
@@ -318,15 +330,7 @@ impl Log {
             );
             return Err(fault(detail));
         }
-        let base = base_offset(&rest[ENVELOPE_LEN..length]);
-        let append_ns = u64::try_from(envelope.append_ns).unwrap_or(u64::MAX);
-        if sequence.max(base).max(append_ns) > NUMBER_MAX {
-            let append_ns = envelope.append_ns;
-            let detail = format!(
-                "slot {slot}: sequence {sequence}, offset {base} or time {append_ns} is outside 0 to {NUMBER_MAX}"
-            );
-            return Err(fault(detail));
-        }
+        check_ranges(&envelope, &rest[..length])?;
         let end = self.ends.next(slot);
         if sequence >= end || self.ends.epoch_at(slot, sequence) != envelope.epoch {
             if sequence < end {

@@ -44,7 +44,7 @@ fn begin(ends: &Ends, entry: &Entry) -> u64 {
 }
 
 impl Stream {
-    fn follower(&mut self, peer: u16) -> Option<&mut Follower> {
+    pub(super) fn follower(&mut self, peer: u16) -> Option<&mut Follower> {
         let Role::Leading(followers) = &mut self.role else { return None };
         followers.iter_mut().find(|follower| follower.peer == peer)
     }

@@ -12,12 +12,14 @@ mod assignment;
 mod follower;
 mod leader;
 mod removal;
+mod snapshot;
 mod subscription_records;
 mod ticks;
 mod wire;
 
 pub use follower::MessageOutcome;
 pub use leader::Want;
+pub use snapshot::{PartitionOffsets, SlotEnd};
 pub use subscription_records::{key_in_slot, State, Written, LEASES, PART, PROGRESS};
 
 use super::durable::VisibilityUpdate;
@@ -137,6 +139,8 @@ struct Stream {
     role: Role,
     /// Whether this node is a replica or a learner of the slot.
     is_stored: bool,
+    /// Whether a snapshot is replacing the slot.
+    is_installing: bool,
     /// The high watermark: the first sequence that is not committed, as far as this node knows.
     committed: u64,
     /// End of the prefix written before the slot was replicated. It counts as committed, but
@@ -892,6 +896,7 @@ impl Log {
                     epoch,
                     role: Role::Leaderless,
                     is_stored: true,
+                    is_installing: false,
                     committed: self.ends.next(slot),
                     unreplicated_end: self.ends.next(slot),
                     synced: self.ends.next(slot),

@@ -1,0 +1,99 @@
+//! Bindings for exporting and installing slot snapshots.
+#![allow(clippy::large_types_passed_by_value)] // PyO3 extracts arrays only by value.
+use crate::engine::Engine;
+use crate::errors::to_py;
+use crate::slice::View;
+use pyo3::prelude::*;
+use pyo3::types::PyBytes;
+use sprawl_core::disk::{self, has_slot, SlotBits};
+use sprawl_core::envelope::Envelope;
+use sprawl_core::log::replica::{PartitionOffsets, SlotEnd};
+
+#[pyclass(frozen, module = "sprawl._native")]
+pub struct SlotSnapshots {
+    engine: Py<Engine>,
+}
+
+#[pymethods]
+impl SlotSnapshots {
+    #[new]
+    pub fn new(engine: Py<Engine>) -> Self {
+        Self { engine }
+    }
+
+    fn sealed_ends(&self, slots: Vec<u16>) -> Vec<SlotEnd> {
+        let log = &mut self.engine.get().lock().edge.log;
+        slots.into_iter().filter_map(|slot| log.sealed_end(slot)).collect()
+    }
+
+    fn partition_offsets(&self, partitions: Vec<(u64, u16)>) -> Vec<PartitionOffsets> {
+        let log = &self.engine.get().lock().edge.log;
+        partitions.into_iter().filter_map(|(id, number)| log.partition_offsets(id, number)).collect()
+    }
+
+    fn written_partitions(&self, slots: SlotBits) -> (Vec<(u64, u16)>, u64) {
+        self.engine.get().lock().edge.log.written_partitions(&slots)
+    }
+
+    fn filter_dedup<'py>(
+        &self,
+        py: Python<'py>,
+        value: View,
+        slots: SlotBits,
+    ) -> PyResult<Option<Bound<'py, PyBytes>>> {
+        let log = &self.engine.get().lock().edge.log;
+        let keep =
+            |id, number| log.known_part(id, number).is_some_and(|at| has_slot(&slots, log.part(at).slot));
+        let kept = disk::filter_dedup(&value, keep).map_err(|damage| to_py(damage.into()))?;
+        Ok(kept.map(|kept| PyBytes::new(py, &kept)))
+    }
+
+    #[staticmethod]
+    fn is_intact(entry: View) -> bool {
+        matches!(Envelope::check(&entry), Ok(Some((_, length))) if length == entry.len())
+    }
+
+    fn reserve_sequences(&self, slots: Vec<u16>) -> Vec<u16> {
+        self.engine.get().lock().edge.log.reserve_sequences(&slots)
+    }
+
+    fn reset_follower(&self, peer: u16, slots: Vec<u16>) {
+        self.engine.get().lock().edge.log.reset_follower(peer, &slots);
+    }
+
+    fn is_installing(&self, slot: u16) -> bool {
+        self.engine.get().lock().edge.log.is_installing(slot)
+    }
+
+    fn set_installing(&self, slots: Vec<u16>, is_installing: bool) {
+        self.engine.get().lock().edge.log.set_installing(&slots, is_installing);
+    }
+
+    fn level_slots(&self, slots: Vec<u16>) -> Vec<u16> {
+        self.engine.get().lock().edge.log.level_slots(&slots)
+    }
+
+    fn commit_installed(&self, slots: Vec<u16>) {
+        self.engine.get().lock().edge.log.commit_installed(&slots);
+    }
+
+    fn install_downtime(&self, spans: Vec<(i64, i64)>) {
+        self.engine.get().lock().edge.log.install_downtime(&spans);
+    }
+
+    fn install_starts(&self, partitions: Vec<PartitionOffsets>) {
+        self.engine.get().lock().edge.log.install_starts(&partitions);
+    }
+
+    fn install_entries(&self, entries: View) -> PyResult<bool> {
+        self.engine.get().lock().edge.log.install_entries(&entries).map_err(to_py)
+    }
+
+    fn install_end(&self, end: SlotEnd) {
+        self.engine.get().lock().edge.log.install_end(&end);
+    }
+
+    fn resume_partition(&self, topic_id: u64, number: u16, offset: u64) -> Option<u16> {
+        self.engine.get().lock().edge.log.resume_partition(topic_id, number, offset)
+    }
+}
