@@ -3,7 +3,6 @@
 import itertools
 from collections import Counter
 from collections.abc import Collection
-from functools import partial
 from unittest.mock import Mock
 
 import pytest
@@ -11,7 +10,7 @@ import pytest
 from sprawl import limits
 from sprawl._native import SlotTable, slot_of
 from sprawl.cluster.control.commands import (
-    FEATURE_STORAGE_NODES,
+    FEATURE_SHARDING,
     ChangeSlots,
     Join,
     Leave,
@@ -22,6 +21,8 @@ from sprawl.cluster.links import Channel
 from sprawl.limits import SLOTS_COUNT
 from tests.unit.cluster.replication import nodes
 from tests.unit.cluster.replication.nodes import Node, World
+
+PAYLOAD = "a recognizable payload"
 
 
 class Changing(World):
@@ -35,7 +36,12 @@ class Changing(World):
         names = [node or f"free place {at}" for at, node in enumerate(state.nodes)]
         table = SlotTable(names, state.slots, state.table_epoch)
         self.nodes[name].replicator.update(
-            table, self.raft_leader, self.dead, self.draining, stalled=self.stalled
+            table,
+            self.raft_leader,
+            self.dead,
+            self.draining,
+            stalled=self.stalled,
+            placed=state.placement,
         )
 
     def remove(self, name: str) -> str:
@@ -62,6 +68,13 @@ class Changing(World):
         state = self._machine.state
         return {state.nodes[at] for at in state.slots[slot_of(topic, 0)][2]}
 
+    def topic_on(self, replicas: str) -> str:
+        """Return a topic that has these replicas and is led by the first."""
+        topics = (
+            name for name in map(str, range(SLOTS_COUNT)) if self.nodes[replicas[0]].leads(name)
+        )
+        return next(name for name in topics if self.replicas_of(name) == set(replicas))
+
     def pump(self, names: str, rounds: int, slow: Collection[str] = ()) -> None:
         """Run ``turn`` on these nodes for several rounds."""
         for _ in range(rounds):
@@ -77,7 +90,6 @@ class Changing(World):
 @pytest.fixture
 def new_world(monkeypatch: pytest.MonkeyPatch) -> Changing:
     """Start with a as sole replica, b and c as candidates, d unused, and no rebalancing delay."""
-    monkeypatch.setattr(limits, "REPLICA_STEP_SLOTS", SLOTS_COUNT)
     monkeypatch.setattr(limits, "REPLICA_STEP_TICKS", 0)
     monkeypatch.setattr(nodes, "NAMES", ("a", "b", "c", "d"))
     return Changing(1)
@@ -97,15 +109,12 @@ def world(new_world: Changing) -> Changing:
 
 @pytest.fixture
 def wide_world(monkeypatch: pytest.MonkeyPatch) -> Changing:
-    """Start five storage nodes led by a, with f unused and no rebalancing delay."""
-    monkeypatch.setattr(limits, "REPLICA_STEP_SLOTS", SLOTS_COUNT)
+    """Start five storage nodes with a leading all that it replicates, f unused and no rebalancing delay."""
     monkeypatch.setattr(limits, "REPLICA_STEP_TICKS", 0)
     monkeypatch.setattr(nodes, "NAMES", tuple("abcdef"))
     world = Changing(1)
     world.pump("abc", 15)
-    world.nodes["a"].replicator.add_candidates(["d", "e"])
-    for name in "de":
-        world.nodes[name].replicator.follow("a")
+    world.admit("d", "e")
     world.pump("abcde", 25)
     assert world.copies().keys() == set("abcde")
     return world
@@ -117,8 +126,7 @@ def test_removed_replica_is_replaced_only_after_catch_up(
     world.end("c")
     assert world.remove("c") == "ok"
     world.learn("a")
-    world.nodes["a"].replicator.add_candidates(["d"])
-    world.nodes["d"].replicator.follow("a")
+    world.admit("d")
     world.pump("abd", 10, {"ab", "ad"})
     assert world.replicas() == {"a", "b"}
     world.pump("abd", 40)
@@ -161,24 +169,16 @@ def test_coordinator_without_other_replicas_is_not_replaced(new_world: Changing)
 
 
 @pytest.mark.parametrize("is_removed", [True, False])
-def test_lost_candidate_is_replaced_by_another_node(
+def test_lost_learner_is_replaced_by_another_node(
     new_world: Changing, monkeypatch: pytest.MonkeyPatch, *, is_removed: bool
 ) -> None:
-    monkeypatch.setattr(limits, "REPLICA_ABANDON_TICKS", 10)
-    world, coordinator = new_world, new_world.nodes["a"].replicator
+    world = new_world
     world.end("c")
     if is_removed:
         assert world.remove("c") == "ok"
-        world.learn("a")
     else:
-        for _ in range(9):
-            coordinator.tick()
-        assert coordinator.storage_nodes == {"a", "b", "c"}
-        coordinator.tick()
-    assert coordinator.storage_nodes == {"a", "b"}
-    assert coordinator.admissible_counts[0] == 1
-    coordinator.add_candidates(["d"])
-    world.nodes["d"].replicator.follow("a")
+        monkeypatch.setattr(limits, "REPLICA_REPLACE_TICKS", 10)
+    world.admit("d")
     world.pump("abd", 40)
     assert world.replicas() == {"a", "b", "d"}
 
@@ -186,8 +186,7 @@ def test_lost_candidate_is_replaced_by_another_node(
 def grow(world: Changing) -> None:
     """Form three storage nodes, then add a fourth."""
     world.pump("abc", 40)
-    world.nodes["a"].replicator.add_candidates(["d"])
-    world.nodes["d"].replicator.follow("a")
+    world.admit("d")
     world.pump("abcd", 40)
 
 
@@ -214,67 +213,44 @@ def test_fourth_node_gains_replicas_and_a_dead_node_loses_them(
     world.check_kept(successor)
 
 
-def test_throttled_node_is_assigned_slots_only_to_repair_them(
-    new_world: Changing, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(limits, "REPLICA_REPLACE_TICKS", 10)
-    world, leader = new_world, new_world.nodes["a"].replicator
-    assert not leader.is_spare("d"), "too few hold the slots"
-    monkeypatch.setattr(leader, "tick", partial(leader.tick, ["d"]))
-    grow(world)
-    assert world.copies().keys() == set("abc")
-    assert [name for name in "bcd" if leader.is_spare(name)] == ["d"]
-    world.end("b")
-    world.pump("acd", 2)
-    assert not leader.is_spare("d"), "a replica is missing"
-    world.pump("acd", 40)
-    assert world.copies().keys() == set("acd")
+def test_only_replicas_store_a_message(wide_world: Changing) -> None:
+    world, topic = wide_world, wide_world.topic_on("ade")
+    world.nodes["a"].publish(topic, PAYLOAD)
+    world.pump("abcde", 5)
+    assert [name for name in "abcde" if PAYLOAD.encode() in world.nodes[name].disk] == list("ade")
 
 
-def test_log_is_retained_for_a_lagging_follower_outside_the_quorum(new_world: Changing) -> None:
-    world = new_world
-    grow(world)
-    state, engine = world._machine.state, world.nodes["a"].engine
-    numbers = range(SLOTS_COUNT)
-    topic = next(topic for topic in map(str, numbers) if 3 not in state.slots[slot_of(topic, 0)][2])
-    world.nodes["a"].publish(topic, "X")
-    world.pump("abcd", 5, {"ad"})
-    assert (topic, "X") in world.acked
-    assert engine.shared_lsn() < engine.head_lsn()
-    world.pump("abcd", 5)
-    assert engine.shared_lsn() == engine.head_lsn()
+def test_leadership_moves_only_within_the_replica_set(wide_world: Changing) -> None:
+    world, topic = wide_world, wide_world.topic_on("ade")
+    (coordinator,) = world.serving()
+    for target, leader in ("ba", "dd"):
+        world.nodes[coordinator].replicator.leadership.move([slot_of(topic, 0)], target)
+        world.pump("abcde", 10)
+        assert world.nodes[leader].leads(topic)
 
 
-def test_leadership_can_move_to_a_storage_node_outside_the_replica_set(new_world: Changing) -> None:
-    world = new_world
-    world.pump("abc", 40)
-    coordinator = world.nodes["a"].replicator
-    coordinator.add_candidates(["d"])
-    world.nodes["d"].replicator.follow("a")
-    world.pump("abcd", 40)
-    state = world._machine.state
-    elsewhere = [slot for slot in range(SLOTS_COUNT) if 3 not in state.slots[slot][2]]
-    coordinator.leadership.move(elsewhere, "d")
-    world.pump("abcd", 40)
-    assert {state.slots[slot][0] for slot in elsewhere} == {3}
-    assert world.copies().total() == 3 * SLOTS_COUNT
-
-
-def test_new_node_is_assigned_only_after_catching_up_with_all_leaders(
-    new_world: Changing,
-) -> None:
-    world = new_world
-    world.pump("abc", 40)
-    coordinator = world.nodes["a"].replicator
-    coordinator.leadership.move([slot_of("one", 0)], "b")
+def test_slots_return_to_preferred_leaders_unless_balancing_moved_them(world: Changing) -> None:
+    for node in world.nodes.values():
+        node.replicator.preferred.is_enabled = True
+    world.pump("abc", 15)
+    spread = world.led_by()
+    assert min(spread[name] for name in "abc") > 1_000
+    world.nodes["b"].replicator._elections.depose("b")
+    world.pump("abc", 15)
+    assert world.led_by() == spread
+    world.nodes["a"].replicator.leadership.move(range(1, SLOTS_COUNT), "c")
     world.pump("abc", 20)
-    assert world.nodes["b"].leads("one")
-    coordinator.add_candidates(["d"])
-    world.nodes["d"].replicator.follow("a")
+    assert world.led_by() == {"a": 1, "c": SLOTS_COUNT - 1}
+
+
+def test_learner_is_promoted_only_by_leaders_that_it_follows(world: Changing) -> None:
+    world.nodes["a"].replicator.leadership.move(range(1, 2_000), "b")
+    world.pump("abc", 20)
+    world.admit("d")
     world.pump("abcd", 20, {"bd"})
-    assert world.copies()["d"] == 0
+    assert 0 < world.copies()["d"] < 2_600
     world.pump("abcd", 20)
-    assert world.copies()["d"] > 0
+    assert world.copies()["d"] > 2_700
 
 
 @pytest.mark.parametrize("slow", [{"ab", "ad"}, {"ab"}])
@@ -283,8 +259,7 @@ def test_removal_during_a_reassignment_loses_no_acked_message(
     world: Changing, slow: set[str]
 ) -> None:
     coordinator = world.nodes["a"].replicator
-    coordinator.add_candidates(["d"])
-    world.nodes["d"].replicator.follow("a")
+    world.admit("d")
     world.pump("abcd", 10, slow)
     assert world.remove("c") == "ok"
     world.pump("abd", 10, slow)
@@ -301,26 +276,22 @@ def test_removal_during_a_reassignment_loses_no_acked_message(
 def test_a_slot_never_has_more_than_three_replicas(new_world: Changing) -> None:
     world = new_world
     world.pump("abc", 40)
-    world.nodes["a"].replicator.add_candidates(["d"])
-    world.nodes["d"].replicator.follow("a")
+    world.admit("d")
     for _ in range(40):
         world.pump("abcd", 1)
         assert {len(entry[2]) for entry in world._machine.state.slots} == {3}
     assert world.copies()["d"] > 0
 
 
-def test_connected_replica_that_sends_no_acks_is_replaced(
-    new_world: Changing, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_stalled_replica_is_replaced(new_world: Changing, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "REPLICA_REPLACE_TICKS", 10)
     world = new_world
     grow(world)
-    world.nodes["a"].publish("one", "X")
-    world.pump("abcd", 40, {"ba"})
+    world.stalled = frozenset("b")
+    world.pump("abcd", 40)
     assert world.copies() == Counter(dict.fromkeys("acd", SLOTS_COUNT))
-    # The coordinator invites the unassigned node again.
-    world.nodes["a"].replicator.add_candidates(["b"])
-    world.nodes["b"].replicator.follow("a")
+    world.stalled = frozenset()
+    world.admit("b")
     world.pump("abcd", 40)
     assert world.copies()["b"] > 0
 
@@ -328,10 +299,7 @@ def test_connected_replica_that_sends_no_acks_is_replaced(
 def test_candidate_that_loses_its_log_is_not_assigned_on_old_acks(
     world: Changing, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    state = world._machine.state
-    state.feature_level = FEATURE_STORAGE_NODES
-    world.nodes["a"].replicator.add_candidates(["d"])
-    world.nodes["d"].replicator.follow("a")
+    world.admit("d")
     with monkeypatch.context() as waiting:
         # Hold back Raft proposals.
         waiting.setattr(world, "decide", lambda: False)
@@ -340,13 +308,13 @@ def test_candidate_that_loses_its_log_is_not_assigned_on_old_acks(
     for other in "abc":
         world.cut("d", other)
     world.nodes["d"] = Node("d", world)
-    world.agree(Join(Member("d", "h", 3, 1, 1, FEATURE_STORAGE_NODES)))
+    world.agree(Join(Member("d", "h", 3, 1, 1, FEATURE_SHARDING)))
     while world.decide():
         pass
     assert world.copies()["d"] == 0
     for other in "abc":
         world.connect("d", other)
-    world.nodes["d"].replicator.follow("a")
+    world.admit("d")
     world.pump("abcd", 40)
     assert world.copies()["d"] > 0
 
@@ -366,8 +334,7 @@ def test_failed_reassignments_back_off(
     monkeypatch.setattr(limits, "REPLICA_CATCH_UP_TICKS", 5)
     world.end("c")
     assert world.remove("c") == "ok"
-    coordinator.add_candidates(["d"])
-    world.nodes["d"].replicator.follow("a")
+    world.admit("d")
     world.pump("abd", 60)
     assert world.copies()["d"] == SLOTS_COUNT - 1
     epoch = world._machine.state.slots[slot][1]
@@ -382,14 +349,13 @@ def test_incoming_replica_joins_the_quorum_before_it_is_assigned(
     world: Changing, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     coordinator = world.nodes["a"].replicator
-    coordinator.add_candidates(["d"])
-    world.nodes["d"].replicator.follow("a")
+    world.admit("d")
     with monkeypatch.context() as waiting:
         # Hold back Raft proposals.
         waiting.setattr(world, "decide", lambda: False)
         world.pump("abcd", 10)
         assert coordinator._transfers._current is not None
-        plans = coordinator._transfers._current.plans
+        plans = coordinator._transfers._current.plans["d"]
         topic = next(topic for topic in nodes.TOPICS if slot_of(topic, 0) in plans)
         (goes,) = {"b", "c"}.difference(plans[slot_of(topic, 0)].replicas)
         (stays,) = {"b", "c"} - {goes}
@@ -534,8 +500,7 @@ def test_node_is_added_while_some_slots_have_no_quorum(
     assert world.remove("b") == "ok"
     assert world.remove("c") == "last_replica"
     (coordinator,) = (name for name in "ade" if world.nodes[name].serves)
-    world.nodes[coordinator].replicator.add_candidates(["f"])
-    world.nodes["f"].replicator.follow(coordinator)
+    world.admit("f")
     world.pump("adef", 40)
     assert world.copies()["f"] > 0
 

@@ -110,8 +110,7 @@ def test_restarted_node_becomes_a_replica_again(pair: World) -> None:
     pair.connect("a", "b")
     pair.learn("a")
     pair.nodes["a"].replicator.metadata_caught_up()
-    pair.nodes["b"].replicator.add_candidates(["a"])
-    pair.nodes["a"].replicator.follow("b")
+    world.admit("a")
     _until(pair, {"a", "b"})
     pair.check_kept("a")
 
