@@ -10,7 +10,7 @@ from itertools import permutations, product
 from typing import TYPE_CHECKING, Final
 
 from sprawl.cluster.control.commands import (
-    FEATURE_PRUNING,
+    FEATURE_SHARDING,
     BeginFailover,
     Boot,
     Command,
@@ -314,7 +314,7 @@ def _requests(world: "World") -> list[tuple[Command, tuple[str, ...]]]:
         # Not "draining", because such a node gets no assignments until it restarts.
         (Mark(name, "active"), ("ok", gone)),
         (SetFeatureLevel(1), ("ok", "conflict")),
-        (SetFeatureLevel(FEATURE_PRUNING + 1), ("unsupported",)),
+        (SetFeatureLevel(FEATURE_SHARDING + 1), ("unsupported",)),
         (CreateCluster("d", member_of(name, 1), key), ("already_founded",)),
         (Boot(member_of(name, 0)), ("stale_boot", gone)),
         (Leave("z"), (gone,)),

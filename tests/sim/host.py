@@ -86,6 +86,8 @@ class Host(ReplicaNode):
         self.disk: Final = disk
         self.links: dict[str, Link] = {}
         self.paused_until_ns = 0
+        self.unassigned: set[int] = set()
+        """The slots that this process has not stored at some time."""
         self.state = ClusterState(name)
         self.waiting: deque[Waiting] = deque()
         self.writing: tuple[int, int, bytes] | None = None
@@ -366,6 +368,9 @@ class Host(ReplicaNode):
     def route(self, table: FewSlots) -> None:
         self.table = table
         self.engine.set_slots(table.native)
+        context = self.replicator.context
+        if context.is_active and not context.is_rejoining:
+            self.unassigned |= {*range(len(table.entries()))} - context.assignments.stored
         self.world.oracle.check_routes(self)
 
     def restore(self) -> None:

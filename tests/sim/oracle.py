@@ -131,6 +131,9 @@ class Oracle:
     def check_truncations(self, host: "Host", cuts: list[tuple[int, int]]) -> None:
         """Check that no committed entry is truncated, unless the same write appends it again."""
         for slot, sequence in cuts:
+            if slot in host.unassigned:
+                # A former replica discards the entries that it does not know to be committed.
+                self._checked[host.name][slot] = min(self._checked[host.name][slot], sequence)
             kept = self._checked[host.name][slot]
             assert host.disk.slots[slot][sequence:kept] == self.committed[slot][sequence:kept], (
                 f"{host.name} truncates slot {slot} at {sequence}, committed up to {kept}"

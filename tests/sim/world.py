@@ -1,6 +1,6 @@
 """A deterministic simulation of a whole cluster, with clients and faults, on a virtual clock.
 
-``oracle`` checks the invariants after each step. After healing, all nodes must have the same log,
+``oracle`` checks the invariants after each step. After healing, replicas must have the same log,
 every acknowledged message must be stored once at its acknowledged offset, and every pending publish
 must complete. The same seed always gives the same trace hash. See docs/testing.md.
 """
@@ -389,6 +389,12 @@ class World(Net):
         names = [coordinator.table.members[at] for at in sorted(places)]
         return [self.hosts[name] for name in names if name in self.hosts]
 
+    def replicas(self, slot: int) -> list[Host]:
+        """Return the replicas of a slot in a healed cluster."""
+        table = self.storage_nodes()[0].table
+        assert table is not None
+        return [self.hosts[table.members[at]] for at in table.replicas(slot)]
+
     def move(self) -> None:
         """Make the coordinator move some slots, directly or through the balancer, if it may."""
         coordinator = self.coordinator()
@@ -578,9 +584,9 @@ class World(Net):
                 return False
             for host in self.storage_nodes():
                 host.seal(1)
-            return bucket.messages() == dict.fromkeys(
-                coordinator.disk.offsets(0, coordinator.disk.sealed_lsn), 1
-            )
+            disks = [host.disk for host in self.storage_nodes()]
+            sealed = (place for disk in disks for place in disk.offsets(0, disk.sealed_lsn))
+            return bucket.messages() == dict.fromkeys(sealed, 1)
 
         assert self.play_until(is_moved, MOVED_S), "not every message is in the bucket once"
 
@@ -596,8 +602,11 @@ class World(Net):
             return False
         if any(message.offset is None and not self._is_left(message) for message in self.messages):
             return False
-        first = storage_nodes[0].disk.slots
-        return all(host.disk.slots == first for host in storage_nodes) and all(
+        views = [host.replicator.context for host in storage_nodes]
+        if any(view.assignments.learning or view.placed != views[0].placed for view in views):
+            return False
+        logs = ([host.disk.slots[at] for host in self.replicas(at)] for at in range(slots.COUNT))
+        return all(same.count(same[0]) == len(same) for same in logs) and all(
             position[3] == position[4] == position[5]
             for host in storage_nodes
             for position in host.log.positions()
@@ -619,17 +628,18 @@ class World(Net):
         return f"{len(waiting)} pending, such as {waiting[:3]}; {hosts}"
 
     def check_end(self) -> None:
-        """Check that acked messages are stored once on all nodes, and rejected ones nowhere."""
-        storage_nodes = self.storage_nodes()
-        host = storage_nodes[0]
-        stored, first = host.disk.messages(), {}
-        for topic, _ in _topics():
+        """Check that acked messages are stored once on all replicas, and rejected ones nowhere."""
+        first = {}
+        for topic, slot in _topics():
+            host = self.replicas(slot)[0]
+            stored = {at: found for at, found in host.disk.messages().items() if at >> 52 == slot}
             info = host.engine.topic_get(topic)
-            first[topic] = stored.pop(self.topic_id(info["topic_id"]), {}) if info else {}
-        assert not stored, f"topics {list(stored)} have messages and no name"
-        for host in storage_nodes:
-            name = host.name
-            for topic, messages in first.items():
+            messages = first[topic] = (
+                stored.pop(self.topic_id(info["topic_id"]), {}) if info else {}
+            )
+            assert not stored, f"topics {list(stored)} have messages and no name"
+            for host in self.replicas(slot):
+                name = host.name
                 # Evicted messages are not returned, because there is no real disk tier.
                 shown = host.read_all(topic)
                 assert shown.items() <= messages.items(), f"{name} shows what is not in {topic}"

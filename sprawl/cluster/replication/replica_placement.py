@@ -60,7 +60,8 @@ class ReplicaPlacement:
     def replace_failed_nodes(self) -> None:
         """On the Raft leader, remove a long-failed node from the placement if others can cover.
 
-        Every node counts the time, so that a change of Raft leader does not restart it.
+        Every node counts the time, so that a change of Raft leader does not restart it. There is no
+        delay if a live leader has lost both followers, because only a new replica lets it commit.
         """
         context, assignments = self._context, self._context.assignments
         placed = assignments.placement.node_ids
@@ -69,9 +70,16 @@ class ReplicaPlacement:
         is_deciding = context.raft_leader == context.me and assignments.is_placed
         if not is_deciding or self._proposals.is_pending or len(placed) <= REPLICAS_WANTED_COUNT:
             return
+        blocking = {
+            name
+            for group in (assignments.groups if len(failed) > 1 else ())
+            if failed.issuperset({*group.replicas} - {group.leader}) and group.leader not in failed
+            for name in group.replicas
+            if group.leader is not None
+        }
         for name, ticks in self._failed_ticks.items():
-            if ticks >= limits.REPLICA_REPLACE_TICKS:
-                _log.warning("Node %s is still unavailable: moving its replicas", short_id(name))
+            if ticks >= limits.REPLICA_REPLACE_TICKS or name in blocking:
+                _log.warning("Node %s is unavailable: moving its replicas", short_id(name))
                 self._proposals.submit(ChangePlacement(removed=(name,)))
                 return
 

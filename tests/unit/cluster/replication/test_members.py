@@ -258,7 +258,6 @@ def test_learner_is_promoted_only_by_leaders_that_it_follows(world: Changing) ->
 def test_removal_during_a_reassignment_loses_no_acked_message(
     world: Changing, slow: set[str]
 ) -> None:
-    coordinator = world.nodes["a"].replicator
     world.admit("d")
     world.pump("abcd", 10, slow)
     assert world.remove("c") == "ok"
@@ -499,7 +498,6 @@ def test_node_is_added_while_some_slots_have_no_quorum(
     assert any(leader is None for leader, *_ in world._machine.state.slots)
     assert world.remove("b") == "ok"
     assert world.remove("c") == "last_replica"
-    (coordinator,) = (name for name in "ade" if world.nodes[name].serves)
     world.admit("f")
     world.pump("adef", 40)
     assert world.copies()["f"] > 0

@@ -110,7 +110,6 @@ def test_restarted_node_becomes_a_replica_again(pair: World) -> None:
     pair.connect("a", "b")
     pair.learn("a")
     pair.nodes["a"].replicator.metadata_caught_up()
-    world.admit("a")
     _until(pair, {"a", "b"})
     pair.check_kept("a")
 
