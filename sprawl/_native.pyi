@@ -676,6 +676,48 @@ class Replicas:
     ) -> list[tuple[bytes, bytes | None]]:
         """Return ``unsealed_subscriptions`` records of ``slots`` with a key type in ``kinds``."""
 
+    def has_metadata(self, slot: int) -> bool:
+        """Return whether a slot's topics and subscription configs are current on this node."""
+
+    def has_all_metadata(self) -> bool:
+        """Return whether ``has_metadata`` holds for every slot."""
+
+    @staticmethod
+    def is_metadata_key(key: bytes) -> bool:
+        """Return whether every node keeps the ``$sys.subscriptions`` record with this key."""
+
+    def build_metadata_request(self, peer: int, slots: Sequence[int], retry: bool) -> bytes | None:
+        """Subscribe to a leader's ``slots``. ``retry`` repeats requests without a response."""
+
+    def build_topic_request(self, peer: int) -> bytes | None:
+        """Ask a leader for the topics that already blocked its batches at the previous call."""
+
+    def poll_metadata(self) -> tuple[list[int], list[int]]:
+        """Return the peers with queued updates, and the leaders to fetch rejected batches from."""
+
+    def feed_metadata(self, peer: int, bytes_max: int) -> bytes | None:
+        """Return the next message of metadata updates for a subscriber, if any."""
+
+    def handle_metadata(self, peer: int, message: _Buffer, now_ns: int) -> bytes | None:
+        """Handle a metadata message and return its response, if any. Raises InvalidRequest."""
+
+    def lose_metadata_peer(self, peer: int) -> None:
+        """End the metadata subscriptions to and from a peer whose link was lost."""
+
+    def export_metadata(self, slot: int) -> bytes:
+        """Encode a stored slot's committed metadata for a snapshot."""
+
+    def import_metadata(self, bytes: _Buffer) -> bool:
+        """Apply exported metadata unless it is outdated. Return False to be called again later."""
+
+    def learn_topic(self, key: _Buffer, value: _Buffer) -> None:
+        """Store a peer's topic record if it adds partitions."""
+
+    def append_local_records(
+        self, slot: int, records: Sequence[tuple[bytes, bytes | None]]
+    ) -> None:
+        """Append subscription records without replicating them. Metadata keys are skipped."""
+
     def knows_committed(self) -> bool:
         """Return whether every slot has a leader and this node has its committed data."""
 
@@ -1050,6 +1092,9 @@ class Engine:
         ``unclean`` lists (log end LSN, count) for unclean shutdowns, and ``damaged_lsns`` the ends
         of corrupt ranges. Affected partitions skip offsets to avoid reusing them.
         """
+
+    def restore_metadata(self, key: _Buffer, value: _Buffer) -> None:
+        """Restore a checkpointed ``$sys.subscriptions`` record for the metadata broadcast."""
 
     def restore_topic(self, key: _Buffer, state: _Buffer) -> None:
         """Recover a topic from its ``$sys.topics`` record. Raises LogDamaged."""

@@ -496,6 +496,10 @@ impl Engine {
         self.lock().edge.log.finish_restore(&unclean, &damaged_lsns)
     }
 
+    fn restore_metadata(&self, key: View, value: View) {
+        self.lock().edge.log.restore_metadata(&key, &value);
+    }
+
     fn restore_topic(&self, key: View, state: View) -> PyResult<()> {
         let unknown =
             || Problem::new(Code::LogDamaged, "a topic record is invalid or has an unsupported version");

@@ -227,6 +227,71 @@ impl Replicas {
         to_states(py, self.engine.get().lock().edge.log.unsealed_in(&slots, &kinds))
     }
 
+    fn has_metadata(&self, slot: u16) -> bool {
+        self.engine.get().lock().edge.log.has_metadata(slot)
+    }
+
+    fn has_all_metadata(&self) -> bool {
+        self.engine.get().lock().edge.log.has_all_metadata()
+    }
+
+    #[staticmethod]
+    fn is_metadata_key(key: &[u8]) -> bool {
+        sprawl_core::log::replica::is_metadata_key(key)
+    }
+
+    fn build_metadata_request<'py>(
+        &self,
+        py: Python<'py>,
+        peer: u16,
+        slots: Vec<u16>,
+        retry: bool,
+    ) -> Option<Bound<'py, PyBytes>> {
+        to_bytes(py, self.engine.get().lock().edge.log.build_metadata_request(peer, &slots, retry))
+    }
+
+    fn build_topic_request<'py>(&self, py: Python<'py>, peer: u16) -> Option<Bound<'py, PyBytes>> {
+        to_bytes(py, self.engine.get().lock().edge.log.build_topic_request(peer))
+    }
+
+    fn poll_metadata(&self) -> (Vec<u16>, Vec<u16>) {
+        let log = &mut self.engine.get().lock().edge.log;
+        (log.metadata_recipients(), log.take_unblocked_leaders().into_iter().collect())
+    }
+
+    fn feed_metadata<'py>(
+        &self,
+        py: Python<'py>,
+        peer: u16,
+        bytes_max: usize,
+    ) -> Option<Bound<'py, PyBytes>> {
+        to_bytes(py, self.engine.get().lock().edge.log.feed_metadata(peer, bytes_max))
+    }
+
+    fn handle_metadata(&self, peer: u16, message: View, now_ns: i64) -> PyResult<Option<Vec<u8>>> {
+        self.engine.get().lock().edge.log.handle_metadata(peer, &message, now_ns).map_err(to_py)
+    }
+
+    fn lose_metadata_peer(&self, peer: u16) {
+        self.engine.get().lock().edge.log.lose_metadata_peer(peer);
+    }
+
+    fn export_metadata(&self, slot: u16) -> Vec<u8> {
+        self.engine.get().lock().edge.log.export_metadata(slot)
+    }
+
+    fn import_metadata(&self, bytes: View) -> PyResult<bool> {
+        self.engine.get().lock().edge.log.import_metadata(&bytes).map_err(to_py)
+    }
+
+    fn learn_topic(&self, key: View, value: View) -> PyResult<()> {
+        self.engine.get().lock().edge.log.learn_topic(&key, &value).map_err(to_py)
+    }
+
+    fn append_local_records(&self, slot: u16, records: Vec<State>) -> PyResult<()> {
+        self.engine.get().lock().edge.log.append_local_records(slot, &records).map_err(to_py)
+    }
+
     fn knows_committed(&self) -> bool {
         self.engine.get().lock().edge.log.knows_committed()
     }

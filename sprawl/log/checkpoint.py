@@ -10,6 +10,7 @@ replaces an earlier one, and counters never decrease. Keys end in fixed-size big
 | ``low:`` | topic id u64, partition u16 | first offset that may still be read |
 | ``slot:`` | slot u16 | last deleted slot sequence, with its epoch |
 | ``sub:`` | key in ``$sys.subscriptions`` | latest record below the ``subscriptions`` position |
+| ``sub:w`` | slot u16 | version of the slot's metadata on this node |
 | ``subscriptions`` | | end position of the last sealed window |
 | ``cleaned:`` | window u64 | number of cleaned bytes; deleted with the window |
 | ``known:`` | window u64, newest append in it i64, section u8, number u32 | value of its section 6 or 7 |
@@ -29,6 +30,7 @@ TOPIC_STATE: Final = b"topic:"
 _LOW: Final = b"low:"
 _SLOT: Final = b"slot:"
 _SUBSCRIPTION: Final = b"sub:"
+_METADATA_VERSION: Final = b"sub:w"
 _SUBSCRIPTIONS_END: Final = b"subscriptions"
 _CLEANED: Final = b"cleaned:"
 DEDUP_STATE: Final = b"known:"
@@ -58,6 +60,9 @@ Changes = tuple[dict[bytes, bytes], list[bytes]]
 class Engine(Protocol):
     """The engine operations that load a checkpoint."""
 
+    def restore_metadata(self, key: bytes, value: bytes) -> None:
+        """Restore a checkpointed ``$sys.subscriptions`` record for the metadata broadcast."""
+
     def restore_topic(self, key: bytes, state: bytes) -> None:
         """Restore a topic from its ``$sys.topics`` record."""
 
@@ -72,6 +77,12 @@ def restore_topics(engine: Engine, store: LogStore) -> None:
     """Load the checkpointed topics. Call before loading windows, which may hold newer records."""
     for name, value in store.state_iter(TOPIC_STATE):
         engine.restore_topic(name[len(TOPIC_STATE) :], value)
+
+
+def restore_metadata(engine: Engine, store: LogStore) -> None:
+    """Load the subscription records that all nodes share, and each slot's metadata version."""
+    for name, value in store.state_iter(_SUBSCRIPTION):
+        engine.restore_metadata(name[len(_SUBSCRIPTION) :], value)
 
 
 def restore_ends(engine: Engine, store: LogStore) -> None:
@@ -106,6 +117,7 @@ def load_subscriptions(store: LogStore, prefixes: Iterable[bytes] = (b"",)) -> d
         name[len(_SUBSCRIPTION) :]: value
         for prefix in prefixes
         for name, value in store.state_iter(_SUBSCRIPTION + prefix)
+        if not name.startswith(_METADATA_VERSION)
     }
 
 

@@ -38,6 +38,7 @@ from sprawl.log.checkpoint import (
     load_dedup_states,
     load_subscriptions,
     restore_ends,
+    restore_metadata,
     restore_topics,
     subscription_changes,
     subscription_records,
@@ -324,6 +325,7 @@ def restore(
     state |= {dead_bytes_key(lsn): b"1" for lsn in found.built if dead_slots(floors, lsn)}
     items = [item for block in found.built.values() for item in block]
     store.put_commit((), items, deletes=found.stale, state=state, state_deletes=forgotten)
+    restore_metadata(engine, store)
     return {key: record for key, record in (subscriptions | later).items() if record is not None}
 
 

@@ -18,6 +18,7 @@ if TYPE_CHECKING:
 
 _ENVELOPE: Final = struct.Struct(HEAD.format + REST.format.removeprefix("<"))
 _CUT: Final = 5
+_LOCAL: Final = (6, 7)
 _BATCH: Final = 1
 _PARTITIONS, _SLOTS, _SNAPSHOT, _LIFETIMES, _KEYS, _PRODUCERS = 1, 2, 4, 5, 6, 7
 
@@ -69,7 +70,7 @@ class Disk:
             if kind == _CUT:
                 del held[sequence:]
                 cuts.append((slot, sequence))
-            else:
+            elif kind not in _LOCAL:
                 assert sequence == len(held), (
                     f"sequence {sequence} of slot {slot} follows {len(held)}"
                 )
@@ -114,6 +115,8 @@ class Disk:
         for window in self.windows:
             for value in window.sections.get(_SNAPSHOT, ()):
                 engine.restore_topics(value)
+        for key, record in self._checkpoint().items():
+            engine.restore_metadata(key, record)
         for window in self.windows:
             lifespans = Lifespans(window.sections.get(_LIFETIMES, []))
             for value in window.sections.get(_PARTITIONS, ()):
@@ -153,6 +156,9 @@ class Disk:
 
     def subscriptions(self) -> dict[bytes, bytes]:
         """Return the ``$sys.subscriptions`` records in sealed segments."""
+        return {key: record for key, record in self._checkpoint().items() if key[:1] != b"w"}
+
+    def _checkpoint(self) -> dict[bytes, bytes]:
         values = (value for window in self.windows for value in window.sections.get(_SNAPSHOT, ()))
         records = subscription_records(values)
         return {key: record for key, record in records.items() if record is not None}

@@ -27,8 +27,19 @@ pub const COORDINATOR_SLOT: u16 = 0;
 /// Envelope kind for a truncation marker, which invalidates the slot's earlier envelopes from
 /// `sequence` onward. It is never replicated.
 pub const KIND_TRUNCATION: u8 = 5;
+/// Envelope kind for local copies of `$sys.topics` records.
+pub const KIND_LOCAL_TOPICS: u8 = 6;
+/// Envelope kind for local copies of `$sys.subscriptions` records.
+pub const KIND_LOCAL_SUBSCRIPTIONS: u8 = 7;
 const CHECKED_FROM: usize = 16;
 const SECOND_NS: i64 = 1_000_000_000;
+
+/// Returns whether envelopes of this kind hold local records, which have no slot sequence and are
+/// never replicated.
+#[must_use]
+pub fn is_local(kind: u8) -> bool {
+    matches!(kind, KIND_LOCAL_TOPICS | KIND_LOCAL_SUBSCRIPTIONS)
+}
 
 /// The log entry header for one batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,6 +3,7 @@
 ``Replicator`` records each input in the shared ``Context`` and calls its components in order:
 
 - ``SlotRoles`` tells the log which slots to lead and follow, and ``PeerStreams`` ships entries.
+- ``MetadataBroadcast`` exchanges the topics and subscriptions of slots that a node does not store.
 - ``ServedSlots`` decides when a leader accepts client requests.
 - ``Elections`` replaces failed leaders.
 - ``Leadership``, ``PreferredLeaders`` and ``ReplicaPlacement`` plan voluntary changes, which
@@ -35,6 +36,7 @@ from sprawl.cluster.replication.messages import (
     is_position_report,
     is_transfer_request,
 )
+from sprawl.cluster.replication.metadata import MetadataBroadcast, is_metadata_message
 from sprawl.cluster.replication.preferred_leaders import PreferredLeaders
 from sprawl.cluster.replication.proposals import Proposals
 from sprawl.cluster.replication.replica_placement import ReplicaPlacement
@@ -75,6 +77,7 @@ class Replicator:
         self.proposals: Final = proposals
         self.streams: Final = PeerStreams(context, log, effects)
         self.roles: Final = SlotRoles(context, log, now_ns)
+        self._metadata = MetadataBroadcast(context, log, effects, self.streams, now_ns)
         self._served = ServedSlots(context, log, effects)
         self.lag: Final = FollowerLag(context, log)
         self._elections = Elections(context, log, effects, proposals, health)
@@ -240,12 +243,14 @@ class Replicator:
         if node_id not in context.connected:
             context.connected[node_id] = context.peer_number(node_id)
             context.quiet_ticks = 0
+            self._metadata.subscribe(node_id)
             self.streams.request_entries(node_id)
 
     def peer_disconnected(self, node_id: str) -> None:
         """Discard all state that is tied to the connection to a peer."""
         self.streams.cancel_reads(node_id)
         self._elections.peer_disconnected(node_id)
+        self._log.lose_metadata_peer(self.context.peer_number(node_id))
         peer = self.context.connected.pop(node_id, None)
         if peer is not None and self.context.is_active:
             self._log.lose_peer(peer)
@@ -254,6 +259,9 @@ class Replicator:
     def receive(self, node_id: str, body: bytes) -> None:
         """Handle a peer's message. Raise ValueError or InvalidRequest if it is malformed."""
         context = self.context
+        if is_metadata_message(body):
+            self._metadata.receive(node_id, body)
+            return
         if is_position_report(body):
             self._elections.receive_positions(node_id, decode_positions(body))
             return
@@ -290,7 +298,9 @@ class Replicator:
         """
         if self.context.is_suspended:
             return False
-        has_more = self.streams.flush(send_commits=send_commits)
+        # Send topic records before the batches that need them.
+        has_more = self._metadata.flush()
+        has_more |= self.streams.flush(send_commits=send_commits)
         self._served.check_recovery()
         self._transfers.try_finish()
         return has_more
@@ -305,6 +315,7 @@ class Replicator:
         is_recent = context.quiet_ticks <= limits.REPLICA_REPORT_SOON_TICKS
         retry = is_recent or context.quiet_ticks % limits.REPLICA_REPORT_TICKS == 0
         self.streams.tick(retry=retry)
+        self._metadata.tick()
         self.leadership.check_connectivity()
         self.leadership.check_partition()
         self._elections.advance()
@@ -354,6 +365,7 @@ class Replicator:
             return
         self.roles.apply()
         self._fail_abandoned_requests()
+        self._metadata.roles_changed()
         self._log.copies = assignments.copies
         served.check_recovery()
         served.serve_ready_slots()

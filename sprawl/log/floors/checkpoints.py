@@ -18,7 +18,7 @@ from sprawl.log.store import LogStore
 
 # The types of subscription records that only a slot's replicas have: progress, leases, group
 # members and committed offsets.
-_UNSHARED_TYPES: Final = b"pqloide"
+_UNSHARED_TYPES: Final = b"pqlcoide"
 # The state that a slot snapshot installed.
 _SNAPSHOT_BASE: Final = b"base:"
 

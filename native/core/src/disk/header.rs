@@ -80,11 +80,12 @@ impl Header {
 
     /// Returns the expected value counts. Only sections 1 to 3 can be derived; the rest are copied.
     pub(super) fn expected_pieces(&self) -> [u32; SECTIONS_COUNT] {
-        let [_, _, _, rest @ ..] = self.pieces;
+        let [_, slots, _, rest @ ..] = self.pieces;
         let [snapshot, lifetimes, keys, producers] = rest;
         [
             self.batches.div_ceil(entries::PARTITION_ENTRIES_MAX as u64) as u32,
-            self.batches.div_ceil(entries::SLOT_ENTRIES_MAX as u64) as u32,
+            // Local records have no slot entry.
+            slots.min(self.batches.div_ceil(entries::SLOT_ENTRIES_MAX as u64) as u32),
             (self.bloom_bytes as usize).div_ceil(bloom::PIECE_BYTES_MAX) as u32,
             snapshot,
             lifetimes,

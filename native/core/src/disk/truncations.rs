@@ -4,7 +4,7 @@
 //! envelopes of its slot whose sequence is at or above its own. See `docs/design/replication.md`.
 use super::stream::Stream;
 use super::Damage;
-use crate::envelope::KIND_TRUNCATION;
+use crate::envelope::{is_local, KIND_TRUNCATION};
 use std::collections::HashMap;
 
 /// An envelope's slot sequence and LSN range.
@@ -34,7 +34,7 @@ pub(crate) fn truncated_ranges(
         if envelope.kind == KIND_TRUNCATION {
             let first = known.partition_point(|(sequence, _)| *sequence < envelope.sequence);
             void.extend(known.drain(first..).map(|(_, range)| range));
-        } else {
+        } else if !is_local(envelope.kind) {
             known.push((envelope.sequence, (at, end)));
         }
         stream.advance(length as u64);

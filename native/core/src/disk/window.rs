@@ -15,8 +15,8 @@ use super::{bloom, pairs, truncations, Damage, Pair};
 use crate::arena::Tail;
 use crate::batch::{self, HEADER_LEN};
 use crate::envelope::{
-    Envelope, COORDINATOR_SLOT, ENVELOPE_LEN, KIND_BATCH, KIND_MANIFEST, KIND_SUBSCRIPTIONS, KIND_TOPICS,
-    KIND_TRUNCATION,
+    is_local, Envelope, COORDINATOR_SLOT, ENVELOPE_LEN, KIND_BATCH, KIND_LOCAL_SUBSCRIPTIONS,
+    KIND_LOCAL_TOPICS, KIND_MANIFEST, KIND_SUBSCRIPTIONS, KIND_TOPICS, KIND_TRUNCATION,
 };
 use crate::limits::WINDOW_BYTES_MAX;
 
@@ -185,10 +185,16 @@ impl Builder {
                 }
                 self.producers.extend(ProducerEntry::of(envelope, lsn_rel, &bytes[ENVELOPE_LEN..]));
             }
-            KIND_SUBSCRIPTIONS if envelope.slot != COORDINATOR_SLOT => {
+            KIND_SUBSCRIPTIONS | KIND_LOCAL_SUBSCRIPTIONS if envelope.slot != COORDINATOR_SLOT => {
                 self.other_slot_states.take(&bytes[ENVELOPE_LEN..])?;
             }
-            KIND_TOPICS | KIND_MANIFEST | KIND_SUBSCRIPTIONS => self.states.take(&bytes[ENVELOPE_LEN..])?,
+            KIND_TOPICS
+            | KIND_MANIFEST
+            | KIND_SUBSCRIPTIONS
+            | KIND_LOCAL_TOPICS
+            | KIND_LOCAL_SUBSCRIPTIONS => {
+                self.states.take(&bytes[ENVELOPE_LEN..])?;
+            }
             kind => return Err(Damage::new(format!("kind {kind} is not known"))),
         }
         let mut base = [0; 8];
@@ -204,6 +210,9 @@ impl Builder {
             partition: envelope.partition,
             slot: envelope.slot,
         });
+        if is_local(envelope.kind) {
+            return Ok(());
+        }
         self.streams.push(SlotEntry {
             sequence: envelope.sequence,
             lsn_rel,
@@ -231,7 +240,7 @@ impl Builder {
             bloom_bytes: filter.len() as u32,
             pieces: [
                 0,
-                0,
+                self.streams.len().div_ceil(SLOT_ENTRIES_MAX) as u32,
                 0,
                 states.len() as u32,
                 self.lifetimes.len().div_ceil(LIFETIME_ENTRIES_MAX) as u32,
@@ -246,7 +255,8 @@ impl Builder {
                 "window with {numbers} values in one section exceeds the limit of 65535"
             )));
         }
-        let fixed = self.batches.len() * (PARTITION_ENTRY_LEN + SLOT_ENTRY_LEN)
+        let fixed = self.batches.len() * PARTITION_ENTRY_LEN
+            + self.streams.len() * SLOT_ENTRY_LEN
             + filter.len()
             + self.lifetimes.len() * LIFETIME_ENTRY_LEN
             + self.keys.len() * KEY_ENTRY_LEN

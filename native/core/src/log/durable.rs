@@ -544,6 +544,7 @@ impl Log {
     pub fn window_sealed(&mut self, end_lsn: u64) {
         // Read the committed subscription records before they can be evicted.
         self.read_committed();
+        self.metadata.sealed(end_lsn);
         if let Some(disk) = &mut self.disk {
             disk.sealed_lsn = disk.sealed_lsn.max(end_lsn);
             self.pass_keyed(end_lsn);

@@ -239,7 +239,7 @@ impl Log {
         let all = std::mem::take(&mut self.hidden);
         let is_over = |topic: &u32| {
             let is_late = self.topics.get(*topic).deleted_ns < kept_since_ns;
-            is_late && self.has_all_of(*topic) && !self.has_uncommitted_config(*topic)
+            is_late && self.is_topic_current(*topic) && !self.has_uncommitted_config(*topic)
         };
         let (over, hidden): (Vec<_>, _) = all.into_iter().partition(is_over);
         self.hidden = hidden;

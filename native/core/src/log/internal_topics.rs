@@ -10,6 +10,8 @@ pub const MANIFESTS_ID: u64 = 2;
 pub const SUBSCRIPTIONS_ID: u64 = 3;
 /// The highest internal topic id. All client topics have higher ids.
 pub const INTERNAL_ID_MAX: u64 = SUBSCRIPTIONS_ID;
+/// The partition under which local records are indexed. No slot has this number.
+pub(super) const LOCAL_PARTITION: u16 = crate::limits::SLOTS_COUNT as u16;
 
 /// Returns the internal topic that stores envelopes of this kind, if any.
 pub(super) fn internal_id(kind: u8) -> Option<u64> {

@@ -298,6 +298,8 @@ impl Log {
         // Expired records also need their TTL entry, since they stay on disk until their window is
         // deleted.
         let oldest = |handle: &u32| match self.part(*handle) {
+            // Only other nodes know what this partition retains.
+            part if !self.stores(part.slot) => Some(i64::MIN),
             part if part.low < part.memory_low() || is_unwritten(handle) => Some(i64::MIN),
             _ => self.time_range(*handle).map(|(oldest, _)| oldest),
         };

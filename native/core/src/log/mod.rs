@@ -173,6 +173,7 @@ pub struct Log {
     traffic: traffic::Traffic,
     /// Replication state. `None` until a slot is replicated.
     replicas: Option<Box<replica::Replicas>>,
+    metadata: replica::Metadata,
     /// Whether the `quorum` level is enabled: all members support it, and nodes that do not can no
     /// longer join.
     pub takes_quorum: bool,
@@ -253,6 +254,7 @@ impl Log {
             work: activity::SlotWork::default(),
             traffic: traffic::Traffic::default(),
             replicas: None,
+            metadata: replica::Metadata::default(),
             takes_quorum: false,
             has_members_without_delays: false,
             is_volatile: false,

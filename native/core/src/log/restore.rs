@@ -1,7 +1,7 @@
 //! Writes metadata records to the internal topics, and rebuilds topics and partitions at startup.
 
 use super::durable::Level;
-use super::internal_topics::internal_id;
+use super::internal_topics::{internal_id, LOCAL_PARTITION};
 use super::stored::{Lifespans, StoredBatch};
 use super::topic_record::{TopicRecord, TOPIC_KEY_LEN};
 use super::topics::{Config, Parts, Topic};
@@ -17,7 +17,7 @@ use crate::problem::{Code, Problem};
 /// Maximum size of an internal-topic batch.
 const STATES_BYTES_MAX: usize = 1024 * 1024;
 /// Upper bound on the encoding overhead per record, including its share of the batch header.
-const STATE_HEAD_MAX: usize = 64;
+pub(super) const STATE_HEAD_MAX: usize = 64;
 
 /// Returns the size limit of a value in the internal topic of this kind.
 pub(super) fn state_bytes_max(kind: u8) -> usize {
@@ -29,7 +29,7 @@ pub(super) fn state_bytes_max(kind: u8) -> usize {
 }
 
 /// A record of an internal topic.
-fn state<'a>(key: &'a [u8], value: Option<&'a [u8]>, now_ns: i64) -> Record<'a> {
+pub(super) fn state<'a>(key: &'a [u8], value: Option<&'a [u8]>, now_ns: i64) -> Record<'a> {
     Record {
         timestamp_ms: now_ns.div_euclid(1_000_000),
         key: Some(key),
@@ -182,6 +182,11 @@ impl Log {
             ));
         }
         self.append_states(kind, slot, &builder, now_ns);
+        if kind == KIND_SUBSCRIPTIONS && !self.is_replicated(slot) {
+            for (key, value) in records {
+                self.metadata.put(slot, key, *value);
+            }
+        }
         Ok(self.ring.head_lsn())
     }
 
@@ -304,7 +309,7 @@ impl Log {
     /// is corrupt.
     pub fn restore_batch(&mut self, batch: &StoredBatch, lifespans: &Lifespans) {
         self.last_ns = self.last_ns.max(batch.append_ns);
-        let Some(disk) = &mut self.disk else { return };
+        let Some(disk) = self.disk.as_mut().filter(|_| batch.partition != LOCAL_PARTITION) else { return };
         let end = batch.end();
         if let Some(next) = disk.internal_offset(batch.topic_id, batch.partition) {
             *next = (*next).max(end);

@@ -2,7 +2,7 @@
 
 use super::cleanup::CleanupPolicy;
 use super::durable::Level;
-use crate::ids::original_name;
+use crate::ids::{original_name, slot_of};
 use crate::limits::PARTITIONS_MAX;
 use crate::partitioner::Partitioner;
 use crate::problem::{Code, Problem};
@@ -164,6 +164,8 @@ pub struct Topics {
     by_name: HashTable<u32>,
     by_id: HashTable<u32>,
     by_creation: BTreeSet<Creation>,
+    /// The slot of each topic's record, and its index.
+    by_slot: BTreeSet<(u16, u32)>,
     restored: BTreeSet<u32>,
     live: usize,
 }
@@ -242,12 +244,18 @@ impl Topics {
         found.map(|(_, id)| self.get(self.find_id(*id).expect("the creation index lists only known topics")))
     }
 
+    /// Returns the indexes of the topics whose records are in `slot`, including deleted topics.
+    pub fn in_slot(&self, slot: u16) -> impl Iterator<Item = u32> + '_ {
+        self.by_slot.range((slot, 0)..=(slot, u32::MAX)).map(|(_, index)| *index)
+    }
+
     /// Adds a live topic; its name and id must be new.
     pub fn insert(&mut self, topic: Topic) -> u32 {
         debug_assert!(self.find_id(topic.id).is_none());
         let at = self.next_index();
         let (hash, id) = (name_hash(&topic.name), topic.id);
         self.by_creation.insert((topic.created_ns, id));
+        self.by_slot.insert((slot_of(&topic.name, 0), at));
         if topic.has_restored_name() {
             self.restored.insert(at);
         }
@@ -314,6 +322,7 @@ impl Topics {
             slot.remove();
             self.by_creation.remove(&(created_ns, id));
             self.restored.remove(&index);
+            self.by_slot.remove(&(slot_of(&self.entries[index as usize].name, 0), index));
             self.free.push(index);
         }
         let topic = &mut self.entries[index as usize];

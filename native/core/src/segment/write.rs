@@ -17,7 +17,8 @@ use super::{SegmentError, VERSION};
 use crate::batch::{self, Header};
 use crate::disk::truncated_ranges;
 use crate::envelope::{
-    Envelope, ENVELOPE_LEN, KIND_BATCH, KIND_MANIFEST, KIND_SUBSCRIPTIONS, KIND_TOPICS, KIND_TRUNCATION,
+    is_local, Envelope, ENVELOPE_LEN, KIND_BATCH, KIND_MANIFEST, KIND_SUBSCRIPTIONS, KIND_TOPICS,
+    KIND_TRUNCATION,
 };
 use crate::ids;
 use crate::limits::{
@@ -190,7 +191,8 @@ fn sources(
             return self::sources(log, topics, under, Some(&void));
         }
         let is_void = |void: &[(u64, u64)]| void.binary_search(&(at as u64, (at + length) as u64)).is_ok();
-        if envelope.kind == KIND_TRUNCATION || void.is_some_and(is_void) || under.has(slot, sequence) {
+        let has_no_sequence = envelope.kind == KIND_TRUNCATION || is_local(envelope.kind);
+        if has_no_sequence || void.is_some_and(is_void) || under.has(slot, sequence) {
             at += length;
             continue;
         }

@@ -23,7 +23,7 @@ use super::{finish_creation, Location, Role, Stream, Uncommitted, OPEN_BYTES_MAX
 use crate::batch::{self, Builder, Header, Keyed, Record};
 use crate::delay;
 use crate::disk::verify_all;
-use crate::envelope::{Envelope, ENVELOPE_LEN, KIND_BATCH, KIND_TOPICS, KIND_TRUNCATION};
+use crate::envelope::{is_local, Envelope, ENVELOPE_LEN, KIND_BATCH, KIND_TOPICS, KIND_TRUNCATION};
 use crate::limits::{CLOCK_STEP_S_MAX, KEY_BYTES_MAX, PARTITIONS_MAX};
 use crate::problem::{Code, Problem};
 use crate::ring::Position;
@@ -46,7 +46,7 @@ impl Log {
     /// are loaded. Unless `was_clean`, marks the replicas as possibly missing data.
     ///
     /// # Errors
-    /// `log_damaged` for corrupt bytes, `topic_not_found` for a batch of an unknown topic.
+    /// `log_damaged` if the bytes are corrupt.
     pub fn replay(&mut self, bytes: &[u8], was_clean: bool) -> Result<(), Problem> {
         self.await_retention_holds(true);
         let streams = self.replicas.as_deref_mut().map(|replicas| &mut replicas.streams);
@@ -65,6 +65,10 @@ impl Log {
                 let first_lsn = self.roll_back(envelope.slot, envelope.sequence);
                 self.append_whole(whole);
                 self.track_truncation(first_lsn);
+            } else if is_local(envelope.kind) {
+                self.replay_local(&envelope, whole);
+            } else if envelope.kind == KIND_BATCH && self.topics.find_id(envelope.topic_id).is_none() {
+                self.append_unapplied(&envelope, whole);
             } else {
                 self.widen_for(&envelope);
                 self.apply_envelope(&envelope, whole, false)?;
@@ -145,7 +149,7 @@ impl Log {
         }
     }
 
-    fn append_whole(&mut self, bytes: &[u8]) -> Position {
+    pub(super) fn append_whole(&mut self, bytes: &[u8]) -> Position {
         self.make_room(bytes.len());
         let position = self.ring.append(bytes.len(), |out| out.copy_from_slice(bytes));
         if let Some(disk) = &mut self.disk {
@@ -158,6 +162,12 @@ impl Log {
         self.appended_ns = self.appended_ns.max(envelope.append_ns);
         self.ends.put(envelope.slot, envelope.epoch, envelope.sequence);
         self.append_whole(bytes)
+    }
+
+    /// Appends a batch of a purged topic, which only takes up its slot sequence.
+    pub(super) fn append_unapplied(&mut self, envelope: &Envelope, bytes: &[u8]) {
+        self.append_next(envelope, bytes);
+        self.track_envelope(envelope, bytes.len(), None, Undo::States { offset: 0, topics: Vec::new() });
     }
 
     fn apply_batch(&mut self, envelope: &Envelope, bytes: &[u8], is_new: bool) -> Result<(), Problem> {
@@ -640,8 +650,10 @@ impl Log {
             }
         }
         self.track_truncation(Some(oldest.lsn));
-        for (slot, held) in open {
+        let replacements: Vec<_> = open.iter().map(|(_, held)| self.replacements_of(*held)).collect();
+        for ((slot, held), records) in open.into_iter().zip(replacements) {
             self.relocate_envelope(slot, held);
+            self.write_local(slot, &records);
         }
         true
     }

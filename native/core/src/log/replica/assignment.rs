@@ -50,7 +50,7 @@ impl Log {
         for &(slot, _) in slots {
             let first = self.stream_of(slot).and_then(|stream| stream.uncommitted.front());
             if let Some(sequence) = first.map(|open| open.sequence) {
-                self.truncate(slot, sequence);
+                self.truncate_keeping_topics(slot, sequence);
             }
         }
     }

@@ -7,7 +7,7 @@ use super::super::Log;
 use super::wire::{self, Entry, Kind, Run, FLAG_ACK_EARLY, FLAG_END, FLAG_GAPS};
 use super::{queue_ack, Following, Role, Stream};
 use crate::disk::verify_all;
-use crate::envelope::{Envelope, ENVELOPE_LEN, KIND_TRUNCATION};
+use crate::envelope::{Envelope, ENVELOPE_LEN, KIND_BATCH, KIND_TRUNCATION};
 use crate::problem::{Code, Problem};
 use crate::slots::NO_LEADER;
 
@@ -145,15 +145,15 @@ impl Log {
         slots.filter_map(|slot| replicas.streams[usize::from(slot)].as_deref()).all(Stream::is_in_sync)
     }
 
-    /// Returns whether a topic's configuration is current: its metadata slot is in sync or has no
-    /// leader.
+    /// Returns whether a topic's configuration is current. A replica of the record's slot also
+    /// trusts its copy while that slot has no leader.
     pub(in crate::log) fn knows_config(&self, topic: u32) -> bool {
         let Some(replicas) = self.replicas.as_deref() else { return true };
         let config_slot = self.part(self.topics.get(topic).parts.as_slice()[0]).slot;
         let is_led = self.slots().leader(config_slot) != NO_LEADER;
-        replicas.streams[usize::from(config_slot)]
-            .as_deref()
-            .is_none_or(|stream| !is_led || stream.is_in_sync())
+        replicas.streams[usize::from(config_slot)].as_deref().is_none_or(|stream| {
+            (!is_led && !stream.is_behind) || stream.is_in_sync() || self.has_metadata(config_slot)
+        })
     }
 
     /// Returns whether a topic has an uncommitted record, such as a deletion, that could be rolled
@@ -349,7 +349,14 @@ impl Log {
                     self.lapses.add(noted_ns, self.last_ns);
                 }
             }
-            self.apply_envelope(&envelope, &rest[..length], is_new)?;
+            let bytes = &rest[..length];
+            if envelope.kind != KIND_BATCH {
+                self.apply_replicated_states(&envelope, bytes)?;
+            } else if let Err(problem) = self.apply_envelope(&envelope, bytes, is_new) {
+                if problem.code != Code::TopicNotFound || !self.handle_unknown_partition(&envelope, bytes) {
+                    return Err(problem);
+                }
+            }
         }
         (*next, *rest) = (sequence + 1, &rest[length..]);
         Ok(())

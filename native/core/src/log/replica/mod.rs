@@ -11,6 +11,7 @@ mod apply;
 mod assignment;
 mod follower;
 mod leader;
+mod metadata;
 mod removal;
 mod snapshot;
 mod subscription_records;
@@ -19,6 +20,8 @@ mod wire;
 
 pub use follower::MessageOutcome;
 pub use leader::Want;
+pub use metadata::is_metadata_key;
+pub(super) use metadata::Metadata;
 pub use snapshot::{PartitionOffsets, SlotEnd};
 pub use subscription_records::{key_in_slot, State, Written, LEASES, PART, PROGRESS};
 
@@ -26,7 +29,7 @@ use super::durable::VisibilityUpdate;
 use super::ends::Ends;
 use super::parse::parsed;
 use super::Log;
-use crate::envelope::KIND_TRUNCATION;
+use crate::envelope::{is_local, KIND_TRUNCATION};
 use crate::limits::{SLOTS_COUNT, WINDOW_BYTES_MAX};
 use crate::problem::{Code, Problem};
 use apply::Undo;
@@ -468,7 +471,9 @@ impl Replicas {
         while stream.uncommitted.front().is_some_and(|open| open.sequence < to) {
             let Some(&held) = stream.uncommitted_locations().next() else { break };
             let Some(open) = stream.uncommitted.pop_front() else { break };
-            self.awaited_bytes -= u64::from(held.length);
+            if !matches!(stream.role, Role::Leaderless) {
+                self.awaited_bytes -= u64::from(held.length);
+            }
             if matches!(open.undo, Undo::States { .. }) {
                 self.unread.push(held);
             }
@@ -920,8 +925,11 @@ impl Log {
                 let (envelope, length) = parsed(bytes);
                 let stream = replicas.streams[usize::from(envelope.slot)].as_deref_mut();
                 // Slots that were already tracked have their locations.
-                let is_new =
-                    |stream: &&mut Stream| stream.uncommitted.is_empty() && envelope.kind != KIND_TRUNCATION;
+                let is_new = |stream: &&mut Stream| {
+                    stream.uncommitted.is_empty()
+                        && envelope.kind != KIND_TRUNCATION
+                        && !is_local(envelope.kind)
+                };
                 if let Some(stream) = stream.filter(is_new) {
                     if stream.held.back().is_none_or(|held| held.sequence < envelope.sequence) {
                         let (sequence, length) = (envelope.sequence, length as u32);

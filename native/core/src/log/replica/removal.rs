@@ -29,7 +29,10 @@ impl Log {
             tails.extend(stream.uncommitted.front().map(|first| (slot, first.sequence)));
         }
         for (slot, from) in tails {
-            self.truncate(slot, from);
+            self.truncate_keeping_topics(slot, from);
+        }
+        for &slot in slots {
+            self.save_metadata_version(slot);
         }
         Ok(())
     }

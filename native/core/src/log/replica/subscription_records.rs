@@ -8,14 +8,14 @@ use super::super::parse::parsed;
 use super::super::Log;
 use super::{Location, Role, Stream};
 use crate::batch;
-use crate::envelope::{COORDINATOR_SLOT, ENVELOPE_LEN, KIND_SUBSCRIPTIONS};
+use crate::envelope::{Envelope, COORDINATOR_SLOT, ENVELOPE_LEN, KIND_SUBSCRIPTIONS, KIND_TOPICS};
 use std::collections::BTreeMap;
 
 /// A record's key and value. `None` is a tombstone.
 pub type State = (Vec<u8>, Option<Vec<u8>>);
 
 /// First byte of a key that has a slot prefix.
-const IN_SLOT: u8 = b'/';
+pub(super) const IN_SLOT: u8 = b'/';
 /// Key type of a subscription's configuration.
 const CONFIG: u8 = b's';
 /// Key type of a subscription's progress in one partition.
@@ -48,6 +48,19 @@ pub struct Written {
     lsn: u64,
     slot: u16,
     sequence: u64,
+}
+
+impl Stream {
+    /// Returns whether this node leads the slot or has caught up, and all envelopes from before
+    /// that point are committed or truncated.
+    pub(super) fn has_committed_state(&self) -> bool {
+        let has_all = match &self.role {
+            Role::Leading(_) => true,
+            Role::Following(following) => following.is_started && following.is_caught_up,
+            Role::Leaderless => false,
+        };
+        has_all && self.uncommitted.front().is_none_or(|open| open.sequence >= self.initial_end)
+    }
 }
 
 impl Log {
@@ -83,7 +96,7 @@ impl Log {
             .unwrap_or_default()
     }
 
-    /// Decodes newly committed subscription records into the queue for [`Log::take_subscription_records`].
+    /// Queues newly committed records for [`Log::take_subscription_records`] and the broadcast.
     pub(in crate::log) fn read_committed(&mut self) {
         let Some(replicas) = self.replicas.as_mut().filter(|replicas| !replicas.unread.is_empty()) else {
             return;
@@ -92,8 +105,16 @@ impl Log {
             (std::mem::take(&mut replicas.unread), std::mem::take(&mut replicas.subscription_records));
         let mut parted = std::mem::take(&mut replicas.reported_shard_slots);
         let mut may_hold = self.has_holders() || told.iter().any(|(key, _)| kind_of(key) == Some(CONFIG));
+        let mut metadata = std::mem::take(&mut self.metadata);
         for held in unread {
-            self.read_states(held, |key, value| {
+            self.read_internal(held, |envelope, key, value| {
+                if metadata.is_replaced(key, held.lsn) {
+                    return;
+                }
+                metadata.commit(envelope, key, value);
+                if envelope.kind == KIND_TOPICS {
+                    return;
+                }
                 may_hold |= kind_of(key) == Some(CONFIG);
                 let is_reported = match (kind_of(key), key) {
                     (None | Some(LEASES), _) => false,
@@ -108,23 +129,16 @@ impl Log {
                 }
             });
         }
+        self.metadata = metadata;
         let replicas = self.replicas.as_mut().expect("checked above");
         (replicas.subscription_records, replicas.reported_shard_slots) = (told, parted);
     }
 
-    /// Returns whether this node has the committed state of every stored slot. It must lead it or
-    /// have caught up, and all envelopes from before that point must be committed or truncated.
+    /// Returns whether this node has the committed state of every stored slot.
     #[must_use]
     pub fn knows_committed(&self) -> bool {
         let Some(replicas) = self.replicas.as_deref() else { return false };
-        let knows = |stream: &Stream| {
-            let has_all = match &stream.role {
-                Role::Leading(_) => true,
-                Role::Following(following) => following.is_started && following.is_caught_up,
-                Role::Leaderless => !stream.is_stored,
-            };
-            has_all && stream.uncommitted.front().is_none_or(|open| open.sequence >= stream.initial_end)
-        };
+        let knows = |stream: &Stream| !stream.is_stored || stream.has_committed_state();
         replicas.streams.iter().all(|stream| stream.as_deref().is_some_and(knows))
     }
 
@@ -137,7 +151,7 @@ impl Log {
             return None;
         }
         let (mut lsn, mut in_other_slots, mut in_slot_0) =
-            (disk.sealed_lsn(), BTreeMap::new(), BTreeMap::new());
+            (disk.sealed_lsn(), self.metadata.unsealed(&[]).collect::<BTreeMap<_, _>>(), BTreeMap::new());
         for slice in self.ring.range(lsn, self.ring.head_lsn()) {
             let mut bytes = &slice[..];
             while !bytes.is_empty() {
@@ -176,6 +190,9 @@ impl Log {
             return Vec::new();
         };
         let mut states = BTreeMap::new();
+        for (slot, kind) in slots.iter().flat_map(|slot| kinds.iter().map(move |kind| (slot, kind))) {
+            states.extend(self.metadata.unsealed(&[&key_in_slot(*slot)[..], kind].concat()));
+        }
         for stream in slots.iter().filter_map(|&slot| replicas.streams.get(usize::from(slot))?.as_deref()) {
             let is_open =
                 |held: &&Location| held.lsn >= disk.sealed_lsn() && held.sequence < stream.committed;
@@ -190,18 +207,36 @@ impl Log {
         states.into_iter().collect()
     }
 
-    /// Calls `take` for each record of an in-memory envelope if it belongs to `$sys.subscriptions`.
+    /// Calls `take` for each `$sys.subscriptions` record of an unsealed envelope, unless a local
+    /// record replaces it.
     fn read_states(&self, held: Location, mut take: impl FnMut(&[u8], Option<&[u8]>)) {
+        self.read_internal(held, |envelope, key, value| {
+            if envelope.kind == KIND_SUBSCRIPTIONS && !self.metadata.is_replaced(key, held.lsn) {
+                take(key, value);
+            }
+        });
+    }
+
+    /// Calls `take` for each topic or subscription record of an in-memory envelope.
+    pub(super) fn read_internal(
+        &self,
+        held: Location,
+        mut take: impl FnMut(&Envelope, &[u8], Option<&[u8]>),
+    ) {
         let bytes = self.ring.range(held.lsn, held.lsn + u64::from(held.length)).swap_remove(0);
-        if parsed(&bytes).0.kind != KIND_SUBSCRIPTIONS {
-            return;
+        let (envelope, _) = parsed(&bytes);
+        if matches!(envelope.kind, KIND_TOPICS | KIND_SUBSCRIPTIONS) {
+            for_each_record(&bytes, |key, value| take(&envelope, key, value));
         }
-        let mut scratch = Vec::new();
-        let records =
-            batch::records(&bytes[ENVELOPE_LEN..], &mut scratch).expect("stored batches were verified");
-        for record in records {
-            let record = record.expect("stored batches were verified");
-            take(record.key.unwrap_or_default(), record.value);
-        }
+    }
+}
+
+/// Calls `take` with the key and value of each record in a stored envelope.
+pub(super) fn for_each_record(bytes: &[u8], mut take: impl FnMut(&[u8], Option<&[u8]>)) {
+    let mut scratch = Vec::new();
+    let records = batch::records(&bytes[ENVELOPE_LEN..], &mut scratch).expect("stored batches were verified");
+    for record in records {
+        let record = record.expect("stored batches were verified");
+        take(record.key.unwrap_or_default(), record.value);
     }
 }

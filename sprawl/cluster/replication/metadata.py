@@ -1,0 +1,102 @@
+"""Sends the metadata broadcast, which tells nodes about the topics and subscriptions of all slots.
+
+The native log builds and applies the messages. This module chooses the slots and the timing.
+"""
+
+from collections.abc import Callable
+from typing import Final
+
+from sprawl._native import Replicas
+from sprawl.cluster.links import Channel
+from sprawl.cluster.replication.context import Context
+from sprawl.cluster.replication.effects import Effects
+from sprawl.cluster.replication.streams import PeerStreams
+from sprawl.limits import REPLICA_MESSAGE_BYTES, REPLICA_MESSAGES_COUNT
+
+_HEADERS: Final = tuple(bytes([1, kind]) for kind in range(12, 16))
+# A leader keeps a request until it can respond, so retries are only a safety net.
+_RETRY_TICKS: Final = 20
+
+
+def is_metadata_message(message: bytes) -> bool:
+    """Return whether a replication message belongs to the metadata broadcast."""
+    return message.startswith(_HEADERS)
+
+
+class MetadataBroadcast:
+    """Subscribes to the slots of which this node is not a replica, and serves its subscribers."""
+
+    def __init__(
+        self,
+        context: Context,
+        log: Replicas,
+        effects: Effects,
+        streams: PeerStreams,
+        now_ns: Callable[[], int],
+    ) -> None:
+        self._context = context
+        self._log = log
+        self._effects = effects
+        self._streams = streams
+        self._now_ns = now_ns
+        # The slots to subscribe to, by leader.
+        self._wanted: dict[str, list[int]] = {}
+
+    def roles_changed(self) -> None:
+        """Subscribe to the current leaders. A node that stores every slot needs no broadcast."""
+        context = self._context
+        groups = [group for group in context.assignments.groups if context.me not in group.replicas]
+        self._wanted = {}
+        if not all(self._log.stores(slot) for group in groups for slot in group.slots):
+            for group in groups:
+                if group.leader is not None:
+                    self._wanted.setdefault(group.leader, []).extend(sorted(group.slots))
+        for node_id in context.connected:
+            self.subscribe(node_id)
+
+    def subscribe(self, node_id: str, *, retry: bool = False) -> None:
+        """Request the metadata of a connected peer's slots, unless it was requested before."""
+        if (slots := self._wanted.get(node_id)) and self._may_request(node_id):
+            peer = self._context.connected[node_id]
+            if request := self._log.build_metadata_request(peer, slots, retry):
+                self._effects.send(node_id, Channel.ACKS, request)
+
+    def receive(self, node_id: str, body: bytes) -> None:
+        """Handle a peer's message. Raise InvalidRequest if it is malformed."""
+        peer = self._context.peer_number(node_id)
+        if response := self._log.handle_metadata(peer, body, self._now_ns()):
+            self._effects.send(node_id, Channel.ACKS, response)
+        if self._context.is_active:
+            self._effects.notify_progress([])
+
+    def flush(self) -> bool:
+        """Send updates, and refetch batches whose topic has arrived. Return True if more is due."""
+        recipients, leaders = self._log.poll_metadata()
+        if not (recipients or leaders):
+            return False
+        has_more = False
+        for node_id, peer in self._context.connected.items():
+            if peer in recipients:
+                has_more |= self._send_updates(node_id, peer)
+            if peer in leaders:
+                self._streams.request_entries(node_id)
+        return has_more
+
+    def tick(self) -> None:
+        """Renew subscriptions that have ended, and request topics whose records are overdue."""
+        for node_id, peer in self._context.connected.items():
+            self.subscribe(node_id, retry=self._context.ticks % _RETRY_TICKS == 0)
+            if self._may_request(node_id) and (request := self._log.build_topic_request(peer)):
+                self._effects.send(node_id, Channel.ACKS, request)
+
+    def _may_request(self, node_id: str) -> bool:
+        return self._context.is_participating and self._effects.credit(node_id, Channel.ACKS) > 0
+
+    def _send_updates(self, node_id: str, peer: int) -> bool:
+        for _ in range(REPLICA_MESSAGES_COUNT):
+            if self._effects.credit(node_id, Channel.REPLICATION) <= 0:
+                return False
+            if (updates := self._log.feed_metadata(peer, REPLICA_MESSAGE_BYTES)) is None:
+                return False
+            self._effects.send(node_id, Channel.REPLICATION, updates)
+        return True
