@@ -41,6 +41,7 @@ class Reading(World):
         """Run one round on a and b, and deliver their messages."""
         for name, other in ("ab", "ba"):
             node = self.nodes[name]
+            self.learn(name)
             node.replicator.tick()
             node.take_commit()
             node.sync()
