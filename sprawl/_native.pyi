@@ -1339,6 +1339,9 @@ class Engine:
     has_all: bool
     """Whether the log is unreplicated or ``is_in_sync``."""
 
+    def led_slots(self) -> list[int]:
+        """Return the slots that this node serves as leader, in ascending order."""
+
     def leads_topic(self, name: str) -> bool:
         """Return whether this node leads all of a topic's partitions, or would create the topic."""
 

@@ -790,6 +790,12 @@ impl Engine {
         self.lock().edge.log.has_all()
     }
 
+    fn led_slots(&self) -> Vec<u16> {
+        let log = &self.lock().edge.log;
+        let slots = (0_u16..).take(sprawl_core::limits::SLOTS_COUNT);
+        slots.filter(|slot| log.place(*slot) == sprawl_core::log::Place::Here).collect()
+    }
+
     fn leads_topic(&self, name: &str) -> bool {
         self.lock().edge.log.leads_topic(name.as_bytes())
     }

@@ -41,8 +41,8 @@ class Cloud(Protocol):
     async def fork(self) -> None:
         """Start moving the cloud tier to a new bucket prefix after it was fenced from its own."""
 
-    def ask(self) -> None:
-        """Schedule the upload of all data evicted from memory so far, regardless of its age."""
+    async def flush_cluster(self) -> None:
+        """Schedule the upload of all current messages on every leader, regardless of their age."""
 
 
 async def move_topic(
@@ -66,9 +66,10 @@ async def move_topic(
     if tier == "cloud" and cloud is not None and (why := await cloud.check_store()):
         raise Unavailable(f"the cloud tier is unavailable: {why}", retry_after_s=1)
     # All topics share one log, so this evicts the messages of other topics too.
-    await disk.evict_memory()
     if tier == "cloud" and cloud is not None:
-        cloud.ask()
+        await cloud.flush_cluster()
+    else:
+        await disk.evict_memory()
 
 
 async def compact(disk: Disk | None) -> bool:

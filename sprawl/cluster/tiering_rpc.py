@@ -1,12 +1,12 @@
 """The cloud tier's requests to other nodes: upload permits, manifest appends and remote reads.
 
-Only the current coordinator may have manifest records appended, and only under each slot's current
-epoch. An append is acknowledged once a majority has it. See docs/design/cloud.md.
+Slot leaders accept requests about their manifests only from the current coordinator. See
+docs/design/cloud.md.
 """
 
 import asyncio
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Annotated, Final, Protocol, TypeVar
 
 import msgspec
@@ -21,11 +21,8 @@ from sprawl.limits import CLOUD_RPC_TIMEOUT_S, SLOTS_COUNT
 from sprawl.model import short_id
 
 _log: Final = logging.getLogger("sprawl.cluster")
-# Released versions send this text, and ``sync_ownership`` matches it.
-_MALFORMED: Final = "a question about a move to the cloud"
-
-Records = Sequence[tuple[bytes, bytes | None]]
-"""Manifest keys and values. A value of None deletes the key."""
+# The coordinator downloads, rewrites and uploads a segment, after the requests of other leaders.
+_REVISE_TIMEOUT_S: Final = 600.0
 
 BySlot = Mapping[int, int]
 """Maps slots to epochs or to slot sequences."""
@@ -38,15 +35,6 @@ T = TypeVar("T")
 
 class Recorder(Protocol):
     """Writes the manifest, the replicated index of uploaded objects, on behalf of peers."""
-
-    async def append(self, recorded: Sequence[tuple[int, Records]]) -> None:
-        """Append manifest records to slots that this node leads, and wait for a majority.
-
-        ``recorded`` pairs each slot with its (key, value) changes to the index of uploaded objects.
-        """
-
-    def ends(self) -> Mapping[int, int]:
-        """Return each slot's committed end sequence (exclusive)."""
 
     async def grant_permit(self, node_id: str, epochs: BySlot, lasts: BySlot) -> tuple[int, BySlot]:
         """On the coordinator, issue ``node_id`` a permit to upload slots to the object store.
@@ -66,6 +54,13 @@ class Recorder(Protocol):
 
         Return False if its upload permit ``number`` is no longer valid.
         """
+
+
+class Handler(Protocol):
+    """A component that defines its own messages."""
+
+    async def handle(self, body: bytes) -> bytes:
+        """Serve an encoded request."""
 
 
 class Binding(Protocol):
@@ -105,6 +100,20 @@ class Cloud(Protocol):
         """The writer of the manifest, the replicated index of uploaded objects."""
 
     @property
+    def slots(self) -> Handler:
+        """Serves the coordinator's requests about the slots that this node leads."""
+
+    @property
+    def revisions(self) -> Handler:
+        """On the coordinator, compacts segments for slot leaders."""
+
+    async def flush(self) -> None:
+        """Schedule everything in the local log for immediate upload."""
+
+    async def watermarks(self) -> BySlot:
+        """Return the upload watermarks in the local catalogue."""
+
+    @property
     def fencing(self) -> Fencing:
         """Tracks whether this cluster, rather than a copy of it, may write to the bucket."""
 
@@ -123,11 +132,11 @@ class Cloud(Protocol):
 _Number = Annotated[int, Meta(ge=0)]
 
 
-class _Record(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=1):
-    slots: list[tuple[SlotNumber, Epoch, list[tuple[bytes, bytes | None]]]]
+class _CallLeader(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=1):
+    body: bytes
 
 
-class _Ends(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=2):
+class _GetWatermarks(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=2):
     pass
 
 
@@ -163,9 +172,17 @@ class _SyncOwnership(msgspec.Struct, array_like=True, forbid_unknown_fields=True
     body: bytes
 
 
+class _Revise(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=10):
+    body: bytes
+
+
+class _Flush(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=11):
+    pass
+
+
 _Request = (
-    _Record
-    | _Ends
+    _CallLeader
+    | _GetWatermarks
     | _Read
     | _RequestPermit
     | _Announce
@@ -173,6 +190,8 @@ _Request = (
     | _UploadNow
     | _GetBucketStatus
     | _SyncOwnership
+    | _Revise
+    | _Flush
 )
 _decoder: Final = msgspec.msgpack.Decoder(_Request)
 
@@ -277,17 +296,8 @@ class TieringRpc:
         return _decode_response(await self._call(node_id, _UploadNow(dict(lasts))), str)
 
     async def sync_ownership(self, body: bytes) -> bytes:
-        """Exchange with the coordinator the encoded state of which cluster may write to the bucket.
-
-        Return the coordinator's state, or b"" if its version does not track bucket ownership.
-        """
-        try:
-            return _decode_response(await self._call_coordinator(_SyncOwnership(body)), bytes)
-        except SprawlError as error:
-            # Earlier versions reject the unknown tag as a malformed request.
-            if error.detail.startswith(_MALFORMED):
-                return b""
-            raise
+        """Exchange the encoded state of bucket ownership with the coordinator."""
+        return _decode_response(await self._call_coordinator(_SyncOwnership(body)), bytes)
 
     def uploaders(self) -> list[str]:
         """Return the peers that currently upload at least one slot."""
@@ -317,40 +327,24 @@ class TieringRpc:
             _log.debug(
                 "node %s did not report its bucket status: %s", short_id(node_id), error.detail
             )
-            return _unknown_status(
-                "it is offline or runs an older version; start or upgrade it, or remove it if lost"
-            )
+            return _unknown_status("it is offline; start it, or remove it if lost")
         return statuses[0] if statuses else None
 
-    async def record(self, recorded: Sequence[tuple[int, Records]]) -> None:
-        """Append manifest records at their slots' leaders, and wait for a majority.
+    async def call_leader(self, node_id: str, body: bytes) -> bytes:
+        """As the coordinator, send a peer an encoded request about slots that it leads."""
+        return _decode_response(await self._call(node_id, _CallLeader(body)), bytes)
 
-        Raises SprawlError, possibly after a partial append. The records are idempotent, so retrying
-        is safe. ``recorded`` pairs each slot with its (key, value) changes to the index of uploaded
-        objects.
-        """
-        table = self._table()
-        requests: dict[str, _Record] = {}
-        for slot, records in recorded:
-            request = requests.setdefault(self._leader(table, slot), _Record([]))
-            request.slots.append((slot, table.epoch(slot), list(records)))
-        await asyncio.gather(*(self._call(*one) for one in requests.items()))
+    async def revise(self, body: bytes) -> None:
+        """Send the coordinator an encoded request to compact a segment."""
+        await self._call_coordinator(_Revise(body))
 
-    async def ends(self) -> dict[int, int]:
-        """Return the committed end sequence of every slot that a peer leads.
+    async def flush(self, node_id: str) -> None:
+        """Ask a peer to upload everything that it has now."""
+        await self._call(node_id, _Flush())
 
-        Raises SprawlError if a slot has no leader or its leader does not respond.
-        """
-        table = self._table()
-        leaders = {slot: self._leader(table, slot) for slot in range(SLOTS_COUNT)}
-        found: dict[int, int] = {}
-        for node_id in set(leaders.values()) - {self.node_id}:
-            found |= _decode_response(await self._call(node_id, _Ends()), dict[int, int])
-        for slot, node_id in leaders.items():
-            if node_id != self.node_id and slot not in found:
-                detail = f"slot {slot} is changing leaders"
-                raise Unavailable(detail, code="no_leader", retry_after_s=1)
-        return found
+    async def watermarks(self, node_id: str) -> BySlot:
+        """Return the upload watermarks that a peer has applied."""
+        return _decode_response(await self._call(node_id, _GetWatermarks()), dict[int, int])
 
     async def envelope(self, topic_id: int, partition: int, offset: int) -> bytes:
         """Fetch a locally unreadable batch from a peer. Return b"" if no peer has it.
@@ -375,7 +369,8 @@ class TieringRpc:
 
     async def _call(self, node_id: str, request: _Request) -> bytes:
         body = msgspec.msgpack.encode(request)
-        return await self._links.call(node_id, Channel.CLOUD, body, CLOUD_RPC_TIMEOUT_S)
+        timeout_s = _REVISE_TIMEOUT_S if isinstance(request, _Revise) else CLOUD_RPC_TIMEOUT_S
+        return await self._links.call(node_id, Channel.CLOUD, body, timeout_s)
 
     async def _call_coordinator(self, request: _Request) -> bytes:
         coordinator = self._leader(self._table(), 0)
@@ -396,7 +391,7 @@ class TieringRpc:
         try:
             request = _decoder.decode(body)
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-            raise LinkBroken(f"{_MALFORMED}: {error}") from error
+            raise LinkBroken(f"invalid cloud tier request: {error}") from error
         if isinstance(request, _Read):
             if self._cloud is None:
                 return b""
@@ -405,30 +400,11 @@ class TieringRpc:
             return msgspec.msgpack.encode(await self._local_status(request.claim))
         if self._cloud is None:
             raise NotAvailable("this node has no cloud tier")
-        if isinstance(request, _RequestPermit | _Announce | _Commit | _UploadNow | _SyncOwnership):
-            return msgspec.msgpack.encode(await _dispatch_upload(self._cloud, node_id, request))
-        table = self._table()
-        if isinstance(request, _Ends):
-            ends = self._cloud.recorder.ends()
-            led = {slot: end for slot, end in ends.items() if table.leader_id(slot) == self.node_id}
-            return msgspec.msgpack.encode(led)
-        if table.leader_id(0) != node_id:
+        if isinstance(request, _CallLeader) and self._table().leader_id(0) != node_id:
             raise Unavailable(
                 f"node {short_id(node_id)} is no longer the coordinator", retry_after_s=1
             )
-        for slot, epoch, _ in request.slots:
-            if table.epoch(slot) != epoch:
-                detail = f"slot {slot} has another epoch"
-                raise Unavailable(detail, code="no_leader", retry_after_s=1)
-        recorded = [(slot, records) for slot, _, records in request.slots]
-        try:
-            async with asyncio.timeout(CLOUD_RPC_TIMEOUT_S):
-                await self._cloud.recorder.append(recorded)
-        except TimeoutError as error:
-            raise Unavailable(
-                "the manifest records are not committed yet", retry_after_s=1
-            ) from error
-        return b""
+        return msgspec.msgpack.encode(await _dispatch(self._cloud, node_id, request))
 
     async def _local_status(self, claim: str) -> list[BucketStatus]:
         """Return the local bucket status as a one-item list, or [] without a disk tier.
@@ -441,23 +417,28 @@ class TieringRpc:
         return [_unknown_status(why)] if self._has_disk else []
 
 
-async def _dispatch_upload(
-    cloud: Cloud,
-    node_id: str,
-    request: _RequestPermit | _Announce | _Commit | _UploadNow | _SyncOwnership,
-) -> object:
-    """Pass an upload or ownership request to the local cloud tier and return its result."""
+def _dispatch(cloud: Cloud, node_id: str, request: _Request) -> Awaitable[object]:
+    """Pass a request to the component of the local cloud tier that serves it."""
+    result: Awaitable[object]
     match request:
         case _RequestPermit(slots):
             epochs = {slot: epoch for slot, epoch, _ in slots}
-            return await cloud.recorder.grant_permit(
-                node_id, epochs, {slot: last for slot, _, last in slots}
-            )
+            lasts = {slot: last for slot, _, last in slots}
+            result = cloud.recorder.grant_permit(node_id, epochs, lasts)
         case _Announce(number, keys):
-            return await cloud.recorder.announce(node_id, number, keys)
+            result = cloud.recorder.announce(node_id, number, keys)
         case _Commit(number):
-            return await cloud.recorder.commit(node_id, number)
+            result = cloud.recorder.commit(node_id, number)
         case _UploadNow(lasts):
-            return await cloud.expediter.handle_request(lasts)
+            result = cloud.expediter.handle_request(lasts)
         case _SyncOwnership(body):
-            return await cloud.fencing.handle_sync(body)
+            result = cloud.fencing.handle_sync(body)
+        case _CallLeader(body):
+            result = cloud.slots.handle(body)
+        case _Revise(body):
+            result = cloud.revisions.handle(body)
+        case _Flush():
+            result = cloud.flush()
+        case _GetWatermarks():
+            result = cloud.watermarks()
+    return result

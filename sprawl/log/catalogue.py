@@ -13,7 +13,7 @@ docs/design/cloud.md.
 | ``cluster`` | | 16 bytes: object prefix; written before replicating, or once all replicas are bound |
 | ``pledge`` | | 32 bytes: cluster id and history id agreed by replicas that enabled the tier later |
 | ``owner`` | | ``OwnerRecord`` as JSON |
-| ``build`` | | name of the upload that the coordinator is committing, or empty |
+| ``build`` | | space-separated names of the builds that some slots have yet to commit |
 """
 
 import secrets
@@ -362,9 +362,10 @@ class Catalogue:
             if found is not None and found[4] >= low:
                 yield from (span for span in manifest.spans(topic_id, partition) if span[4] >= low)
 
-    def pieces(self) -> Iterator[tuple[bytes, SegmentManifest]]:
-        """Yield (state key, manifest) for every stored single-slot part of a segment manifest."""
-        for name, value in self._store.state_iter(COLD_STATE):
+    def pieces(self, slot: int | None = None) -> Iterator[tuple[bytes, SegmentManifest]]:
+        """Yield (state key, manifest) for the stored manifest pieces of one slot, or of all."""
+        prefix = COLD_STATE if slot is None else COLD_STATE + _SLOT.pack(slot)
+        for name, value in self._store.state_iter(prefix):
             yield name, SegmentManifest(_stored(name, value)[1])
 
     def stored_pieces(self, slot: int, sequence: int, part: int) -> list[tuple[int, bytes]]:
@@ -390,7 +391,7 @@ class Catalogue:
         ]
 
     def open_build(self) -> str:
-        """Return the name of an upload that a previous leader may have partly committed, or ""."""
+        """Return the space-separated names of the builds that some slots have yet to commit."""
         return (self._store.state_get(BUILD_KEY) or b"").decode()
 
     def cluster_id(self) -> str:

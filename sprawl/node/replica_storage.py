@@ -230,7 +230,13 @@ class ReplicaStorage:
             # Wait for a standalone upload to be recorded: it has no id by which another leader or
             # the next boot could complete it.
             async with self._cloud.recorder.commit_lock:
+                is_joining = bool(self._verified_claim) and self.is_empty
+                if is_joining:
+                    self._cloud.follow()
                 await self._disk.replica.become_replica()
+                if is_joining:
+                    # After a crash at this point, the binding protocol supplies the identity.
+                    await self._cloud.session.adopt(self._verified_claim)
         self._disk.watch_progress(changed)
 
     def on_replicated(self, woken: list[int]) -> None:

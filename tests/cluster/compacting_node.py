@@ -12,8 +12,8 @@ from pathlib import Path
 from sprawl.cli.node import main
 from sprawl.log import cleaning
 from sprawl.log.cloud import grace, mover, window_tracker
+from sprawl.log.cloud.manifest_log import ManifestLog
 from sprawl.log.cloud.prefix import Prefix
-from sprawl.log.cloud.recorder import Recorder
 from sprawl.log.compaction import compactor, disk
 from sprawl.log.store import LogStore
 
@@ -46,7 +46,7 @@ def _install_crash(trigger):
         (LogStore, "put_commit"),
         (Prefix, "put"),
         (Prefix, "delete"),
-        (Recorder, "_commit_batch"),
+        (ManifestLog, "commit"),
     ]:
         setattr(owner, name, counted(getattr(owner, name)))
 

@@ -7,16 +7,15 @@ from typing import Any
 from unittest import mock
 
 from sprawl.cli.node import main
-from sprawl.log.cloud.recorder import Recorder
+from sprawl.log.cloud.manifest_log import ManifestLog
 
 
-async def _die(self: Recorder, recorded: Any, _ends: Any, epoch: int | None) -> None:
-    await self._append(recorded, epoch)
+async def _die(*_: Any) -> None:
     os.kill(os.getpid(), signal.SIGKILL)
 
 
 # Unlike an assignment, this fails if the method is renamed.
-mock.patch.object(Recorder, "_commit_batch", _die).start()
+mock.patch.object(ManifestLog, "_apply", _die).start()
 
 if __name__ == "__main__":
     sys.exit(main())

@@ -188,7 +188,7 @@ def _others() -> dict[str, Mapping[str, bytes]]:
     answer = join_protocol.JoinResponse(
         join_protocol.VERSION, "c1", ("10.0.0.1:7946",), members=(MEMBER,), voters=("node-a",)
     )
-    record = [1, [[7, 1, [[b"cover:7", b"\x01"], [b"gone", None]]]]]
+    record = [1, msgspec.msgpack.encode([{7: 1}, [1, {7: [[b"\0\7", b"\1"]]}]])]
     client = struct.pack("<BBHQ", 1, 0, 4_711, 3) + b"10.0.0.9"
     records = [(1, client), (2, b"GET / HTTP/1.1\r\n\r\n"), (3, b"\0\1\0\0"), (4, bytes(8))]
     stream = b"".join(struct.pack("<B3xII", kind, 1, len(data)) + data for kind, data in records)

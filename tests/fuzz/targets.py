@@ -57,6 +57,7 @@ from sprawl.limits import (
     REMOTE_FETCH_BATCHES_MAX,
 )
 from sprawl.log.cloud.permits import Permits
+from sprawl.log.cloud.slot_requests import SlotRequest, decode_message
 from sprawl.log.pruning.remote_fetch import Asked, Envelopes
 from sprawl.model import Absence, RetainedSlots
 from sprawl.security import KeyRing
@@ -305,10 +306,20 @@ class _Log:
         assert all(0 <= slot < 4_096 and 0 <= last < 1 << 64 for slot, last in lasts.items())
         return ""
 
-    async def append(self, recorded: Sequence[tuple[int, Any]]) -> None:
-        assert all(0 <= slot < 4_096 for slot, _ in recorded)
+    @property
+    def slots(self) -> "_Log":
+        return self
 
-    def ends(self) -> Mapping[int, int]:
+    revisions = slots
+
+    async def handle(self, body: bytes) -> bytes:
+        assert all(0 <= slot < 4_096 for slot in decode_message(body, SlotRequest).epochs)
+        return b""
+
+    async def flush(self) -> None:
+        pass
+
+    async def watermarks(self) -> Mapping[int, int]:
         return {7: 1}
 
     async def envelope(self, topic_id: int, partition: int, offset: int) -> bytes:

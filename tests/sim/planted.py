@@ -37,9 +37,9 @@ from sprawl.delivery.ownership import Ownership
 from sprawl.delivery.remote_shards import RemoteShards
 from sprawl.delivery.retention_holds import RetentionHolds
 from sprawl.log.cloud.coordinator_client import CoordinatorClient
+from sprawl.log.cloud.janitor import Janitor
 from sprawl.log.cloud.mover import Listed, Mover
 from sprawl.log.cloud.permits import Permits
-from sprawl.log.cloud.recorder import Recorder
 from sprawl.log.cloud.segment_work import SegmentWork
 from sprawl.model import slots_of
 from sprawl.worker.work import Response
@@ -349,12 +349,12 @@ def _moved_unverified() -> None:
 def _bucket_left() -> None:
     """A new coordinator does not delete orphaned objects."""
     cloud.share = 1
-    cleared = Recorder.clean_up
+    cleared = Janitor.clean_up
 
-    async def buggy(self: Recorder) -> Listed:
+    async def buggy(self: Janitor) -> Listed:
         return dataclasses.replace(await cleared(self), objects=())
 
-    Recorder.clean_up = buggy  # type: ignore[method-assign]
+    Janitor.clean_up = buggy  # type: ignore[method-assign]
 
 
 def _grant_outlives() -> None:

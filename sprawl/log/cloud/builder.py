@@ -20,8 +20,9 @@ from sprawl.log.cloud.interfaces import Disk, Engine, Peers
 from sprawl.log.cloud.layout import SUBSCRIPTIONS_KEY, TOPICS_PREFIX, build_name
 from sprawl.log.cloud.mover import BuiltObject, LocalWindow
 from sprawl.log.cloud.permits import Epochs, Sequences
-from sprawl.log.cloud.recorder import Recorder, pack_states
+from sprawl.log.cloud.recorder import Recorder
 from sprawl.log.cloud.remote import RemoteStore
+from sprawl.log.cloud.subscriptions_object import pack_states
 from sprawl.log.recovery import damaged_ranges
 from sprawl.log.store import Damage, LogBytes, LogStore
 from sprawl.log.windows import Window, Windows

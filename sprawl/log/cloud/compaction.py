@@ -1,33 +1,46 @@
 """Remove obsolete rows from the bucket's segments, and keep each node's cloud totals in step."""
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
+import msgspec
+
 from sprawl.errors import LogDamaged, ObjectNotFound
+from sprawl.limits import MIB
 from sprawl.log.catalogue import Catalogue, ColdRange
-from sprawl.log.cloud.interfaces import Engine
-from sprawl.log.cloud.revisions import Revisions
+from sprawl.log.cloud.interfaces import Engine, Peers
+from sprawl.log.cloud.revisions import Obsolete, Revisions
 from sprawl.log.compaction.plan import Partition, PartitionId, Plan, require_page
 from sprawl.log.pool import Run
 from sprawl.log.revision_keys import original_key
 
 _log: Final = logging.getLogger("sprawl.log")
+_REQUEST_BYTES: Final = 8 * MIB
 
 _Ranges = list[tuple[Partition, ColdRange]]
 
 
 class SegmentRewriter:
-    """Compacts the cloud tier. Only the coordinator rewrites segments."""
+    """Finds the obsolete rows of the partitions that this node leads. The coordinator removes them."""
 
     def __init__(
-        self, engine: Engine, catalogue: Catalogue, revisions: Revisions, run: Run
+        self,
+        engine: Engine,
+        catalogue: Catalogue,
+        revisions: Revisions,
+        run: Run,
+        *,
+        peers: Callable[[], Peers | None],
+        is_writable: Callable[[], bool],
     ) -> None:
         self._engine: Final = engine
         self._catalogue: Final = catalogue
         self._revisions: Final = revisions
         self._run: Final = run
+        self._peers: Final = peers
+        self._is_writable: Final = is_writable
         # Each partition's cloud end offset and the catalogue's change count at its last recount.
         self._counted: dict[PartitionId, tuple[int, int]] = {}
 
@@ -39,10 +52,15 @@ class SegmentRewriter:
     ) -> list[Partition]:
         """Limit ``partitions`` to the bucket, so that a restore from it has every key."""
         await self._recount(partitions)
-        uploaded = [
-            one._replace(end=min(one.end, one.cold_end)) for one in partitions if one.cold_end
+        if not self._is_writable():
+            return []
+        await self._revisions.recover()
+        led = set(self._engine.led_slots())
+        return [
+            one._replace(end=min(one.end, one.cold_end))
+            for one in partitions
+            if one.cold_end and one.slots[0] in led
         ]
-        return uploaded if uploaded and await self._revisions.recover() else []
 
     async def rewrite(self, plan: Plan) -> None:
         """Rewrite the segments with obsolete rows. Corrupt ones are left alone."""
@@ -62,7 +80,7 @@ class SegmentRewriter:
         return segments
 
     async def _rewrite_segment(self, ranges: _Ranges, plan: Plan) -> None:
-        obsolete: list[tuple[PartitionId, bytes]] = []
+        obsolete: Obsolete = []
         for partition, found in ranges:
             offset, end = found.first, min(found.last + 1, partition.end)
             while offset < end:
@@ -72,8 +90,20 @@ class SegmentRewriter:
                 offset = page.end
         count = sum(len(offsets) for _, offsets in obsolete) // 8
         if plan.is_worthwhile(count, sum(found.records for _, found in ranges)):
-            key = max(found.key for _, found in ranges)
+            await self._replace(ranges[0][1].key, obsolete, plan)
+
+    async def _replace(self, key: str, obsolete: Obsolete, plan: Plan) -> None:
+        peers = self._peers()
+        if peers is None or not peers.is_remote(0):
             await self._revisions.replace(key, obsolete, plan.require_current)
+            return
+        first = size = 0
+        for end, (_, offsets) in enumerate(obsolete, 1):
+            size += len(offsets)
+            if size >= _REQUEST_BYTES or end == len(obsolete):
+                plan.require_current()
+                await peers.revise(msgspec.msgpack.encode((key, obsolete[first:end])))
+                first, size = end, 0
 
     async def _recount(self, partitions: Sequence[Partition]) -> None:
         counted = {}

@@ -11,6 +11,7 @@ from typing import Final
 from sprawl.clock import SECOND_NS
 from sprawl.errors import Unavailable
 from sprawl.limits import CLOUD_EXPEDITED_WINDOWS_MAX, CLOUD_MANIFEST_APPLY_S
+from sprawl.log.catalogue import Catalogue
 from sprawl.log.cloud import mover as plan
 from sprawl.log.cloud.coordinator_client import CoordinatorClient
 from sprawl.log.cloud.health import Health
@@ -18,7 +19,6 @@ from sprawl.log.cloud.indexes import Indexes
 from sprawl.log.cloud.interfaces import Disk, Engine, Peers
 from sprawl.log.cloud.permits import Sequences
 from sprawl.log.cloud.scheduler import POLL_INTERVAL_S, Scheduler, wait_and_clear
-from sprawl.log.cloud.window_tracker import WindowTracker
 from sprawl.log.windows import Windows
 from sprawl.model import short_id
 
@@ -33,7 +33,7 @@ class Expediter:
         *,
         scheduler: Scheduler,
         coordinator: CoordinatorClient,
-        tracker: WindowTracker,
+        catalogue: Catalogue,
         health: Health,
         engine: Engine,
         disk: Disk,
@@ -41,11 +41,10 @@ class Expediter:
         indexes: Indexes,
         now_ns: Callable[[], int],
         peers: Callable[[], Peers | None],
-        is_coordinator: Callable[[], bool],
     ) -> None:
         self._scheduler: Final = scheduler
         self._coordinator: Final = coordinator
-        self._tracker: Final = tracker
+        self._catalogue: Final = catalogue
         self._health: Final = health
         self._engine: Final = engine
         self._disk: Final = disk
@@ -53,7 +52,6 @@ class Expediter:
         self._indexes: Final = indexes
         self._now_ns: Final = now_ns
         self._peers: Final = peers
-        self._is_coordinator: Final = is_coordinator
         self._wakeup: Final = asyncio.Event()
         self._requested_lsn = 0
         self._failing_peers: Final[set[str]] = set()
@@ -73,8 +71,6 @@ class Expediter:
         while True:
             await wait_and_clear(self._wakeup, POLL_INTERVAL_S)
             await self._health.attempt(self._send_requests())
-            if self._health.error is None:
-                await self._health.attempt(self._tracker.seal_under_pressure())
 
     async def handle_request(self, lasts: Sequences) -> str:
         """Handle a peer's request to upload each slot now, up to its sequence in ``lasts``.
@@ -113,9 +109,8 @@ class Expediter:
         if not await self._indexes.query(self._indexes.deleted_sequences, lasts):
             return
         self._last_skip_ns = now_ns
-        if not self._is_coordinator():
-            # Sealing applies the manifest records of this node's own uploads.
-            await self._disk.seal_until_now()
+        # Sealing applies the manifest records of earlier leaders.
+        await self._disk.seal_until_now()
         deleted, end_lsn = await self._indexes.query(self._indexes.fully_deleted, lasts)
         self._scheduler.notify(plan.Requested(end_lsn))
         if deleted:
@@ -139,10 +134,19 @@ class Expediter:
         lasts: dict[int, int] = {}
         for window in windows[:CLOUD_EXPEDITED_WINDOWS_MAX]:
             lasts |= await self._indexes.query(self._indexes.lasts, window)
-        requests = (self._send_request(peers, node_id, lasts) for node_id in peers.uploaders())
+        requests = (
+            self._send_request(peers, node_id, theirs)
+            for node_id in peers.uploaders()
+            if (theirs := {s: lasts[s] for s in peers.uploads(node_id) if s in lasts})
+        )
         await asyncio.gather(*map(self._health.attempt, requests))
 
     async def _send_request(self, peers: Peers, node_id: str, lasts: Sequences) -> None:
+        theirs = await peers.watermarks(node_id)
+        ours = dict(await asyncio.to_thread(self._catalogue.covers))
+        if any(theirs.get(slot, -1) > ours.get(slot, -1) for slot in lasts):
+            # A follower applies manifest records only when it seals a window.
+            await self._disk.seal_until_now()
         if not (reason := await peers.request_upload(node_id, lasts)):
             self._failing_peers.discard(node_id)
         elif node_id not in self._failing_peers:

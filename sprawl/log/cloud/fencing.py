@@ -7,22 +7,21 @@ import asyncio
 import logging
 import secrets
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
-from sprawl.errors import InvalidRequest, LinkBroken, SprawlError
+from sprawl.errors import InvalidRequest, SprawlError
 from sprawl.log.cloud.generations import Location
 from sprawl.log.cloud.history import put_history
 from sprawl.log.cloud.interfaces import Peers
 from sprawl.log.cloud.layout import DATA_PREFIX, cluster_prefix, locate_objects, object_name
 from sprawl.log.cloud.ownership import POLL_S
-from sprawl.log.cloud.recorder import Recorder
+from sprawl.log.cloud.recorder import Recorder, names_of
+from sprawl.log.cloud.slot_requests import ListSegments, decode_message
 from sprawl.log.owner_record import OwnerRecord
 
 _log: Final = logging.getLogger("sprawl.log")
-
-T = TypeVar("T")
 
 
 class _Request(msgspec.Struct, frozen=True):
@@ -93,9 +92,8 @@ class Fencing:
         if peers is None or not peers.is_remote(0):
             return
         request = _Request(ownership.record, ownership.is_owner, ownership.location, starts_fork)
-        if not (body := await peers.sync_ownership(msgspec.msgpack.encode(request))):
-            return
-        response = _decode(body, _Response)
+        body = await peers.sync_ownership(msgspec.msgpack.encode(request))
+        response = decode_message(body, _Response)
         if await self._learn(response.record) and self._recorder.epoch is None:
             ownership.is_owner |= response.is_owner
             ownership.set_fence(response.fence_reason)
@@ -103,7 +101,7 @@ class Fencing:
 
     async def handle_sync(self, body: bytes) -> bytes:
         """On the coordinator, merge a follower's bucket ownership state and return its own."""
-        ownership, request = self._ownership, _decode(body, _Request)
+        ownership, request = self._ownership, decode_message(body, _Request)
         self._recorder.require_leading(self._recorder.epoch)
         if await self._learn(request.record):
             ownership.member_locations.add(request.location)
@@ -122,7 +120,7 @@ class Fencing:
     async def _learn(self, record: OwnerRecord) -> bool:
         """Apply a peer's bucket owner record. Return False if it belongs to a different log.
 
-        That happens until a new replica has finished its snapshot transfer.
+        That happens until a new replica has adopted the cluster's bucket identity.
         """
         if record.history != self._ownership.record.history:
             return False
@@ -165,7 +163,9 @@ class Fencing:
             recorder.require_leading(epoch)
             recorder.lead(epoch)
             await recorder.catch_up()
-            names = await asyncio.to_thread(recorder.names)
+            await recorder.finish_builds(epoch)
+            report = await recorder.leaders.require(ListSegments(), epoch)
+            names = await asyncio.to_thread(names_of, report.segments)
             # The owner may have compacted some segments and moved them to the trash.
             located = locate_objects(info.key for info in await source.objects())
             keys = [key for key in located if object_name(key) in names]
@@ -195,10 +195,3 @@ async def _repeat(step: Callable[[], Awaitable[None]]) -> None:
             # Every write repeats the check and reports its failure.
             _log.debug("bucket ownership check failed: %s", error.detail)
         await asyncio.sleep(POLL_S)
-
-
-def _decode(body: bytes, kind: type[T]) -> T:
-    try:
-        return msgspec.msgpack.decode(body, type=kind)
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        raise LinkBroken(f"invalid bucket ownership message: {error}") from error

@@ -32,8 +32,11 @@ class Engine(Expiring, Protocol):
     def shared_lsn(self) -> int:
         """Return the LSN below which all replicas have the entries of this node's slots."""
 
-    def settled_lsn(self) -> int:
-        """Return the LSN below which every entry is either synced and committed, or truncated."""
+    def head_lsn(self) -> int:
+        """Return the end of the log."""
+
+    def led_slots(self) -> list[int]:
+        """Return the slots that this node serves as leader, in ascending order."""
 
     def record_manifests(
         self, slot: int, records: Sequence[tuple[bytes, bytes | None]], now_ns: int
@@ -183,11 +186,7 @@ class Peers(Protocol):
         """
 
     async def sync_ownership(self, body: bytes) -> bytes:
-        """Exchange encoded bucket ownership state with the coordinator.
-
-        Return the response of its ``Fencing.handle_sync``, which is empty if its version has no
-        fencing.
-        """
+        """Call ``Fencing.handle_sync`` on the coordinator."""
 
     async def bucket_statuses(self, claim: str) -> Mapping[str, tuple[str, str, str, str, bool]]:
         """Return the ``BucketStatus`` fields of each peer with a disk tier, by node id.
@@ -196,11 +195,17 @@ class Peers(Protocol):
         commit to that bucket.
         """
 
-    async def record(self, recorded: Sequence[tuple[int, Records]]) -> None:
-        """Append manifest records to slots led by other nodes, and wait until they commit."""
+    async def call_leader(self, node_id: str, body: bytes) -> bytes:
+        """As the coordinator, call ``SlotService.handle`` on a peer."""
 
-    async def ends(self) -> Mapping[int, int]:
-        """Return the committed end sequence of each slot that another node leads."""
+    async def revise(self, body: bytes) -> None:
+        """Call ``Revisions.handle`` on the coordinator."""
+
+    async def flush(self, node_id: str) -> None:
+        """Ask a peer to upload everything that it has now."""
+
+    async def watermarks(self, node_id: str) -> Sequences:
+        """Return the upload watermarks that a peer has applied, which may be behind."""
 
     async def envelope(self, topic_id: int, partition: int, offset: int) -> bytes:
         """Fetch a locally unreadable log entry from a peer. Empty if no peer can read it."""

@@ -5,16 +5,18 @@ import contextlib
 import hashlib
 import logging
 from collections.abc import Awaitable, Callable
-from typing import Final, NamedTuple
+from typing import Final
 
 import msgspec
 
 from sprawl.clock import SECOND_NS
 from sprawl.errors import SprawlError
-from sprawl.log.catalogue import Catalogue
 from sprawl.log.checkpoint import load_subscriptions
 from sprawl.log.cloud.interfaces import Engine
 from sprawl.log.cloud.metadata import MetadataSnapshot, encode_snapshot
+from sprawl.log.cloud.recorder import Recorder
+from sprawl.log.cloud.slot_requests import GetState
+from sprawl.log.cloud.slot_scans import iter_topics
 from sprawl.log.store import LogStore
 
 _log: Final = logging.getLogger("sprawl.log")
@@ -23,20 +25,7 @@ _POLL_S: Final = 1.0
 _PAUSE_S_PER_ENTRY: Final = 0.0002
 # Offsets and consumer progress change all the time, and object stores charge for each request.
 _PROGRESS_INTERVAL_S: Final = 30
-# End offsets are rounded down to this, so that publishing rarely changes the snapshot.
-_END_OFFSET_STEP: Final = 1 << 20
 _FLUSH_TIMEOUT_S: Final = 2.0
-_TOPICS_PER_LOCK: Final = 200
-
-
-class _Fingerprint(NamedTuple):
-    """Digests that detect changes in a metadata snapshot.
-
-    A change in ``structure`` is uploaded at once, and a change in ``progress`` at intervals.
-    """
-
-    structure: bytes
-    progress: bytes
 
 
 class MetadataWriter:
@@ -51,21 +40,24 @@ class MetadataWriter:
         *,
         engine: Engine,
         store: LogStore,
-        catalogue: Catalogue,
+        recorder: Recorder,
         now_ns: Callable[[], int],
         epoch: Callable[[], int | None],
         upload: Callable[[bytes, int], Awaitable[None]],
     ) -> None:
         self._engine = engine
         self._store = store
-        self._catalogue = catalogue
+        self._recorder = recorder
         self._now_ns = now_ns
         self._epoch = epoch
         self._upload = upload
         self._lock = asyncio.Lock()
         self._requested = asyncio.Event()
-        self._uploaded: _Fingerprint | None = None
-        self._uploaded_ns = 0
+        # Digests of the uploaded snapshot, and of the local structure when it was last checked.
+        self._uploaded: bytes | None = None
+        self._structure = b""
+        self._checked_ns = 0
+        self._has_uploaded = False
         self._entries_count = 0
         self._is_failing = False
         self._is_stopped = False
@@ -105,42 +97,42 @@ class MetadataWriter:
             epoch = self._epoch()
             if epoch is None or self._is_stopped:
                 # By the time this node may write again, the object or the prefix may have changed.
-                self._uploaded = None
+                self._uploaded, self._structure = None, b""
                 return
-            snapshot = await asyncio.to_thread(self._capture)
-            self._entries_count = len(snapshot.topics) + len(snapshot.subscriptions)
-            self._entries_count += len(snapshot.offsets)
-            if not (self._entries_count or snapshot.covers or self._uploaded_ns):
+            structure = await asyncio.to_thread(self._local_structure, epoch)
+            is_due = self._now_ns() - self._checked_ns >= _PROGRESS_INTERVAL_S * SECOND_NS
+            if structure == self._structure and not (is_due or is_urgent):
                 return
-            current = await asyncio.to_thread(_fingerprint, snapshot, epoch)
-            if self._uploaded is not None and current.structure == self._uploaded.structure:
-                is_due = snapshot.taken_ns - self._uploaded_ns >= _PROGRESS_INTERVAL_S * SECOND_NS
-                if current == self._uploaded or not (is_due or is_urgent):
-                    return
-            # A request that fails may still have replaced the object.
-            self._uploaded = None
-            await self._upload(await asyncio.to_thread(encode_snapshot, snapshot), epoch)
-            self._uploaded, self._uploaded_ns = current, snapshot.taken_ns
-            self._is_failing = False
+            self._structure = b""
+            await self._upload_if_changed(epoch)
+            self._structure, self._checked_ns, self._is_failing = structure, self._now_ns(), False
 
-    def _capture(self) -> MetadataSnapshot:
+    def _local_structure(self, epoch: int) -> bytes:
+        """Digest what is uploaded without delay: commits, topics and the set of subscriptions."""
+        topics, keys = self._topics(), list(load_subscriptions(self._store))
+        self._entries_count = len(topics) + len(keys)
+        return _digest(epoch, self._recorder.commits_count, topics, keys)
+
+    def _topics(self) -> dict[bytes, bytes]:
+        return {one.to_bytes(8, "big"): record for one, record, _ in iter_topics(self._engine)}
+
+    async def _upload_if_changed(self, epoch: int) -> None:
         # Covers come first: a restore treats a topic as purged if a covered upload names it and
         # the snapshot does not.
-        covers = dict(self._catalogue.covers())
-        topics: dict[bytes, bytes] = {}
-        offsets = []
-        after = None
-        while page := self._engine.export_topics(after, _TOPICS_PER_LOCK):
-            for (_, topic_id), record, partitions in page:
-                topics[topic_id.to_bytes(8, "big")] = record
-                offsets += [
-                    (topic_id, partition, start, end - end % _END_OFFSET_STEP)
-                    for partition, (start, end) in enumerate(partitions)
-                    if start or end >= _END_OFFSET_STEP
-                ]
-            after = page[-1][0]
-        subscriptions = load_subscriptions(self._store)
-        return MetadataSnapshot(covers, topics, offsets, subscriptions, self._now_ns())
+        state = await self._recorder.leaders.require(GetState(with_offsets=True), epoch)
+        topics = await asyncio.to_thread(self._topics)
+        if not (topics or state.subscriptions or state.covers or self._has_uploaded):
+            return
+        await asyncio.to_thread(state.offsets.sort)
+        contents = state.covers, topics, state.offsets, state.subscriptions
+        # The epoch counts because another coordinator may have replaced the object in between.
+        digest = await asyncio.to_thread(_digest, epoch, contents)
+        if digest != self._uploaded:
+            # A request that fails may still have replaced the object.
+            self._uploaded = None
+            snapshot = MetadataSnapshot(*contents, self._now_ns())
+            await self._upload(await asyncio.to_thread(encode_snapshot, snapshot), epoch)
+            self._uploaded, self._has_uploaded = digest, True
 
     def _report(self, reason: str) -> None:
         # An unavailable or fenced bucket is already reported by the tier.
@@ -152,12 +144,5 @@ class MetadataWriter:
             self._is_failing = True
 
 
-def _fingerprint(snapshot: MetadataSnapshot, epoch: int) -> _Fingerprint:
-    def digest(*parts: object) -> bytes:
-        return hashlib.sha256(msgspec.msgpack.encode(parts)).digest()
-
-    # The epoch counts because another coordinator may have replaced the object in between.
-    return _Fingerprint(
-        digest(epoch, snapshot.covers, snapshot.topics, list(snapshot.subscriptions)),
-        digest(snapshot.offsets, snapshot.subscriptions),
-    )
+def _digest(*parts: object) -> bytes:
+    return hashlib.sha256(msgspec.msgpack.encode(parts)).digest()

@@ -34,6 +34,8 @@ from sprawl.limits import (
 from sprawl.log.cloud.layout import object_day, object_name
 from sprawl.log.cloud.objects import ObjectInfo, Upload
 
+_CLEANUP_RETRY_S = 15
+
 
 class LocalWindow(Struct, frozen=True):
     """A sealed window ``[first_lsn, end_lsn)`` of the local log, with its range of append times.
@@ -183,11 +185,13 @@ class Listed:
     """The result of ``List``: the deletion candidates, and the names that are still referenced.
 
     ``is_final`` means that no unreferenced candidate will ever be committed or uploaded again.
+    ``is_postponed`` means that a slot was unavailable. Uploads continue, and cleanup is retried.
     """
 
     objects: tuple[ObjectInfo, ...]
     named: frozenset[str]
     is_final: bool = False
+    is_postponed: bool = False
 
 
 class UploadsListed(Struct, frozen=True):
@@ -505,6 +509,10 @@ class Mover:
         )
 
     def _cleanup_steps(self, listed: Listed, now_ns: int) -> list[Effect]:
+        if listed.is_postponed:
+            # The retry must not replace the later search for uploads that arrive late.
+            self._late_ns = now_ns + JANITOR_LATE_S * SECOND_NS
+            self._janitor_ns = min(self._late_ns, now_ns + _CLEANUP_RETRY_S * SECOND_NS)
         oldest_ns = min((window.oldest_ns for window in self._windows), default=now_ns)
         if listed.is_final:
             keys = tuple(info.key for _, info in _unreferenced(listed.objects, listed.named))

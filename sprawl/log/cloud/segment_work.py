@@ -116,7 +116,7 @@ class SegmentWork:
         """Copy a segment to ``key`` without its obsolete rows, verify it and return its manifest.
 
         The body has the old manifest, its topics and the obsolete offsets. Nothing is uploaded or
-        returned if no row can be removed, or if a slot's manifest would not fit one log entry.
+        returned if none of them can be removed, or if a slot's manifest would not fit one log entry.
         """
         encoded, topics, obsolete = msgspec.msgpack.decode(call.body, type=_Revision)
         prefix, key = (msgspec.convert(call.members[name], str) for name in ("prefix", "key"))
@@ -128,7 +128,7 @@ class SegmentWork:
         manifest, data = old.rewrite(store.get(prefix + old.key, deadline), topics, obsolete, key)
         new = SegmentManifest(manifest)
         slot_bytes = max(sum(map(len, pieces)) for _, pieces in new.slots(MANIFEST_PIECE_BYTES))
-        if new.records == old.records or slot_bytes > REVISION_SLOT_BYTES_MAX:
+        if (obsolete and new.records == old.records) or slot_bytes > REVISION_SLOT_BYTES_MAX:
             return Response()
         store.put(prefix + key, data, deadline)
         if store.get(prefix + key, deadline) != data:

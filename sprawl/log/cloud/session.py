@@ -43,7 +43,7 @@ from sprawl.log.cloud.history import (
 from sprawl.log.cloud.interfaces import Disk, Peers, ReplicaPositions
 from sprawl.log.cloud.layout import TOPICS_PREFIX, cluster_prefix
 from sprawl.log.cloud.mover import Mover
-from sprawl.log.cloud.recorder import Recorder
+from sprawl.log.cloud.recorder import Recorder, names_of
 from sprawl.log.cloud.remote import RemoteStore
 from sprawl.log.cloud.scheduler import POLL_INTERVAL_S
 
@@ -179,6 +179,16 @@ class BucketSession:
         """Direct all further reads and writes to the prefix of ``cluster_id``."""
         self.cluster_id, self._prefix.path = cluster_id, cluster_prefix(cluster_id)
 
+    async def adopt(self, claim: str) -> None:
+        """Give an empty log the bucket identity of the cluster that it joins."""
+        cluster_id, history = split_claim(claim)
+        states = {CLUSTER_STATE: bytes.fromhex(cluster_id), HISTORY_STATE: bytes.fromhex(history)}
+        await self._disk.put_states(states, [TAKEOVER_STATE])
+        self.set_cluster_id(cluster_id)
+        self.history, self._predecessor, self._inherited_ends = history, "", {}
+        self._ownership.reset()
+        self._ownership.is_owner = False
+
     async def persist_fork_id(self, fork_id: str) -> None:
         """Replace the log's stored cluster id, if any, with the one chosen by ``tier fork``."""
         if fork_id != self._stored_fork_id:
@@ -245,8 +255,8 @@ class BucketSession:
         """
         if self._binding.is_waiting:
             raise Unavailable("waiting for the other nodes", retry_after_s=1)
-        # Both can change during the awaits below. The next call sees the new values.
-        history, predecessor = self.history, self._predecessor
+        # These can change during the awaits below. The next call sees the new values.
+        cluster_id, history, predecessor = self.cluster_id, self.history, self._predecessor
         is_used = self.has_claimed or self._catalogue.segments_count > 0
         # A replica must not write its history id to a second bucket, which it would then mistake
         # for the cluster's. The id of a takeover is new, so no bucket has it yet.
@@ -256,7 +266,7 @@ class BucketSession:
             await self._remote.prepare(may_create=not expects_marker)
             if claims and (
                 expects_marker
-                or not await put_history(self._remote, self.cluster_id, history)
+                or not await put_history(self._remote, cluster_id, history)
                 or predecessor
             ):
                 await self._verify_history(history, predecessor)
@@ -308,7 +318,9 @@ class BucketSession:
         """
         objects = await self._prefix.objects()
         if not ends:
-            self._checked_builds |= await asyncio.to_thread(self._recorder.names)
+            self._checked_builds |= await asyncio.to_thread(
+                names_of, self._catalogue.segment_keys()
+            )
         sizes = {info.key: info.size_bytes for info in objects}
         manifests = {
             build[0]: key for key in sizes if (build := parse_manifest_key(key)) is not None

@@ -18,7 +18,7 @@ from typing import Final
 
 from sprawl._native import SegmentManifest
 from sprawl.clock import SECOND_NS
-from sprawl.errors import Unavailable
+from sprawl.errors import SprawlError, Unavailable
 from sprawl.limits import CLOUD_MANIFEST_APPLY_S, CLOUD_PROBE_INTERVAL_S
 from sprawl.log.catalogue import Catalogue
 from sprawl.log.cloud import mover as plan
@@ -33,7 +33,9 @@ from sprawl.log.cloud.fencing import Fencing
 from sprawl.log.cloud.health import Health
 from sprawl.log.cloud.indexes import Indexes
 from sprawl.log.cloud.interfaces import Disk, Engine, Peers, ReplicaPositions
+from sprawl.log.cloud.janitor import Janitor
 from sprawl.log.cloud.layout import cluster_prefix
+from sprawl.log.cloud.manifest_log import ManifestLog
 from sprawl.log.cloud.metadata import METADATA_KEY
 from sprawl.log.cloud.metadata_writer import MetadataWriter
 from sprawl.log.cloud.mover import Mover
@@ -44,6 +46,7 @@ from sprawl.log.cloud.remote import RemoteStore
 from sprawl.log.cloud.revisions import Revisions
 from sprawl.log.cloud.scheduler import POLL_INTERVAL_S, Scheduler
 from sprawl.log.cloud.session import BucketSession
+from sprawl.log.cloud.slot_service import SlotService
 from sprawl.log.cloud.uploader import Uploader
 from sprawl.log.cloud.window_tracker import WindowTracker
 from sprawl.log.pool import Run
@@ -92,6 +95,7 @@ class CloudTier:
         self._disk: Final = disk
         self._windows: Final = windows
         self._now_ns: Final = now_ns
+        self._peers: Final = peers
         cluster_id = catalogue.owner().for_history(catalogue.history()).fork_id or cluster_id
         indexes = Indexes(store, windows, catalogue, disk)
         self._mover: Final = Mover(
@@ -99,16 +103,31 @@ class CloudTier:
         )
         self._scheduler: Final = Scheduler(self._mover, now_ns)
         self.binding: Final = BucketBinding(remote, catalogue, disk, peers)
-        self.recorder: Final[Recorder] = Recorder(
-            remote=remote,
-            prefix=cluster_prefix(cluster_id),
+        manifests = ManifestLog(
+            engine=engine,
+            disk=disk,
+            windows=windows,
+            catalogue=catalogue,
+            positions=positions,
+            now_ns=now_ns,
+        )
+        self.slots: Final = SlotService(
+            manifests,
             engine=engine,
             disk=disk,
             store=store,
             catalogue=catalogue,
             indexes=indexes,
             now_ns=now_ns,
-            positions=positions,
+        )
+        self.recorder: Final[Recorder] = Recorder(
+            remote=remote,
+            prefix=cluster_prefix(cluster_id),
+            service=self.slots,
+            disk=disk,
+            store=store,
+            catalogue=catalogue,
+            now_ns=now_ns,
             peers=peers,
             history=lambda: self.session.history,
             # The session depends on the recorder, so it is looked up late.
@@ -162,14 +181,14 @@ class CloudTier:
             windows=windows,
             catalogue=catalogue,
             now_ns=now_ns,
-            is_coordinator=self._is_coordinator,
+            is_leader=lambda: bool(engine.led_slots()),
             # Waiting for the other nodes can take arbitrarily long.
             trusts_indexes=not self.binding.is_waiting,
         )
         self.expediter: Final = Expediter(
             scheduler=self._scheduler,
             coordinator=self._coordinator,
-            tracker=self._tracker,
+            catalogue=catalogue,
             health=self._health,
             engine=engine,
             disk=disk,
@@ -177,7 +196,6 @@ class CloudTier:
             indexes=indexes,
             now_ns=now_ns,
             peers=peers,
-            is_coordinator=self._is_coordinator,
         )
         self._builder: Final = SegmentBuilder(
             remote=remote,
@@ -190,6 +208,12 @@ class CloudTier:
             indexes=indexes,
             peers=peers,
         )
+        self.revisions: Final = Revisions(
+            self.recorder, engine, owner_epoch=self._metadata_epoch, now_ns=now_ns
+        )
+        self.janitor: Final = Janitor(
+            self.recorder, store, disk, now_ns=now_ns, on_stray_revision=self.revisions.invalidate
+        )
         self._uploader: Final = Uploader(
             scheduler=self._scheduler,
             session=self.session,
@@ -198,6 +222,7 @@ class CloudTier:
             builder=self._builder,
             coordinator=self._coordinator,
             expediter=self.expediter,
+            janitor=self.janitor,
             recorder=self.recorder,
             health=self._health,
             disk=disk,
@@ -224,15 +249,14 @@ class CloudTier:
         self._metadata: Final = MetadataWriter(
             engine=engine,
             store=store,
-            catalogue=catalogue,
+            recorder=self.recorder,
             now_ns=now_ns,
             epoch=self._metadata_epoch,
             upload=self._upload_metadata,
         )
-        revisions = Revisions(
-            self.recorder, catalogue, engine, owner_epoch=self._metadata_epoch, now_ns=now_ns
+        self.rewriter: Final = SegmentRewriter(
+            engine, catalogue, self.revisions, run, peers=peers, is_writable=self._owns_bucket
         )
-        self.rewriter: Final = SegmentRewriter(engine, catalogue, revisions, run)
 
     async def open(self) -> None:
         """Connect to the bucket. Raises StoreRefused or StartError if the node must not start."""
@@ -245,6 +269,7 @@ class CloudTier:
     async def stop(self) -> None:
         """Stop the metadata writer, pending reads and the worker process."""
         await self._metadata.stop()
+        self.slots.stop()
         await self.reads.stop()
         await self._worker.stop()
 
@@ -275,6 +300,28 @@ class CloudTier:
         if windows := self._windows.all:
             self.expediter.request(windows[-1].end_lsn)
 
+    async def flush(self) -> None:
+        """Schedule everything in the local log for immediate upload."""
+        await self._disk.evict_memory()
+        self.ask()
+
+    async def flush_cluster(self) -> None:
+        """Schedule the messages of all slots for upload. Raises Unavailable if a leader fails to."""
+        await self.flush()
+        if not self._disk.is_replica or (peers := self._peers()) is None:
+            return
+        try:
+            await asyncio.gather(*map(peers.flush, peers.uploaders()))
+        except SprawlError as error:
+            detail = f"a slot leader did not schedule its upload: {error.detail}"
+            raise Unavailable(detail, retry_after_s=1) from error
+        # The other leaders have checkpointed their subscriptions now.
+        self._metadata.request()
+
+    async def watermarks(self) -> dict[int, int]:
+        """Return the upload watermarks in the local catalogue."""
+        return dict(await asyncio.to_thread(self.catalogue.covers))
+
     def make_room(self, *, ahead_bytes: int = 0) -> None:
         """Free disk space by uploading the oldest sealed log windows, regardless of their age.
 
@@ -294,7 +341,7 @@ class CloudTier:
 
     def stats(self) -> CloudStats:
         """Return the status and statistics of the tier."""
-        covered_lsn = self._mover.covered_lsn
+        covered_lsn = max(self._mover.covered_lsn, self._tracker.covered_lsn)
         waiting = [w for w in self._windows.all if w.records and w.end_lsn > covered_lsn]
         now_ns = self._now_ns()
         stats = self.reads.stats
@@ -334,9 +381,6 @@ class CloudTier:
             return "", ""
         return "failing" if self.session.is_connected else "unreachable", self._health.error
 
-    def _is_coordinator(self) -> bool:
-        return self.recorder.epoch is not None
-
     async def _run_once_bound(self) -> None:
         await self.session.wait_for_binding()
         await asyncio.gather(
@@ -359,8 +403,11 @@ class CloudTier:
         """On the coordinator, commit or clean up abandoned uploads every second."""
         while True:
             await asyncio.sleep(POLL_INTERVAL_S)
-            if self.recorder.permits.is_busy and not self._ownership.fence_reason:
+            is_busy = self.recorder.permits.is_busy or self.recorder.has_open_builds
+            if is_busy and not self._ownership.fence_reason:
                 await self._health.attempt(self.recorder.resolve_permits())
+            if self.revisions.has_strays:
+                await self._health.attempt(self.revisions.recover())
 
     async def _switch_prefix(self, fork_id: str) -> None:
         """Switch to the new bucket prefix that ``tier fork`` committed. Idempotent."""
@@ -373,10 +420,12 @@ class CloudTier:
             _log.warning("the cloud tier continues under the new prefix %s", self._prefix.path)
         await self.session.persist_fork_id(fork_id)
 
+    def _owns_bucket(self) -> bool:
+        return self.session.is_bound() and self._ownership.is_owner
+
     def _metadata_epoch(self) -> int | None:
         """Return the coordinator epoch if this node has caught up and owns the bucket."""
-        owns_bucket = self.session.is_bound() and self._ownership.is_owner
-        return self.recorder.epoch if owns_bucket and self._mover.has_cleaned_up else None
+        return self.recorder.epoch if self._owns_bucket() and self._mover.has_cleaned_up else None
 
     async def _upload_metadata(self, data: bytes, epoch: int) -> None:
         await self._ownership.acquire()

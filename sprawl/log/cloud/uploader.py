@@ -21,12 +21,14 @@ from sprawl.log.cloud.coordinator_client import (
 from sprawl.log.cloud.expediter import Expediter
 from sprawl.log.cloud.health import Health
 from sprawl.log.cloud.interfaces import Disk
-from sprawl.log.cloud.layout import SUBSCRIPTIONS_KEY
+from sprawl.log.cloud.janitor import Janitor
+from sprawl.log.cloud.layout import DATA_PREFIX, SUBSCRIPTIONS_KEY
 from sprawl.log.cloud.mover import BuiltObject, LocalWindow
 from sprawl.log.cloud.objects import Upload
 from sprawl.log.cloud.recorder import Recorder
 from sprawl.log.cloud.scheduler import POLL_INTERVAL_S, Scheduler
 from sprawl.log.cloud.session import BucketSession
+from sprawl.log.cloud.slot_leaders import SlotsUnavailable
 from sprawl.log.cloud.window_tracker import WindowTracker
 
 _log: Final = logging.getLogger("sprawl.log")
@@ -56,6 +58,7 @@ class Uploader:
         coordinator: CoordinatorClient,
         expediter: Expediter,
         recorder: Recorder,
+        janitor: Janitor,
         health: Health,
         disk: Disk,
     ) -> None:
@@ -68,6 +71,7 @@ class Uploader:
         self._coordinator: Final = coordinator
         self._expediter: Final = expediter
         self._recorder: Final = recorder
+        self._janitor: Final = janitor
         self._health: Final = health
         self._disk: Final = disk
         self._build: WindowBuild | None = None
@@ -108,7 +112,7 @@ class Uploader:
                 event = plan.Failed(
                     f"{_STEP_NAMES[type(effect)]}: {error.detail}",
                     needs_rebuild=isinstance(error, BuildMismatch | PermitRevoked),
-                    is_transient=isinstance(error, CoordinatorUnavailable),
+                    is_transient=isinstance(error, CoordinatorUnavailable | SlotsUnavailable),
                 )
             self._scheduler.report(event)
             session.refresh_health()
@@ -170,13 +174,15 @@ class Uploader:
                     await self._commit_with_permit(build.permit)
                     return plan.PartDone()
                 await self._commit_locally(build)
+                if self._disk.is_replica:
+                    return plan.PartDone()
             case plan.Drop(window):
                 await self._drop(window)
             case plan.List():
                 if not self._session.has_claimed:
                     # An empty log that may still join a cluster has not claimed a prefix.
                     return plan.Listed((), frozenset())
-                return await self._recorder.clean_up()
+                return await self._janitor.clean_up()
             case plan.ListUploads():
                 prefix = self._recorder.prefix
                 return plan.UploadsListed(tuple(await prefix.remote.uploads(prefix.path)))
@@ -240,17 +246,14 @@ class Uploader:
     async def _commit_locally(self, build: WindowBuild) -> None:
         """Commit the manifest records of an upload that began on a standalone node."""
         self._uncommitted_keys.clear()
-        ends = {slot: build.window.end_lsn for slot, _ in build.records}
-        async with self._recorder.commit_lock:
-            # If this node fails mid-commit, the next coordinator needs the name to finish it.
-            name = build.name if self._disk.is_replica else ""
-            if name:
-                await self._recorder.set_open_build(name, build.epoch)
-            await self._recorder.commit_records(build.records, ends, build.epoch)
-            if name:
-                await self._recorder.set_open_build("", build.epoch)
-            if build.objects:
-                await self._recorder.publish_commits()
+        recorder = self._recorder
+        async with recorder.commit_lock:
+            if not self._disk.is_replica:
+                await recorder.commit_standalone(build.records, build.window.end_lsn, build.epoch)
+            elif build.name:
+                await recorder.commit_build(build.name, build.records, build.epoch)
+            if keys := [one.key for one in build.objects if one.key.startswith(DATA_PREFIX)]:
+                await recorder.publish_commits(keys)
 
     async def _drop(self, window: LocalWindow) -> None:
         await self._tracker.drop(window)

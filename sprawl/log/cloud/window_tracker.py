@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Final
 
 from sprawl.clock import SECOND_NS
-from sprawl.limits import CLOUD_MANIFEST_APPLY_S, COVERED_KEPT_S
+from sprawl.limits import COVERED_KEPT_S
 from sprawl.log.catalogue import Catalogue
 from sprawl.log.cloud import mover as plan
 from sprawl.log.cloud.covered import CoveredWindows
@@ -32,7 +32,7 @@ class WindowTracker:
         windows: Windows,
         catalogue: Catalogue,
         now_ns: Callable[[], int],
-        is_coordinator: Callable[[], bool],
+        is_leader: Callable[[], bool],
         trusts_indexes: bool,
     ) -> None:
         self._mover: Final = mover
@@ -41,7 +41,7 @@ class WindowTracker:
         self._windows: Final = windows
         self._catalogue: Final = catalogue
         self._now_ns: Final = now_ns
-        self._is_coordinator: Final = is_coordinator
+        self._is_leader: Final = is_leader
         self._covered: Final = CoveredWindows(store, windows, catalogue, engine, now_ns)
         # (end LSN, time first seen) of uploaded ranges that are retained for lagging replicas.
         self._retained: Final[deque[tuple[int, int]]] = deque()
@@ -50,8 +50,9 @@ class WindowTracker:
         self._verified_lsn = windows.all[-1].end_lsn if windows.all and trusts_indexes else 0
         # The disk needs the space below this LSN.
         self._pressure_lsn = 0
-        self._last_seal_ns = 0
         self.dropped_count = 0
+        self.covered_lsn = 0
+        """On a replica, the end of the windows with nothing to upload, even if still in memory."""
 
     async def report_sealed(self) -> None:
         """Tell the upload planner which log windows were evicted from memory or deleted."""
@@ -77,7 +78,8 @@ class WindowTracker:
     async def report_covered(self) -> None:
         """On a replica, tell the upload planner which log windows are uploaded and droppable."""
         if self._disk.is_replica:
-            end_lsn = await asyncio.to_thread(self._covered.end, self._reported_lsn)
+            self.covered_lsn = await asyncio.to_thread(self._covered.end, self._engine.head_lsn())
+            end_lsn = min(self.covered_lsn, self._reported_lsn)
             self._release(end_lsn)
             self._mover.receive(plan.Released(self._released_lsn), self._now_ns())
             self._mover.receive(plan.Covered(end_lsn), self._now_ns())
@@ -88,9 +90,9 @@ class WindowTracker:
         self._released_lsn = max(self._released_lsn, end_lsn)
 
     def urgent_drop(self) -> LocalWindow | None:
-        """Return the uploaded window that a non-coordinator should drop now to free disk space."""
+        """Return the uploaded window to drop now to free disk space."""
         window = self._mover.droppable
-        if self._is_coordinator() or window is None or window.end_lsn > self._pressure_lsn:
+        if not self._disk.is_replica or window is None or window.end_lsn > self._pressure_lsn:
             return None
         return window
 
@@ -102,30 +104,18 @@ class WindowTracker:
                 await self._disk.release_to_cloud(oldest, unreadable)
                 self.dropped_count += 1
 
-    async def seal_under_pressure(self) -> None:
-        """Seal a window at most every ``CLOUD_MANIFEST_APPLY_S`` while disk space depends on an upload.
-
-        Nodes other than the coordinator apply manifest records only when they seal a window.
-        """
-        is_waiting = not self._is_coordinator() and self._pressure_lsn > self._mover.covered_lsn
-        is_due = self._now_ns() - self._last_seal_ns >= CLOUD_MANIFEST_APPLY_S * SECOND_NS
-        is_local = any(oldest.end_lsn <= self._pressure_lsn for oldest in self._windows.all[:1])
-        if is_waiting and is_due and is_local:
-            self._last_seal_ns = self._now_ns()
-            await self._disk.seal_until_now()
-
     def _release(self, covered_lsn: int) -> None:
         """Allow dropping the uploaded log windows below ``covered_lsn`` after a delay.
 
         The delay, ``COVERED_KEPT_S``, lets a replica that was briefly offline catch up from this
-        disk. The coordinator skips it for windows that all replicas have.
+        disk. A leader skips it for windows that all of its followers have.
         """
         now_ns = self._now_ns()
         if not self._retained or self._retained[-1][0] < covered_lsn:
             self._retained.append((covered_lsn, now_ns))
         while self._retained and now_ns - self._retained[0][1] >= COVERED_KEPT_S * SECOND_NS:
             self._released_lsn = max(self._released_lsn, self._retained.popleft()[0])
-        if self._is_coordinator():
+        if self._is_leader():
             self._released_lsn = max(self._released_lsn, self._engine.shared_lsn())
 
 

@@ -387,7 +387,7 @@ async def test_replication_waits_for_an_interrupted_commit(
     (window,) = house.tier.windows.all
     built = await cloud._builder.build(local_window(window))
     some = built.records[:2]
-    await cloud.recorder.commit_records(some, {slot: window.end_lsn for slot, _ in some}, 0)
+    await cloud.recorder.commit_standalone(some, window.end_lsn, 0)
     assert await cloud.admission.prepare_source() == "a cloud upload has not finished"
     moving = asyncio.ensure_future(cloud.run())
     await until(lambda: cloud.stats().moved_windows > 0)

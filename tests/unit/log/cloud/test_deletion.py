@@ -52,7 +52,7 @@ async def test_released_segment_stays_for_the_grace_period(house, cloud, place, 
     house.engine.sweep(house.now_ns)
     for elapsed_s, count in ((0, 1), (grace.RELEASED_GRACE_S - 1, 1), (1, 0)):
         house.now_ns += elapsed_s * SECOND
-        await cloud.recorder.clean_up()
+        await cloud.janitor.clean_up()
         assert len(segments(place)) == count
         assert verified(place)[1] == []
     assert list(top.glob("_sprawl/topics/*/*")) == []
@@ -64,14 +64,14 @@ async def test_only_announced_uploads_are_discarded(house, cloud, top):
     aborted, foreign = (f"data/day=2020-01-01/{c * 32}-0000.parquet" for c in "ab")
     await recorder.begin_upload([aborted])
     await asyncio.gather(*(recorder.prefix.put(key, b"rows") for key in (aborted, foreign)))
-    assert [info.key for info in (await recorder.clean_up()).objects] == [aborted]
+    assert [info.key for info in (await cloud.janitor.clean_up()).objects] == [aborted]
 
     await recorder.discard([aborted], ())
     (trashed,) = top.glob("_sprawl/trash/data/*/*")
     assert (trashed.read_bytes(), (top / aborted).exists()) == (b"rows", False)
     for age_s, exists in ((grace.ABORTED_GRACE_S - 1, True), (grace.ABORTED_GRACE_S + 1, False)):
         os.utime(trashed, ns=(0, house.now_ns - age_s * SECOND))
-        await recorder.clean_up()
+        await cloud.janitor.clean_up()
         assert trashed.exists() == exists
     assert (top / foreign).exists()
 

@@ -8,6 +8,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 
 from sprawl._native import Replicas, SegmentManifest, SlotTable, slot_of
@@ -16,9 +17,11 @@ from sprawl.cluster.control.commands import FEATURE_PRUNING, Member
 from sprawl.cluster.tiering_rpc import TieringRpc
 from sprawl.errors import Unavailable
 from sprawl.limits import SLOTS_COUNT
-from sprawl.log.cloud import recorder
+from sprawl.log.catalogue import slot_records
+from sprawl.log.cloud import slot_leaders
 from sprawl.log.cloud.mover import List, Listed
 from sprawl.log.cloud.place import StorePlace
+from sprawl.log.cloud.slot_requests import Append, SlotRequest
 from sprawl.log.cloud.tier import CloudTier
 from sprawl.log.cloud.window_tracker import local_window
 from sprawl.log.snapshot.receive import install_copy
@@ -163,28 +166,31 @@ async def test_records_from_a_non_coordinator_are_rejected(
     async with two(worker, place, tmp_path) as (one, other):
         peers = other.cloud._coordinator._peers()
         assert peers is not None
+        request = SlotRequest({0: 1}, Append(dict(slot_records([(0, 0, 0, 0)], []))))
         head_lsn = one.house.engine.head_lsn()
         with pytest.raises(Unavailable, match="is no longer the coordinator"):
-            await peers.record([(slot_of(TOPICS[-1], 0), [(b"k", b"v")])])
+            await peers.call_leader(ONE, msgspec.msgpack.encode(request))
         assert one.house.engine.head_lsn() == head_lsn
 
 
 async def test_append_retries_during_a_leader_change(
     worker: Worker, place: StorePlace, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(recorder, "_LEADER_WAIT_S", 60)
+    monkeypatch.setattr(slot_leaders, "LEADER_WAIT_S", 60)
     async with two(worker, place, tmp_path) as (one, other), replicating(one, other):
         slot = slot_of(THEIRS[0], 0)
         replicas = Replicas(other.house.engine)
         replicas.rest([(slot, 1)], other.house.now_ns)
         one.cloud.lead(1)
-        end = one.cloud.recorder.ends()[slot]
-        appending = asyncio.ensure_future(one.cloud.recorder._append([(slot, [(b"k", b"v")])], 1))
+        watermark = slot_records([(slot, 0, 0, 0)], [])
+        appending = asyncio.ensure_future(
+            one.cloud.recorder.commit_records(watermark, 1, waits=True)
+        )
         await asyncio.wait({appending}, timeout=0.1)
         assert not appending.done()
         replicas.lead([(slot, 1)], [(0, True)], other.house.now_ns)
-        await appending
-        await until(lambda: one.cloud.recorder.ends()[slot] > end)
+        assert await appending == set()
+        assert other.cloud.catalogue.cover(slot) == 0
 
 
 async def test_new_coordinator_catches_up_before_cleanup(
@@ -200,7 +206,7 @@ async def test_new_coordinator_catches_up_before_cleanup(
         built = await one.cloud._builder.build(local_window(one.house.tier.windows.all[-1]))
         apply_table(one, slot_table(TWO), is_counted=False)
         writing = asyncio.ensure_future(write(one.house))
-        await one.cloud.recorder.append([one for one in built.records if one[0]])
+        await one.cloud.slots.log.append([one for one in built.records if one[0]])
         await cancel_tasks(writing)
         other.cloud.lead(2)
         listing = asyncio.ensure_future(other.cloud._uploader._perform(List()))

@@ -266,7 +266,7 @@ async def test_log_becomes_replicated_only_after_a_standalone_commit_ends(
         await house.publish(topic, EACH)
     await house.tier.evict_memory()
     is_halfway, resume = asyncio.Event(), asyncio.Event()
-    record = Recorder.commit_records
+    record = Recorder.commit_standalone
 
     async def halt(self: Recorder, recorded: Any, *rest: Any) -> None:
         await record(self, recorded[:2], *rest)
@@ -274,7 +274,7 @@ async def test_log_becomes_replicated_only_after_a_standalone_commit_ends(
         await resume.wait()
         await record(self, recorded[2:], *rest)
 
-    monkeypatch.setattr(Recorder, "commit_records", halt)
+    monkeypatch.setattr(Recorder, "commit_standalone", halt)
     writing = asyncio.ensure_future(write(house))
     cloud.ask()
     moving = asyncio.ensure_future(cloud.run())
@@ -336,14 +336,14 @@ async def test_next_leader_finishes_an_interrupted_upload(
     owner = Uploader if dies == "_drop" else Recorder
     act = getattr(owner, name)
 
-    async def die(self: object, first: Any, *rest: Any) -> None:
+    async def die(self: object, first: Any, *rest: Any, **named: Any) -> None:
         if not cloud.stats().uploaded_bytes:
             # This window has only internal records.
-            await act(self, first, *rest)
+            await act(self, first, *rest, **named)
             return
         if dies == "half":
             # Only some slots are committed.
-            await act(self, first[:2], *rest)
+            await act(self, first[:2], *rest, **named)
         is_dead.set()
         await asyncio.Event().wait()
 

@@ -1,0 +1,110 @@
+"""The cloud tier's requests to slot leaders, and their response."""
+
+from typing import Annotated, TypeVar
+
+import msgspec
+from msgspec import Meta, Struct
+
+from sprawl.errors import LinkBroken
+from sprawl.limits import SLOTS_COUNT
+
+Slot = Annotated[int, Meta(ge=0, lt=SLOTS_COUNT)]
+_Number = Annotated[int, Meta(ge=0)]
+
+T = TypeVar("T")
+
+
+class _Message(Struct, array_like=True, forbid_unknown_fields=True):
+    pass
+
+
+class Append(_Message, tag=1):
+    """Commit manifest records, atomically for each slot. Repeating the request changes nothing."""
+
+    records: dict[Slot, list[tuple[bytes, bytes]]]
+
+
+class GetCovers(_Message, tag=2):
+    """Report ``covers``."""
+
+
+class ListSegments(_Message, tag=3):
+    """Report ``segments``."""
+
+
+class Expire(_Message, tag=4):
+    """Apply TTLs, remove the unreadable segments among ``release``, and report the remaining ones.
+
+    Fills ``segments`` and ``readable``.
+    """
+
+    release: list[str] = []
+
+
+class LocateUpload(_Message, tag=5):
+    """Compare an upload's last sequences with the log, and report ``ahead`` and ``pending``."""
+
+    lasts: dict[Slot, _Number]
+
+
+class CountPieces(_Message, tag=6):
+    """Report ``pieces`` for one segment, given its last sequences and its part number."""
+
+    lasts: dict[Slot, _Number]
+    part: Annotated[int, Meta(ge=0, lt=1 << 16)]
+
+
+class GetState(_Message, tag=7):
+    """Report ``covers``, ``subscriptions`` and, if requested, ``offsets``."""
+
+    with_offsets: bool = False
+
+
+Operation = Append | GetCovers | ListSegments | Expire | LocateUpload | CountPieces | GetState
+
+
+class SlotRequest(_Message):
+    """An operation on the slots that the receiver leads in the given epochs."""
+
+    epochs: dict[Slot, _Number]
+    operation: Operation
+
+
+class SlotReport(Struct, omit_defaults=True):
+    """The result of an operation for ``slots``. It says nothing about any other slot."""
+
+    slots: list[Slot] = []
+    covers: dict[Slot, int] = {}
+    """Upload watermarks."""
+    segments: list[str] = []
+    """Keys of the segments that the slots reference."""
+    readable: list[str] = []
+    """Those of them in which the slots have readable records."""
+    ahead: bool = False
+    """Whether the upload reaches past the end of the log."""
+    pending: bool = False
+    """Whether it has entries that the log has yet to upload."""
+    pieces: dict[Slot, int] = {}
+    subscriptions: dict[bytes, bytes] = {}
+    offsets: list[tuple[int, int, int, int]] = []
+    """See ``MetadataSnapshot.offsets``."""
+
+    def merge(self, other: "SlotReport") -> None:
+        """Add the result for further slots."""
+        self.slots += other.slots
+        self.covers |= other.covers
+        self.segments = list(dict.fromkeys(self.segments + other.segments))
+        self.readable = list(dict.fromkeys(self.readable + other.readable))
+        self.ahead |= other.ahead
+        self.pending |= other.pending
+        self.pieces |= other.pieces
+        self.subscriptions |= other.subscriptions
+        self.offsets += other.offsets
+
+
+def decode_message(body: bytes, kind: type[T]) -> T:
+    """Parse a peer's MessagePack message. Raises LinkBroken."""
+    try:
+        return msgspec.msgpack.decode(body, type=kind)
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+        raise LinkBroken(f"invalid cloud tier message: {error}") from error
