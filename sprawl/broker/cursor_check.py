@@ -1,43 +1,38 @@
 """Reject a subscription's start cursor if the log was restored after the cursor was issued.
 
 A seek cannot wait for I/O, so it only checks messages in memory. This module runs the check of a
-topic read, which also covers the disk and cloud tiers.
+topic read, which also covers the disk and cloud tiers, on the leader of each partition.
 """
+
+from collections.abc import Sequence
 
 import orjson
 
 from sprawl._native import cursor_decode, cursor_encode
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine, Reader
-from sprawl.errors import Expired, InvalidRequest, SprawlError
+from sprawl.delivery.positions import PositionResolver, cursor_entries
+from sprawl.delivery.shard_rpc import CursorEntry
+from sprawl.errors import Expired, SprawlError
 
-_Entry = tuple[int, int, int, int]
-"""A cursor entry: topic id, partition, stamp and next offset."""
 
-
-async def reject_diverged_cursor(engine: Engine, disk: DiskWaits, start: str, now_ns: int) -> None:
+async def reject_diverged_cursor(
+    engine: Engine, disk: DiskWaits, positions: PositionResolver, start: str, now_ns: int
+) -> None:
     """Raise Expired (``cursor_diverged``) if cursor ``start`` is past messages lost in a restore.
 
     The error carries a cursor to resume from. Raises Unavailable if a tier cannot be read. Other
     invalid positions are left to the seek.
     """
-    if not start.startswith("cursor:"):
+    if not (entries := cursor_entries(start)):
         return
-    try:
-        entries = cursor_decode(start.removeprefix("cursor:"))
-    except InvalidRequest:
-        return
-    topics = engine.topics_for_segment(sorted({entry[0] for entry in entries}))
-    names = {topic_id: name for topic_id, name, _ in topics}
-    rewound: dict[_Entry, _Entry] = {}
-    for entry in entries:
-        topic = names.get(entry[0])
-        reader = None if topic is None else _open_reader(engine, topic, entry, now_ns)
-        if reader is not None and (offset := await _first_unseen(reader, disk, now_ns)) is not None:
-            rewound[entry] = (*entry[:3], offset)
-    if rewound:
+    if positions.is_local:
+        found = await rewind_cursor(engine, disk, entries, now_ns)
+    else:
+        found = await positions.check_cursor(_with_topics(engine, entries))
+    if rewound := {entry[:2]: entry for entry in sorted(found)}:
         _, partition, _, offset = next(iter(rewound.values()))
-        cursor = cursor_encode([rewound.get(entry, entry) for entry in entries])
+        cursor = cursor_encode([rewound.get(entry[:2], entry) for entry in entries])
         raise Expired(
             "the log was restored to an earlier state after this cursor was issued: messages of "
             f"partition {partition} from offset {offset} on were lost and their ids are reused; "
@@ -47,7 +42,26 @@ async def reject_diverged_cursor(engine: Engine, disk: DiskWaits, start: str, no
         )
 
 
-def _open_reader(engine: Engine, topic: str, entry: _Entry, now_ns: int) -> Reader | None:
+async def rewind_cursor(
+    engine: Engine, disk: DiskWaits, entries: Sequence[CursorEntry], now_ns: int
+) -> list[CursorEntry]:
+    """Return the diverged entries of local partitions, rewound to their first unseen message."""
+    rewound = []
+    for topic, entry in _with_topics(engine, entries):
+        reader = _open_reader(engine, topic, entry, now_ns)
+        if reader is not None and (offset := await _first_unseen(reader, disk, now_ns)) is not None:
+            rewound.append((*entry[:3], offset))
+    return rewound
+
+
+def _with_topics(engine: Engine, entries: Sequence[CursorEntry]) -> list[tuple[str, CursorEntry]]:
+    """Pair each entry with its topic's name, omitting unknown topics."""
+    topics = engine.topics_for_segment(sorted({entry[0] for entry in entries}))
+    names = {topic_id: name for topic_id, name, _ in topics if name is not None}
+    return [(names[entry[0]], entry) for entry in entries if entry[0] in names]
+
+
+def _open_reader(engine: Engine, topic: str, entry: CursorEntry, now_ns: int) -> Reader | None:
     """Open a reader at a cursor's position in one partition. Return None if that does not exist."""
 
     def open_at(start: str) -> Reader:
@@ -59,7 +73,7 @@ def _open_reader(engine: Engine, topic: str, entry: _Entry, now_ns: int) -> Read
     except SprawlError as error:
         if error.code != "offset_out_of_range":
             return None
-    # A follower's log can end before the cursor. Check the messages that it has.
+    # The log can end before the cursor. Check the messages that it has.
     ((*_, end),) = cursor_decode(open_at("latest").cursor)
     return open_at(f"cursor:{cursor_encode([(*entry[:3], end)])}")
 

@@ -133,7 +133,7 @@ class DeliveryExplainer(Struct, frozen=True):
         letter = await self._find_last(live.config.dead_letter, state.append_ns, headers)
         if letter is None:
             found = self._describe(state)
-            if found.state == "skipped" or self._has_all_letters():
+            if found.state == "skipped" or await self._has_all_letters():
                 return found
             return replace(found, reason=f"{found.reason}, or its dead letter has been removed")
         action = (await self.redrives.ledger(live)).action_on(letter["id"])
@@ -149,10 +149,12 @@ class DeliveryExplainer(Struct, frozen=True):
         reason = f"after a redrive, {found.reason}"
         return replace(found, reason=reason, dead_letter=letter["id"], redriven=True)
 
-    def _has_all_letters(self) -> bool:
-        topic = self.engine.topic_get(self.live.config.dead_letter)
-        partitions = topic["partitions"] if topic else []
-        return bool(partitions) and all(one["records"] >= one["high_offset"] for one in partitions)
+    async def _has_all_letters(self) -> bool:
+        try:
+            topic = await self.api.get(f"/v1/topics/{self.live.config.dead_letter}")
+        except NotFound:
+            return False
+        return all(one["records"] >= one["high_offset"] for one in topic["partitions"])
 
     async def _find_last(
         self, topic: str, since_ns: int, headers: dict[str, str]

@@ -6,7 +6,6 @@ from typing import Final
 
 from sprawl.broker import subscription_access
 from sprawl.broker.engine import Engine
-from sprawl.broker.group_offsets import await_replicated, clamp_offsets
 from sprawl.broker.legacy_subscriptions import IDLE_EXPIRY_S
 from sprawl.broker.legacy_subscriptions import Subscriptions as LoggedSubscriptions
 from sprawl.delivery.config import SubscriptionConfig, read_config
@@ -51,8 +50,7 @@ class TemporarySubscriptions:
             before = self._topics_of(name)
             added = set(config.topics) - set(before)
             committed = self.groups.committed_in(group, added) if group else ()
-            await await_replicated(self.engine, committed)
-            offsets = clamp_offsets(self.engine, committed)
+            offsets = await self.delivery.positions.clamp(committed)
             resolve = self.delivery.positions.resolve
             positions = await resolve(name, config, config.start, offsets) if added else None
             # Another request may have changed the subscription during the waits.

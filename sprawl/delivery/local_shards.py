@@ -22,10 +22,12 @@ from sprawl.delivery.shard_lifecycle import Read, ShardLifecycle
 from sprawl.delivery.shard_rpc import (
     Acknowledge,
     Address,
+    ClampOffsets,
     Directive,
     FlushDeadLetters,
     GetStats,
     Inspect,
+    ListHolds,
     NextChunk,
     Pull,
     Query,
@@ -221,15 +223,22 @@ class LocalShards:
         return response
 
     async def _query(self, slots: Slots, query: Query) -> object:
-        if isinstance(query, Resolve):
-            return self._delivery.positions.handle(slots, query)
         # Commits caused by a local fsync trigger no notification.
         self._learn()
-        if isinstance(query, ReadStarts):
-            return await self.lifecycle.read_starts(query.numbers)
-        if slots & self._delivery.table.served:
+        served = self._delivery.table.served
+        if slots & (served if isinstance(query, ListHolds) else ~served):
             raise not_leader_error()
-        return self._holds.revisions(slots)
+        match query:
+            case ListHolds():
+                return self._holds.revisions(slots)
+            case ReadStarts(numbers):
+                return await self.lifecycle.read_starts(numbers)
+            case Resolve():
+                return self._delivery.positions.resolve_locally(slots, query)
+            case ClampOffsets(offsets):
+                return self._delivery.positions.clamp_locally(offsets)
+            case _:
+                return await self._edge.rewind_cursor(query.entries)
 
     async def _take(self, live: LiveSubscription, take: Pull, response: Response) -> None:
         live.expire()

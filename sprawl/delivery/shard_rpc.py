@@ -31,14 +31,17 @@ STARTS_BATCH_MAX: Final = 64
 
 _T = TypeVar("_T")
 _U64 = Annotated[int, Meta(ge=0)]
+_U16 = Annotated[int, Meta(ge=0, lt=2**16)]
 _U32 = Annotated[int, Meta(ge=0, lt=2**32)]
 _I63 = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 
-Position = tuple[tuple[_U64, Annotated[int, Meta(ge=0, lt=2**16)]], _I63, _I63]
+Position = tuple[tuple[_U64, _U16], _I63, _I63]
 """A seek target: (topic id, partition), next offset, and an unresolved append time or 0."""
 
+CursorEntry = tuple[_U64, _U16, _U32, _U64]
+"""Topic id, partition, stamp and next offset."""
 
-KeyReport = tuple[_U64, list[Annotated[int, Meta(ge=0, lt=2**16)]], _I63, list[tuple[_I63, _U64]]]
+KeyReport = tuple[_U64, list[_U16], _I63, list[tuple[_I63, _U64]]]
 """Topic id, partitions, complete-until time, and (append time, hash) of unsettled keys."""
 
 
@@ -141,7 +144,7 @@ class Inspect(_Request, tag=9):
     """Return the delivery state of one message."""
 
     topic_id: _U64
-    partition: Annotated[int, Meta(ge=0, lt=2**16)]
+    partition: _U16
     offset: _I63
 
 
@@ -152,7 +155,7 @@ class Resolve(_Request, tag=10):
     name: str
     topics: tuple[str, ...]
     dead_letter: str
-    start: str | Sequence[tuple[str, Annotated[int, Meta(ge=0, lt=2**16)], _U64]]
+    start: str | Sequence[tuple[str, _U16, _U64]]
 
 
 class ReadStarts(_Request, tag=11):
@@ -168,7 +171,19 @@ class ListHolds(_Request, tag=12):
     """
 
 
-Query = Resolve | ReadStarts | ListHolds
+class ClampOffsets(_Request, tag=13):
+    """Limit each (topic, partition, offset) to the end of its partition."""
+
+    offsets: list[tuple[str, _U32, _U64]]
+
+
+class CheckCursor(_Request, tag=14):
+    """Return the entries that are past messages lost in a restore, rewound to the first of those."""
+
+    entries: list[CursorEntry]
+
+
+Query = Resolve | ReadStarts | ListHolds | ClampOffsets | CheckCursor
 """A read-only request that needs no shard. Its result is MessagePack in ``Response.data``."""
 
 Request = (

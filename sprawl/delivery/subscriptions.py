@@ -7,7 +7,7 @@ before they respond.
 import logging
 import secrets
 from bisect import bisect_left
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from heapq import merge
 from itertools import islice, takewhile
 from operator import attrgetter
@@ -38,7 +38,7 @@ from sprawl.delivery.redrive_topics import redrive_topics
 from sprawl.delivery.registry import Registry, SubscriptionInfo
 from sprawl.delivery.remote_shards import remote_shards_of
 from sprawl.delivery.scheduler import Scheduler
-from sprawl.delivery.shard_rpc import Form, Inspect, MessageState, RejectedLetter
+from sprawl.delivery.shard_rpc import CursorEntry, Form, Inspect, MessageState, RejectedLetter
 from sprawl.delivery.stats import SubscriptionStats, collect_stats
 from sprawl.delivery.table import SubscriptionTable
 from sprawl.errors import (
@@ -67,6 +67,9 @@ class Edge(Protocol):
 
     async def inspect_message(self, live: LiveSubscription, request: Inspect) -> MessageState:
         """Return the state of a message in a local partition. Raises Unavailable."""
+
+    async def rewind_cursor(self, entries: Sequence[CursorEntry]) -> list[CursorEntry]:
+        """Return the diverged entries of local partitions, rewound. Raises Unavailable."""
 
 
 class Subscriptions:
@@ -104,7 +107,7 @@ class Subscriptions:
         self.loader: Final = SubscriptionLoader(
             self.table, self.factory, self.writer, self.scheduler, self.metrics, records, now_ns
         )
-        self.positions: Final = PositionResolver(self.table, self.factory, now_ns)
+        self.positions: Final = PositionResolver(engine, self.table, self.factory, now_ns)
         self._background: Final = self._background_jobs()
         self.loader.take_over(slots, found)
 

@@ -15,6 +15,7 @@ from typing import Final
 from sprawl.broker.acks import Acks
 from sprawl.broker.cluster_api import ClusterApi
 from sprawl.broker.create_remote_topic import create_remote_topic
+from sprawl.broker.cursor_check import rewind_cursor
 from sprawl.broker.dead_letter import store_dead_letters
 from sprawl.broker.disk_waits import DiskWaits, FindKey
 from sprawl.broker.engine import Engine
@@ -28,7 +29,7 @@ from sprawl.client.http import Connection
 from sprawl.delivery.groups import Groups
 from sprawl.delivery.live import LiveSubscription
 from sprawl.delivery.push.manager import PushManager
-from sprawl.delivery.shard_rpc import Inspect, MessageState, RejectedLetter
+from sprawl.delivery.shard_rpc import CursorEntry, Inspect, MessageState, RejectedLetter
 from sprawl.delivery.subscriptions import Subscriptions as Delivering
 from sprawl.edge.app import build_app, openapi_bytes
 from sprawl.edge.asgi import AsgiHost
@@ -250,6 +251,10 @@ class EdgeServer:
     async def inspect_message(self, live: LiveSubscription, request: Inspect) -> MessageState:
         """Return the delivery state of a message in a local partition. Raises Unavailable."""
         return await inspect_message(self._engine, self._disk, live, request)
+
+    async def rewind_cursor(self, entries: Sequence[CursorEntry]) -> list[CursorEntry]:
+        """Return the diverged entries of local partitions, rewound. Raises Unavailable."""
+        return await rewind_cursor(self._engine, self._disk, entries, self._view.now_ns())
 
     def _port(self, *, is_health_port: bool) -> "_Port":
         context = Context(

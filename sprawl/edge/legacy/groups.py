@@ -102,12 +102,10 @@ async def commit(call: Call) -> Response:
             subscription_access.require_manage(call.principal, delivery, subscription_of(group))
         if (response := await reroute_on_first_use(call)) is not None:
             return response
-        committed = await reset_offset(call.engine, delivery, groups, place, offset)
+        committed = await reset_offset(delivery, groups, place, offset)
     else:
         try:
-            committed = await commit_offset(
-                call.engine, delivery, groups, place, offset, generation
-            )
+            committed = await commit_offset(delivery, groups, place, offset, generation)
         except InvalidRequest as error:
             # The legacy API reports an out-of-range offset as 400.
             raise InvalidRequest(error.detail, code="invalid_member", location="/offset") from error

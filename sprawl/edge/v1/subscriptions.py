@@ -178,7 +178,9 @@ async def seek(call: Call) -> Response:
 
 
 async def _check_cursor(call: Call, start: str) -> None:
-    await reject_diverged_cursor(call.engine, call.context.disk, start, call.view.now_ns())
+    await reject_diverged_cursor(
+        call.engine, call.context.disk, call.context.delivery.positions, start, call.view.now_ns()
+    )
 
 
 def _seek_target(request: requests.Seek) -> str | Offsets:

@@ -138,7 +138,7 @@ async def _seek_shared_subscription(call: Call, name: str, commits: _Commits) ->
         for topic, offsets in commits.items():
             for partition, (offset, _) in offsets.items():
                 place = name, topic, partition
-                await reset_offset(node.engine, node.delivery, node.groups, place, offset)
+                await reset_offset(node.delivery, node.groups, place, offset)
 
 
 def _partition_results(topics: Iterable[Any], errors: _Errors, default: ErrorCode) -> list[Fields]:

@@ -1,7 +1,7 @@
 """Sharded subscriptions: partition leaders track progress, and the owner sends them requests."""
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from functools import partial
 from types import SimpleNamespace
@@ -38,27 +38,6 @@ A, B, C = SLOTS = tuple(remote_slot(f"jobs.{name}") for name in NAMES)
 LEASE_S: Final = 30
 
 Start = Callable[..., Awaitable[ShardedLog]]
-
-
-@pytest.fixture
-async def start(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Start]:
-    logs: list[ShardedLog] = []
-
-    async def started(*, is_sharded: bool = True) -> ShardedLog:
-        log = ShardedLog({B: "b", C: "c"}, is_sharded=is_sharded)
-        logs.append(log)
-        monkeypatch.setattr(asyncio.get_running_loop(), "time", log.time)
-        await log.start()
-        return log
-
-    yield started
-    for log in logs:
-        await log.stop()
-
-
-@pytest.fixture
-async def log(start: Start) -> ShardedLog:
-    return await start()
 
 
 async def publish(log: ShardedLog, *payloads: str) -> None:

@@ -3,18 +3,14 @@
 import asyncio
 import json
 import struct
-from functools import partial
 from itertools import accumulate
 
 import pytest
 
 from sprawl._native import decode_envelopes, topic_id_text
-from sprawl.broker.await_offset import AHEAD, await_offset
 from sprawl.broker.dead_letter import store_dead_letters
 from sprawl.broker.disk_waits import DiskWaits
-from sprawl.broker.group_offsets import await_replicated, clamp_offsets
 from sprawl.clock import SECOND_NS
-from sprawl.delivery.groups import subscription_of
 from sprawl.delivery.records import progress_place, slot_of_subscription, split_key
 from sprawl.errors import InvalidRequest, NotFound, Unavailable
 from sprawl.limits import UNKNOWN_TOPIC_GRACE_S
@@ -195,77 +191,6 @@ def test_unreplicated_offsets_are_ahead() -> None:
     coordinator.all.seek("work", [("jobs", 0, 1)])
     with pytest.raises(InvalidRequest, match="offset 2 of partition 0 of jobs is above its end 1"):
         coordinator.all.seek("work", [("jobs", 0, 2)])
-
-
-async def test_awaited_offset_is_reached_after_replication(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    log = SharedLog({JOBS: "b"})
-    coordinator, leader, _ = log.nodes.values()
-    coordinator.subscribe("work", "jobs")
-    leader.publish("jobs", "one")
-    log.replicate()
-    leader.publish("jobs", "two", "three")
-    reaching = asyncio.ensure_future(
-        await_offset(coordinator.engine, lambda: coordinator.all.seek("work", [("jobs", 0, 2)]))
-    )
-    await asyncio.sleep(0)
-    log.replicate()
-    await reaching
-    assert coordinator.texts("work") == ["three"]
-
-    monkeypatch.setattr("sprawl.broker.await_offset.OFFSET_WAIT_S", 0)
-    for start in ("offset:4", [("jobs", 0, 4)]):
-        with pytest.raises(InvalidRequest, match="above its end 3"):
-            await await_offset(coordinator.engine, partial(coordinator.all.seek, "work", start))
-    log.assign({JOBS: "b"})
-    with pytest.raises(Unavailable, match="leader is unreachable"):
-        await await_offset(
-            coordinator.engine, partial(coordinator.all.seek, "work", [("jobs", 0, 4)])
-        )
-
-
-async def test_unknown_offset_is_retried_a_bounded_number_of_times(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr("sprawl.broker.await_offset.OFFSET_WAIT_S", 0.3)
-    coordinator = SharedLog({JOBS: "b"}).nodes["a"]
-    looks = 0
-
-    def look() -> None:
-        nonlocal looks
-        looks += 1
-        raise InvalidRequest("it is ahead", code=AHEAD)
-
-    with pytest.raises((InvalidRequest, Unavailable)):
-        await await_offset(coordinator.engine, look)
-    assert 1 < looks < 12
-
-
-async def test_group_resumes_once_its_offset_is_replicated(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    log = SharedLog({JOBS: "b"})
-    coordinator, leader, _ = log.nodes.values()
-    name = subscription_of("readers")
-    coordinator.subscribe(name, "jobs")
-    leader.publish("jobs", "one")
-    log.replicate()
-    leader.publish("jobs", "two", "three")
-    hearing = asyncio.ensure_future(await_replicated(coordinator.engine, [("jobs", 0, 2)]))
-    await asyncio.sleep(0)
-    assert not hearing.done()
-    log.replicate()
-    await hearing
-    coordinator.all.seek(name, clamp_offsets(coordinator.engine, [("jobs", 0, 2)]))
-    assert coordinator.texts(name) == ["three"]
-
-    monkeypatch.setattr("sprawl.broker.await_offset.OFFSET_WAIT_S", 0)
-    await await_replicated(coordinator.engine, [("jobs", 0, 9)])
-    coordinator.all.seek(name, clamp_offsets(coordinator.engine, [("jobs", 0, 9)]))
-    leader.publish("jobs", "four")
-    log.replicate()
-    assert coordinator.texts(name) == ["four"]
 
 
 def test_has_all_is_false_while_catching_up() -> None:
