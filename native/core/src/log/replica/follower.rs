@@ -8,6 +8,7 @@ use super::wire::{self, Entry, Kind, Run, FLAG_ACK_EARLY, FLAG_END, FLAG_GAPS};
 use super::{queue_ack, Following, Role, Stream};
 use crate::disk::verify_all;
 use crate::envelope::{Envelope, ENVELOPE_LEN, KIND_BATCH, KIND_TRUNCATION};
+use crate::limits::SLOTS_COUNT;
 use crate::problem::{Code, Problem};
 use crate::slots::NO_LEADER;
 
@@ -177,10 +178,12 @@ impl Log {
         replicas.is_some_and(|replicas| replicas.stored().all(Stream::is_in_sync))
     }
 
-    /// Like [`Log::is_in_sync`], but true without replication.
+    /// Like [`Log::is_in_sync`], but also requires the metadata of the other slots. True without
+    /// replication.
     #[must_use]
     pub fn has_all(&self) -> bool {
-        self.replicas.is_none() || self.is_in_sync()
+        let is_known = |slot: u16| self.stores(slot) || self.has_metadata(slot);
+        self.replicas.is_none() || (self.is_in_sync() && (0_u16..).take(SLOTS_COUNT).all(is_known))
     }
 
     /// Returns whether a partition's replica is still in its initial catch-up. False if the slot

@@ -141,11 +141,9 @@ impl Log {
         let Some(replicas) = self.replicas.as_deref_mut() else { return };
         let mut shown = Vec::new();
         for &slot in slots {
-            let Some(stream) = replicas.stream(slot).filter(|stream| stream.is_installing) else { continue };
-            // `commit` subtracts these bytes, which a slot without a leader has not counted.
-            let bytes: u64 = stream.uncommitted_locations().map(|held| u64::from(held.length)).sum();
-            replicas.awaited_bytes += bytes - stream.awaited_bytes();
-            replicas.commit(slot, self.ends.next(slot), &mut shown);
+            if replicas.stream(slot).is_some_and(|stream| stream.is_installing) {
+                replicas.commit(slot, self.ends.next(slot), &mut shown);
+            }
         }
         self.make_visible(&shown);
     }

@@ -78,7 +78,8 @@ impl Log {
     /// Stores a slot's metadata version, because its log entries are about to be dropped.
     pub(in crate::log) fn save_metadata_version(&mut self, slot: u16) {
         self.read_committed();
-        let version = self.metadata_version(slot);
+        // The high watermark proves nothing here: it may come from a partial snapshot.
+        let version = self.metadata.slot(slot).version;
         self.set_metadata_version(slot, version, false);
     }
 
