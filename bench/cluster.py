@@ -14,7 +14,7 @@ requests has a dedicated core, and the other shares core 1 with the load generat
  - ``cpu_us``, ``forwarded_cpu_us``: CPU time per message of both nodes and the generator.
  - ``cpu_ratio``, ``core_ratio``: the ratio implied by total CPU time, or by the busiest core.
 
-See ``bench.scale_out``, ``bench.pruning``, ``bench.storage_nodes`` and ``bench.remote_shard`` for
+See ``bench.scale_out``, ``bench.storage_nodes`` and ``bench.remote_shard`` for
 the other benchmarks. Results go to ``perf/results/<date>-<name>.json``.
 """
 
@@ -31,7 +31,7 @@ from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
-from bench import failover, pruning, remote_shard, scale_out, storage_nodes
+from bench import failover, remote_shard, scale_out, storage_nodes
 from bench.disk import MIB, Benchmark, launch_at, run_benchmarks
 from bench.peers.measure import LOAD_CORE, SERVER_CORE, check, load_command, run_load
 from bench.peers.process import Launch, Server, memory_bytes
@@ -312,11 +312,6 @@ FIGURES: dict[str, Benchmark] = {
         "load on the busiest of four nodes after rebalancing 30,000 messages/s",
         "above the mean",
         scale_out.balance,
-    ),
-    "five-node-copies": (
-        "copies of a 1 KiB message on five nodes after pruning, by used pages",
-        "copies",
-        pruning.copies,
     ),
     "ten-node-holders": (
         "leader CPU time per message with ten storage nodes",

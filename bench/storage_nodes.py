@@ -20,7 +20,7 @@ from threading import Event, Timer
 
 from bench.failover import Node, until
 from bench.scale_out import check_count, copies, keep_busy
-from sprawl.cluster.history_placement import retained_slots_by_node
+from sprawl.cluster.placement import PlacedNode, placement_of
 
 NODES = 10
 # Short enough to finish before the balancer starts.
@@ -46,10 +46,8 @@ def cost(folder: Path) -> dict[str, float]:
             more, (leader_us, *others_us) = load(nodes)
             figures |= {f"leader_us_{name}": leader_us, f"follower_us_{name}": fmean(others_us)}
             check_count(nodes[0], sent := sent + more)
-    shares = [
-        slots.bit_count()
-        for slots in retained_slots_by_node(frozenset(n.name for n in nodes)).values()
-    ]
+    placement = placement_of(tuple(sorted(PlacedNode(node.name) for node in nodes)))
+    shares = [len(placement.slots_of(node.name)) for node in nodes]
     return {
         "value": figures["leader_us_ten"] / figures["leader_us_three"],
         "largest_share": max(shares) / fmean(shares),

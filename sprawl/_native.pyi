@@ -156,12 +156,12 @@ def thin_span(key: _Buffer, value: _Buffer, lsn: int) -> tuple[int, int, int | N
 def reshape_log(
     values: Sequence[tuple[_Buffer, _Buffer]],
     range: tuple[int, int],
-    shed: bytes,
+    dead: Sequence[tuple[int, int]],
     fills: Sequence[tuple[int, _Buffer]],
 ) -> tuple[list[tuple[bytes, bytes]], int] | None:
-    """Rewrite log values, pruning the batches of the ``shed`` slots and restoring ``fills``.
+    """Rewrite log values, removing the ``dead`` LSN ranges and restoring ``fills``.
 
-    ``range`` must be aligned to envelopes, ``shed`` is a 512-byte little-endian bitmap, and
+    ``range`` and the ascending ``dead`` ranges must be aligned to envelopes, and
     ``fills`` are (LSN, envelope) pairs in order. Returns the new pairs and the net bytes pruned, or
     None if nothing changes. Releases the GIL. Raises LogDamaged for corrupt input or a fill outside
     a pruned gap.
@@ -461,8 +461,8 @@ class SlotTable:
     def __eq__(self, other: object, /) -> bool: ...
     __hash__: ClassVar[None]  # type: ignore[assignment]
 
-_SlotEnd = tuple[int, int, Sequence[tuple[int, int]], Sequence[int]]
-_PartitionOffsets = tuple[int, int, int, int]
+_SlotEnd: TypeAlias = tuple[int, int, Sequence[tuple[int, int]], Sequence[int]]
+_PartitionOffsets: TypeAlias = tuple[int, int, int, int]
 
 @final
 class SlotSnapshots:
@@ -589,6 +589,9 @@ class Replicas:
 
         Returns None if the follower no longer needs them.
         """
+
+    def set_dropping(self, slots: Sequence[int]) -> None:
+        """Set the slots that fetch and accept no entries, because their drop is in progress."""
 
     def prepare_drop(self, slots: Sequence[int]) -> None:
         """Truncate the slots' uncommitted entries. Raises Unavailable if one is led or followed."""

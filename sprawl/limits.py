@@ -920,11 +920,11 @@ SNAPSHOT_FINAL_HOLD_S: Final = 10
 SNAPSHOT_REPAIR_S: Final = 3_600
 # Timeout of a snapshot request. The coordinator may wait for its disk and for other replicas.
 SNAPSHOT_TIMEOUT_S: Final = 30.0
-# Log bytes pruned or refilled per transaction, rounded up to a whole entry.
-PRUNE_STEP_BYTES: Final = 2 * MIB
-# Interval between scans for windows to prune or refill, and the retry delay.
-PRUNE_CHECK_S: Final = 1.0
-PRUNE_RETRY_S: Final = 5
+# Log bytes reclaimed or refilled per transaction, rounded up to a whole entry.
+SPARSE_STEP_BYTES: Final = 2 * MIB
+# Interval between scans for slots to drop and windows to rewrite, and the delay after a failed refill.
+SURPLUS_CHECK_S: Final = 1.0
+REFILL_RETRY_S: Final = 5
 # Batches and bytes in one remote fetch; a larger request is rejected.
 REMOTE_FETCH_BATCHES_MAX: Final = 65_536
 REMOTE_FETCH_BYTES_MAX: Final = 20 * MIB

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 from enum import IntEnum
-from typing import Final, Literal, NamedTuple, get_args
+from typing import Final, Literal, get_args
 
 from sprawl.limits import SLOTS_COUNT
 
@@ -74,17 +74,6 @@ def slots_of(slots: Iterable[int]) -> Slots:
 def slot_bits(slots: Slots) -> bytes:
     """Serialize a slot bitmap for storage or transmission."""
     return slots.to_bytes(SLOTS_COUNT // 8, "little")
-
-
-class RetainedSlots(NamedTuple):
-    """The slots whose full history a storage node retains, as of a slot table epoch.
-
-    ``slots`` is a bitmap. ``may_prune`` allows the node to prune the data of all other slots.
-    """
-
-    table_epoch: int
-    slots: int
-    may_prune: bool
 
 
 class Absence(IntEnum):

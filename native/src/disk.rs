@@ -160,17 +160,16 @@ fn thin_span(key: View, value: View, lsn: u64) -> Option<(u64, u64, Option<usize
 type PyReshaped<'py> = (Vec<(Bound<'py, PyBytes>, Bound<'py, PyBytes>)>, i64);
 
 #[pyfunction]
-#[allow(clippy::large_types_passed_by_value)] // PyO3 extracts arrays only by value.
 fn reshape_log(
     py: Python<'_>,
     values: Vec<(View, View)>,
     range: (u64, u64),
-    shed: disk::SlotBits,
+    dead: Vec<(u64, u64)>,
     fills: Vec<(u64, View)>,
 ) -> PyResult<Option<PyReshaped<'_>>> {
     let values: Vec<_> = values.iter().map(|(key, value)| (&**key, &**value)).collect();
     let fills: Vec<_> = fills.iter().map(|(lsn, bytes)| (*lsn, &**bytes)).collect();
-    let made = py.detach(|| disk::reshape(&values, &(range.0..range.1), &shed, &fills)).map_err(damaged)?;
+    let made = py.detach(|| disk::reshape(&values, &(range.0..range.1), &dead, &fills)).map_err(damaged)?;
     let item =
         |(lsn, value): (u64, Vec<u8>)| (PyBytes::new(py, &lsn.to_be_bytes()), PyBytes::new(py, &value));
     Ok(made.map(|made| (made.values.into_iter().map(item).collect(), made.shed_bytes)))

@@ -107,6 +107,10 @@ impl Replicas {
         to_bytes(py, self.engine.get().lock().edge.log.feed_stored(peer, &want, &envelopes, next))
     }
 
+    fn set_dropping(&self, slots: Vec<u16>) {
+        self.engine.get().lock().edge.log.set_dropping(&slots);
+    }
+
     fn prepare_drop(&self, slots: Vec<u16>) -> PyResult<()> {
         self.engine.get().lock().edge.log.prepare_drop(&slots).map_err(to_py)
     }

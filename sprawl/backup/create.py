@@ -26,12 +26,12 @@ from sprawl.log.journal import JOURNAL_NAME
 from sprawl.log.pruning.state import (
     PrunedWindows,
     PruneState,
-    plan_step,
     prune_state_key,
     prune_state_record,
 )
 from sprawl.log.recovery import Found, damaged_bytes, find_log, unapplied_manifest_states
 from sprawl.log.snapshot.receive import LogCopy, install_copy
+from sprawl.log.sparse import plan_step
 from sprawl.log.starts import Starts
 from sprawl.log.store import Database, LogStore, counter_of
 
@@ -152,7 +152,7 @@ class _Backup:
                 pruned = msgspec.msgpack.decode(file.read_bytes(), type=PrunedRange)
                 file.unlink()
                 self._account_for_absent(store, catalogue, pruned)
-                if pruned.found and (plan := plan_step(store, pruned.positions, 0, pruned.found)):
+                if pruned.found and (plan := plan_step(store, pruned.positions, (), pruned.found)):
                     store.grow_map_if_needed()
                     store.rewrite(plan[0])
                     absent_bytes += plan[1]

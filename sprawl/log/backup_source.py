@@ -15,8 +15,9 @@ from sprawl.limits import SNAPSHOT_HOLD_S, SNAPSHOT_PAGE_BYTES
 from sprawl.log.backup_protocol import BackupRequest, Origin, PrunedRange, Started
 from sprawl.log.pool import Run
 from sprawl.log.pruning.remote_fetch import Engine, RemoteFetcher
-from sprawl.log.pruning.state import Batch, PrunedWindows, batches_of, filter_pruned, steps_of
+from sprawl.log.pruning.state import Batch, PrunedWindows, batches_of, filter_pruned
 from sprawl.log.snapshot.send import SnapshotSender
+from sprawl.log.sparse import steps_of
 from sprawl.log.store import REPLICA_STATE, LogStore
 from sprawl.log.windows import Window
 

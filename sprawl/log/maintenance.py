@@ -142,7 +142,7 @@ class Engine(RetentionEngine, CleaningEngine, Protocol):
 
 
 class Backfill(Protocol):
-    """The pruner operations that restore pruned batches before a window is cleaned."""
+    """The operations that restore pruned batches before a window is cleaned."""
 
     def whole(self, window: Window, slots: Slots) -> contextlib.AbstractAsyncContextManager[None]:
         """Return a context in which ``window`` has all live batches of ``slots``.
@@ -393,8 +393,8 @@ class LogMaintenance:
         verified the window's index.
         """
         later = self._windows.all[1:]
-        # A cleaned window may be empty.
-        oldest_ns = next((w.oldest_ns for w in later if w.batches), window.newest_ns)
+        # A window may be empty, or hold old entries from a snapshot.
+        oldest_ns = min((w.oldest_ns for w in later if w.batches), default=window.newest_ns)
         lifespans = await self._run(lambda: self._windows.lifespans(window))
         for value in await self._run(lambda: self._cleaner.values(window)):
             start: int | None = 0
@@ -455,7 +455,7 @@ class LogMaintenance:
 
     @contextlib.asynccontextmanager
     async def exclusive(self, window: Window) -> AsyncIterator[None]:
-        """Suspend maintenance and pruning, and restore the pruned batches of ``window``."""
+        """Suspend maintenance and drops, and restore the pruned batches of ``window``."""
         async with self._round_lock, self._backfill().whole(window, ALL_SLOTS):
             yield
 

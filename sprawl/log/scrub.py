@@ -102,8 +102,8 @@ class Scrubber:
             if window not in self._windows.all:
                 # The window was deleted or cleaned during the scan. The next round rechecks it.
                 return
-            if ranges and self._windows.has_pruning_run:
-                # Rescan, because pruning or backfill may have changed it during the scan.
+            if ranges and self._windows.has_sparse_rewrites:
+                # Rescan, because reclaiming or a refill may have changed it during the scan.
                 ranges = await self._bad_ranges(window, math.inf)
             if fresh := [r for r in ranges if (window.first_lsn, r[0]) not in self._known]:
                 self._known |= {(window.first_lsn, start) for start, *_ in fresh}

@@ -34,6 +34,7 @@ from sprawl.log.compaction.plan import Engine as CompactionEngine
 from sprawl.log.corruption import CorruptionRegistry
 from sprawl.log.floors.drop import Engine as FloorsEngine
 from sprawl.log.floors.drop import SlotFloors
+from sprawl.log.floors.reclaim import SpaceReclaimer
 from sprawl.log.index_repair import IndexRepair
 from sprawl.log.journal import Engine as JournalEngine
 from sprawl.log.locator import Engine as LocatorEngine
@@ -46,7 +47,7 @@ from sprawl.log.oldest import Engine as OldestEngine
 from sprawl.log.oldest import OldestTimes
 from sprawl.log.page_reader import PageCallback, PageReader, ReadCloud
 from sprawl.log.pool import DiskPool
-from sprawl.log.pruning.pruner import Pruner
+from sprawl.log.pruning.refill import Refiller
 from sprawl.log.pruning.remote_fetch import Engine as FetchEngine
 from sprawl.log.pruning.remote_fetch import RemoteFetcher
 from sprawl.log.pruning.state import PrunedWindows
@@ -253,7 +254,7 @@ class DiskTier:
             now_ns=now_ns,
             is_pinned=self._is_being_copied,
             keeps_damaged=lambda: self.replica.is_replica,
-            backfill=lambda: self.pruner,
+            backfill=lambda: self.refiller,
             bytes_max=disk_bytes_max,
             cold_ranges=None if catalogue is None else locator.cloud_spans,
         )
@@ -287,7 +288,7 @@ class DiskTier:
             slot_of=locator.slot,
             find_cold=find_cold,
         )
-        self.pruner: Final[Pruner] = Pruner(
+        self.refiller: Final[Refiller] = Refiller(
             store,
             windows,
             self.pruned,
@@ -296,13 +297,12 @@ class DiskTier:
             self.maintenance,
             lookup=self.index_repair.run,
             tail_lsn=engine.tail_lsn,
-            is_pinned=self._is_being_copied,
+            is_pinned=lambda: self.backups.is_active,
             now_ns=now_ns,
-            age_s=memory_age_s,
-            compacted_slots=lambda: self.compactor.slots() if catalogue is None else 0,
         )
 
         self.floors: Final = SlotFloors(self, engine, failed)
+        self.reclaimer: Final = SpaceReclaimer(self)
 
         self.reader: Final = PageReader(
             store,
@@ -578,12 +578,14 @@ class DiskTier:
             state=self.state,
             used_bytes=self.maintenance.used_bytes,
             bytes_max=self.maintenance.bytes_max,
-            cleaned_bytes=sum(w.cleaned_bytes for w in windows if w.end_lsn <= tail_lsn),
+            cleaned_bytes=sum(
+                self.reclaimer.freed_bytes(w) for w in windows if w.end_lsn <= tail_lsn
+            ),
             windows_count=len(windows),
             # Without windows, the log starts at the first position in memory.
             first_lsn=windows[0].first_lsn if windows else tail_lsn,
-            oldest_ns=evicted[0].oldest_ns if evicted else 0,
-            newest_ns=evicted[-1].newest_ns if evicted else 0,
+            oldest_ns=min((w.oldest_ns for w in evicted), default=0),
+            newest_ns=max((w.newest_ns for w in evicted), default=0),
             oldest_reader_age_ns=self.store.oldest_reader_age_ns(),
             commits=stats.commits,
             commit_bytes=stats.log_bytes,
@@ -597,7 +599,7 @@ class DiskTier:
             dropped_windows=self.maintenance.dropped_windows,
             cleaned_windows=self.maintenance.cleaned_windows,
             shed_bytes=self.pruned.shed_bytes,
-            lacking_slots=self.pruner.lacking.bit_count(),
+            lacking_slots=self.refiller.lacking.bit_count(),
             borrowed_bytes=self.remote_fetcher.borrowed_bytes,
         )
 

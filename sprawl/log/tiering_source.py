@@ -1,12 +1,14 @@
 """Adapt the disk tier to the interface that the cloud tier uploads from."""
 
-from collections.abc import Callable, Iterable
-from contextlib import AbstractAsyncContextManager, nullcontext
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from contextlib import asynccontextmanager
 from functools import partial
 from typing import Final
 
 from sprawl.errors import LogDamaged
+from sprawl.log.floors.reclaim import dead_ranges
 from sprawl.log.recovery import DAMAGED_STATE, FLAWED_STATE
+from sprawl.log.sparse import Range
 from sprawl.log.tier import DiskTier
 from sprawl.log.windows import IndexDamaged, Window
 from sprawl.model import slots_of
@@ -42,13 +44,22 @@ class TieringSource:
             return False
         return True
 
-    def unpruned(self, first_lsn: int, slots: Iterable[int]) -> AbstractAsyncContextManager[None]:
+    @asynccontextmanager
+    async def unpruned(
+        self, first_lsn: int, slots: Iterable[int]
+    ) -> AsyncIterator[Sequence[Range]]:
         """Return a context in which the window at ``first_lsn`` has all batches of ``slots``.
 
-        Entering it fetches pruned batches from peers, and raises Unavailable if that fails.
+        Entering it fetches pruned batches from peers, and raises Unavailable if that fails. Its
+        value is the window's ranges that hold dropped slots.
         """
-        found = [window for window in self._tier.windows.all if window.first_lsn == first_lsn]
-        return self._tier.pruner.whole(found[0], slots_of(slots)) if found else nullcontext()
+        tier = self._tier
+        window = next((one for one in tier.windows.all if one.first_lsn == first_lsn), None)
+        if window is None:
+            yield ()
+            return
+        async with tier.refiller.whole(window, slots_of(slots)):
+            yield await tier.pool.run(partial(dead_ranges, tier.store, tier.windows, window))
 
     async def has_corruption(self) -> bool:
         """Return True if corruption was ever found, so missing data may be lost, not expired."""

@@ -151,8 +151,8 @@ class Windows:
     def __init__(self, store: LogStore) -> None:
         self.rewriting: Final = asyncio.Lock()
         """Held while rewriting a window, from reading its bytes until its index is replaced."""
-        self.has_pruning_run = False
-        """Whether pruning or backfill has run since startup. Neither replaces the ``Window``."""
+        self.has_sparse_rewrites = False
+        """Whether reclaiming or a refill has run since startup. Neither replaces the ``Window``."""
         self._store = store
         self._windows: tuple[Window, ...] = ()
         # Consecutive reads of a partition probe the same windows in their binary search.

@@ -4,22 +4,24 @@ Only the coordinator, which leads slot 0, records cloud tier changes. See
 docs/design/replication.md.
 """
 
+import asyncio
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Collection
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from sprawl._native import Engine, Replicas
 from sprawl.delivery.ownership import Ownership
 from sprawl.edge.interfaces import Listener
-from sprawl.errors import InvalidRequest
-from sprawl.limits import SLOTS_COUNT
+from sprawl.errors import InvalidRequest, Unavailable
+from sprawl.limits import SLOTS_COUNT, SURPLUS_CHECK_S
 from sprawl.log.pruning.remote_fetch import Envelopes
 from sprawl.log.tier import DiskTier
 from sprawl.model import Absence, Slots
 
 if TYPE_CHECKING:
     # A standalone node never imports the cluster modules.
-    from sprawl.cluster.history_placement import HistoryPlacement
+    from sprawl.cluster.slot_copies import SlotCopies
     from sprawl.log.cloud.tier import CloudTier
 
 # A bucket claim is a cluster id and a history id, 32 hex digits each.
@@ -127,15 +129,24 @@ class ReplicaStorage:
         is_behind = any(synced <= first for *_, synced, _ in self.replicas.positions([slot]))
         return await self._disk.lookups.serve_stream(slot, first, end, is_behind=is_behind)
 
-    async def prune(self, placement: "HistoryPlacement") -> None:
-        """Delete old local data that enough other nodes retain, until cancelled.
+    async def drop_surplus(self, slots: Collection[int], is_allowed: Callable[[], bool]) -> None:
+        """Drop slots that have moved away, unless a backup is running. Raises Unavailable."""
+        await self.drop_slots(
+            slots, is_allowed=lambda: not self._disk.backups.is_active and is_allowed()
+        )
 
-        ``placement`` says which nodes retain each slot. Reads of pruned data are fetched from them.
-        """
-        self._disk.remote_fetcher.peer_slots = self._disk.pruner.placement = placement
-        self._disk.backups.catch_up = placement.catch_up
-        self._disk.window_rewriter.unpruned_slots = placement.unpruned_slots
-        await self._disk.pruner.run()
+    async def rewrite_windows(self, copies: "SlotCopies") -> None:
+        """Reclaim the space of dropped slots and refill pruned ones, until cancelled."""
+        self._disk.remote_fetcher.peer_slots = copies
+        self._disk.refiller.stored_slots = copies.stored
+        self._disk.backups.catch_up = copies.catch_up
+        self._disk.window_rewriter.unpruned_slots = copies.unpruned_slots
+        while True:
+            await asyncio.sleep(SURPLUS_CHECK_S)
+            for worker in (self._disk.reclaimer, self._disk.refiller):
+                # The next round retries.
+                with suppress(Unavailable):
+                    await worker.round()
 
     @property
     def head_lsn(self) -> int:

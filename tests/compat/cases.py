@@ -75,6 +75,11 @@ def is_formed(node, count):
     return False
 
 
+def local_messages(node):
+    """Return the number of messages in the node's own copies of slots."""
+    return sum(tier["messages"] for tier in call(node, "GET", "/v1/tiers")["tiers"])
+
+
 def read(node, topic, start="earliest", *, allow_gaps=False):
     """Read a topic to its end. Return its messages in partition order and the last cursor."""
     messages = []

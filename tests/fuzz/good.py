@@ -234,7 +234,7 @@ def _others() -> dict[str, Mapping[str, bytes]]:
             "stream": msgspec.msgpack.encode([3, 7, 1, 9]),
         },
         "remote_fetch": {
-            "word": msgspec.msgpack.encode([1, True, b"\x01" + bytes(511), {0: 3, 7: 9}]),
+            "word": msgspec.msgpack.encode([b"\xff" * 512, b"\x01" + bytes(511), {0: 3, 7: 9}]),
             "batches": msgspec.msgpack.encode([b"envelope", 2]),
             "stream": msgspec.msgpack.encode([b"envelopes", 5]),
             "gone": msgspec.msgpack.encode(1),

@@ -25,7 +25,6 @@ from sprawl.cluster.control.wire import decode_frame, encode_frame, to_engine
 from sprawl.cluster.gossip import LAN, Member, Swim
 from sprawl.cluster.gossip.messages import Broadcast, Datagram, decoded, decoded_state
 from sprawl.cluster.gossip.seal import Boot, Drop, Opener, Sealer, check_header
-from sprawl.cluster.history_placement import HistoryPlacement
 from sprawl.cluster.links import Identity
 from sprawl.cluster.links.connection import _decode_error
 from sprawl.cluster.links.handshake import (
@@ -47,6 +46,7 @@ from sprawl.cluster.membership import join_protocol
 from sprawl.cluster.rates import decode_rates
 from sprawl.cluster.replication.messages import decode_positions, decode_transfer
 from sprawl.cluster.replication.snapshot_rpc import Database, Entries, handle_request
+from sprawl.cluster.slot_copies import SlotCopies
 from sprawl.cluster.tiering_rpc import TieringRpc
 from sprawl.delivery import shard_rpc
 from sprawl.errors import LinkBroken, LinkRefused, SprawlError
@@ -59,7 +59,7 @@ from sprawl.limits import (
 from sprawl.log.cloud.permits import Permits
 from sprawl.log.cloud.slot_requests import SlotRequest, decode_message
 from sprawl.log.pruning.remote_fetch import Asked, Envelopes
-from sprawl.model import Absence, RetainedSlots
+from sprawl.model import Absence
 from sprawl.security import KeyRing
 from tests.unit.cluster.control.test_golden import COMMANDS, MEMBER
 
@@ -378,8 +378,8 @@ _OF_TWO: Final = ClusterState(
 )
 
 
-def _shares(links: object = None) -> HistoryPlacement:
-    return HistoryPlacement(
+def _shares(links: object = None) -> SlotCopies:
+    return SlotCopies(
         "node-a",
         links,  # type: ignore[arg-type]
         lambda: _OF_TWO,
@@ -405,8 +405,7 @@ class _Answering:
 def remote_batches(data: bytes) -> bool:
     """Fuzz the responses to pruning status and remote fetch requests."""
     asking = _shares(_Answering(data))
-    _ends(asking.prunable_sequences(RetainedSlots(1, 0, may_prune=True)))
-    is_word = bool(_ends(asking._fetch_statuses(["node-b"])))
+    is_word = bool(_ends(asking.fetch_statuses(["node-b"])))
     questions = (asking.batches("node-b", [(9, 0, [0, 7])]), asking.stream("node-b", 7, 1, 9))
     taken = [_is_read(lambda _: _ends(one), LinkBroken, data) for one in questions]  # noqa: B023 # called within the iteration
     return is_word or any(taken)

@@ -236,9 +236,9 @@ class _Disk:
         self._shelf.windows.verify_window_index(window)
         return True
 
-    def unpruned(self, first_lsn: int, slots: Iterable[int]) -> AbstractAsyncContextManager[None]:
+    def unpruned(self, first_lsn: int, slots: Iterable[int]) -> AbstractAsyncContextManager[tuple]:
         """Do nothing, because the simulation never prunes replicas."""
-        return nullcontext()
+        return nullcontext(())
 
     async def durable(self, end_lsn: int) -> None:
         self._host.turn()

@@ -79,9 +79,9 @@ fn thinned(first_lsn: u64, sizes: &[usize], goes: u64) -> (Values, u64, Vec<(u64
     }
     let values = values_of(first_lsn, &log, &places, 7);
     let views: Vec<_> = values.iter().map(|(key, value)| (&key[..], &value[..])).collect();
-    let (mut slots, end_lsn) = ([0; 512], first_lsn + log.len() as u64);
-    slots[0] = 2;
-    let made = reshape(&views, &(first_lsn..end_lsn), &slots, &[]).unwrap().unwrap();
+    let end_lsn = first_lsn + log.len() as u64;
+    let dead: Vec<_> = places.iter().copied().filter(|place| !kept.contains(place)).collect();
+    let made = reshape(&views, &(first_lsn..end_lsn), &dead, &[]).unwrap().unwrap();
     (made.values.into_iter().map(|(lsn, value)| (lsn.to_be_bytes().to_vec(), value)).collect(), end_lsn, kept)
 }
 

@@ -10,7 +10,6 @@ import msgspec
 from sprawl.cluster.addresses import format_address
 from sprawl.cluster.balance import Balancing, Plan
 from sprawl.cluster.control.commands import Decommission, Leave, Member
-from sprawl.cluster.history_placement import HistoryPlacement, is_history_request
 from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.load import LOAD_REQUEST, Load, encode_load
 from sprawl.cluster.membership.drain import DRAIN_TIMEOUT_S, Drainer
@@ -19,6 +18,7 @@ from sprawl.cluster.membership.join_protocol import query_cluster
 from sprawl.cluster.membership.peer_monitor import PeerMonitor
 from sprawl.cluster.membership.quorum import missing_majority, removal_blocker
 from sprawl.cluster.membership.raft_group import RaftGroup, no_cluster_error
+from sprawl.cluster.slot_copies import SlotCopies, is_copies_request
 from sprawl.errors import (
     Conflict,
     ConnectionFailed,
@@ -53,7 +53,7 @@ class Admin:
         log: Log | None,
         *,
         monitor: PeerMonitor,
-        placement: HistoryPlacement,
+        copies: SlotCopies,
         drainer: Drainer,
         balancing: Balancing | None,
         list_topics: Callable[[], tuple[int, list[str]]],
@@ -63,7 +63,7 @@ class Admin:
         self._raft: Final = raft
         self._log: Final = log
         self._monitor: Final = monitor
-        self._placement: Final = placement
+        self._copies: Final = copies
         self._drainer: Final = drainer
         self._balancing: Final = balancing
         self._list_topics: Final = list_topics
@@ -73,8 +73,8 @@ class Admin:
 
         An unknown request lists the topics.
         """
-        if is_history_request(request):
-            return self._placement.handle(request)
+        if is_copies_request(request):
+            return self._copies.handle(request)
         if request == _DRAIN:
             return self._handle_drain()
         if request == _EVICT:
@@ -131,7 +131,7 @@ class Admin:
         """
         sole_count = 0
         if node_id in self._raft.state.members:
-            sole_count = await self._placement.count_sole_copies(node_id)
+            sole_count = await self._copies.count_sole_copies(node_id)
         state, linked = self._raft.state, self._links.node_ids
         if is_forced and not (sole_count and state.leader_id is not None):
             await self._force_single_voter(node_id)

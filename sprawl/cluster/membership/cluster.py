@@ -21,7 +21,6 @@ from sprawl.cluster.control.commands import Member
 from sprawl.cluster.forward import Forwarding
 from sprawl.cluster.gossip import Gossip
 from sprawl.cluster.gossip import Member as GossipMember
-from sprawl.cluster.history_placement import HistoryPlacement
 from sprawl.cluster.links import Channel, Identity, Links
 from sprawl.cluster.load import Load, Reports
 from sprawl.cluster.membership.admin import Admin
@@ -45,6 +44,8 @@ from sprawl.cluster.membership.seed_probe import SeedProber
 from sprawl.cluster.membership.split_brain import SplitBrainGuard
 from sprawl.cluster.rates import Rates, encode_rates
 from sprawl.cluster.replication import Replication
+from sprawl.cluster.slot_copies import SlotCopies
+from sprawl.cluster.surplus import SurplusSlots
 from sprawl.cluster.tiering_rpc import Cloud, TieringRpc
 from sprawl.cluster.view import ClusterView
 from sprawl.errors import SprawlError
@@ -185,13 +186,13 @@ class Cluster:
             has_disk=log is not None and not log.is_volatile,
             has_booted=self._is_registered,
         )
-        self._placement: Final = HistoryPlacement(
+        self._copies: Final = SlotCopies(
             node.node_id,
             links,
             lambda: raft.state,
             log,
             has_booted=self._is_registered,
-            is_sound=lambda: self._replication is not None and self._replication.is_sound,
+            is_sound=lambda: log is not None and not (log.is_damaged or log.is_lost),
         )
         if log is not None:
             self._replication = Replication(
@@ -205,7 +206,7 @@ class Cluster:
                 transfer_raft_leadership=self._transfer_raft_leadership,
                 report_unreachable=self._router.set_partitioned,
                 spreads_leaders=node.spreads_leaders,
-                sole_slots=partial(self._placement.count_sole_copies, node.node_id),
+                sole_slots=partial(self._copies.count_sole_copies, node.node_id),
             )
             self._balancing = Balancing(
                 self._replication,
@@ -222,7 +223,7 @@ class Cluster:
             raft,
             log,
             monitor=self._monitor,
-            placement=self._placement,
+            copies=self._copies,
             drainer=self._drainer,
             balancing=self._balancing,
             list_topics=list_topics,
@@ -439,7 +440,8 @@ class Cluster:
         if self._replication is not None:
             self._spawn("cluster.replicate", self._replication.run())
         if self._log is not None:
-            self._spawn("cluster.prune", self._log.prune(self._placement))
+            self._spawn("cluster.rewrite_windows", self._log.rewrite_windows(self._copies))
+            self._spawn("cluster.drop_surplus", SurplusSlots(self._copies, self._log).run())
         if self._balancing is not None:
             self._spawn("cluster.balance", self._balancing.run())
         if self._pending_replicas:

@@ -6,8 +6,8 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from sprawl._native import SlotTable
-from sprawl.cluster.history_placement import HistoryPlacement, PrunedLog
 from sprawl.cluster.replication import ReplicatedLog
+from sprawl.cluster.slot_copies import SlotCopies, StoredLog
 
 Spawn = Callable[[str, Coroutine[Any, Any, None]], "asyncio.Task[None]"]
 """Starts a named background task."""
@@ -41,11 +41,11 @@ class Listener(Protocol):
         """
 
 
-class Log(ReplicatedLog, PrunedLog, Protocol):
-    """The local log, as replication and pruning use it."""
+class Log(ReplicatedLog, StoredLog, Protocol):
+    """The local log, as the cluster uses it."""
 
-    async def prune(self, placement: HistoryPlacement, /) -> None:
-        """Prune history that other nodes retain, and read it remotely. Run until cancelled."""
+    async def rewrite_windows(self, copies: SlotCopies, /) -> None:
+        """Reclaim the space of dropped slots and refill pruned ones. Run until cancelled."""
 
 
 class BootHistory(Protocol):

@@ -214,7 +214,8 @@ class SegmentBuilder:
         else:
             scope = {"covered": permit.covered, "epoch": permit.number}
         slots = ALL_SLOTS if permit is None else permit.assignment.slots
-        async with self._disk.unpruned(window.first_lsn, slots):
+        async with self._disk.unpruned(window.first_lsn, slots) as dead:
+            patches = sorted([*patches, *((start, end, b"") for start, end in dead)])
             body, sizes = await asyncio.to_thread(self._request_body, window, ids, patches, permit)
         response = await self._remote.call(
             "segments.build", {**sizes, **scope}, *body, timeout_s=CLOUD_BUILD_TIMEOUT_S
@@ -262,7 +263,7 @@ class SegmentBuilder:
                 if isinstance(part, LogBytes):
                     yield part.data
             yield replacement
-            at = end
+            at = max(at, end)
 
 
 def _filter_slots(chunks: Iterable[Body], slots: Sequence[int]) -> Iterator[Body]:

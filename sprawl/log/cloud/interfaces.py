@@ -102,10 +102,13 @@ class Disk(Protocol):
     async def verify_index(self, window: Window) -> bool:
         """Return whether a sealed log window's index was intact. A corrupt one is rebuilt."""
 
-    def unpruned(self, first_lsn: int, slots: Iterable[int]) -> AbstractAsyncContextManager[None]:
+    def unpruned(
+        self, first_lsn: int, slots: Iterable[int]
+    ) -> AbstractAsyncContextManager[Sequence[tuple[int, int]]]:
         """Make all batches of ``slots`` in the log window at ``first_lsn`` readable locally.
 
         Batches pruned from this replica are fetched from peers and kept while the context is open.
+        Its value is the log ranges of dropped slots, which must not be uploaded.
         Raises Unavailable if peers cannot supply them.
         """
 

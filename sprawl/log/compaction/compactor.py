@@ -24,7 +24,7 @@ from sprawl.log.compaction.plan import (
 )
 from sprawl.log.pool import Run
 from sprawl.log.store import LogStore
-from sprawl.model import Slots, slots_of
+from sprawl.model import Slots
 
 _log: Final = logging.getLogger("sprawl.log")
 _NO_OFFSET: Final = (1 << 64) - 1
@@ -70,10 +70,6 @@ class Compactor:
     def partitions(self) -> list[Partition]:
         """List the partitions of all topics that have, or once had, a compacting policy."""
         return list(map(Partition._make, self._engine.compacted_partitions(self._now_ns())))
-
-    def slots(self) -> Slots:
-        """Return a bitmap of the slots of those partitions."""
-        return slots_of({partition.slots[0] for partition in self.partitions()})
 
     @asynccontextmanager
     async def forgetting(self, slots: Slots) -> AsyncIterator[None]:

@@ -68,11 +68,7 @@ class WindowRewriter:
             if self._maintenance.state == "ok":
                 shared_lsn = self._engine.shared_lsn() if is_requested else 0
                 self._end_lsn = min(self._end_lsn, max(old_lsn, shared_lsn))
-        allowed = [
-            one
-            for one in partitions
-            if one.low < one.end and all(slots >> slot & 1 for slot in one.slots)
-        ]
+        allowed = [one for one in partitions if one.low < one.end and slots >> one.slots[0] & 1]
         return await self._run(lambda: list(map(self._limit, allowed)))
 
     def _limit(self, partition: Partition) -> Partition:

@@ -57,35 +57,47 @@ class SlotFloors:
             task.cancel()
 
     async def drop(
-        self, slots: Collection[int], states: Mapping[bytes, bytes] | None = None
+        self,
+        slots: Collection[int],
+        states: Mapping[bytes, bytes] | None = None,
+        *,
+        is_allowed: Callable[[], bool] = lambda: True,
     ) -> None:
         """Durably remove all local data of ``slots``, and atomically write the records ``states``.
 
-        Nothing may be appended to the slots meanwhile. Cancelling the caller does not stop the drop.
+        ``is_allowed`` is checked just before anything is removed. Cancelling the caller does not
+        stop the drop.
 
         Raises:
-            Unavailable: This node leads or follows one of the slots, or the log cannot be sealed
-                now. Only uncommitted entries have been removed.
+            Unavailable: This node leads or follows one of the slots, the drop is no longer allowed,
+                or the log cannot be sealed now. Only uncommitted entries have been removed.
         """
-        task = asyncio.create_task(self._drop(sorted(slots), states or {}), name="log.drop_slots")
+        task = asyncio.create_task(
+            self._drop(sorted(slots), states or {}, is_allowed), name="log.drop_slots"
+        )
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
         await asyncio.shield(task)
 
-    async def _drop(self, slots: Sequence[int], states: Mapping[bytes, bytes]) -> None:
+    async def _drop(
+        self, slots: Sequence[int], states: Mapping[bytes, bytes], is_allowed: Callable[[], bool]
+    ) -> None:
         disk, bitmap = self._disk, slots_of(slots)
         async with (
             disk.compactor.forgetting(bitmap),
             disk.maintenance.suspended(),
-            disk.pruner.lock,
+            disk.refiller.lock,
         ):
+            if not is_allowed():
+                raise Unavailable("the slots are in use again", retry_after_s=1)
             self._replicas.prepare_drop(slots)
             self._on_changed()
             ends = self._ends(slots)
             floor_lsn = await disk.sealer.seal_until_now(self._unblock_sealing)
-            if self._ends(slots) != ends:
-                raise Unavailable("a slot was written while it was being dropped", retry_after_s=1)
+            if self._ends(slots) != ends or not is_allowed():
+                raise Unavailable("the slots are in use again", retry_after_s=1)
             partitions = set(self._replicas.drop_slots(slots))
+            self._replicas.set_dropping(slots)
             self._on_changed()
             try:
                 await self._commit(slots, partitions, {**states, **floor_states(slots, floor_lsn)})
@@ -98,6 +110,7 @@ class SlotFloors:
                 # Memory and disk disagree, which only recovery can resolve.
                 self._on_failed(error)
                 raise
+            self._replicas.set_dropping([])
 
     def _ends(self, slots: Sequence[int] | None) -> dict[int, int]:
         return {slot: end for slot, _, _, end, *_ in self._replicas.positions(slots)}

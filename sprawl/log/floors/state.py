@@ -5,6 +5,7 @@
 | ``floor:`` | slot u16 | log position |
 | ``dropping`` | | present until the dead entries have left every index |
 | ``dead:`` | window u64 | present until the window's dead bytes are reclaimed |
+| ``reclaimed:`` | window u64 | number of bytes that the window no longer has |
 """
 
 from collections.abc import Iterable, Mapping
@@ -16,14 +17,29 @@ from sprawl.model import Slots, slots_of
 DROPPING_STATE: Final = b"dropping"
 _FLOOR: Final = b"floor:"
 _DEAD: Final = b"dead:"
+_RECLAIMED: Final = b"reclaimed:"
 
 
 def load_floors(store: LogStore) -> dict[int, int]:
     """Return the floor of every slot that was ever dropped. Blocks."""
+    return _load_counters(store, _FLOOR)
+
+
+def load_reclaimed(store: LogStore) -> dict[int, int]:
+    """Return the reclaimed bytes of each window, by its first position. Blocks."""
+    return _load_counters(store, _RECLAIMED)
+
+
+def _load_counters(store: LogStore, prefix: bytes) -> dict[int, int]:
     return {
-        int.from_bytes(name[len(_FLOOR) :], "big"): counter_of(_FLOOR, value)
-        for name, value in store.state_iter(_FLOOR)
+        int.from_bytes(name[len(prefix) :], "big"): counter_of(prefix, value)
+        for name, value in store.state_iter(prefix)
     }
+
+
+def reclaimed_key(first_lsn: int) -> bytes:
+    """Return the state key of a window's reclaimed bytes."""
+    return _RECLAIMED + first_lsn.to_bytes(8, "big")
 
 
 def floor_states(slots: Iterable[int], lsn: int) -> dict[bytes, bytes]:

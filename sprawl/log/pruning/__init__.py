@@ -1,1 +1,1 @@
-"""Prune old batches that enough other nodes retain, and fetch them from peers on demand."""
+"""Read and refill the batches that a cluster at feature level 7 pruned from this node."""

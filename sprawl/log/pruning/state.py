@@ -1,23 +1,21 @@
-"""Track which slots were pruned from each window, and plan the rewrites.
+"""Track which slots an older version pruned from each window.
 
-A slot is marked as pruned before any of its bytes are removed, and stays marked until all are
-restored. The index lists every batch, pruned or not. Functions that take a store block, so call
-them on pool threads.
+A slot stays marked until all its batches are restored, or until it is dropped. The index lists every
+batch, pruned or not. Functions that take a store block, so call them on pool threads.
 """
 
 import struct
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from functools import reduce
-from itertools import pairwise, takewhile
 from operator import or_
 from typing import Final, NamedTuple
 
-from sprawl._native import entries_of_slots, reshape_log
+from sprawl._native import entries_of_slots
 from sprawl.errors import LogDamaged
-from sprawl.limits import PRUNE_STEP_BYTES, SLOTS_COUNT
+from sprawl.limits import SLOTS_COUNT
 from sprawl.log.block import PRUNED_STATE
 from sprawl.log.checkpoint import INTERNAL_ID_MAX, Changes
-from sprawl.log.store import LogStore, Pruned, Rewrite
+from sprawl.log.store import LogStore, Pruned
 from sprawl.log.windows import Window
 from sprawl.model import Slots, slot_bits
 
@@ -142,32 +140,3 @@ def filter_pruned(store: LogStore, batches: Sequence[Batch]) -> list[Batch]:
     """Return the batches whose bytes have been pruned from this log."""
     parts = store.read_ranges([(batch.lsn, 1) for batch in batches])
     return [one for one, part in zip(batches, parts, strict=True) if isinstance(part, Pruned)]
-
-
-def steps_of(store: LogStore, window: Window) -> list[tuple[int, int]]:
-    """Split a log window into (start, end) ranges that can each be rewritten in one transaction.
-
-    The ranges start at entry boundaries. Raises LogDamaged if a stored fragment is invalid.
-    """
-    begins = [window.first_lsn]
-    for piece in store.pieces(window.first_lsn, window.end_lsn):
-        lsn = piece.first_lsn
-        if lsn is not None and begins[-1] + PRUNE_STEP_BYTES <= lsn < window.end_lsn:
-            begins.append(lsn)
-    return list(pairwise((*begins, window.end_lsn)))
-
-
-def plan_step(
-    store: LogStore, step: tuple[int, int], prune: Slots, fills: Sequence[tuple[int, bytes]]
-) -> tuple[Rewrite, int] | None:
-    """Plan a rewrite of range ``step`` that removes the ``prune`` slots and restores ``fills``.
-
-    ``fills`` are (log position, entry bytes) pairs. Return the rewrite with the change in pruned
-    bytes, or None if nothing would change. Raises LogDamaged.
-    """
-    pieces = store.pieces(*step)
-    values: Iterator[tuple[bytes, bytes]] = takewhile(
-        lambda item: int.from_bytes(item[0], "big") < step[1], store.iter_pieces(step[0])
-    )
-    made = reshape_log(list(values), step, slot_bits(prune), fills)
-    return made and (Rewrite(pieces[0].lsn, pieces[-1].end_lsn, made[0]), made[1])

@@ -1,8 +1,8 @@
 """Five in-process storage nodes with real disk tiers, connected by direct calls.
 
 Node ``a`` has its topics interleaved in three windows. The others received them as followers, so
-the same batches have different positions there. The test controls time, slot tables and pruning
-rounds.
+the same batches have different positions there. The test controls time, slot tables and
+background rounds.
 """
 
 import asyncio
@@ -19,17 +19,19 @@ import pytest
 from sprawl._native import Replicas, SlotTable, slot_of
 from sprawl.cluster.control import ClusterState
 from sprawl.cluster.control.commands import FEATURE_PRUNING, Member
-from sprawl.cluster.history_placement import HistoryPlacement, retained_slots_by_node
 from sprawl.cluster.links import Channel, Links
+from sprawl.cluster.placement import PlacedNode, placement_of
+from sprawl.cluster.slot_copies import SlotCopies
+from sprawl.cluster.surplus import SurplusSlots
 from sprawl.errors import Unavailable
 from sprawl.limits import SLOTS_COUNT
 from sprawl.log.pruning.remote_fetch import Asked, Envelopes
-from sprawl.log.pruning.state import Batch, batches_of, plan_step
+from sprawl.log.pruning.state import Batch, PruneState, batches_of, prune_state_record
+from sprawl.log.sparse import plan_step, steps_of
 from sprawl.log.tier import DiskTier
-from sprawl.model import ALL_SLOTS, Absence, Slots
+from sprawl.model import ALL_SLOTS, Absence, Slots, slots_of
 from sprawl.node.replica_storage import ReplicaStorage
 from tests.unit.log.test_cleaning import NOW, SECOND, House
-from tests.unit.log.test_copies import feed
 
 NAMES: Final = "abcde"
 TOPICS: Final = tuple(f"t{number}" for number in range(12))
@@ -41,6 +43,11 @@ OLD_NS: Final = NOW + 7_200 * SECOND
 
 _WINDOWS: Final = 3
 _LED: Final = [(slot, 1) for slot in range(SLOTS_COUNT)]
+
+
+def retained_slots_by_node(names: Iterable[str]) -> dict[str, Slots]:
+    placement = placement_of(tuple(map(PlacedNode, sorted(names))))
+    return {name: slots_of(placement.slots_of(name)) for name in placement.node_ids}
 
 
 def retaining_nodes(topic: str, holders: Iterable[str] = NAMES) -> list[str]:
@@ -59,15 +66,47 @@ def state_of(
     node_id: str, holders: str, epoch: int, level: int = FEATURE_PRUNING, members: str = NAMES
 ) -> ClusterState:
     """Return a node's cluster state for a slot table with the given storage nodes."""
-    ones = [[at] for at in range(len(holders))]
-    entries: Any = [(at, 1, ones[at], 1) for at in range(len(holders))] * SLOTS_COUNT
+    placed = tuple(map(PlacedNode, holders))
+    targets = [[*map(holders.index, target)] for target in placement_of(placed).targets]
+    entries: Any = [(target[0], 1, target, 1) for target in targets]
     return ClusterState(
         node_id,
         "c1",
         {name: Member(name, "10.0.0.1", 1, 2, 1, FEATURE_PRUNING) for name in members},
         SlotTable(list(holders), entries[:SLOTS_COUNT], epoch),
         feature_level=level,
+        placement=placed,
     )
+
+
+async def feed(house: House, twin: House) -> None:
+    """Replicate all missing entries to ``twin`` through the replication protocol."""
+    leader, follower = Replicas(house.engine), Replicas(twin.engine)
+    while (have := follower.build_position_report(0)) is not None:
+        leader.handle_message(0, have, house.now_ns)
+        while bodies := [body async for body in _leader_messages(house)]:
+            for body in bodies:
+                _, _, _, faults = follower.handle_message(0, body, twin.now_ns)
+                assert faults == []
+    twin.engine.end_tick(twin.now_ns)
+    twin.tier.committer.wake()
+    await twin.tier.synced.wait(twin.engine.head_lsn())
+    if (took := follower.build_ack(0)) is not None:
+        leader.handle_message(0, took, house.now_ns)
+    if (committed := leader.committed(0)) is not None:
+        follower.handle_message(0, committed, twin.now_ns)
+
+
+async def _leader_messages(house: House) -> AsyncIterator[bytes]:
+    """Yield the leader's next replication messages, from memory and from disk."""
+    leader = Replicas(house.engine)
+    if (body := leader.feed(0, 1 << 18)) is not None:
+        yield body
+    for want in leader.take_wants(0):
+        found = await house.tier.lookups.read_stream(*want, 1 << 18)
+        assert found is not None, f"{want} has gone"
+        if (stored := leader.feed_stored(0, want, *found)) is not None:
+            yield stored
 
 
 async def make_logs(folder: Path) -> None:
@@ -93,7 +132,7 @@ class StorageNode(House):
     """A storage node with its own view of the cluster."""
 
     state: ClusterState
-    shares: HistoryPlacement
+    shares: SlotCopies
     is_sound = True
 
     @property
@@ -117,10 +156,41 @@ class StorageNode(House):
     async def serve_entries(self, slot: int, first: int, end: int) -> Envelopes | Absence:
         return await ReplicaStorage.serve_entries(cast(ReplicaStorage, self), slot, first, end)
 
+    async def drop_surplus(self, slots, is_allowed) -> None:
+        self.replicas.unassign([(slot, 1) for slot in slots], self.now_ns)
+        await self.tier.floors.drop(slots, is_allowed=is_allowed)
+
+    def end_tick(self) -> None:
+        self.engine.end_tick(self.now_ns)
+        self.tier.committer.wake()
+
     async def round(self) -> None:
-        """Advance time past any retry delay and run one pruning round."""
+        """Advance time past any retry delay and run one refill round."""
         self.now_ns += 10 * SECOND
-        await self.tier.pruner.round()
+        await self.tier.refiller.round()
+
+    async def migrate(self) -> None:
+        """Refill, drop surplus slots and reclaim their space."""
+        await self.round()
+        await SurplusSlots(self.shares, self).round()
+        await self.tier.reclaimer.round()
+
+    def prune(self) -> None:
+        """Prune the unassigned slots as feature level 7 did."""
+        for window in self.tier.windows.all:
+            batches = batches_of(self.tier.store, window, ALL_SLOTS & ~self.shares.stored())
+            self.remove(batches)
+            state = PruneState(slots_of(b.slot for b in batches), sum(b.length for b in batches))
+            self.tier.pruned.put(window, state)
+            self.tier.store.state_put(prune_state_record(window, state))
+
+    def remove(self, batches: Iterable[Batch]) -> None:
+        """Remove the bytes of batches, and leave the index unchanged."""
+        store, ranges = self.tier.store, [(one.lsn, one.lsn + one.length) for one in batches]
+        for window in self.tier.windows.all:
+            for step in steps_of(store, window):
+                if planned := plan_step(store, step, ranges, ()):
+                    store.rewrite(planned[0])
 
     def batches(self, slots: Slots = ALL_SLOTS) -> list[Batch]:
         """Return the indexed batches, including pruned ones."""
@@ -141,16 +211,9 @@ class StorageNode(House):
 
     async def give_up(self, topic: str, end: int) -> None:
         """Advance a topic's log start offset to ``end`` and remove the data below it."""
-        slots, store = 1 << slot_of(topic, 0), self.tier.store
-        await self.tier.remote_fetcher._discard(
-            [one for one in self.batches(slots) if one.base < end]
-        )
-        for window in self.tier.windows.all:
-            kept = [one for one in batches_of(store, window, slots) if one.base >= end]
-            fills = [(one.lsn, store.read_log(one.lsn, one.length)) for one in kept]
-            for change in ((slots, ()), (0, fills)):
-                if planned := plan_step(store, (window.first_lsn, window.end_lsn), *change):
-                    store.rewrite(planned[0])
+        below = [one for one in self.batches(1 << slot_of(topic, 0)) if one.base < end]
+        await self.tier.remote_fetcher._discard(below)
+        self.remove(below)
 
     async def read(self, topic: str) -> tuple[list[int], list[tuple[int, int, str]]]:
         """Return the offsets and gaps that a consumer sees. Raise Unavailable for a 503."""
@@ -202,16 +265,16 @@ class StorageCluster:
         # Each node is the only replica of its own appends.
         holder.replicas.lead(_LED, [], holder.now_ns)
         holder.state = last.state if last else state_of(name, NAMES, self.epoch)
-        holder.shares = holder.tier.remote_fetcher.peer_slots = holder.tier.pruner.placement = (
-            HistoryPlacement(
-                name,
-                cast(Links, _Links(self, name)),
-                lambda: holder.state,
-                holder,
-                has_booted=lambda: True,
-                is_sound=lambda: holder.is_sound,
-            )
+        holder.shares = holder.tier.remote_fetcher.peer_slots = SlotCopies(
+            name,
+            cast(Links, _Links(self, name)),
+            lambda: holder.state,
+            holder,
+            has_booted=lambda: True,
+            is_sound=lambda: holder.is_sound,
         )
+        holder.tier.refiller.stored_slots = holder.shares.stored
+        holder.tier.floors.use(holder.replicas, holder.end_tick)
         return holder
 
     async def restart(self, name: str, directory: Path | None = None) -> StorageNode:
@@ -227,10 +290,10 @@ class StorageCluster:
         for name in told:
             self[name].state = state_of(name, holders, self.epoch, members=members)
 
-    async def settle(self, names: str = NAMES) -> None:
-        """Run enough rounds to backfill and then prune the surplus copies."""
-        for name in names * 2:
-            await self[name].round()
+    def prune(self) -> None:
+        """Prune every node, which leaves three copies."""
+        for name in NAMES:
+            self[name].prune()
 
     def copies(self, names: str = NAMES) -> set[int]:
         """Return the distinct copy counts of all messages."""
@@ -268,9 +331,9 @@ async def holders(
     logs: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> AsyncIterator[StorageCluster]:
     """A cluster in which a window takes several transactions and retries have no delay."""
-    monkeypatch.setattr("sprawl.log.pruning.state.PRUNE_STEP_BYTES", 30_000)
+    monkeypatch.setattr("sprawl.log.sparse.SPARSE_STEP_BYTES", 30_000)
     monkeypatch.setattr("sprawl.log.pruning.remote_fetch.REMOTE_FETCH_RETRY_S", 0)
-    monkeypatch.setattr("sprawl.cluster.history_placement.REMOTE_FETCH_RETRY_S", 0)
+    monkeypatch.setattr("sprawl.cluster.slot_copies.REMOTE_FETCH_RETRY_S", 0)
     made = StorageCluster(logs, tmp_path)
     yield made
     await made.stop()

@@ -1,15 +1,16 @@
 """A dropped slot leaves nothing behind but its topics, and can be replicated again."""
 
+import asyncio
 import shutil
 
 import pytest
 
-from sprawl._native import Replicas, slot_of
+from sprawl._native import Replicas, slot_of, topic_id_parse
 from sprawl.errors import Unavailable
 from sprawl.limits import SLOTS_COUNT
 from sprawl.log.checkpoint import load_subscriptions, subscription_states
 from tests.unit.log.storage_nodes import feed
-from tests.unit.log.test_cleaning import SECOND, House
+from tests.unit.log.test_cleaning import NOW, SECOND, House
 from tests.unit.log.test_dedup import put
 
 SLOT = slot_of("gone", 0)
@@ -43,6 +44,9 @@ class Replica(House):
             node.replicas.lose_peer(0)
         await feed(leader, self)
         await self.tier.evict_memory()
+
+    def stored_bytes(self):
+        return sum(len(value) for _, value in self.tier.store.iter_pieces(0))
 
     def totals(self, topic):
         held = self.held(topic)
@@ -110,24 +114,29 @@ async def test_slot_leaves_and_returns(pair, restarts):
             await follower.restart()
         await assert_level(*pair)
     await follower.assert_intact()
-    for age_s, count in ((960, 26), (100, 0)):
+    for age_s, has_records in ((960, True), (100, False)):
         for node in pair:
             node.now_ns += age_s * SECOND
             while node.engine.sweep(node.now_ns):
                 pass
         assert follower.totals("gone") == leader.totals("gone")
-        assert bool(follower.held("gone")["records"]) == bool(count)
+        assert bool(follower.held("gone")["records"]) == has_records
 
 
 async def test_drop_is_atomic_at_every_crash_point(pair, monkeypatch):
     leader, follower = pair
     crashes = follower.record_crashes(monkeypatch)
     await follower.drop(states={b"installing-test": b"1"})
+    await follower.tier.reclaimer.round()
     outcomes = []
     for directory in crashes[:]:
         await follower.restart(directory)
         outcomes.append(follower.tier.store.state_get(b"installing-test") is not None)
+        await follower.tier.reclaimer.round()
+        await follower.assert_intact()
         if outcomes[-1]:
+            assert follower.stored_bytes() < 40_000
+            assert follower.tier.stats().cleaned_bytes > 480_000
             await assert_dropped(*pair)
             await follower.catch_up(leader)
         await assert_level(*pair)
@@ -150,9 +159,12 @@ async def test_checkpoints_of_deleted_windows_are_dropped(pair):
     assert (receipt["offset"], receipt["duplicate"]) == (0, False)
 
 
-async def test_rebuilt_indexes_honour_the_floor(pair):
+@pytest.mark.parametrize("is_reclaimed", [False, True])
+async def test_rebuilt_indexes_honour_the_floor(pair, is_reclaimed):
     leader, follower = pair
     await follower.drop()
+    if is_reclaimed:
+        await follower.tier.reclaimer.round()
     await follower.catch_up(leader)
     store = follower.tier.store
     store.put_commit((), deletes=[key for key, _ in store.index_iter()])
@@ -172,3 +184,53 @@ async def test_uncommitted_entries_do_not_block_a_drop(pair):
     await leader.restart()
     assert leader.totals("gone") == (0, 0, 0, 0)
     assert leader.replicas.positions([slot_of("kept", 0)])[0][3] == 17
+
+
+async def test_slot_fetches_nothing_until_its_drop_is_durable(pair):
+    leader, follower = pair
+    follower.replicas.rest(ALL, follower.now_ns)
+    dropping = asyncio.create_task(follower.drop())
+    for _ in iter(lambda: follower.held("gone")["records"], 0):
+        await asyncio.sleep(0)
+    follower.replicas.follow([(SLOT, 1)], 0, follower.now_ns)
+    assert follower.replicas.build_position_report(0) is None
+    await dropping
+    await follower.catch_up(leader)
+    await assert_level(*pair)
+
+
+async def test_corruption_in_a_dropped_slot_is_forgotten(pair):
+    _, follower = pair
+    tier = follower.tier
+    key, value = next(tier.store.iter_pieces(80_000))
+    tier.store.put_entries("log", [(key, value.replace(b"....", b"!!!!", 1))])
+    await tier.scrubber.round(1e12)
+    assert tier.corruption.count == 1
+    await follower.drop()
+    assert tier.corruption.count == 0
+    await follower.restart()
+    await follower.tier.scrubber.round(1e12)
+    await follower.tier.reclaimer.round()
+    await follower.assert_intact()
+
+
+async def test_uploads_skip_the_bytes_of_dropped_slots(pair):
+    _, follower = pair
+    await follower.drop()
+    window = follower.tier.windows.all[1]
+    async with follower.tiering.unpruned(window.first_lsn, [SLOT]) as dead:
+        live = window.end_lsn - window.first_lsn - sum(end - start for start, end in dead)
+    assert live == follower.held("kept")["bytes"] // 3
+
+
+async def test_time_seek_finds_old_entries_in_a_new_window(pair):
+    leader, follower = pair
+    await follower.drop()
+    await follower.catch_up(leader)
+    topic_id = topic_id_parse(leader.held("gone")["id"])
+    expected, actual = (
+        [one.base for one in node.tier.windows.batches_since(topic_id, 0, NOW + 30 * SECOND)]
+        for node in pair
+    )
+    assert actual == expected and 0 < actual[0] < 60
+    assert follower.tier.stats().oldest_ns == leader.tier.stats().oldest_ns

@@ -15,14 +15,13 @@ from sprawl.limits import DISK_VALUE_BYTES_MAX
 from sprawl.log.pruning.state import (
     PrunedWindows,
     PruneState,
-    plan_step,
     prune_state_record,
-    steps_of,
 )
 from sprawl.log.recovery import damaged_ranges
+from sprawl.log.sparse import plan_step, steps_of
 from sprawl.log.store import LogBytes, LogStore, Pruned
 from sprawl.log.windows import Window
-from sprawl.model import slot_bits, slots_of
+from sprawl.model import slots_of
 from tests.models import batch, envelope
 
 _OWN = 3
@@ -59,7 +58,7 @@ def test_unpruned_entries_keep_their_bytes_and_positions(
         _store(Path(folder)) as store,
         pytest.MonkeyPatch.context() as patch,
     ):
-        patch.setattr("sprawl.log.pruning.state.PRUNE_STEP_BYTES", step_bytes)
+        patch.setattr("sprawl.log.sparse.SPARSE_STEP_BYTES", step_bytes)
         for at in range(0, len(parts), per_commit):
             store.put_commit(cut_log(lsns[at], parts[at : at + per_commit]))
         for _ in range(4):
@@ -70,7 +69,9 @@ def test_unpruned_entries_keep_their_bytes_and_positions(
                 inside = {at for at in range(len(parts)) if step[0] <= lsns[at] < step[1]}
                 fills = [(lsns[at], parts[at]) for at in sorted(back & inside)]
                 going = {at for at in inside - shed if made[at][0] in slots}
-                planned = plan_step(store, step, slots_of(slots), fills)
+                planned = plan_step(
+                    store, step, [(lsns[at], lsns[at + 1]) for at in sorted(going)], fills
+                )
                 assert (planned is not None) == bool(fills or going)
                 if planned is not None:
                     store.rewrite(planned[0])
@@ -95,7 +96,7 @@ def test_unpruned_entries_keep_their_bytes_and_positions(
 def test_backfill_accepts_only_a_valid_entry_at_a_pruned_position(fault: str) -> None:
     gone, kept = _envelope(0, 1, 10), _envelope(1, 2, 10)
     span = 0, len(gone + kept)
-    thin = reshape_log(cut_log(0, [gone, kept]), span, slot_bits(slots_of([1])), [])
+    thin = reshape_log(cut_log(0, [gone, kept]), span, [(0, len(_envelope(0, 1, 10)))], [])
     assert thin is not None
     fills = {
         "not shed": [(len(gone), kept)],
@@ -104,7 +105,7 @@ def test_backfill_accepts_only_a_valid_entry_at_a_pruned_position(fault: str) ->
         "twice": [(0, gone)] * 2,
     }
     with pytest.raises(LogDamaged):
-        reshape_log(thin[0], span, slot_bits(0), fills[fault])
+        reshape_log(thin[0], span, [], fills[fault])
 
 
 def test_corrupt_fragment_is_not_pruned() -> None:
@@ -112,7 +113,7 @@ def test_corrupt_fragment_is_not_pruned() -> None:
     ((key, value),) = cut_log(0, [log])
     damaged = bytes(memoryview(value))[:-1] + b"!"  # type: ignore[arg-type]
     with pytest.raises(LogDamaged, match="checksum"):
-        reshape_log([(key, damaged)], (0, len(log)), slot_bits(slots_of([1])), [])
+        reshape_log([(key, damaged)], (0, len(log)), [(0, len(_envelope(0, 1, 10)))], [])
 
 
 def test_prune_state_round_trips_and_an_unknown_version_is_rejected(

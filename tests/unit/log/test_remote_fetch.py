@@ -9,7 +9,6 @@ import pytest
 from sprawl._native import Page, Replicas, slot_of
 from sprawl.errors import InvalidRequest, Unavailable
 from sprawl.log.catalogue import ColdRange
-from sprawl.log.pruning.state import plan_step
 from sprawl.log.reads import ColdWant
 from sprawl.model import Absence
 from tests.unit.log.storage_nodes import (
@@ -19,9 +18,9 @@ from tests.unit.log.storage_nodes import (
     PRUNED,
     StorageCluster,
     StorageNode,
+    feed,
     retaining_nodes,
 )
-from tests.unit.log.test_copies import feed
 
 TOPIC = PRUNED[0]
 SLOT = slot_of(TOPIC, 0)
@@ -33,7 +32,7 @@ END = COUNT + 1
 @pytest.fixture
 async def a(holders: StorageCluster) -> StorageNode:
     """One node of a fully pruned five-node cluster."""
-    await holders.settle()
+    holders.prune()
     return holders["a"]
 
 
@@ -234,10 +233,7 @@ async def test_cloud_only_data_is_read_from_the_cloud_and_not_backfilled(
 ) -> None:
     for name in THREE:
         there = holders[name]
-        (window,) = there.tier.windows.all
-        planned = plan_step(there.tier.store, (0, window.end_lsn), 1 << SLOT, ())
-        assert planned is not None
-        there.tier.store.rewrite(planned[0])
+        there.remove(there.batches(1 << SLOT))
         in_cloud(there)
     # Node `a` does not know about the upload yet.
     with pytest.raises(Unavailable):
@@ -268,7 +264,7 @@ async def test_follower_catches_up_from_a_pruned_leader(
 ) -> None:
     a = holders["a"]
     before = a.stored()
-    await holders.settle()
+    holders.prune()
     slots = [(slot, 1) for slot in range(4_096)]
     Replicas(follower.engine).follow(slots, 0, a.now_ns)
     a.replicas.lead(slots, [(0, True)], a.now_ns)
@@ -304,19 +300,3 @@ async def test_peer_distinguishes_deleted_unreceived_and_unsealed_entries(
     assert found[1] == END + 1
     await c.tier.maintenance._drop(c.tier.windows.all[0], c.engine.discard_value)
     assert await c.serve_entries(SLOT, END - 1, END + 1) is Absence.GONE
-
-
-async def test_entry_pruned_during_a_replication_read_is_still_returned(
-    holders: StorageCluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    tier = holders["a"].tier
-    whole, read = await tier.lookups.read_stream(SLOT, 1, END, 1 << 20), tier.store.read_ranges
-
-    def then_shed(ranges: Any) -> Any:
-        found = read(ranges)
-        if planned := plan_step(tier.store, (0, tier.windows.all[0].end_lsn), 1 << SLOT, ()):
-            tier.store.rewrite(planned[0])
-        return found
-
-    monkeypatch.setattr(tier.store, "read_ranges", then_shed)
-    assert await tier.lookups.read_stream(SLOT, 1, END, 1 << 20) == whole

@@ -80,7 +80,14 @@ def test_sparse_fragment_and_window_state_formats_are_stable() -> None:
     log = bytes.fromhex(source["before"]) + b"x" * source["x"] + bytes.fromhex(source["after"])
     thin, state = ((bytes.fromhex(key), bytes.fromhex(value)) for key, value in golden["shed"])
     slots, end = slots_of([9, 4095]), first + len(log)
-    made = _native.reshape_log(_native.cut_log(first, [log]), (first, end), slot_bits(slots), [])
+    dead = sorted(
+        (first + lsn, first + lsn + length)
+        for key, value in _native.build_window(first, [log], True)[1]
+        if key[8] == 1
+        for lsn, length, _, topic_id, *_ in _native.entries_of_slots(value, slot_bits(slots))
+        if topic_id > 3
+    )
+    made = _native.reshape_log(_native.cut_log(first, [log]), (first, end), dead, [])
     assert made is not None
     assert made[0] == [thin]
     assert prune_state_record(Window(first, end, 0, 0, 0, 0), PruneState(slots, made[1])) == dict(

@@ -1,11 +1,11 @@
-//! Sparse fragments: log values from which batches were pruned because other nodes store them.
+//! Sparse fragments: log values from which the entries of dropped slots were removed.
 //!
-//! [`reshape`] prunes slots or restores batches while covering the same LSN range. Only complete
-//! client batches are pruned. Every kept or restored envelope is verified and keeps its bytes and
-//! LSN. A sparse fragment and each of its runs start and end on envelope boundaries.
+//! [`reshape`] removes ranges, or restores batches that an older version pruned, while covering the
+//! same LSN range. Every kept envelope keeps its bytes and LSN. A sparse fragment and each of its
+//! runs start and end on envelope boundaries.
 use super::fragment::{self, Fragment, FRAGMENT_HEADER_LEN};
 use super::{u32_at, u64_at, Damage, VERSION};
-use crate::envelope::{Envelope, KIND_BATCH};
+use crate::envelope::Envelope;
 use crate::limits::{DISK_VALUE_BYTES_MAX, SLOTS_COUNT};
 use std::ops::Range;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -107,18 +107,18 @@ pub struct Reshaped {
     pub shed_bytes: i64,
 }
 
-/// Rewrites `values`, pruning the batches of the `shed` slots within `range` and restoring `fills`.
+/// Rewrites `values`, removing the `dead` ranges within `range` and restoring `fills`.
 /// Returns `None` if nothing would change.
 ///
 /// `range` must be aligned to envelopes, and only the first and last value may extend beyond it.
-/// `fills` are envelopes in LSN order.
+/// `dead` is ascending and also aligned, and may be corrupt. `fills` are envelopes in LSN order.
 ///
 /// # Errors
-/// A value or envelope is corrupt, or a fill does not fall in a pruned gap.
+/// A value or a kept envelope is corrupt, or a fill does not fall in a pruned gap.
 pub fn reshape(
     values: &[(&[u8], &[u8])],
     range: &Range<u64>,
-    shed: &SlotBits,
+    dead: &[(u64, u64)],
     fills: &[(u64, &[u8])],
 ) -> Result<Option<Reshaped>, Damage> {
     let Outline { before, spans, after } = Outline::of(values, range)?;
@@ -129,7 +129,7 @@ pub fn reshape(
         match span {
             Span::Cleaned(range) => packer.cleaned(range)?,
             Span::Shed(range) => rest = packer.fill(range, rest)?,
-            Span::Bytes(lsn, bytes) => is_changed |= packer.add_pruning(*lsn, bytes, shed)?,
+            Span::Bytes(lsn, bytes) => is_changed |= packer.add_live(*lsn, bytes, dead)?,
         }
     }
     if let Some((lsn, _)) = rest.first() {
@@ -252,19 +252,22 @@ struct Packer {
 }
 
 impl Packer {
-    /// Adds envelopes, omitting the batches of the `shed` slots. Returns whether any were omitted.
-    fn add_pruning(&mut self, lsn: u64, bytes: &[u8], shed: &SlotBits) -> Result<bool, Damage> {
+    /// Adds the envelopes outside the `dead` ranges. Returns whether any were omitted.
+    fn add_live(&mut self, lsn: u64, bytes: &[u8], dead: &[(u64, u64)]) -> Result<bool, Damage> {
         let (mut at, before) = (0, self.done.shed_bytes);
         while at < bytes.len() {
             let begin = lsn + at as u64;
-            let (envelope, length) = checked(begin, &bytes[at..])?;
-            if envelope.kind == KIND_BATCH && has_slot(shed, envelope.slot) {
-                self.add_gap(begin..begin + length as u64)?;
-                self.done.shed_bytes += i64::try_from(length).expect("an envelope is bounded");
+            let next = dead.get(dead.partition_point(|(_, end)| *end <= begin));
+            if let Some((_, end)) = next.filter(|(start, end)| (*start..*end).contains(&begin)) {
+                let length = (end - begin).min((bytes.len() - at) as u64);
+                self.add_gap(begin..begin + length)?;
+                self.done.shed_bytes += i64::try_from(length).expect("a window is bounded");
+                at += length as usize;
             } else {
+                let (_, length) = checked(begin, &bytes[at..])?;
                 self.keep(begin, &bytes[at..at + length]);
+                at += length;
             }
-            at += length;
         }
         Ok(self.done.shed_bytes > before)
     }

@@ -54,7 +54,7 @@ impl Log {
         for (slot, stream) in (0_u16..).zip(&replicas.streams) {
             let Some(stream) = stream else { continue };
             let Role::Following(following) = &stream.role else { continue };
-            if following.leader != peer || following.is_started {
+            if following.leader != peer || following.is_started || replicas.dropping.contains(&slot) {
                 continue;
             }
             let next = self.ends.next(slot);
@@ -209,7 +209,7 @@ impl Log {
 
     /// Returns the follower state of a slot if this node follows `peer` in `epoch`.
     fn following(&mut self, peer: u16, slot: u16, epoch: u32) -> Option<&mut Following> {
-        let stream = self.replicas.as_deref_mut()?.stream(slot)?;
+        let stream = self.replicas.as_deref_mut().filter(|it| !it.dropping.contains(&slot))?.stream(slot)?;
         match &mut stream.role {
             Role::Following(following) if following.leader == peer && stream.epoch == epoch => {
                 Some(following)

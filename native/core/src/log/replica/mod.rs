@@ -267,6 +267,8 @@ pub(super) struct Replicas {
     subscription_records: Vec<State>,
     /// Slots for which a subscription shard record has been reported.
     reported_shard_slots: std::collections::BTreeSet<u16>,
+    /// Slots that fetch and accept nothing until their drop is durable.
+    dropping: std::collections::BTreeSet<u16>,
     /// Replication factor of the slots that this node leads.
     copies: u8,
 }
@@ -288,6 +290,7 @@ impl Replicas {
             unread: Vec::new(),
             subscription_records: Vec::new(),
             reported_shard_slots: std::collections::BTreeSet::new(),
+            dropping: std::collections::BTreeSet::new(),
             copies: 1,
         }
     }

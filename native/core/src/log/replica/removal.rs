@@ -12,6 +12,13 @@ use hashbrown::HashSet;
 use std::collections::VecDeque;
 
 impl Log {
+    /// Sets the slots whose drop is in progress. They stay empty even if they are followed again.
+    pub fn set_dropping(&mut self, slots: &[u16]) {
+        if let Some(replicas) = &mut self.replicas {
+            replicas.dropping = slots.iter().copied().collect();
+        }
+    }
+
     /// Truncates the uncommitted envelopes of slots that are about to be dropped, so that they do
     /// not prevent sealing.
     ///

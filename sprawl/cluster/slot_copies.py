@@ -1,21 +1,20 @@
-"""Assign each slot's full history to three storage nodes, and fetch pruned data from them.
+"""Ask peers which slots they have in full, and fetch pruned batches from them.
 
-The assignment depends only on the set of storage nodes. A node confirms that it retains a slot only
-for a stated table epoch, with a healthy log, and if it has pruned nothing from that slot.
+A node confirms a slot only if it is an assigned replica, its log is healthy, and it lacks none of
+the slot's history.
 """
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from functools import lru_cache
-from typing import Annotated, Final, Protocol, TypeVar
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from typing import Annotated, Final, NamedTuple, Protocol, TypeVar
 
 import msgspec
 from msgspec import Meta
 
 from sprawl.cluster.control import ClusterState
-from sprawl.cluster.control.commands import FEATURE_PRUNING, Count, SlotNumber
+from sprawl.cluster.control.commands import Count, SlotNumber
 from sprawl.cluster.links import Channel, Links
-from sprawl.cluster.placement import PlacedNode, placement_of
+from sprawl.cluster.placement import placement_of
 from sprawl.errors import LinkBroken, SprawlError, Unavailable
 from sprawl.limits import (
     REMOTE_FETCH_BATCHES_MAX,
@@ -26,7 +25,7 @@ from sprawl.limits import (
     SNAPSHOT_TIMEOUT_S,
 )
 from sprawl.log.pruning.remote_fetch import Asked, Envelopes
-from sprawl.model import ALL_SLOTS, Absence, RetainedSlots, Slots, slot_bits, slots_of
+from sprawl.model import ALL_SLOTS, Absence, Slots, slot_bits, slots_of
 
 T = TypeVar("T")
 
@@ -34,8 +33,8 @@ T = TypeVar("T")
 _ARRAYS: Final = (b"\x91", b"\x92", b"\x93", b"\x94")
 
 
-class PrunedLog(Protocol):
-    """The local log, as needed to report and serve retained history."""
+class StoredLog(Protocol):
+    """The local log, as needed to report, serve and drop slots."""
 
     @property
     def pruned_slots(self) -> Slots:
@@ -43,6 +42,9 @@ class PrunedLog(Protocol):
 
     def kept_ends(self) -> Mapping[int, int]:
         """Return, per slot, the sequence below which everything is committed and fsynced here."""
+
+    async def drop_surplus(self, slots: Collection[int], is_allowed: Callable[[], bool]) -> None:
+        """Drop slots if ``is_allowed`` still holds at that moment. Raises Unavailable."""
 
     async def serve_batches(self, asked: Asked) -> Sequence[bytes | Absence]:
         """Read batches for a peer that pruned them. Return each batch or why it is absent.
@@ -59,6 +61,7 @@ class PrunedLog(Protocol):
 
 _Offset = Annotated[int, Meta(ge=0, lt=2**63 - 1)]
 _Partition = Annotated[int, Meta(ge=0, lt=SLOTS_COUNT)]
+_Bitmap = Annotated[bytes, Meta(max_length=SLOTS_COUNT // 8)]
 _Many: Final = Meta(max_length=REMOTE_FETCH_BATCHES_MAX)
 
 
@@ -78,51 +81,74 @@ class _Stream(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=3
     end: Count
 
 
-class _Status(msgspec.Struct, array_like=True):
-    """A node's pruned slots (a bitmap) and committed end sequences, at ``table_epoch``."""
+class CopyStatus(msgspec.Struct, array_like=True):
+    """Bitmaps of a node's ``intact`` replicas and ``pruned`` slots, and its committed ends."""
 
-    table_epoch: int
-    is_sound: bool
-    pruned: Annotated[bytes, Meta(max_length=SLOTS_COUNT // 8)]
+    intact: _Bitmap
+    pruned: _Bitmap
     ends: dict[SlotNumber, int]
 
     @property
     def complete(self) -> Slots:
-        """The slots whose full history the node has, up to their end sequence."""
-        return ALL_SLOTS & ~int.from_bytes(self.pruned, "little") if self.is_sound else 0
+        """The assigned slots whose full history the node has, up to their end sequence."""
+        return int.from_bytes(self.intact, "little") & ~int.from_bytes(self.pruned, "little")
+
+    @property
+    def refilling(self) -> Slots:
+        """The assigned slots whose history the node has yet to fetch."""
+        return int.from_bytes(self.intact, "little") & int.from_bytes(self.pruned, "little")
+
+    def confirms(self, slot: int, end: int) -> bool:
+        """Return whether the node is a replica with all of a slot's entries below ``end``."""
+        return self.ends.get(slot, 0) >= end and bool(self.complete >> slot & 1)
+
+
+class Layout(NamedTuple):
+    """The ``replicas`` of each slot, the slots ``assigned`` to each node, and those ``stored`` here."""
+
+    replicas: Mapping[int, frozenset[str]]
+    assigned: Mapping[str, Slots]
+    stored: Slots
+    is_placed: bool
+
+
+def _layout_of(state: ClusterState) -> Layout:
+    assert state.table is not None, "the cluster is not bootstrapped"
+    names = state.table.members
+    replicas: dict[int, frozenset[str]] = {}
+    assigned: dict[str, Slots] = {}
+    for (_, _, members, _), slots in state.table.groups():
+        nodes, bitmap = frozenset(names[at] for at in members), slots_of(slots)
+        replicas |= dict.fromkeys(slots, nodes)
+        for name in nodes:
+            assigned[name] = assigned.get(name, 0) | bitmap
+    target = slots_of(placement_of(state.placement).slots_of(state.node_id))
+    return Layout(
+        replicas, assigned, assigned.get(state.node_id, 0) | target, bool(state.placement)
+    )
 
 
 _Request = _GetStatus | _Batches | _Stream
 _decoder: Final = msgspec.msgpack.Decoder(_Request)
 
 
-@lru_cache(maxsize=2)
-def retained_slots_by_node(storage_nodes: frozenset[str]) -> Mapping[str, Slots]:
-    """Map each storage node to a bitmap of the slots whose full history it must retain."""
-    replica_sets = placement_of(tuple(map(PlacedNode, sorted(storage_nodes)))).targets
-    return {
-        name: slots_of(slot for slot, named in enumerate(replica_sets) if name in named)
-        for name in storage_nodes
-    }
-
-
-def is_history_request(request: bytes) -> bool:
-    """Return True if a request on the ``TABLE`` channel is for ``HistoryPlacement``."""
+def is_copies_request(request: bytes) -> bool:
+    """Return True if a request on the ``TABLE`` channel is for ``SlotCopies``."""
     return request.startswith(_ARRAYS)
 
 
-def _pruned_ends(statuses: Iterable[_Status]) -> dict[int, int]:
+def _pruned_ends(statuses: Iterable[CopyStatus]) -> dict[int, int]:
     """Return, per slot, an upper bound on the sequences that these nodes have pruned."""
     ends: dict[int, int] = {}
     for status in statuses:
-        complete = status.complete
+        refilling = status.refilling
         for slot, end in status.ends.items():
-            if not complete >> slot & 1:
+            if refilling >> slot & 1:
                 ends[slot] = max(end, ends.get(slot, 0))
     return ends
 
 
-def _lacking(slots: Slots, statuses: Iterable[_Status], ends: Mapping[int, int]) -> Slots:
+def _lacking(slots: Slots, statuses: Iterable[CopyStatus], ends: Mapping[int, int]) -> Slots:
     """Return a bitmap of the ``slots`` whose full history no node in ``statuses`` has.
 
     A node lacks a slot if it has pruned it or has not reached the slot's sequence in ``ends``.
@@ -133,11 +159,12 @@ def _lacking(slots: Slots, statuses: Iterable[_Status], ends: Mapping[int, int])
     return slots
 
 
-class HistoryPlacement:
-    """Determines which slots this node must retain, and exchanges history with its peers.
+class SlotCopies:
+    """Reports and queries which nodes have complete copies of which slots.
 
     ``state()`` returns the latest Raft state, which may date from the previous boot until
     ``has_booted()``. ``is_sound()`` is True while the node replicates with no known corruption.
+    ``installing()`` returns the slots that wait for a snapshot.
     """
 
     def __init__(
@@ -145,10 +172,11 @@ class HistoryPlacement:
         node_id: str,
         links: Links,
         state: Callable[[], ClusterState],
-        log: PrunedLog | None,
+        log: StoredLog | None,
         *,
         has_booted: Callable[[], bool],
         is_sound: Callable[[], bool],
+        installing: Callable[[], Iterable[int]] = tuple,
     ) -> None:
         self._me: Final = node_id
         self._links: Final = links
@@ -156,73 +184,45 @@ class HistoryPlacement:
         self._log: Final = log
         self._has_booted: Final = has_booted
         self._is_sound: Final = is_sound
-        # Cached for the table epoch and feature level in ``_seen``.
-        self._share: RetainedSlots | None = None
-        self._seen = 0, 0
+        self._installing: Final = installing
+        self._cached: tuple[object, Layout] | None = None
+        # Nothing is pruned any more, so these peers need not be asked again.
+        self._unpruned_peers: Final[set[str]] = set()
 
-    @property
-    def share(self) -> RetainedSlots | None:
-        """The slots that this node must retain; None if unknown or not a storage node.
-
-        The object stays the same until the slot table or the feature level changes.
-        """
-        if not self._has_booted():
+    def layout(self) -> Layout | None:
+        """Return the current assignments, or None if they may date from the previous boot."""
+        state = self._state()
+        if not self._has_booted() or state.table is None:
             return None
-        state = self._state()
-        if (seen := (state.table_epoch, state.feature_level)) != self._seen:
-            self._seen, self._share = seen, None
-            if self._me in (storage_nodes := state.storage_nodes):
-                is_many = len(storage_nodes) > REPLICAS_WANTED_COUNT
-                may_prune = is_many and state.feature_level >= FEATURE_PRUNING
-                self._share = RetainedSlots(
-                    state.table_epoch, retained_slots_by_node(storage_nodes)[self._me], may_prune
-                )
-        return self._share
+        version = state.table_epoch, state.placement
+        if self._cached is None or self._cached[0] != version:
+            self._cached = version, _layout_of(state)
+        return self._cached[1]
 
-    async def prunable_sequences(self, share: RetainedSlots) -> Mapping[int, int]:
-        """Return, per slot, the sequence below which three peers confirm having all entries.
+    def stored(self) -> Slots:
+        """Return the slots of which this node is known to be a replica or a learner."""
+        layout = self.layout()
+        return 0 if layout is None else layout.stored
 
-        This node may prune below it. ``share`` has the slots that this node must retain itself,
-        which are omitted. Only peers with the same slot table version as ``share`` count.
-        """
-        state = self._state()
-        if state.table_epoch != share.table_epoch:
-            return {}
-        shares = retained_slots_by_node(state.storage_nodes)
-        confirmed: dict[int, list[int]] = {}
-        for node_id, status in (
-            await self._fetch_statuses(state.storage_nodes - {self._me})
-        ).items():
-            if status.table_epoch == share.table_epoch:
-                slots = status.complete & shares[node_id] & ~share.slots
-                for slot, end in status.ends.items():
-                    if slots >> slot & 1:
-                        confirmed.setdefault(slot, []).append(end)
-        return {
-            slot: min(ends)
-            for slot, ends in confirmed.items()
-            if len(ends) >= REPLICAS_WANTED_COUNT
-        }
+    def incomplete(self) -> Slots:
+        """Return the slots that wait for a snapshot."""
+        return slots_of(self._installing())
 
     async def unpruned_slots(self) -> Slots:
-        """Return a bitmap of the slots whose old batches no storage node needs from its peers.
-
-        If nodes may prune, all must respond and have caught up on the slot. They then know about its
-        compacted topics, and no longer prune them.
-        """
-        if (share := self.share) is None or self._log is None:
+        """Return the stored slots whose original batches no node needs for a refill."""
+        if (layout := self.layout()) is None or self._log is None:
             return 0
-        ends = self._log.kept_ends() if share.may_prune else {}
-        if ends:
-            await asyncio.sleep(REMOTE_FETCH_RETRY_S)  # Under load, followers lag slightly.
-        peers = self._state().storage_nodes - {self._me}
-        statuses = await self._fetch_statuses(peers)
-        if share.may_prune and len(statuses) < len(peers):
-            return 0
-        slots = ALL_SLOTS & ~self._log.pruned_slots
-        for status in statuses.values():
-            slots &= ~int.from_bytes(status.pruned, "little")
-            slots &= ~slots_of(slot for slot, end in ends.items() if status.ends.get(slot, 0) < end)
+        slots = layout.stored & ~self._log.pruned_slots & ~self.incomplete()
+        peers = layout.assigned.keys() - self._unpruned_peers - {self._me}
+        statuses = await self.fetch_statuses(peers)
+        for name in peers:
+            if name not in statuses:
+                if len(layout.assigned) > REPLICAS_WANTED_COUNT:
+                    slots &= ~layout.assigned[name]
+            elif pruned := int.from_bytes(statuses[name].pruned, "little"):
+                slots &= ~pruned
+            else:
+                self._unpruned_peers.add(name)
         return slots
 
     async def catch_up(self) -> None:
@@ -233,13 +233,19 @@ class HistoryPlacement:
         state, log = self._state(), self._log
         if not state.others:
             return
-        if log is None or self.share is None:
+        if log is None or not self.stored():
             raise Unavailable("this node is not a storage node of its cluster", retry_after_s=1)
         peers = {name for name in state.leaders if name is not None and name != self._me}
-        reports = await self._fetch_statuses(peers)
+        reports = await self.fetch_statuses(peers)
         if state.leader_id is None or None in state.leaders or peers - reports.keys():
             raise Unavailable("some slots have no reachable leader", retry_after_s=1)
-        targets = [target for report in reports.values() for target in report.ends.items()]
+        stored = self.stored()
+        targets = [
+            (slot, end)
+            for report in reports.values()
+            for slot, end in report.ends.items()
+            if stored >> slot & 1
+        ]
         deadline_s = asyncio.get_running_loop().time() + SNAPSHOT_TIMEOUT_S
         while targets:
             ends = log.kept_ends()
@@ -254,19 +260,24 @@ class HistoryPlacement:
 
         If that is the local node, count only the slots that it has in full.
         """
-        state = self._state()
-        if state.feature_level < FEATURE_PRUNING:
+        state, layout = self._state(), self.layout()
+        if layout is None:
             return 0
 
-        async def staying() -> list[_Status]:
-            statuses = await self._fetch_statuses(state.storage_nodes - {self._me, node_id})
+        async def staying() -> list[CopyStatus]:
+            statuses = await self.fetch_statuses(state.storage_nodes - {self._me, node_id})
             return [*statuses.values(), *([] if node_id == self._me else [self._local_status()])]
 
-        statuses, wanted = await staying(), ALL_SLOTS
+        statuses = await staying()
         ends = _pruned_ends(statuses)
+        if not ends and all(slots == ALL_SLOTS for slots in layout.assigned.values()):
+            # Every storage node has every slot, so the quorum rules protect the data.
+            return 0
+        # A refill may need a node that is not assigned to the slot.
+        wanted = layout.assigned.get(node_id, 0) | slots_of(ends)
         if node_id == self._me:
             # A corrupt log still has most of its data, but a lost log has none.
-            wanted = 0 if self._log is None else ALL_SLOTS & ~self._log.pruned_slots
+            wanted = 0 if self._log is None else wanted & ~self._log.pruned_slots
             ours = {} if self._log is None else self._log.kept_ends()
             ends = {slot: min(end, ours.get(slot, 0)) for slot, end in ends.items()}
         lacking = _lacking(wanted, statuses, ends)
@@ -277,15 +288,14 @@ class HistoryPlacement:
         return lacking.bit_count()
 
     def peer_slots(self) -> Mapping[str, Slots]:
-        """Map each peer to a bitmap of the slots whose full history it must retain.
+        """Map each peer to a bitmap of its assigned slots.
 
         Raises Unavailable until the members are known.
         """
         state = self._state()
-        if not self._has_booted():
+        if (layout := self.layout()) is None:
             raise Unavailable("the cluster's members are not known yet", retry_after_s=1)
-        shares = retained_slots_by_node(state.storage_nodes)
-        return {name: shares.get(name, 0) for name in state.members if name != self._me}
+        return {name: layout.assigned.get(name, 0) for name in state.members if name != self._me}
 
     async def batches(self, node_id: str, asked: Asked) -> Sequence[bytes | Absence]:
         """Fetch batches from a peer, in request order, with an ``Absence`` for each missing one.
@@ -314,7 +324,7 @@ class HistoryPlacement:
         return found
 
     async def handle(self, body: bytes) -> bytes:
-        """Serve a peer's request for retention status, batches or log entries.
+        """Serve a peer's request for copy status, batches or log entries.
 
         Raises LinkBroken if it is malformed.
         """
@@ -338,21 +348,21 @@ class HistoryPlacement:
             result = await self._log.serve_batches(request.asked)
         return msgspec.msgpack.encode(result)
 
-    def _local_status(self) -> _Status:
-        share = self.share
-        if self._log is None or share is None or not self._is_sound():
-            return _Status(0, is_sound=False, pruned=b"", ends={})
-        ends = dict(self._log.kept_ends())
-        return _Status(
-            share.table_epoch, is_sound=True, pruned=slot_bits(self._log.pruned_slots), ends=ends
-        )
+    def _local_status(self) -> CopyStatus:
+        if self._log is None:
+            return CopyStatus(b"", b"", {})
+        layout, intact = self.layout(), 0
+        if layout is not None and self._is_sound():
+            intact = layout.assigned.get(self._me, 0) & ~self.incomplete()
+        ends = {slot: end for slot, end in self._log.kept_ends().items() if end}
+        return CopyStatus(slot_bits(intact), slot_bits(self._log.pruned_slots), ends)
 
-    async def _fetch_statuses(self, node_ids: Iterable[str]) -> dict[str, _Status]:
-        """Fetch the retention status of the given nodes, omitting those that do not respond."""
+    async def fetch_statuses(self, node_ids: Iterable[str]) -> dict[str, CopyStatus]:
+        """Fetch the copy status of the given nodes, omitting those that do not respond."""
 
-        async def status(node_id: str) -> tuple[str, _Status | None]:
+        async def status(node_id: str) -> tuple[str, CopyStatus | None]:
             try:
-                return node_id, await self._call(node_id, _GetStatus(), _Status)
+                return node_id, await self._call(node_id, _GetStatus(), CopyStatus)
             except SprawlError:
                 return node_id, None
 

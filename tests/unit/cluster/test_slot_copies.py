@@ -1,4 +1,4 @@
-"""Assignment of retained slots, retention confirmations, and detection of last copies."""
+"""Detection of last copies, and the requests for pruned data."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -9,16 +9,14 @@ import msgspec
 import pytest
 
 from sprawl.cluster.control import ClusterState
-from sprawl.cluster.control.commands import FEATURE_STORAGE_NODES
-from sprawl.cluster.history_placement import (
-    HistoryPlacement,
-    is_history_request,
-    retained_slots_by_node,
+from sprawl.cluster.slot_copies import (
+    SlotCopies,
+    is_copies_request,
 )
 from sprawl.errors import LinkBroken, Unavailable
 from sprawl.limits import REMOTE_FETCH_BATCHES_MAX, SLOTS_COUNT
 from sprawl.model import ALL_SLOTS, Slots
-from tests.unit.log.storage_nodes import NAMES, state_of
+from tests.unit.log.storage_nodes import NAMES, retained_slots_by_node, state_of
 
 SHARES = retained_slots_by_node(frozenset(NAMES))
 # A slot that neither ``a`` nor ``b`` has to retain.
@@ -27,7 +25,7 @@ SLOT = next(slot for slot in range(SLOTS_COUNT) if not (SHARES["a"] | SHARES["b"
 
 @dataclass
 class Node:
-    """A fake log and fake links for one ``HistoryPlacement``."""
+    """A fake log and fake links for one ``SlotCopies``."""
 
     state: ClusterState
     others: Mapping[str, "Node"]
@@ -39,7 +37,7 @@ class Node:
     says: bytes | None = None
 
     def __post_init__(self) -> None:
-        self.shares = HistoryPlacement(
+        self.shares = SlotCopies(
             self.state.node_id,
             cast(Any, self),
             lambda: self.state,
@@ -53,83 +51,18 @@ class Node:
 
     async def call(self, node_id: str, _channel: int, body: bytes, _timeout_s: float) -> bytes:
         other = self.others[node_id]
-        assert is_history_request(body)
+        assert is_copies_request(body)
         if other.is_silent:
             raise Unavailable(f"no link to node {node_id}")
         return other.says or await other.shares.handle(body)
 
-    async def prunable_sequences(self) -> Mapping[int, int]:
-        assert self.shares.share is not None
-        return await self.shares.prunable_sequences(self.shares.share)
-
 
 @pytest.fixture
 def five(monkeypatch: pytest.MonkeyPatch) -> dict[str, Node]:
-    monkeypatch.setattr("sprawl.cluster.history_placement.REMOTE_FETCH_RETRY_S", 0)
+    monkeypatch.setattr("sprawl.cluster.slot_copies.REMOTE_FETCH_RETRY_S", 0)
     nodes: dict[str, Node] = {}
     nodes.update({name: Node(state_of(name, NAMES, 1), nodes) for name in NAMES})
     return nodes
-
-
-@pytest.mark.parametrize("count", range(1, 6))
-def test_each_slot_is_retained_by_three_evenly_loaded_nodes(count: int) -> None:
-    shares = retained_slots_by_node(frozenset(NAMES[:count])).values()
-    wanted = min(count, 3)
-    assert {sum(one >> slot & 1 for one in shares) for slot in range(SLOTS_COUNT)} == {wanted}
-    assert max(one.bit_count() for one in shares) <= 1.15 * SLOTS_COUNT * wanted / count
-
-
-def test_assignment_is_cached_per_table_and_absent_before_registration(
-    five: dict[str, Node],
-) -> None:
-    a = five["a"]
-    share = a.shares.share
-    assert share == (1, SHARES["a"], True)
-    a.state = state_of("a", NAMES, 1)
-    assert a.shares.share is share
-    a.state = state_of("a", NAMES, 2)
-    assert a.shares.share == (2, SHARES["a"], True)
-    a.has_booted = False
-    assert a.shares.share is None
-    with pytest.raises(Unavailable):
-        a.shares.peer_slots()
-
-
-async def test_confirmation_is_the_lowest_end_of_the_three_assigned_nodes(
-    five: dict[str, Node],
-) -> None:
-    five["d"].ends, five["b"].ends = {SLOT: 4}, {SLOT: 2}
-    assert await five["a"].prunable_sequences() == {SLOT: 4}
-    assert await five["c"].prunable_sequences() == {}
-    five["d"].is_silent = True
-    assert await five["a"].prunable_sequences() == {}
-
-
-@pytest.mark.parametrize(
-    "change",
-    [
-        {"pruned_slots": 1 << SLOT},
-        {"is_sound": False},
-        {"has_booted": False},
-        {"ends": {}},
-        {"says": b"\x90"},
-        {"state": state_of("d", NAMES, 2)},
-    ],
-    ids=lambda change: next(iter(change)),
-)
-async def test_two_confirmations_are_not_enough(
-    five: dict[str, Node], change: dict[str, object]
-) -> None:
-    assert await five["a"].prunable_sequences() == {SLOT: 9}
-    vars(five["d"]).update(change)
-    assert await five["a"].prunable_sequences() == {}
-
-
-async def test_outdated_assignment_gets_no_confirmations(five: dict[str, Node]) -> None:
-    share = five["a"].shares.share
-    assert share is not None
-    five["a"].state = state_of("a", "abcd", 2)
-    assert await five["a"].shares.prunable_sequences(share) == {}
 
 
 async def test_node_has_the_last_copy_if_the_other_two_are_unreachable(
@@ -146,8 +79,8 @@ async def test_node_has_the_last_copy_if_the_other_two_are_unreachable(
     assert sole
 
 
-async def test_removal_is_not_blocked_before_pruning_is_enabled(five: dict[str, Node]) -> None:
-    five["a"].state = state_of("a", NAMES, 1, FEATURE_STORAGE_NODES)
+async def test_removal_is_not_blocked_if_every_node_has_every_slot(five: dict[str, Node]) -> None:
+    five["a"].state = state_of("a", "abc", 1)
     for node in five.values():
         node.is_sound = False
     assert await five["a"].shares.count_sole_copies("c") == 0
@@ -156,8 +89,7 @@ async def test_removal_is_not_blocked_before_pruning_is_enabled(five: dict[str, 
 @pytest.mark.parametrize("asker", "ac")
 async def test_lagging_node_does_not_count_as_a_copy(five: dict[str, Node], asker: str) -> None:
     """It has pruned nothing, but still needs data that the others have pruned."""
-    five["a"].pruned_slots = five["b"].pruned_slots = 1 << SLOT
-    five["d"].is_silent = True
+    five["d"].pruned_slots = 1 << SLOT
     five["e"].ends = {SLOT: 8}
     assert await five[asker].shares.count_sole_copies("c") == 1
     five["e"].ends = {SLOT: 9}
@@ -167,9 +99,8 @@ async def test_lagging_node_does_not_count_as_a_copy(five: dict[str, Node], aske
 async def test_briefly_lagging_node_counts_as_a_copy(
     five: dict[str, Node], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    five["a"].pruned_slots = five["b"].pruned_slots = 1 << SLOT
-    five["d"].is_silent = True
-    for name, first in (("a", 9), ("b", 9), ("e", 8)):
+    five["d"].pruned_slots = 1 << SLOT
+    for name, first in (("d", 9), ("e", 8)):
         ends = iter(range(first, 99))
         monkeypatch.setattr(five[name], "kept_ends", lambda ends=ends: {SLOT: next(ends)})
     assert await five["a"].shares.count_sole_copies("c") == 0
@@ -205,3 +136,12 @@ async def test_mismatched_response_is_rejected(five: dict[str, Node]) -> None:
     for first, end in ((5, 9), (1, 4)):
         with pytest.raises(LinkBroken):
             await shares.stream("b", SLOT, first, end)
+
+
+async def test_compaction_waits_for_refills_and_for_peers_that_never_reported(five) -> None:
+    five["d"].pruned_slots, five["e"].is_silent = SHARES["d"], True
+    copies = five["c"].shares
+    assert await copies.unpruned_slots() == SHARES["c"] & ~SHARES["d"] & ~SHARES["e"]
+    five["d"].pruned_slots = 0
+    for five["e"].is_silent in (False, True):
+        assert await copies.unpruned_slots() == SHARES["c"]

@@ -1,0 +1,67 @@
+"""Drop the slots that this node no longer stores, once three replicas have all of their data."""
+
+import asyncio
+import logging
+from typing import Final
+
+from sprawl.cluster.slot_copies import SlotCopies, StoredLog
+from sprawl.errors import Unavailable
+from sprawl.limits import REPLICAS_WANTED_COUNT, SURPLUS_CHECK_S
+from sprawl.model import ALL_SLOTS
+
+_log: Final = logging.getLogger("sprawl.cluster")
+# A drop reads every index and suspends retention, so it may take only a fifth of the time.
+_PAUSE_FACTOR: Final = 4
+
+_Surplus = dict[int, tuple[int, frozenset[str]]]
+"""The local end sequence and the assigned replicas of each surplus slot."""
+
+
+class SurplusSlots:
+    """Finds the local data of slots that have moved to other nodes, and drops it."""
+
+    def __init__(self, copies: SlotCopies, log: StoredLog) -> None:
+        self._copies: Final = copies
+        self._log: Final = log
+
+    async def run(self) -> None:
+        """Check periodically until cancelled."""
+        clock, duration_s = asyncio.get_running_loop().time, 0.0
+        while True:
+            await asyncio.sleep(max(SURPLUS_CHECK_S, _PAUSE_FACTOR * duration_s))
+            started_s = clock()
+            try:
+                await self.round()
+            except Unavailable as error:
+                _log.debug("Dropping slots is postponed: %s", error.detail)
+            duration_s = clock() - started_s
+
+    async def round(self) -> None:
+        """Drop the surplus slots that all their replicas confirm. Raises Unavailable."""
+        surplus = self._find()
+        statuses = await self._copies.fetch_statuses(
+            {name for _, replicas in surplus.values() for name in replicas}
+        )
+        confirmed = {
+            slot: (end, replicas)
+            for slot, (end, replicas) in surplus.items()
+            if sum(statuses[name].confirms(slot, end) for name in statuses.keys() & replicas)
+            >= REPLICAS_WANTED_COUNT
+        }
+        if confirmed:
+            # A slot may return or move again while the drop waits for its turn.
+            await self._log.drop_surplus(
+                confirmed, lambda: confirmed.items() <= self._find().items()
+            )
+            _log.info("Dropped the local copy of %d slots that other nodes store", len(confirmed))
+
+    def _find(self) -> _Surplus:
+        layout = self._copies.layout()
+        if layout is None or layout.stored == ALL_SLOTS or not layout.is_placed:
+            return {}
+        kept = layout.stored | self._copies.incomplete()
+        return {
+            slot: (end, layout.replicas[slot])
+            for slot, end in self._log.kept_ends().items()
+            if end and not kept >> slot & 1
+        }
