@@ -158,18 +158,3 @@ def is_rebuilt(node, log):
         return log.is_compacted(node, keeps_tombstones=False)
     except httpx.TransportError:
         return False  # It restarts to install a snapshot.
-
-
-@pytest.mark.long
-def test_pruned_batches_return_before_any_node_compacts(nodes):
-    young = {"SPRAWL_STORAGE_MEMORY_TO_DISK_AGE": "1"}
-    first = start(nodes, "a", **young)
-    cluster = [first, *(start(nodes, name, first, **young) for name in "bcd")]
-    until(lambda: all(member["replicas"] for member in ask(first, "/v1/cluster")["members"]))
-    log = Changelog(first, cleanup_policy="delete")
-    log.write(first)
-    size = ask(first, "/v1/topics/state")["bytes"]
-    until(lambda: sum(tiers(node)["disk"]["shed_bytes"] for node in cluster) > 1.8 * size)
-    call(first, "PUT", "topics/state", cleanup_policy="compact")
-    log.compact_fully(*cluster, keeps_tombstones=True)
-    assert [tiers(node)["disk"]["damaged_count"] for node in cluster] == [0] * 4

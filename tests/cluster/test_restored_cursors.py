@@ -10,7 +10,7 @@ import pytest
 from sprawl._native import cursor_decode, cursor_encode
 from tests.cluster.backups import create_backup, move_to, restore_and_start, sprawlctl
 from tests.cluster.conftest import ask, retry_unavailable, store, until, until_all_vote
-from tests.cluster.test_pruning import _storage_nodes
+from tests.cluster.sharded import start_sharded
 from tests.faults.bucket import settings_of
 
 READ = "/v1/topics/t/messages"
@@ -149,7 +149,7 @@ def test_sprawlctl_is_told_when_the_new_messages_are_in_the_cloud_tier(nodes, tm
 
 @pytest.mark.long
 def test_every_node_of_a_restored_cluster_rejects_the_cursor(nodes):
-    cluster = _storage_nodes(nodes, 3, "sprawl")
+    cluster = start_sharded(nodes, 3, SPRAWL_STORAGE_MEMORY_TO_DISK_AGE="1")
     until_all_vote(cluster)
     url = f"{cluster[0].url}/v1/topics/t"
     assert retry_unavailable(lambda: httpx.put(url, json={"partitions": 3}, timeout=60)).is_success

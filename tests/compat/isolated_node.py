@@ -5,6 +5,7 @@ addresses are treated as unreachable, so the nodes have to find each other throu
 """
 
 import os
+import signal
 import sys
 from unittest.mock import patch
 
@@ -14,6 +15,12 @@ from sprawl.cluster.links.links import Links
 from sprawl.errors import ConnectionFailed
 
 _open, _write = Links._open, Gossip._write
+_KILL_POINTS = {
+    "checkpoint_changes": "sprawl.log.floors.drop.checkpoint_changes",
+    "filter_index": "sprawl.log.floors.drop.filter_index",
+    "reclaim_step": "sprawl.log.floors.reclaim.plan_step",
+    "refill_step": "sprawl.log.pruning.refill.write_step",
+}
 
 
 def _is_seed(address):
@@ -32,6 +39,8 @@ def _write_to_seed(self, data, address):
 
 
 if __name__ == "__main__":
+    if point := os.environ.get("COMPAT_KILL_AT"):
+        patch(_KILL_POINTS[point], lambda *_: os.kill(os.getpid(), signal.SIGKILL)).start()
     with (
         patch.object(Links, "_open", _open_to_seed),
         patch.object(Gossip, "_write", _write_to_seed),

@@ -1,13 +1,15 @@
 """Directories and buckets written by the release open with nothing lost."""
 
 import json
+import signal
 import tarfile
 from contextlib import closing
 
 import pytest
 
 from tests.cluster.conftest import Nodes, until
-from tests.compat.cases import CASES, call, is_formed, pull, read
+from tests.cluster.sharded import SETTLE_S, until_settled
+from tests.compat.cases import CASES, call, is_formed, local_messages, pull, read
 from tests.contract.test_tier_restore import ctl, restored
 from tests.faults.bucket import settings_of
 
@@ -35,7 +37,7 @@ def nodes(case, tmp_path):
         yield cluster.all
 
 
-def _start(nodes):
+def _spawn(nodes):
     seeds = ",".join(f"127.0.0.1:{node.bind_port}" for node in nodes)
     for node in nodes:
         # A node adopts data written under another port only from a subdirectory named for its own.
@@ -45,6 +47,10 @@ def _start(nodes):
         if len(nodes) > 1:
             node.settings["SPRAWL_CLUSTER_SEEDS"] = seeds
         node.spawn()
+
+
+def _start(nodes):
+    _spawn(nodes)
     for node in nodes:
         until(node.is_ready)
         until(lambda node=node: is_formed(node, len(nodes)))
@@ -81,6 +87,20 @@ def _assert_readable(node, expected):
         _assert_matches(call(node, "GET", path), response, path)
 
 
+def _until_three_copies(nodes, expected):
+    until_settled(nodes)
+    count = sum(map(len, expected["messages"].values()))
+    until(lambda: sum(map(local_messages, nodes)) == 3 * count, SETTLE_S)
+    for node in nodes:
+        until(lambda node=node: _disk_faults(node) == 0)
+
+
+def _disk_faults(node):
+    tiers = call(node, "GET", "/v1/tiers")["tiers"]
+    names = ("lacking_slots", "shed_bytes", "damaged_count")
+    return sum(tier.get(name, 0) for tier in tiers for name in names)
+
+
 @pytest.mark.parametrize("case", _parameters(CASES))
 def test_directories_keep_messages_cursors_and_progress(case, expected, nodes):
     _start(nodes)
@@ -89,6 +109,10 @@ def test_directories_keep_messages_cursors_and_progress(case, expected, nodes):
         if case.nodes > 1:
             until(lambda node=node: _has_caught_up(node, expected))
         _assert_readable(node, expected)
+
+    if case.nodes > 3:
+        _until_three_copies(nodes, expected)
+        _assert_readable(nodes[0], expected)
 
     node = nodes[-1]
     ids = {message["id"] for messages in expected["messages"].values() for message in messages}
@@ -113,6 +137,34 @@ def test_directories_keep_messages_cursors_and_progress(case, expected, nodes):
     assert message["offset"] == len(expected["messages"]["audit.eu"])
     assert [node.stop() for node in nodes] == [0] * case.nodes
     assert not [node.name for node in nodes if "Traceback" in node.log.read_text()]
+
+
+@pytest.mark.parametrize("case", _parameters(one for one in CASES if one.level == 7))
+def test_migration_to_another_placement_survives_kills(expected, nodes):
+    """Zones assign slots to nodes that pruned them. Each node dies at another step of a drop."""
+    steps = ("checkpoint_changes", "filter_index", "reclaim_step")
+    for node, zone in zip(nodes, "aabbc", strict=True):
+        node.settings["SPRAWL_ZONE"] = zone
+    for node, step in zip(nodes, steps, strict=False):
+        node.settings["COMPAT_KILL_AT"] = step
+    nodes[-1].settings["COMPAT_KILL_AT"] = "refill_step"
+    _spawn(nodes)
+
+    def have_all_died():
+        for node in nodes:
+            if not node.is_running:
+                assert node._process.poll() == -signal.SIGKILL, node.log.read_text()
+                del node.settings["COMPAT_KILL_AT"]
+                node.spawn()
+        return not any("COMPAT_KILL_AT" in node.settings for node in nodes)
+
+    until(have_all_died, SETTLE_S)
+    _until_three_copies(nodes, expected)
+    for node in nodes:
+        _assert_readable(node, expected)
+    ids = {message["id"] for messages in expected["messages"].values() for message in messages}
+    pending = sorted(ids - set(expected["acked"]))
+    assert sorted(message["id"] for message in pull(nodes[0], len(pending))) == pending
 
 
 @pytest.mark.long

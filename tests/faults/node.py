@@ -53,18 +53,6 @@ _PROGRAMS: Final = {
             "from sprawl.cli.node import main; raise SystemExit(main())"
         ),
     ],
-    # Prunes only after an upgrade is finished, backfills only for uploads, and drops uploaded data
-    # immediately.
-    "deferred-pruning": [
-        "-c",
-        (
-            "import asyncio; from sprawl.cluster.replication import driver; from sprawl import limits; from sprawl.log.pruning import pruner; "
-            "driver.FEATURE_PRUNING = driver.FEATURE_STORAGE_NODES; limits.REPLICA_STEP_TICKS = 1; "
-            "from sprawl.log.cloud import window_tracker; window_tracker.COVERED_KEPT_S = 0; "
-            "pruner.Pruner._backfill_retained = lambda *_: asyncio.sleep(0); "
-            "from sprawl.cli.node import main; raise SystemExit(main())"
-        ),
-    ],
     # Runs the janitor every second, even after a leader change. Released segments have no grace
     # period.
     "fast-janitor": [

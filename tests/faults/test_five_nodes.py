@@ -12,11 +12,12 @@ from contextlib import ExitStack, contextmanager
 from functools import partial
 from itertools import combinations
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import httpx
 import pytest
 
+from tests.cluster.sharded import until_settled
 from tests.faults.cluster import REFUSES_S, RESUMES_S, Cluster, assert_in_time
 from tests.faults.faults import Kill9, Partition, Removal, Shape
 from tests.faults.harness import FORM, per_form
@@ -200,34 +201,8 @@ def test_concurrent_crashes_partitions_removal_and_replacement(five: Cluster) ->
     five.judge("N4-five", "two of five nodes killed; one removed, one killed, one cut off", count)
 
 
-def disks(nodes: Sequence[NodeProcess]) -> list[dict[str, Any]]:
-    """Return the nodes' disk tier stats, or nothing if any node does not respond."""
-    try:
-        responses = [httpx.get(f"{node.url}/v1/tiers", timeout=60) for node in nodes]
-    except httpx.TransportError:
-        return []
-    return (
-        [response.json()["tiers"][1] for response in responses]
-        if all(response.is_success for response in responses)
-        else []
-    )
-
-
-def wait_until_shared(cluster: Cluster) -> int:
-    """Wait until all nodes have their retained slots and most have pruned. Return pruned bytes."""
-    found: list[dict[str, Any]] = []
-
-    def is_so() -> bool:
-        found[:] = disks(cluster.nodes)
-        has_shed = sum(disk["shed_bytes"] > 0 for disk in found) >= 3
-        return has_shed and not any(disk["lacking_slots"] for disk in found)
-
-    cluster.wait_until(is_so)
-    return sum(disk["shed_bytes"] for disk in found)
-
-
 @pytest.mark.K2
-def test_nodes_are_killed_during_pruning_and_backfill(tmp_path: Path, seed: int) -> None:
+def test_nodes_are_killed_while_slots_move(tmp_path: Path, seed: int) -> None:
     """Kill a node while an offline node's data is backfilled, and a third after both return."""
     count = per_form(1, 2, 20)
     with Cluster(tmp_path, [tmp_path / name for name in _NAMES], seed, "fast-reassign") as five:
@@ -236,7 +211,7 @@ def test_nodes_are_killed_during_pruning_and_backfill(tmp_path: Path, seed: int)
         five.begin(producers=1, readers=1, topics=2, partitions=4, pace_s=0.04)
         for _ in range(count):
             five.wait_for(_ACKS)
-            wait_until_shared(five)
+            until_settled(five.nodes)
             away, refilling = five.draw.sample(five.nodes, 2)
             Kill9(five.history).start(away)
             five.wait_until(partial(is_unassigned, away, refilling))
@@ -244,14 +219,14 @@ def test_nodes_are_killed_during_pruning_and_backfill(tmp_path: Path, seed: int)
             time.sleep(five.draw.uniform(0, 2))
             Kill9(five.history).start(refilling)
             five.start_all()
-            # Randomize the kill across the pruning that follows.
+            # Randomize the kill across the drops that follow.
             time.sleep(five.draw.uniform(0, 2))
             Kill9(five.history).start(five.draw.choice(five.nodes))
             five.start_all()
         five.wait_for(_ACKS)
-        shed_bytes = wait_until_shared(five)
-        title = "five nodes killed while they shed old messages and get them back"
-        five.judge("K2-shed", title, count, shed_bytes=shed_bytes)
+        until_settled(five.nodes)
+        title = "five nodes killed while slots leave and return"
+        five.judge("K2-moves", title, count)
 
 
 def is_unassigned(node: NodeProcess, asked: NodeProcess) -> bool:
