@@ -10,13 +10,13 @@ COPY requirements requirements
 RUN python3 -m venv /build \
  && /build/bin/pip install --no-cache-dir --require-hashes -r requirements/build.lock \
  && python3 -m venv --without-pip /app/venv \
- && /build/bin/pip --python /app/venv/bin/python install --no-cache-dir --require-hashes -r requirements/run.lock
+ && /build/bin/pip --python /app/venv/bin/python install --no-cache-dir --require-hashes -r requirements/image.lock
 COPY setup.py pyproject.toml MANIFEST.in README.md CHANGELOG.md LICENSE ./
 COPY native native
 COPY sprawl sprawl
 RUN /build/bin/pip wheel --no-cache-dir --no-deps --no-build-isolation --wheel-dir /wheel . \
  && /build/bin/pip --python /app/venv/bin/python install --no-cache-dir --no-deps /wheel/*.whl \
- && ln -s venv/bin/sprawl venv/bin/sprawlctl /app/
+ && ln -s venv/bin/sprawl venv/bin/sprawlctl venv/bin/sprawl-operator /app/
 
 FROM python:3.13-slim-trixie
 RUN useradd --system --uid 10001 --user-group --home-dir /data --shell /usr/sbin/nologin sprawl \

@@ -1,5 +1,5 @@
 # Each target calls one script in scripts/. `make help` lists the targets.
-.PHONY: help run demo stream-demo test test-long test-kafka lint build bench perf sim faults fuzz wheel image docs
+.PHONY: help run demo stream-demo test test-long test-kafka test-k8s lint build bench perf sim faults fuzz wheel image docs
 help:        ; @sed -n 's/^\([a-z-]*\):\( *\); .* \{2,\}# /  make \1\2 /p' Makefile
 run:         ; @exec scripts/run.sh          # set up, then start a node with default settings
 demo:        ; @exec scripts/demo.sh         # start three nodes with traffic and print the URL of the console
@@ -7,6 +7,7 @@ stream-demo: ; @exec scripts/stream-demo.sh  # process HTTP events with Quix Str
 test:        ; @scripts/test.sh              # set up, then run the tests; T='-k name' passes options to pytest
 test-long:   ; @scripts/test-long.sh         # run the long scenarios, the simulation and the short fault matrix
 test-kafka:  ; @scripts/test-kafka.sh        # test Kafka clients and stream engines; compare with Apache Kafka
+test-k8s:    ; @scripts/test-kubernetes.sh   # test the operator and the Helm chart against a real control plane
 lint:        ; @scripts/lint.sh              # check formatting, ruff, imports, types, stubs and clippy
 build:       ; @scripts/setup.sh dev         # install the development tools and build both extensions
 bench:       ; @scripts/bench.sh             # benchmark Sprawl against its peers

@@ -17,6 +17,7 @@ compile() { # OUTPUT ARGUMENT...
 compile requirements/streams.lock --group streams "$@"
 compile requirements/dev.lock pyproject.toml --extra dev --constraint requirements/streams.lock "$@"
 compile requirements/run.lock pyproject.toml --constraint requirements/dev.lock
+compile requirements/image.lock pyproject.toml --extra operator --constraint requirements/dev.lock
 compile requirements/build.lock --group build --constraint requirements/dev.lock
 compile requirements/readers.lock --group readers --constraint requirements/dev.lock "$@"
 

@@ -199,6 +199,13 @@ def minio() -> str | None:
     return asked.stdout.strip() or None
 
 
+def kubernetes() -> str | None:
+    """Directory of the Kubernetes control plane, etcd, kubectl and Helm."""
+    command = [_ROOT / "scripts/kubernetes.sh", "find"]
+    found = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+    return found.stdout.strip() or None
+
+
 def s3s_fs() -> str | None:
     """Path of s3s-fs, a second S3 server."""
     cargo = Path(os.environ.get("CARGO_HOME", Path.home() / ".cargo"))
@@ -414,6 +421,7 @@ FINDERS: dict[str, tuple[Callable[[], str | None], str]] = {
     "franz-go": (franz_go, "no franz-go driver (scripts/kafka-clients.sh)"),
     "kafkajs": (kafkajs, "no KafkaJS driver (scripts/kafka-clients.sh)"),
     "kcat": (kcat, "no kcat on PATH (Debian: apt install kcat)"),
+    "kubernetes": (kubernetes, "no Kubernetes control plane (scripts/kubernetes.sh install)"),
     "nodejs": (nodejs, "no node on PATH (Debian: apt install nodejs)"),
     "chromedriver": (chromedriver, "no chromedriver on PATH (Debian: apt install chromium-driver)"),
     "openapi-python-client": (

@@ -53,9 +53,12 @@ class KeyPair:
 
 def create_authority(name: str, now: datetime) -> KeyPair:
     """Create a self-signed CA that is valid for ten years."""
-    key = ec.generate_private_key(ec.SECP256R1())
-    builder = _builder(_subject(name), key, now, _AUTHORITY_DAYS, is_ca=True)
-    return KeyPair(builder.issuer_name(_subject(name)).sign(key, hashes.SHA256()), key)
+    return _self_signed(_subject(name), ec.generate_private_key(ec.SECP256R1()), now)
+
+
+def renew_authority(authority: KeyPair, now: datetime) -> KeyPair:
+    """Extend a CA with the same name and key, so that either version verifies its certificates."""
+    return _self_signed(authority.certificate.subject, authority.key, now)
 
 
 def issue(authority: KeyPair, name: str, hosts: Sequence[str], now: datetime, days: int) -> KeyPair:
@@ -72,6 +75,11 @@ def reissue(authority: KeyPair, pair: KeyPair, now: datetime, days: int) -> KeyP
         raise ValueError("it was issued by another CA")
     names = old.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     return KeyPair(_sign(authority, _builder(old.subject, pair.key, now, days), names), pair.key)
+
+
+def _self_signed(subject: x509.Name, key: ec.EllipticCurvePrivateKey, now: datetime) -> KeyPair:
+    builder = _builder(subject, key, now, _AUTHORITY_DAYS, is_ca=True)
+    return KeyPair(builder.issuer_name(subject).sign(key, hashes.SHA256()), key)
 
 
 def _builder(

@@ -1,0 +1,218 @@
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  name: sprawlclusters.sprawl.io
+spec:
+  group: sprawl.io
+  scope: Namespaced
+  names: { kind: SprawlCluster, plural: sprawlclusters, categories: [sprawl] }
+  versions:
+    - name: v1alpha1
+      served: true
+      storage: true
+      subresources:
+        status: {}
+        scale:
+          specReplicasPath: .spec.replicas
+          statusReplicasPath: .status.replicas
+          labelSelectorPath: .status.selector
+      additionalPrinterColumns:
+        - { name: Desired, type: integer, jsonPath: .spec.replicas }
+        - { name: Ready, type: integer, jsonPath: .status.readyReplicas }
+        - { name: Up-to-date, type: integer, jsonPath: .status.updatedReplicas }
+        - { name: Available, type: string, jsonPath: '.status.conditions[?(@.type=="Available")].status' }
+        - { name: Status, type: string, jsonPath: '.status.conditions[?(@.type=="Ready")].reason' }
+        - { name: Age, type: date, jsonPath: .metadata.creationTimestamp }
+        - { name: Message, type: string, priority: 1, jsonPath: '.status.conditions[?(@.type=="Ready")].message' }
+      schema:
+        openAPIV3Schema:
+          description: A cluster of Sprawl nodes.
+          type: object
+          required: [spec]
+          properties:
+            metadata:
+              type: object
+              properties:
+                name: { type: string, maxLength: 50, pattern: '^[a-z]([-a-z0-9]*[a-z0-9])?$' }
+            spec:
+              type: object
+              required: [image]
+              x-kubernetes-validations:
+                - rule: has(self.cloud) || !has(oldSelf.cloud)
+                  fieldPath: .cloud
+                  message: the cloud tier cannot be disabled
+              properties:
+                image: { type: string, pattern: '^\S+$' }
+                imagePullPolicy: { type: string, enum: [Always, IfNotPresent, Never], default: IfNotPresent }
+                replicas:
+                  type: integer
+                  minimum: 1
+                  maximum: 1024
+                  default: 3
+                  x-kubernetes-validations:
+                    - { rule: self >= 3 || self >= oldSelf, message: cannot scale down below 3 }
+                resources:
+                  type: object
+                  default: { requests: { cpu: 250m, memory: 512Mi }, limits: { memory: 1Gi } }
+                  properties:
+                    requests: &quantities
+                      type: object
+                      additionalProperties:
+                        x-kubernetes-int-or-string: true
+                        pattern: '^[0-9]*\.?[0-9]+([mkMGTP]|[KMGTP]i)?$'
+                    limits: *quantities
+                storage:
+                  type: object
+                  default: {}
+                  x-kubernetes-validations:
+                    - rule: >-
+                        has(self.storageClassName) == has(oldSelf.storageClassName) &&
+                        (!has(self.storageClassName) || self.storageClassName == oldSelf.storageClassName)
+                      fieldPath: .storageClassName
+                      message: is immutable
+                  properties:
+                    size:
+                      description: Size of each volume. Smaller volumes are expanded, and none shrinks.
+                      type: string
+                      pattern: '^([1-9][0-9]*(\.[0-9]+)?|0\.[0-9]*[1-9]0*)[MGTP]i?$'
+                      default: 10Gi
+                    storageClassName: { type: string, maxLength: 253 }
+                    deletionPolicy:
+                      description: What happens to the volumes when the cluster is deleted.
+                      type: string
+                      enum: [Retain, Delete]
+                      default: Retain
+                tls:
+                  description: secretName replaces the generated certificate for clients; dnsNames extends it.
+                  type: object
+                  default: {}
+                  x-kubernetes-validations: &secretNeedsEnabled
+                    - rule: self.enabled || !has(self.secretName)
+                      fieldPath: .secretName
+                      message: needs enabled to be true
+                  properties:
+                    enabled: &enabled
+                      type: boolean
+                      default: true
+                      x-kubernetes-validations:
+                        - { rule: self == oldSelf, message: is immutable }
+                    secretName: &name { type: string, maxLength: 253, pattern: '^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$' }
+                    dnsNames:
+                      type: array
+                      maxItems: 100
+                      items: { type: string, maxLength: 253, pattern: '^(\*\.)?([-A-Za-z0-9]+\.)*[A-Za-z][-A-Za-z0-9]*$' }
+                    validityDays: { type: integer, minimum: 1, maximum: 825, default: 90 }
+                authentication:
+                  description: secretName names a Secret whose auth.conf has additional rules.
+                  type: object
+                  default: {}
+                  x-kubernetes-validations: *secretNeedsEnabled
+                  properties:
+                    enabled: *enabled
+                    secretName: *name
+                cloud:
+                  description: The cloud tier. secretName names a Secret with accessKey and secretKey.
+                  type: object
+                  required: [endpoint, bucket]
+                  x-kubernetes-validations:
+                    - rule: has(self.secretName) == (self.credentials == 'static')
+                      fieldPath: .secretName
+                      message: is required with static credentials and not allowed with others
+                  properties:
+                    endpoint: { type: string, minLength: 1 }
+                    bucket: *name
+                    region: { type: string }
+                    credentials: { type: string, enum: [static, web-identity, instance-role], default: static }
+                    secretName: *name
+                kafka:
+                  type: object
+                  default: {}
+                  properties:
+                    enabled: { type: boolean, default: false }
+                autoscaling:
+                  description: Lets the operator change replicas according to the load predictor.
+                  type: object
+                  required: [maxReplicas]
+                  x-kubernetes-validations:
+                    - rule: self.minReplicas <= self.maxReplicas
+                      fieldPath: .maxReplicas
+                      message: must be at least minReplicas
+                  properties:
+                    minReplicas: { type: integer, minimum: 3, default: 3 }
+                    maxReplicas: { type: integer, maximum: 1024 }
+                    cooldownSeconds: { type: integer, minimum: 1, default: 1800 }
+                pushSecretName: *name
+                service:
+                  type: object
+                  default: {}
+                  properties:
+                    type: { type: string, enum: [ClusterIP, NodePort, LoadBalancer], default: ClusterIP }
+                    annotations: &strings { type: object, additionalProperties: { type: string } }
+                ports:
+                  type: object
+                  default: { http: 8080, health: 8081, admin: 8082, peer: 7946, kafka: 9092 }
+                  x-kubernetes-validations:
+                    - { rule: self == oldSelf, message: is immutable }
+                    - rule: >-
+                        [self.http, self.health, self.peer, self.kafka].all(a,
+                        [self.http, self.health, self.peer, self.kafka, self.admin].exists_one(b, a == b))
+                      message: must all differ
+                  properties:
+                    http: { type: integer, minimum: 1024, maximum: 65535, default: 8080 }
+                    health: { type: integer, minimum: 1024, maximum: 65535, default: 8081 }
+                    admin: { type: integer, minimum: 1024, maximum: 65535, default: 8082 }
+                    peer: { type: integer, minimum: 1024, maximum: 65535, default: 7946 }
+                    kafka: { type: integer, minimum: 1024, maximum: 65535, default: 9092 }
+                env:
+                  description: Other node settings, as container environment variables.
+                  type: array
+                  maxItems: 200
+                  x-kubernetes-list-type: map
+                  x-kubernetes-list-map-keys: [name]
+                  items:
+                    type: object
+                    required: [name]
+                    properties:
+                      name:
+                        type: string
+                        maxLength: 128
+                        x-kubernetes-validations:
+                          - rule: >-
+                              !self.matches('^SPRAWL_(NODE_ID|DATA_DIR|AUTH_FILE|TLS_(CERT|KEY)|CLUSTER_.*)$') &&
+                              !self.matches('^SPRAWL_(BIND|ADVERTISE|HTTP|HEALTH|KAFKA)_(ADDR|PORT)$') &&
+                              !self.matches('^SPRAWL_STORAGE_(DISK_)?PATH$')
+                            message: is managed by the operator
+                      value: { type: string }
+                      valueFrom: &object { type: object, x-kubernetes-preserve-unknown-fields: true }
+                pod:
+                  description: Fields to copy to the pod template.
+                  type: object
+                  properties:
+                    labels: *strings
+                    annotations: *strings
+                    nodeSelector: *strings
+                    affinity: *object
+                    tolerations: { type: array, items: *object }
+                    imagePullSecrets: { type: array, items: *object }
+                    priorityClassName: *name
+                    serviceAccountName: *name
+            status:
+              type: object
+              properties:
+                replicas: { type: integer }
+                readyReplicas: { type: integer }
+                updatedReplicas: { type: integer }
+                selector: { type: string }
+                url: { type: string }
+                nodeIds: *strings
+                lastScaleTime: { type: string, format: date-time }
+                removal:
+                  description: The pod that a scale-down is removing.
+                  type: object
+                  properties:
+                    ordinal: { type: integer }
+                    nodeId: { type: string }
+                observedGeneration: { type: integer }
+                conditions:
+                  type: array
+                  items: { type: object, x-kubernetes-preserve-unknown-fields: true }

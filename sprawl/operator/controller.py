@@ -1,0 +1,124 @@
+"""Run one reconcile loop for each custom resource.
+
+kopf supplies the watches, reauthentication, signal handling and the liveness endpoint. Its timers
+are not used, because their finalizers would block deletions while the operator is uninstalled.
+"""
+
+import asyncio
+import logging
+from collections.abc import Sequence
+from contextlib import aclosing, suppress
+from typing import Any, Final
+
+import aiohttp
+import kopf
+from lightkube import ApiError, AsyncClient, KubeConfig
+
+from sprawl.operator import clusters, entities
+from sprawl.operator.kube import Kube
+from sprawl.operator.model import GROUP, VERSION, ReconcileError
+from sprawl.operator.status import Condition, report
+
+_log: Final = logging.getLogger("sprawl.operator")
+
+_RECONCILERS: Final = {
+    "SprawlCluster": clusters.reconcile,
+    "SprawlTopic": entities.reconcile,
+    "SprawlSubscription": entities.reconcile,
+}
+_CONCURRENCY_MAX: Final = 8
+_PROGRESS_POLL_S: Final = 2.0
+
+
+class _Controller:
+    def __init__(self, client: AsyncClient, http: aiohttp.ClientSession, resync_s: float) -> None:
+        self._client: Final = client
+        self._http: Final = http
+        self._resync_s: Final = resync_s
+        self._loops: Final[
+            dict[tuple[str, str, str], tuple[asyncio.Task[None], asyncio.Event]]
+        ] = {}
+        # One limit per kind, so that many topics cannot delay a cluster's repair.
+        self._limits: Final = {kind: asyncio.Semaphore(_CONCURRENCY_MAX) for kind in _RECONCILERS}
+
+    async def on_event(self, **event: Any) -> None:
+        """Start a resource's loop, or wake it unless the event is only a status update."""
+        key = event["resource"].kind, event["namespace"], event["name"]
+        if key not in self._loops:
+            wake = asyncio.Event()
+            self._loops[key] = asyncio.create_task(self._run(*key, wake)), wake
+        elif event["meta"]["generation"] != event["status"].get("observedGeneration"):
+            self._loops[key][1].set()
+
+    async def stop(self, **_: Any) -> None:
+        tasks = [task for task, _wake in self._loops.values()]
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+    async def _run(self, kind: str, namespace: str, name: str, wake: asyncio.Event) -> None:
+        kube = Kube(self._client, namespace)
+        while True:
+            wake.clear()
+            try:
+                async with self._limits[kind]:
+                    delay_s = await self._reconcile(kube, kind, name)
+            except Exception:  # noqa: BLE001 # the loop must outlive any failure
+                _log.exception("Failed to reconcile %s %s/%s; retrying", kind, namespace, name)
+                delay_s = self._resync_s
+            if delay_s is None and not wake.is_set():
+                del self._loops[kind, namespace, name]
+                return
+            with suppress(TimeoutError):
+                async with asyncio.timeout(delay_s):
+                    await wake.wait()
+
+    async def _reconcile(self, kube: Kube, kind: str, name: str) -> float | None:
+        """Return the delay until the next pass, or None if the resource no longer exists."""
+        resource = await kube.get(kind, name)
+        if resource is None:
+            return None
+        try:
+            is_done = await _RECONCILERS[kind](kube, self._http, resource)
+        except (ReconcileError, ApiError) as error:
+            if isinstance(error, ApiError) and error.status.code in (404, 409):
+                # A resource changed during this pass.
+                return _PROGRESS_POLL_S
+            reason = error.reason if isinstance(error, ReconcileError) else "KubernetesError"
+            failed = Condition(
+                "Ready", holds=False, reason=reason, message=str(error), is_warning=True
+            )
+            await report(kube, resource, failed)
+            return self._resync_s
+        return self._resync_s if is_done else min(self._resync_s, _PROGRESS_POLL_S)
+
+
+async def run(
+    kubeconfig: str | None, namespaces: Sequence[str], resync_s: float, liveness_url: str | None
+) -> None:
+    """Run until SIGTERM. Without ``kubeconfig``, use the pod's service account."""
+    config = KubeConfig.from_file(kubeconfig) if kubeconfig else KubeConfig.from_service_account()
+    registry, settings = kopf.OperatorRegistry(), kopf.OperatorSettings()
+    settings.posting.enabled = False
+    # Scanning would need the right to watch all CRDs and namespaces.
+    settings.scanning.disabled = True
+    # Load balancers drop idle watches silently.
+    settings.watching.server_timeout = 200
+    settings.watching.client_timeout = 220
+    login = kopf.login_with_kubeconfig if kubeconfig else kopf.login_with_service_account
+    kopf.on.login(registry=registry)(login)
+    async with aclosing(AsyncClient(config)) as client, aiohttp.ClientSession() as http:
+        controller = _Controller(client, http, resync_s)
+        for kind in _RECONCILERS:
+            kopf.on.event(group=GROUP, version=VERSION, kind=kind, id=kind, registry=registry)(
+                controller.on_event
+            )
+        kopf.on.cleanup(registry=registry)(controller.stop)
+        await kopf.operator(
+            registry=registry,
+            settings=settings,
+            standalone=True,
+            clusterwide=not namespaces,
+            namespaces=namespaces,
+            liveness_endpoint=liveness_url,
+        )

@@ -1,0 +1,169 @@
+"""Compute the contents of a cluster's three Secrets, keeping whatever is still valid.
+
+The operator Secret has the CA key and the operator's token, and no pod mounts it. The node Secret
+has the files that nodes reload while running. The admin Secret is for users. User-supplied Secrets
+are validated and then copied, so that a bad edit never reaches a node.
+"""
+
+import secrets
+from collections.abc import Mapping
+from contextlib import suppress
+from datetime import datetime, timedelta
+from typing import Final
+
+from cryptography import x509
+from cryptography.exceptions import InvalidSignature
+from cryptography.hazmat.primitives.serialization import load_pem_private_key
+
+from sprawl.operator.model import MANAGER, Cluster, ReconcileError
+from sprawl.security.authority import KeyPair, create_authority, issue, renew_authority
+from sprawl.security.rules import TOKEN_PREFIX, hash_token, parse_rules
+from sprawl.text import clean_secret, decode_file
+
+Secrets = Mapping[str, Mapping[str, bytes]]
+"""Secret data by Secret name and key. A missing Secret is empty."""
+
+CLOUD_KEYS: Final = {"SPRAWL_S3_ACCESS_KEY": "accessKey", "SPRAWL_S3_SECRET_KEY": "secretKey"}
+
+
+def input_names(cluster: Cluster) -> list[str]:
+    """Return the names of the Secrets that this module needs to read."""
+    sections = (cluster.spec.get(name, {}) for name in ("tls", "authentication", "cloud"))
+    supplied = [section["secretName"] for section in sections if "secretName" in section]
+    return [cluster.operator_secret, cluster.node_secret, cluster.admin_secret, *supplied]
+
+
+def desired_secrets(cluster: Cluster, found: Secrets, now: datetime) -> dict[str, dict[str, str]]:
+    """Return the generated Secrets in the order in which to store them."""
+    operator, node, admin = (
+        {key: decode_file(value, "replace") for key, value in found[name].items()}
+        for name in (cluster.operator_secret, cluster.node_secret, cluster.admin_secret)
+    )
+    # The cluster secret is stored twice, so that deleting one Secret does not partition the nodes.
+    shared = operator.get("cluster.secret") or node.get("cluster.secret") or secrets.token_hex(32)
+    private = {"cluster.secret": shared, "token": _token(operator)}
+    files = {"cluster.secret": shared}
+    public = {"url": cluster.url}
+    if cluster.has_authentication:
+        public["token"] = _token(admin)
+        tokens = {MANAGER: private["token"], "sprawl-admin": public["token"]}
+        files["auth.conf"] = _auth_file(cluster, found, tokens)
+    else:
+        files["operator.sha256"] = hash_token(private["token"])
+    if cluster.has_tls:
+        authority = _authority(cluster, operator, now)
+        pair = _certificate(cluster, node, authority, now)
+        private |= {"ca.crt": authority.certificate_pem, "ca.key": authority.key_pem}
+        peer = {
+            "tls.crt": pair.certificate_pem,
+            "tls.key": pair.key_pem,
+            "ca.crt": private["ca.crt"],
+        }
+        supplied = cluster.spec["tls"].get("secretName")
+        server = _supplied_certificate(found, supplied) if supplied else peer
+        files |= peer | {f"server-{key}": value for key, value in server.items()}
+        if "ca.crt" in server:
+            public["ca.crt"] = server["ca.crt"]
+    return {
+        cluster.operator_secret: private,
+        cluster.node_secret: files,
+        cluster.admin_secret: public,
+    }
+
+
+def cloud_digest(cluster: Cluster, found: Secrets) -> str:
+    """Return a digest of the S3 keys. Nodes read them only at startup, so a change restarts them."""
+    name = cluster.spec.get("cloud", {}).get("secretName")
+    keys = [_required(found, name, key) for key in CLOUD_KEYS.values()] if name else []
+    return hash_token("\n".join([cluster.uid, *keys]))[:16]
+
+
+def dns_names(certificate: x509.Certificate) -> list[str]:
+    """Return the DNS names that a certificate covers."""
+    try:
+        names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName)
+    except x509.ExtensionNotFound:
+        return []
+    return names.value.get_values_for_type(x509.DNSName)
+
+
+def _token(data: Mapping[str, str]) -> str:
+    return clean_secret(data.get("token", "")) or TOKEN_PREFIX + secrets.token_urlsafe(32)
+
+
+def _required(found: Secrets, name: str, key: str) -> str:
+    if key not in found[name]:
+        raise ReconcileError("InvalidSecret", f"Secret {name} is missing or has no key {key}")
+    return decode_file(found[name][key], "replace")
+
+
+def _auth_file(cluster: Cluster, found: Secrets, tokens: Mapping[str, str]) -> str:
+    text = "".join(f"token {name} admin sha256={hash_token(t)}\n" for name, t in tokens.items())
+    if supplied := cluster.spec["authentication"].get("secretName"):
+        # The user's rules come first, so that an error has the right line number.
+        text = f"{_required(found, supplied, 'auth.conf')}\n{text}"
+        try:
+            parse_rules(text)
+        except ValueError as error:
+            raise ReconcileError(
+                "InvalidSecret", f"auth.conf in Secret {supplied}: {error}"
+            ) from None
+    return text
+
+
+def _is_due(certificate: x509.Certificate, now: datetime) -> bool:
+    """Return True in the last third of a certificate's validity."""
+    start, end = certificate.not_valid_before_utc, certificate.not_valid_after_utc
+    return end - now < (end - start) / 3
+
+
+def _authority(cluster: Cluster, data: Mapping[str, str], now: datetime) -> KeyPair:
+    if "ca.key" not in data:
+        return create_authority(f"Sprawl {cluster.name} CA", now)
+    try:
+        authority = KeyPair.from_pem(data.get("ca.crt", ""), data["ca.key"])
+    except (ValueError, TypeError):
+        detail = f"Secret {cluster.operator_secret} has an invalid CA; restore or delete the Secret"
+        raise ReconcileError("InvalidSecret", detail) from None
+    return renew_authority(authority, now) if _is_due(authority.certificate, now) else authority
+
+
+def _certificate(
+    cluster: Cluster, data: Mapping[str, str], authority: KeyPair, now: datetime
+) -> KeyPair:
+    tls = cluster.spec["tls"]
+    internal = [cluster.host, f"*.{cluster.peer_domain}"]
+    hosts = [
+        *internal,
+        *(f"{host}.cluster.local" for host in internal),
+        f"{cluster.name}.{cluster.namespace}",
+        cluster.name,
+        "localhost",
+        *tls.get("dnsNames", []),
+    ]
+    with suppress(KeyError, ValueError, TypeError, InvalidSignature):
+        pair = KeyPair.from_pem(data["tls.crt"], data["tls.key"])
+        old = pair.certificate
+        old.verify_directly_issued_by(authority.certificate)
+        is_too_long = old.not_valid_after_utc > now + timedelta(days=tls["validityDays"])
+        if set(dns_names(old)) == set(hosts) and not _is_due(old, now) and not is_too_long:
+            return pair
+    return issue(authority, cluster.name, hosts, now, tls["validityDays"])
+
+
+def _supplied_certificate(found: Secrets, name: str) -> dict[str, str]:
+    keys = ["tls.crt", "tls.key", *(["ca.crt"] if found[name].get("ca.crt") else [])]
+    files = {key: _required(found, name, key) for key in keys}
+    try:
+        certificate = x509.load_pem_x509_certificate(files["tls.crt"].encode())
+        key = load_pem_private_key(files["tls.key"].encode(), None)
+        if "ca.crt" in files:
+            x509.load_pem_x509_certificates(files["ca.crt"].encode())
+    except (ValueError, TypeError):
+        detail = f"Secret {name}: {', '.join(keys)} must be PEM, without a passphrase"
+        raise ReconcileError("InvalidSecret", detail) from None
+    if key.public_key() != certificate.public_key():
+        raise ReconcileError("InvalidSecret", f"Secret {name}: tls.key does not match tls.crt")
+    if not dns_names(certificate):
+        raise ReconcileError("InvalidSecret", f"Secret {name}: tls.crt has no DNS alternative name")
+    return files

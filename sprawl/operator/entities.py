@@ -1,0 +1,142 @@
+"""Reconcile ``SprawlTopic`` and ``SprawlSubscription`` resources through the HTTP API."""
+
+import re
+from typing import Final
+from urllib.parse import quote
+
+import aiohttp
+
+from sprawl.delivery.config import read_config
+from sprawl.errors import InvalidRequest
+from sprawl.operator.kube import Kube
+from sprawl.operator.model import GROUP, Cluster, Json, ReconcileError, is_deleted
+from sprawl.operator.node_api import NodeApi, NodeError
+from sprawl.operator.observer import by_ordinal, is_ready
+from sprawl.operator.status import Condition, emit_event, report
+
+_FINALIZER: Final = f"{GROUP}/delete"
+_OPERATOR_FIELDS: Final = ("cluster", "name", "deletionPolicy")
+_NOT_FOUND: Final = ("topic_not_found", "subscription_not_found")
+
+
+async def reconcile(kube: Kube, http: aiohttp.ClientSession, resource: Json) -> bool:
+    """Create, update or delete the topic or subscription. Return True, as one pass suffices."""
+    spec = resource["spec"]
+    owner = await kube.get("SprawlCluster", spec["cluster"])
+    cluster = Cluster.from_resource(owner) if owner and not is_deleted(owner) else None
+    deletes_data = spec["deletionPolicy"] == "Delete"
+    if is_deleted(resource):
+        if deletes_data and cluster and not await _duplicates(kube, resource):
+            await _request(kube, http, cluster, "DELETE", _path(resource))
+        await _set_finalizer(kube, resource, is_wanted=False)
+        return True
+    await _set_finalizer(kube, resource, is_wanted=deletes_data)
+    if cluster is None:
+        raise ReconcileError("ClusterNotFound", f"SprawlCluster {spec['cluster']} does not exist")
+    live = await _request(kube, http, cluster, "GET", _path(resource))
+    if live is None or not _matches(resource, live["config"]):
+        oldest = min([resource, *await _duplicates(kube, resource)], key=_creation_order)
+        if oldest is not resource:
+            detail = (
+                f"{_name(resource)} is managed by {resource['kind']} {oldest['metadata']['name']}"
+            )
+            raise ReconcileError("NameConflict", detail)
+        path = _path(resource) + ("" if _is_topic(resource) else "?replace=true")
+        await _request(kube, http, cluster, "PUT", path, api_config(spec))
+        await emit_event(kube, resource, "Updated" if live else "Created", "applied the spec")
+    ready = Condition(
+        "Ready", holds=True, reason="Reconciled", message="the configuration matches the spec"
+    )
+    await report(kube, resource, ready)
+    return True
+
+
+def api_config(spec: Json) -> Json:
+    """Translate a spec to a request body: ``dedupWindowSeconds`` becomes ``dedup_window_s``."""
+    return {
+        re.sub(r"([A-Z])", r"_\1", key).lower().replace("_seconds", "_s"): (
+            api_config(value) if isinstance(value, dict) and key != "headers" else value
+        )
+        for key, value in spec.items()
+        if key not in _OPERATOR_FIELDS
+    }
+
+
+def _matches(resource: Json, live: Json) -> bool:
+    wanted = api_config(resource["spec"])
+    if _is_topic(resource):
+        return _contains(live, wanted)
+    try:
+        wanted = read_config(_name(resource), wanted).document()
+    except InvalidRequest as error:
+        raise ReconcileError("InvalidSpec", error.detail) from None
+    # The start position applies only at creation.
+    return all(live.get(key) == wanted.get(key) for key in {*wanted, "push"} - {"from"})
+
+
+def _contains(live: Json, wanted: Json) -> bool:
+    """Compare the fields in ``wanted``. The API reports a limit of 0 as null."""
+    return all(
+        _contains(live.get(key) or {}, value)
+        if isinstance(value, dict)
+        else (live.get(key) or 0) == value
+        for key, value in wanted.items()
+    )
+
+
+def _is_topic(resource: Json) -> bool:
+    return bool(resource["kind"] == "SprawlTopic")
+
+
+def _name(resource: Json) -> str:
+    return str(resource["spec"].get("name", resource["metadata"]["name"]))
+
+
+def _path(resource: Json) -> str:
+    collection = "topics" if _is_topic(resource) else "subscriptions"
+    return f"/v1/{collection}/{quote(_name(resource), safe='')}"
+
+
+def _creation_order(resource: Json) -> tuple[str, str]:
+    return resource["metadata"]["creationTimestamp"], resource["metadata"]["name"]
+
+
+async def _duplicates(kube: Kube, resource: Json) -> list[Json]:
+    """Return the other resources that name the same topic or subscription."""
+    return [
+        other
+        for other in await kube.select(resource["kind"])
+        if other["metadata"]["uid"] != resource["metadata"]["uid"]
+        and other["spec"]["cluster"] == resource["spec"]["cluster"]
+        and _name(other) == _name(resource)
+        and not is_deleted(other)
+    ]
+
+
+async def _set_finalizer(kube: Kube, resource: Json, *, is_wanted: bool) -> None:
+    current = resource["metadata"].get("finalizers", [])
+    if (_FINALIZER in current) != is_wanted:
+        others = [name for name in current if name != _FINALIZER]
+        finalizers = [*others, _FINALIZER] if is_wanted else others
+        await kube.update(resource, {"metadata": {"finalizers": finalizers}})
+
+
+async def _request(
+    kube: Kube,
+    http: aiohttp.ClientSession,
+    cluster: Cluster,
+    method: str,
+    path: str,
+    body: Json | None = None,
+) -> Json | None:
+    """Send a request to a ready node. Return None if a GET or DELETE finds nothing."""
+    pod = next(filter(is_ready, (await by_ordinal(kube, cluster, "Pod")).values()), None)
+    if pod is None:
+        raise ReconcileError("ClusterNotReady", f"SprawlCluster {cluster.name} has no ready pod")
+    nodes = await NodeApi.load(kube, http, cluster)
+    try:
+        return await nodes.request(pod["status"]["podIP"], method, path, body)
+    except NodeError as error:
+        if error.code in _NOT_FOUND and method != "PUT":
+            return None
+        raise

@@ -1,0 +1,90 @@
+"""Build the Kubernetes resources that a ``SprawlCluster`` owns."""
+
+import base64
+from collections.abc import Mapping
+from typing import Final
+
+from sprawl.operator.model import GROUP, VERSION, Cluster, Json
+from sprawl.operator.pod_template import client_ports
+
+_SEEDS_COUNT_MAX: Final = 3
+
+
+def secret(cluster: Cluster, name: str, data: Mapping[str, str]) -> Json:
+    """Return a Secret with the given text values."""
+    encoded = {key: base64.b64encode(value.encode()).decode() for key, value in data.items()}
+    return _owned(cluster, "v1", "Secret", name, data=encoded)
+
+
+def config_map(cluster: Cluster, size: int, ca: str | None) -> Json:
+    """Return the seed list, and the connection details that are not secret."""
+    seeds = (
+        f"{cluster.pod_name(ordinal)}.{cluster.peer_domain}:{cluster.spec['ports']['peer']}"
+        for ordinal in range(min(size, _SEEDS_COUNT_MAX))
+    )
+    data = {"seeds": ",".join(seeds), "url": cluster.url} | ({"ca.crt": ca} if ca else {})
+    return _owned(cluster, "v1", "ConfigMap", cluster.config_map, data=data)
+
+
+def services(cluster: Cluster) -> list[Json]:
+    """Return the client service and the headless service that names the pods."""
+    ports = [
+        {"name": name, "port": port, "targetPort": name}
+        for name, port in client_ports(cluster).items()
+    ]
+    common, options = {"selector": cluster.selector, "ports": ports}, cluster.spec["service"]
+    client = _owned(cluster, "v1", "Service", cluster.name, spec=common | {"type": options["type"]})
+    if options.get("annotations"):
+        client["metadata"]["annotations"] = options["annotations"]
+    headless = common | {"clusterIP": "None", "publishNotReadyAddresses": True}
+    return [client, _owned(cluster, "v1", "Service", cluster.peer_service, spec=headless)]
+
+
+def disruption_budget(cluster: Cluster) -> Json:
+    """Return a budget that allows one pod to be down, including during the operator's restarts."""
+    spec = {
+        "maxUnavailable": 1,
+        "selector": {"matchLabels": cluster.selector},
+        "unhealthyPodEvictionPolicy": "AlwaysAllow",
+    }
+    return _owned(cluster, "policy/v1", "PodDisruptionBudget", cluster.name, spec=spec)
+
+
+def stateful_set(cluster: Cluster, size: int, template: Json, live: Json | None) -> Json:
+    """Return the StatefulSet. ``live`` supplies the claim template's size, which is immutable."""
+    storage = cluster.spec["storage"]
+    claim = {
+        "accessModes": ["ReadWriteOnce"],
+        "resources": {"requests": {"storage": storage["size"]}},
+    }
+    for existing in live["spec"].get("volumeClaimTemplates", []) if live else []:
+        claim["resources"] = existing["spec"]["resources"]
+    if "storageClassName" in storage:
+        claim["storageClassName"] = storage["storageClassName"]
+    spec = {
+        "replicas": size,
+        "serviceName": cluster.peer_service,
+        "selector": {"matchLabels": cluster.selector},
+        # No pod is ready without a quorum, so they must start together.
+        "podManagementPolicy": "Parallel",
+        "updateStrategy": {"type": "OnDelete"},
+        "persistentVolumeClaimRetentionPolicy": {
+            "whenDeleted": storage["deletionPolicy"],
+            "whenScaled": "Retain",
+        },
+        "template": template,
+        "volumeClaimTemplates": [{"metadata": {"name": "data"}, "spec": claim}],
+    }
+    return _owned(cluster, "apps/v1", "StatefulSet", cluster.name, spec=spec)
+
+
+def _owned(cluster: Cluster, api_version: str, kind: str, name: str, **body: object) -> Json:
+    owner = {
+        "apiVersion": f"{GROUP}/{VERSION}",
+        "kind": "SprawlCluster",
+        "name": cluster.name,
+        "uid": cluster.uid,
+        "controller": True,
+    }
+    metadata = {"name": name, "labels": cluster.labels, "ownerReferences": [owner]}
+    return {"apiVersion": api_version, "kind": kind, "metadata": metadata, **body}

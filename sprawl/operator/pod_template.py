@@ -1,0 +1,212 @@
+"""Build the pod template. It does not depend on the cluster's size, so scaling restarts no pod."""
+
+from typing import Final
+
+from sprawl.operator.credentials import CLOUD_KEYS
+from sprawl.operator.model import GROUP, ZONE_ANNOTATION, ZONE_LABEL, Cluster, Json
+
+_USER_ID: Final = 10001
+_DATA: Final = "/data"
+_TMP: Final = "/tmp"  # noqa: S108 # a private volume
+_SECRETS: Final = "/etc/sprawl"
+_PUSH_SECRETS: Final = "/etc/push"
+_SECRETS_MOUNT: Final = {"name": "secrets", "mountPath": _SECRETS, "readOnly": True}
+_HELPER_RESOURCES: Final = {
+    "requests": {"cpu": "100m", "memory": "128Mi"},
+    "limits": {"cpu": "100m", "memory": "128Mi"},
+}
+_SCHEDULING: Final = (
+    "imagePullSecrets",
+    "nodeSelector",
+    "priorityClassName",
+    "serviceAccountName",
+    "tolerations",
+)
+# A pod cannot read its host's labels, so the operator copies the zone to an annotation. The wait is
+# bounded because pods must be able to start while the operator is down.
+_AWAIT_ZONE: Final = (
+    f'n=60; until grep -q "^{ZONE_ANNOTATION}=" /etc/pod/annotations || [ "$n" = 0 ]; '
+    "do sleep 1; n=$((n - 1)); done"
+)
+
+
+def client_ports(cluster: Cluster) -> dict[str, int]:
+    """Return the ports of the client service by name."""
+    names = ["http", "kafka"] if cluster.spec["kafka"]["enabled"] else ["http"]
+    return {name: cluster.spec["ports"][name] for name in names}
+
+
+def pod_template(cluster: Cluster, cloud_digest: str) -> Json:
+    """Return a template that meets the restricted Pod Security Standard."""
+    pod, push = cluster.spec.get("pod", {}), cluster.spec.get("pushSecretName")
+    await_zone = _container(cluster, "await-zone") | {
+        "command": ["sh", "-c", _AWAIT_ZONE],
+        "volumeMounts": [{"name": "pod", "mountPath": "/etc/pod"}],
+    }
+    annotations = {"path": "annotations", "fieldRef": {"fieldPath": "metadata.annotations"}}
+    sidecars = [] if cluster.has_authentication else [_admin_proxy(cluster)]
+    return {
+        "metadata": {
+            "labels": pod.get("labels", {}) | cluster.labels,
+            "annotations": pod.get("annotations", {}) | {f"{GROUP}/cloud-keys": cloud_digest},
+        },
+        "spec": {
+            **{key: pod[key] for key in _SCHEDULING if key in pod},
+            "enableServiceLinks": False,
+            "automountServiceAccountToken": False,
+            "terminationGracePeriodSeconds": 60,
+            "securityContext": {
+                "runAsNonRoot": True,
+                "runAsUser": _USER_ID,
+                "runAsGroup": _USER_ID,
+                "fsGroup": _USER_ID,
+                "fsGroupChangePolicy": "OnRootMismatch",
+                "seccompProfile": {"type": "RuntimeDefault"},
+            },
+            "topologySpreadConstraints": [
+                {
+                    "maxSkew": 1,
+                    "topologyKey": ZONE_LABEL,
+                    "whenUnsatisfiable": "ScheduleAnyway",
+                    "labelSelector": {"matchLabels": cluster.selector},
+                }
+            ],
+            "affinity": _host_anti_affinity(cluster) | pod.get("affinity", {}),
+            "initContainers": [await_zone],
+            "containers": [_node(cluster), *sidecars],
+            "volumes": [
+                {
+                    "name": "secrets",
+                    "secret": {"secretName": cluster.node_secret, "defaultMode": 0o440},
+                },
+                {"name": "pod", "downwardAPI": {"items": [annotations]}},
+                {"name": "tmp", "emptyDir": {}},
+                {
+                    "name": "push",
+                    **(
+                        {"secret": {"secretName": push, "defaultMode": 0o440}}
+                        if push
+                        else {"emptyDir": {}}
+                    ),
+                },
+            ],
+        },
+    }
+
+
+def _host_anti_affinity(cluster: Cluster) -> Json:
+    """Prefer separate hosts. A second spread constraint would ignore hosts without a zone."""
+    term = {
+        "topologyKey": "kubernetes.io/hostname",
+        "labelSelector": {"matchLabels": cluster.selector},
+    }
+    preferred = [{"weight": 100, "podAffinityTerm": term}]
+    return {"podAntiAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": preferred}}
+
+
+def _container(cluster: Cluster, name: str) -> Json:
+    return {
+        "name": name,
+        "image": cluster.spec["image"],
+        "imagePullPolicy": cluster.spec["imagePullPolicy"],
+        "resources": _HELPER_RESOURCES,
+        "terminationMessagePolicy": "FallbackToLogsOnError",
+        "securityContext": {
+            "allowPrivilegeEscalation": False,
+            "readOnlyRootFilesystem": True,
+            "capabilities": {"drop": ["ALL"]},
+        },
+    }
+
+
+def _node(cluster: Cluster) -> Json:
+    ports = cluster.spec["ports"]
+    tcp = client_ports(cluster) | {"health": ports["health"], "peer": ports["peer"]}
+    scheme = "HTTPS" if cluster.has_tls else "HTTP"
+    alive = {"httpGet": {"path": "/status", "port": "http", "scheme": scheme}, "timeoutSeconds": 5}
+    return _container(cluster, "sprawl") | {
+        "resources": cluster.spec["resources"],
+        "env": _variables(cluster),
+        "ports": [
+            *({"name": name, "containerPort": port} for name, port in tcp.items()),
+            {"name": "gossip", "containerPort": ports["peer"], "protocol": "UDP"},
+        ],
+        # Let services remove the endpoint before the node stops accepting connections.
+        "lifecycle": {"preStop": {"exec": {"command": ["sleep", "5"]}}},
+        # Reading the index of a large log takes minutes.
+        "startupProbe": alive | {"periodSeconds": 2, "failureThreshold": 1_800},
+        "livenessProbe": alive | {"periodSeconds": 10, "failureThreshold": 6},
+        "readinessProbe": {
+            "httpGet": {"path": "/ready", "port": "health"},
+            "periodSeconds": 2,
+            "timeoutSeconds": 3,
+        },
+        "volumeMounts": [
+            {"name": "data", "mountPath": _DATA},
+            {"name": "tmp", "mountPath": _TMP},
+            {"name": "push", "mountPath": _PUSH_SECRETS, "readOnly": True},
+            _SECRETS_MOUNT,
+        ],
+    }
+
+
+def _admin_proxy(cluster: Cluster) -> Json:
+    ports = cluster.spec["ports"]
+    return _container(cluster, "admin-proxy") | {
+        "command": ["/app/venv/bin/python", "-m", "sprawl.operator.admin_proxy"],
+        "args": ["$(POD_IP)", str(ports["admin"]), str(ports["http"]), _SECRETS],
+        "env": [{"name": "POD_IP", "valueFrom": _field("status.podIP")}],
+        "ports": [{"name": "admin", "containerPort": ports["admin"]}],
+        "volumeMounts": [_SECRETS_MOUNT],
+    }
+
+
+def _field(path: str) -> Json:
+    return {"fieldRef": {"fieldPath": path}}
+
+
+def _variables(cluster: Cluster) -> list[Json]:
+    """Return the node's environment.
+
+    The node id is left unset, so it lives on the volume: an empty volume joins as a new member.
+    """
+    spec, ports = cluster.spec, cluster.spec["ports"]
+    sources = {
+        "SPRAWL_BIND_ADDR": _field("status.podIP"),
+        "SPRAWL_ADVERTISE_ADDR": _field("status.podIP"),
+        "SPRAWL_HOST_LABEL": _field("spec.nodeName"),
+        "SPRAWL_ZONE": _field(f"metadata.annotations['{ZONE_ANNOTATION}']"),
+        "SPRAWL_CLUSTER_SEEDS": {"configMapKeyRef": {"name": cluster.config_map, "key": "seeds"}},
+        "POD": _field("metadata.name"),
+    }
+    values = {
+        "SPRAWL_BIND_PORT": ports["peer"],
+        "SPRAWL_HTTP_PORT": ports["http"],
+        "SPRAWL_HEALTH_PORT": ports["health"],
+        "SPRAWL_PUSH_SECRETS_DIR": _PUSH_SECRETS,
+        "SPRAWL_DATA_DIR": _DATA,
+        "SPRAWL_CLUSTER_SECRET_FILE": f"{_SECRETS}/cluster.secret",
+    }
+    if cluster.has_tls:
+        values["SPRAWL_TLS_CERT"] = f"{_SECRETS}/server-tls.crt"
+        values["SPRAWL_TLS_KEY"] = f"{_SECRETS}/server-tls.key"
+        values["SPRAWL_CLUSTER_TLS_DIR"] = _SECRETS
+    if cluster.has_authentication:
+        values["SPRAWL_AUTH_FILE"] = f"{_SECRETS}/auth.conf"
+    if spec["kafka"]["enabled"]:
+        values["SPRAWL_KAFKA_PORT"] = ports["kafka"]
+        values["SPRAWL_KAFKA_ADVERTISE_ADDR"] = f"$(POD).{cluster.peer_domain}"
+    if cloud := spec.get("cloud"):
+        values["SPRAWL_STORAGE_CLOUD_ENABLED"] = "true"
+        for key in ("endpoint", "bucket", "region", "credentials"):
+            if key in cloud:
+                values[f"SPRAWL_S3_{key.upper()}"] = cloud[key]
+        if "secretName" in cloud:
+            for variable, key in CLOUD_KEYS.items():
+                sources[variable] = {"secretKeyRef": {"name": cloud["secretName"], "key": key}}
+    managed: list[Json] = [
+        *({"name": name, "valueFrom": source} for name, source in sources.items()),
+        *({"name": name, "value": str(value)} for name, value in values.items()),
+    ]
+    # The schema rejects overrides of the variables that the operator depends on.
+    return list({entry["name"]: entry for entry in (*managed, *spec.get("env", []))}.values())

@@ -1,0 +1,93 @@
+"""The observed state of a cluster, as input to the planner."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+
+class Member(NamedTuple):
+    """A cluster member and the number of slots that it replicates or is receiving."""
+
+    is_alive: bool
+    replicas: int
+
+
+@dataclass(frozen=True, slots=True)
+class View:
+    """One node's view of the cluster. ``advice`` is its scaling recommendation by resource."""
+
+    cluster_id: str
+    members: Mapping[str, Member]
+    problems: frozenset[str] = frozenset()
+    is_reassigning: bool = False
+    advice: Mapping[str, str] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Pod:
+    """A pod and its node.
+
+    ``view`` is None unless the pod is ready and its node responded; ``fault`` may say why.
+    Without a view, ``node_id`` is the last one that was seen, if any.
+    """
+
+    ordinal: int
+    uid: str = ""
+    address: str = ""
+    node_id: str = ""
+    is_running: bool = False
+    is_ready: bool = False
+    ready_s: float = 0
+    is_terminating: bool = False
+    is_outdated: bool = False
+    fault: str = ""
+    view: View | None = None
+
+
+class Claim(NamedTuple):
+    """The state of a PersistentVolumeClaim."""
+
+    is_lost: bool = False
+    is_terminating: bool = False
+    is_too_small: bool = False
+
+
+class Removal(NamedTuple):
+    """A scale-down in progress. ``node_id`` is "" if the pod never joined."""
+
+    ordinal: int
+    node_id: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class State:
+    """A cluster, with its pods and claims by ordinal.
+
+    ``size`` is the StatefulSet's replica count. ``is_current`` means that the StatefulSet
+    controller has seen the latest pod template.
+    """
+
+    size: int
+    pods: Mapping[int, Pod]
+    claims: Mapping[int, Claim]
+    removal: Removal | None = None
+    is_current: bool = True
+    since_scaling_s: float = 0
+
+    @property
+    def views(self) -> list[View]:
+        return [pod.view for pod in self.pods.values() if pod.view]
+
+    @property
+    def problems(self) -> set[str]:
+        return {code for view in self.views for code in view.problems}
+
+    @property
+    def is_available(self) -> bool:
+        return any(
+            view.problems.isdisjoint({"no_quorum", "leaderless_slots"}) for view in self.views
+        )
+
+    def reports_of(self, node_id: str) -> list[Member]:
+        """Return a member's entry from every view that lists it."""
+        return [view.members[node_id] for view in self.views if node_id in view.members]

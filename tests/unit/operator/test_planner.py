@@ -1,0 +1,113 @@
+"""The planner's safety rules."""
+
+from dataclasses import replace
+
+import pytest
+
+from sprawl.operator.model import Cluster
+from sprawl.operator.planner import Action, plan
+from sprawl.operator.state import Claim, Member, Pod, Removal, State, View
+
+_DOWN = {"is_ready": False, "is_running": False, "view": None}
+_IDLE = {"cpu": "scale_down", "message_rate": "scale_down"}
+
+
+def healthy(size, *, members=None, is_outdated=False, **view):
+    listed = {f"n{n}": Member(True, 9) for n in range(size)} | (members or {})
+    seen = View("id", {name: member for name, member in listed.items() if member}, **view)
+    pod = Pod(
+        ordinal=0, is_running=True, is_ready=True, ready_s=60, is_outdated=is_outdated, view=seen
+    )
+    pods = {n: replace(pod, ordinal=n, node_id=f"n{n}") for n in range(size)}
+    return State(size=size, pods=pods, claims=dict.fromkeys(pods, Claim()), since_scaling_s=100)
+
+
+def with_pod(state, ordinal, **changes):
+    return replace(state, pods=state.pods | {ordinal: replace(state.pods[ordinal], **changes)})
+
+
+def step(state, replicas=3, **spec):
+    return plan(Cluster("c", "default", "uid", {"replicas": replicas, **spec}), state)
+
+
+@pytest.mark.parametrize(
+    ("view", "action"),
+    [
+        ({}, Action.RESTART),
+        ({"problems": frozenset({"bucket_unreachable"})}, Action.RESTART),
+        ({"problems": frozenset({"under_replicated_slots"})}, Action.WAIT),
+        ({"is_reassigning": True}, Action.WAIT),
+        ({"cluster_id": "other"}, Action.WAIT),
+    ],
+)
+def test_restart_needs_every_node_to_report_healthy_replication(view, action):
+    state = healthy(3, is_outdated=True)
+    assert step(with_pod(state, 1, view=replace(state.views[0], **view))).action is action
+
+
+def test_bad_template_does_not_spread_to_a_pod_that_crashes():
+    state = with_pod(healthy(3, is_outdated=True), 2, is_outdated=False, **_DOWN)
+    for ordinal in (1, 0):
+        state = with_pod(state, ordinal, **_DOWN)
+        assert step(state).action is Action.WAIT
+    assert step(with_pod(state, 2, is_running=True)).action is Action.RECREATE_POD
+
+
+def test_dead_member_is_kept_while_any_volume_might_hold_it():
+    state = healthy(3, members={"old": Member(False, 9)})
+    assert (step(state).action, step(state).node_id) == (Action.REMOVE_MEMBER, "old")
+    assert step(with_pod(state, 2, **_DOWN)).action is Action.WAIT
+    assert step(replace(state, claims=state.claims | {3: Claim()})).size == 4
+
+
+@pytest.mark.parametrize("replicas", [3, 5])
+@pytest.mark.parametrize(
+    ("member", "action"),
+    [
+        (Member(True, 1), Action.DECOMMISSION),
+        (Member(True, 0), Action.REMOVE_MEMBER),
+        (None, Action.RESIZE),
+    ],
+)
+def test_removal_completes_in_order_whatever_the_spec(replicas, member, action):
+    state = replace(healthy(4, members={"n3": member}), removal=Removal(3, "n3"))
+    assert step(state, replicas).action is action
+
+
+def test_volume_is_not_deleted_without_confirmation_from_the_cluster():
+    state = replace(healthy(3), claims=healthy(4).claims, removal=Removal(3, "n3"))
+    assert step(state).action is Action.DELETE_CLAIM
+    assert step(replace(state, pods={})).action is Action.WAIT
+
+
+def test_scale_up_that_cannot_be_scheduled_can_be_reverted():
+    state = healthy(3)
+    state = replace(state, size=5, pods=state.pods | {n: Pod(ordinal=n) for n in (3, 4)})
+    assert step(state).action is Action.BEGIN_REMOVAL
+    assert step(replace(state, removal=Removal(4, ""))).size == 4
+
+
+@pytest.mark.parametrize(
+    ("size", "advice", "cooldown_s", "expected"),
+    [
+        (4, {"cpu": "scale_up"}, 60, 5),
+        (4, {"cpu": "scale_up"}, 600, 4),
+        (5, {"cpu": "scale_up"}, 60, 5),
+        (4, _IDLE, 60, 3),
+        (3, _IDLE, 60, 3),
+        (4, {"cpu": "scale_down"}, 60, 4),
+        (4, {}, 60, 4),
+    ],
+)
+def test_autoscaling(size, advice, cooldown_s, expected):
+    options = {"minReplicas": 3, "maxReplicas": 5, "cooldownSeconds": cooldown_s}
+    found = step(healthy(size, advice=advice), size, autoscaling=options)
+    assert (found.action, found.size) == (
+        (Action.NONE, 0) if expected == size else (Action.AUTOSCALE, expected)
+    )
+
+
+def test_unschedulable_pod_is_recreated_only_if_its_claim_is_missing():
+    state = with_pod(healthy(3), 2, fault="Unschedulable", **_DOWN)
+    assert step(state).action is Action.WAIT
+    assert step(replace(state, claims=healthy(2).claims)).action is Action.RECREATE_POD
