@@ -204,7 +204,7 @@ class LocalShards:
                 await self._await_commit(written)
             case Sent(consumer):
                 delivery.acks.settle_sent(live, consumer)
-                response.has_more = True
+                response.has_more = native.take_freed()
             case Seek(positions):
                 native.seek_to(positions)
                 response.has_more = True

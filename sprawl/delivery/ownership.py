@@ -38,6 +38,7 @@ from sprawl.delivery.records import (
     stored_of,
 )
 from sprawl.delivery.registry import SubscriptionInfo
+from sprawl.delivery.retention_gate import RetentionGate
 from sprawl.delivery.retention_holds import RetentionHolds
 from sprawl.delivery.subscriptions import Subscriptions
 from sprawl.errors import Conflict, InvalidRequest, SprawlError
@@ -98,7 +99,7 @@ class Ownership:
         self._wake: Callable[[], None] = lambda: None
         # Buffers newly committed records during the initial scan; None afterwards.
         self._newest: dict[bytes, bytes | None] | None = {}
-        self._is_retention_suspended = True
+        self._gate: Final = RetentionGate(self._replicas, self._holds, delivery.now_ns)
         self._keys: AckKeys | None = None
         # Slots that have had a prefixed record.
         self._used: Final[set[int]] = set()
@@ -267,8 +268,7 @@ class Ownership:
 
         It may have missed a new subscription with ``hold_retention``.
         """
-        self._is_retention_suspended = True
-        self._replicas.await_retention_holds()
+        self._gate.suspend()
 
     def apply_commits(self) -> None:
         """Apply the subscription and group records committed since the last call."""
@@ -288,16 +288,14 @@ class Ownership:
         self._holds.tick()
         if self._shards is not None:
             self._shards.tick()
-        may_know = self._is_retention_suspended and self._newest is None
-        if may_know and self._replicas.knows_committed():
-            self._is_retention_suspended = False
-            self._replicas.mark_holds_loaded()
+        if self._newest is None:
+            self._gate.tick(self._shards)
         is_due = self._sweep_ns is not None and self._delivery.now_ns() >= self._sweep_ns
         if (
             is_due
             and self._shards is not None
-            and not self._is_retention_suspended
-            and self._engine.has_all
+            and self._gate.is_complete
+            and self._replicas.has_all_metadata()
         ):
             self._sweep_ns = None
             self._shards.lifecycle.sweep(self._engine.is_known)

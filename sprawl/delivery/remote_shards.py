@@ -190,9 +190,9 @@ class RemoteShards:
         rounds = 0
         while True:
             rounds += 1
-            if poll_all or self._coordination.is_active:
+            if self._coordination.is_active:
                 self._marked |= self._remote_slots
-            batch, is_reading, failure = await self._round(options)
+            batch, is_reading, failure = await self._round(options, poll_all=poll_all)
             waited_s = loop.time() - began_s
             if batch is not None or not self._live.is_open:
                 return batch
@@ -209,10 +209,11 @@ class RemoteShards:
             await asyncio.sleep(SHARD_RETRY_S)
 
     async def _round(
-        self, options: PullOptions
+        self, options: PullOptions, *, poll_all: bool
     ) -> tuple[PulledBatch | None, bool, SprawlError | None]:
         """Pull once from each leader that may have messages, rotating which one goes first.
 
+        With ``poll_all``, the other leaders follow while there is credit left.
         Returns the messages, whether a leader is still reading, and the last failure.
         """
         live = self._live
@@ -224,6 +225,8 @@ class RemoteShards:
         order.appendleft((None, 0))
         self._turn += 1
         order.rotate(self._turn)
+        if poll_all:
+            order.extend(one for one in leaders if not one[1] & marked)
         taken: list[PulledBatch] = []
         is_reading, failure = False, None
         credit = live.credit(options)

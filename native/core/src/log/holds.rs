@@ -83,7 +83,11 @@ impl Log {
         let part = self.part(handle);
         let id = self.topics.get(part.topic).id;
         let held = self.holds.floors.range((id, part.number, 0)..=(id, part.number, u64::MAX)).next();
-        held.map_or(u64::MAX, |((_, _, floor), _)| *floor)
+        // A replica that is catching up may have missed a backward seek.
+        held.map_or(
+            u64::MAX,
+            |((_, _, floor), _)| if self.knows_committed_in(part.slot) { *floor } else { 0 },
+        )
     }
 
     /// Removes all holds on a topic that is being purged.

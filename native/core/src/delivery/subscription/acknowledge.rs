@@ -4,7 +4,11 @@ use super::source::Unwritten;
 use super::types::{AckAction, AckError, Dead, MS_NS};
 use super::Subscription;
 use crate::delivery::ack_id::{AckId, AckKeys, InvalidAckId};
-use crate::delivery::progress::{Stale, Totals, SEEKS_MAX};
+use crate::delivery::progress::{Progress, Stale, Totals, SEEKS_MAX};
+
+fn has_unblocked(progress: &Progress) -> bool {
+    progress.first_ready(0).is_some() || progress.rescan_from().is_some()
+}
 
 impl Subscription {
     /// Applies an ack, nack or other action to the delivery identified by `ack_id`.
@@ -50,7 +54,7 @@ impl Subscription {
             AckAction::Extend(lease_ns) => progress.extend(offset, attempt, now_ns.saturating_add(lease_ns)),
             AckAction::Term => progress.terminate(offset, attempt),
         };
-        self.has_freed |= was_full || progress.first_ready(0).is_some() || progress.rescan_from().is_some();
+        self.has_freed |= was_full || has_unblocked(progress);
         let unwritten = match (done, action) {
             (Err(Stale), _) => Unwritten::Nothing,
             (Ok(()), AckAction::Extend(_)) => Unwritten::Delivered,
@@ -68,9 +72,13 @@ impl Subscription {
 
     /// Acknowledges every record leased to a consumer.
     pub fn ack_all(&mut self, consumer: u32) {
+        self.has_freed |= self.has_suspects() || !self.fences.is_empty();
         for place in self.in_flight.take_places(consumer) {
             let Some(&at) = self.by_place.get(&place) else { continue };
-            let count = self.sources[at as usize].progress.ack_all(consumer) as u64;
+            let progress = &mut self.sources[at as usize].progress;
+            let was_full = progress.is_full(&self.policy);
+            let count = progress.ack_all(consumer) as u64;
+            self.has_freed |= was_full || has_unblocked(progress);
             if count > 0 {
                 self.counts.acked += count;
                 self.changed(at, Unwritten::Settled);

@@ -142,6 +142,11 @@ impl Log {
         replicas.streams.iter().all(|stream| stream.as_deref().is_some_and(knows))
     }
 
+    /// Returns whether this node has the committed state of one slot. True without replication.
+    pub(in crate::log) fn knows_committed_in(&self, slot: u16) -> bool {
+        self.stream_of(slot).is_none_or(Stream::has_committed_state)
+    }
+
     /// Returns the latest committed subscription record per key in the unsealed log. Returns `None`
     /// until all slots are replicated.
     #[must_use]

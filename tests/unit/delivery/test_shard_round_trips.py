@@ -1,0 +1,24 @@
+"""An owner sends no pull to a leader that it does not need."""
+
+from sprawl.delivery.shard_rpc import Pull
+from tests.unit.delivery.sharded_log import messages_of, texts
+from tests.unit.delivery.test_shards import filled, publish, stream
+
+
+async def test_leaders_with_messages_are_pulled_first(log):
+    await filled(log, "b0", "c0")
+    await log.ack(*await log.pull())
+    await publish(log, "b1", "b2", "b3", "b4")
+    log.requests.clear()
+    assert [texts(await log.pull(1)) for _ in range(3)] == [["b1"], ["b2"], ["b3"]]
+    assert [node for node, request in log.requests if isinstance(request, Pull)] == ["b"] * 3
+
+
+async def test_automatic_ack_causes_a_pull_only_if_it_unblocks_messages(log):
+    await filled(log, "b1", "b2", "b3", ack="auto", max_in_flight=2)
+    live, options = stream(log, 10)
+    for expected, has_more in ((["b1", "b2"], True), (["b3"], False)):
+        assert texts(messages_of(await log.done(live.pull(options, 1)))) == expected
+        log.owner.all.acks.sent(live, options)
+        await log.settle()
+        assert live.shards.may_have == has_more
