@@ -6,6 +6,7 @@ use crate::connection::Connection;
 use crate::errors::to_py;
 use crate::journal::JournalFile;
 use crate::lifespans::Lifespans;
+use crate::partition_info::{partition_info, tiers};
 use crate::reader::{want_tuple, Page, Reader};
 use crate::routing::SlotTable as PySlotTable;
 use crate::segment::{from_range, PyRange};
@@ -24,7 +25,7 @@ use sprawl_core::http::response;
 use sprawl_core::ids;
 use sprawl_core::log::cleanup::CleanupPolicy;
 use sprawl_core::log::durable::{Level, Room};
-use sprawl_core::log::partition::{Moved, Tier};
+use sprawl_core::log::partition::Tier;
 use sprawl_core::log::topics::{Config, Creation};
 use sprawl_core::log::{ColdRange, Log, NewRecord, Overdue, Put, Setup, StoredBatch, TopicRecord, Work};
 use sprawl_core::partitioner::Partitioner;
@@ -935,21 +936,7 @@ impl Engine {
         let parts = log.topics().get(index).parts.as_slice().to_vec();
         let listed = PyList::empty(py);
         for handle in parts {
-            log.settle(handle);
-            let part = log.part(handle);
-            let entry = PyDict::new(py);
-            entry.set_item("partition", part.number)?;
-            entry.set_item("slot", part.slot)?;
-            entry.set_item("epoch", log.epoch(handle))?;
-            entry.set_item("low_offset", part.low)?;
-            entry.set_item("high_offset", log.latest(handle))?;
-            entry.set_item("records", log.readable(handle))?;
-            entry.set_item("bytes", part.bytes)?;
-            let times = log.time_range(handle);
-            entry.set_item("oldest_ns", times.map(|t| t.0))?;
-            entry.set_item("newest_ns", times.map(|t| t.1))?;
-            entry.set_item("tiers", tiers(py, log, &[handle])?)?;
-            listed.append(entry)?;
+            listed.append(partition_info(py, log, handle)?)?;
         }
         let topic = log.topics().get(index);
         let config = topic.config();
@@ -1151,46 +1138,6 @@ impl Engine {
         answer.set_item("gauges", gauges)?;
         Ok(answer)
     }
-}
-
-/// Returns the records, bytes and append time range of the partitions per tier. Each message counts
-/// in one tier.
-fn tiers<'py>(py: Python<'py>, log: &Log, handles: &[u32]) -> PyResult<Bound<'py, PyDict>> {
-    let shown = |records: u64, bytes: u64, times: Vec<(i64, i64)>| -> PyResult<Bound<'py, PyDict>> {
-        let held = PyDict::new(py);
-        held.set_item("records", records)?;
-        held.set_item("bytes", bytes)?;
-        held.set_item("oldest_ns", times.iter().map(|t| t.0).min())?;
-        held.set_item("newest_ns", times.iter().map(|t| t.1).max())?;
-        Ok(held)
-    };
-    let parts = || handles.iter().map(|handle| log.part(*handle));
-    let sum = |tier: &[Moved]| {
-        (tier.iter().map(|t| t.records).sum::<u64>(), tier.iter().map(|t| t.bytes).sum::<u64>())
-    };
-    let times = |tier: &[Moved]| {
-        tier.iter().filter(|t| t.records > 0).map(|t| (t.oldest_ns, t.newest_ns)).collect::<Vec<_>>()
-    };
-    let (disk, cloud): (Vec<_>, Vec<_>) = parts().map(|p| (p.moved, p.in_cloud())).unzip();
-    let (mut moved, (cold, cold_bytes)) = (sum(&disk), sum(&cloud));
-    let all: u64 = handles.iter().map(|handle| log.readable(*handle)).sum();
-    let bytes: u64 = parts().map(|p| p.bytes).sum();
-    let answer = PyDict::new(py);
-    let mut in_memory: Vec<_> = handles.iter().filter_map(|handle| log.memory_times(*handle)).collect();
-    if log.is_volatile {
-        // A file that is never fsynced is reported as memory.
-        in_memory.extend(times(&disk));
-        moved = (0, 0);
-    }
-    let left = all.saturating_sub(moved.0 + cold);
-    answer.set_item("memory", shown(left, bytes - moved.1 - cold_bytes, in_memory)?)?;
-    if log.has_disk() && !log.is_volatile {
-        answer.set_item("disk", shown(moved.0, moved.1, times(&disk))?)?;
-    }
-    if log.has_cloud() {
-        answer.set_item("cloud", shown(cold, cold_bytes, times(&cloud))?)?;
-    }
-    Ok(answer)
 }
 
 /// Converts one partition's batch tuples. `end_lsn` is unused and left at 0.

@@ -16,7 +16,9 @@ mod errors;
 mod journal;
 mod kafka;
 mod lifespans;
+mod partition_info;
 mod reader;
+mod remote_reads;
 mod replicas;
 mod routing;
 mod segment;
@@ -53,6 +55,8 @@ mod _native {
     use super::lifespans::Lifespans;
     #[pymodule_export]
     use super::reader::{Page, Reader};
+    #[pymodule_export]
+    use super::remote_reads::RemoteReads;
     #[pymodule_export]
     use super::replicas::Replicas;
     #[pymodule_export]

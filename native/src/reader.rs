@@ -208,6 +208,23 @@ impl Reader {
     }
 
     #[getter]
+    fn remote_wants(&self) -> Vec<WantTuple> {
+        let inner = self.engine.lock();
+        let waiting = &self.lock().waiting;
+        let messages_max = if waiting.streams { u64::MAX } else { waiting.messages_max };
+        waiting.reader.remote_wants(&inner.edge.log, messages_max).iter().map(want_tuple).collect()
+    }
+
+    fn feed_remote(&self, pages: Vec<Bound<'_, Page>>) {
+        self.lock().waiting.reader.feed_remote(pages.iter().map(|page| Arc::clone(&page.get().inner)));
+    }
+
+    fn feed_offset(&self, key: (u64, u16), offset: u64, visible: u64) {
+        let inner = self.engine.lock();
+        self.lock().waiting.reader.feed_offset(&inner.edge.log, key, offset, visible);
+    }
+
+    #[getter]
     fn messages(&self) -> u64 {
         self.lock().pulled.messages
     }
@@ -293,5 +310,14 @@ impl Page {
     #[getter]
     fn end(&self) -> u64 {
         self.inner.end()
+    }
+
+    #[getter]
+    fn first_record(&self) -> u64 {
+        self.inner.first_record()
+    }
+
+    fn export<'py>(&self, py: Python<'py>) -> (Bound<'py, PyBytes>, u64, Vec<(u64, u64)>) {
+        (PyBytes::new(py, self.inner.entries()), self.inner.end(), self.inner.gaps().to_vec())
     }
 }

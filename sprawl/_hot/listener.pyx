@@ -94,6 +94,15 @@ cdef class Listener:
         self.port.wake_committer = wake_committer
         self.port.read_disk = read_disk
 
+    def use_remote_reads(self, send_requests, read_remote):
+        """Enable reads of partitions on other nodes.
+
+        ``send_requests()`` is called after each tick. ``read_remote(reader, callback)`` works like
+        ``fetch``, but returns False if the reader needs the local disk.
+        """
+        self.port.send_remote_requests = send_requests
+        self.port.read_remote = read_remote
+
     def use_client_address(self, client_address):
         """Identify each direct client by ``client_address(socket_address, now_ns)``."""
         self.port.client_address = client_address
@@ -144,8 +153,8 @@ cdef class Listener:
         if self.port.engine.is_dirty():
             self.port.schedule()
 
-    cdef void retry_leaderless(self):
-        """Retry the requests whose slot had no leader."""
+    cpdef void retry_leaderless(self):
+        """Retry the requests that wait for a leader or for its offsets."""
         cdef Protocol protocol
         if self.port.leaderless:
             self.slots_changes = self.port.engine.slots_changes

@@ -16,6 +16,8 @@ cdef class Port:
     cdef unsigned long long next_id
     cdef object wake_committer
     cdef object read_disk
+    cdef object read_remote
+    cdef object send_remote_requests
     cdef object client_address
     cdef object open_stream
     cdef object new_guard

@@ -45,6 +45,8 @@ cdef class Port:
         self.held = []
         self.wake_committer = None
         self.read_disk = None
+        self.read_remote = None
+        self.send_remote_requests = None
         self.client_address = None
         self.open_stream = None
         self.leaderless = []
@@ -72,6 +74,8 @@ cdef class Port:
             self.watches.add_topics(created)
         if woken:
             self.watches.wake_readers(woken)
+        if self.send_remote_requests is not None:
+            self.send_remote_requests()
         cdef long long elapsed = read_clock(CLOCK_MONOTONIC) - started
         self.tick_time.add(elapsed)
 
@@ -83,7 +87,8 @@ cdef class Port:
         want = reader.want
         if want is None:
             return False
-        self.read_disk(want, partial(self._fetched, reader, callback))
+        if self.read_remote is None or not self.read_remote(reader, callback):
+            self.read_disk(want, partial(self._fetched, reader, callback))
         return True
 
     def _fetched(self, reader, callback, page):

@@ -206,6 +206,8 @@ pub struct Connection {
     pub(super) leaderless_ns: i64,
     /// When the next request began to wait for topic metadata.
     pub(super) awaits_topic_ns: Option<i64>,
+    /// The refresh round that the next read waits for, and when it began to wait.
+    pub(super) read_barrier: Option<(u64, i64)>,
     /// Whether to close once the held responses are released.
     pub(super) closes: bool,
     /// Whether the last publish used the legacy API.
@@ -241,6 +243,7 @@ impl Connection {
             awaits_leader: false,
             leaderless_ns: 0,
             awaits_topic_ns: None,
+            read_barrier: None,
             closes: false,
             is_legacy: false,
             session: None,

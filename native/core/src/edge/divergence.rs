@@ -24,8 +24,11 @@ impl Check {
     #[must_use]
     pub fn of(log: &Log, handle: u32, entry: &Entry) -> Self {
         let part = log.part(handle);
-        if entry.epoch & STAMPED == 0 || entry.next <= part.low {
+        if entry.epoch & STAMPED == 0 || entry.next <= log.extent(handle).low {
             return Self::Valid;
+        }
+        if log.is_remote(handle) {
+            return Self::of_remote(log, handle, entry);
         }
         let started_ns = log.lapses.spans().last().map_or(0, |(_, end_ns)| *end_ns);
         let since_ns = tick_end_ns(entry.epoch, log.now_ns().max(started_ns));
@@ -45,6 +48,23 @@ impl Check {
         Self::decide(entry.next, resume_at)
     }
 
+    /// Checks a stamped entry against the offsets that the partition's leader reported.
+    fn of_remote(log: &Log, handle: u32, entry: &Entry) -> Self {
+        let since_ns = tick_end_ns(entry.epoch, log.now_ns());
+        let Some(leader) = log.reported(handle).filter(|offsets| offsets.started_ns != 0) else {
+            return Self::Pending { since_ns, resume_at: entry.next };
+        };
+        // A restore restarts every node.
+        if leader.started_ns <= since_ns - TICK_NS {
+            return Self::Valid;
+        }
+        let resume_at = entry.next.min(leader.end);
+        if leader.newest_ns >= since_ns {
+            return Self::Pending { since_ns, resume_at };
+        }
+        Self::decide(entry.next, resume_at)
+    }
+
     /// Returns the offset at which a reader whose cursor is at `next` resumes, as far as it is known.
     pub(super) fn resume_at(self, next: u64) -> u64 {
         match self {
@@ -53,7 +73,7 @@ impl Check {
         }
     }
 
-    fn decide(next: u64, resume_at: u64) -> Self {
+    pub(super) fn decide(next: u64, resume_at: u64) -> Self {
         if resume_at < next {
             Self::Diverged(resume_at)
         } else {
@@ -79,8 +99,12 @@ pub(super) fn stamp(log: &Log, places: &mut [Place]) {
     if places.iter().any(|place| place.check != Check::Valid) {
         return;
     }
-    let newest_ns = places.iter().map(|place| log.part(place.part).newest_ns).max().unwrap_or(0);
-    let stamp = if newest_ns == 0 { 0 } else { stamp_of(newest_ns) };
+    // The append time of a message that was read from another replica may be unknown here.
+    let newest_ns = places.iter().try_fold(0, |newest_ns: i64, place| {
+        let extent = log.extent(place.part);
+        (log.leads(place.part) || place.next <= extent.visible).then(|| newest_ns.max(extent.newest_ns))
+    });
+    let stamp = newest_ns.filter(|ns| *ns != 0).map_or(0, stamp_of);
     for place in places {
         place.epoch = stamp;
     }

@@ -35,7 +35,7 @@ pub struct Fetch {
     from: Option<From>,
     /// The start time, if `from` is an absolute time.
     named_ns: Option<i64>,
-    pub(super) partition: Option<u32>,
+    partition: Option<u32>,
     filter: Filter,
     json_values: bool,
     reports_cursors: bool,
@@ -91,6 +91,12 @@ pub fn from(value: &str, now_ns: i64) -> Result<From, Problem> {
         _ => return Err(bad("from", value, expected)),
     };
     Ok(From::Place(start))
+}
+
+/// Returns the `partition` parameter without parsing the rest of the query.
+pub(super) fn partition_of(query: &str) -> Option<u32> {
+    let pairs = query::pairs(query).map_while(Result::ok);
+    pairs.filter(|(name, _)| name == "partition").last()?.1.parse().ok()
 }
 
 impl Fetch {
@@ -175,6 +181,12 @@ impl Fetch {
         }
     }
 
+    /// Returns whether the read resumes from a cursor.
+    #[must_use]
+    pub fn has_cursor(&self) -> bool {
+        matches!(self.from, Some(From::Cursor(_)))
+    }
+
     /// Returns the message limit of a page.
     #[must_use]
     pub fn messages_max(&self) -> u64 {
@@ -187,7 +199,8 @@ impl Fetch {
     pub fn is_ahead(&self, log: &Log, topic: Option<u32>) -> bool {
         let parts_of = |topic: u32| log.topics().get(topic).parts.as_slice();
         let is_remote = |topic: u32| parts_of(topic).first().is_some_and(|part| !log.leads(*part));
-        let is_behind = |part: u32, next: u64| next > log.part(part).end && !log.leads(part);
+        let is_behind =
+            |part: u32, next: u64| !log.leads(part) && !log.is_remote(part) && next > log.part(part).end;
         let lacks = |topic: u32, number: u32, next: u64| {
             let part = parts_of(topic).get(number as usize);
             part.map_or_else(|| is_remote(topic), |part| is_behind(*part, next))
@@ -256,7 +269,7 @@ impl Fetch {
             return Err(Problem::new(Code::InvalidParameter, detail));
         }
         let mut retained = Vec::new();
-        let is_next_page = !streams && matches!(self.from, Some(From::Cursor(_)));
+        let is_next_page = !streams && self.has_cursor();
         let names_no_offset = matches!(self.from, None | Some(From::Place(Start::Earliest | Start::Time(_))));
         match self.from.unwrap_or(From::Place(Start::Earliest)) {
             From::Place(start) => {
@@ -274,7 +287,7 @@ impl Fetch {
                 if streams {
                     // A resumed stream reports expired offsets in a gap event; a 410 would stop an
                     // EventSource.
-                    let kept = |p: &Place| Place { next: p.next.max(log.part(p.part).low), ..*p };
+                    let kept = |p: &Place| Place { next: p.next.max(log.extent(p.part).low), ..*p };
                     retained = places.iter().map(kept).collect();
                 }
             }
@@ -284,7 +297,7 @@ impl Fetch {
             divergence::reject_diverged(&places)?;
         }
         divergence::stamp(log, &mut places);
-        check_range(log, if retained.is_empty() { &places } else { &retained })?;
+        check_range(log, if retained.is_empty() { &places } else { &retained }, true)?;
         let awaited = (is_pattern || is_early).then(|| topic.to_owned());
         let mut reader = Reader::new(places, form, self.json_values, self.filter, awaited);
         reader.left = self.limit.filter(|_| streams);
@@ -301,6 +314,19 @@ impl Fetch {
 }
 
 pub(super) fn begin_at(log: &mut Log, place: &mut Place, start: Start) {
+    if log.is_remote(place.part) {
+        let reported = log.reported(place.part);
+        let earliest = reported.map_or(0, |offsets| offsets.earliest);
+        (place.next, place.since_ns) = match (start, reported) {
+            (Start::Earliest, _) => (earliest, 0),
+            (Start::Offset(offset), _) => (offset, 0),
+            (Start::Latest, Some(offsets)) => (offsets.visible, 0),
+            (Start::Latest, None) => (0, log.now_ns().max(1)),
+            (Start::Time(ns), Some(offsets)) if offsets.newest_ns < ns => (offsets.visible, 0),
+            (Start::Time(ns), _) => (log.extent(place.part).low, ns.max(1)),
+        };
+        return;
+    }
     place.next = log.resolve(place.part, start);
     if let Start::Time(ns) = start {
         place.since_ns = log.time_on_disk(place.part, ns);
@@ -311,7 +337,7 @@ pub(super) fn begin_at(log: &mut Log, place: &mut Place, start: Start) {
 /// Reapplies the start time `ns` to a cursor at the log start. Such a cursor may have been issued
 /// before the time was resolved to an offset.
 fn leave_out_before(log: &mut Log, place: &mut Place, ns: i64) {
-    let (next, low) = (place.next, log.part(place.part).low);
+    let (next, low) = (place.next, log.extent(place.part).low);
     if next <= low {
         begin_at(log, place, Start::Time(ns));
         if place.next == low {
@@ -344,7 +370,7 @@ fn existing(log: &mut Log, topic: &str) -> Result<u32, Problem> {
     Err(Problem::new(Code::TopicNotFound, format!("topic {topic} does not exist")))
 }
 
-fn matching(log: &Log, pattern: &str) -> Result<Vec<u32>, Problem> {
+pub(super) fn matching(log: &Log, pattern: &str) -> Result<Vec<u32>, Problem> {
     if !valid_pattern(pattern.as_bytes()) {
         let excerpt: String = pattern.chars().take(80).collect();
         let detail = format!(
@@ -412,12 +438,12 @@ fn resume(
 ///
 /// # Errors
 /// `offset_expired` with the earliest cursor, `offset_out_of_range`.
-pub(super) fn check_range(log: &Log, places: &[Place]) -> Result<(), Problem> {
+pub(super) fn check_range(log: &Log, places: &[Place], is_opening: bool) -> Result<(), Problem> {
     for (at, requested) in places.iter().enumerate() {
         if log.is_deleted(requested.topic, requested.topic_id) {
             continue; // deleted during the wait: the read ends normally
         }
-        let part = log.part(requested.part);
+        let part = log.extent(requested.part);
         if requested.next < part.low {
             let earliest: Vec<_> = places
                 .iter()
@@ -426,7 +452,7 @@ pub(super) fn check_range(log: &Log, places: &[Place]) -> Result<(), Problem> {
                     topic_id: p.topic_id,
                     partition: p.number,
                     epoch: p.epoch,
-                    next: if i == at { part.low } else { p.next.max(log.part(p.part).low) },
+                    next: if i == at { part.low } else { p.next.max(log.extent(p.part).low) },
                 })
                 .collect();
             let cursor = cursor::encode(&earliest);
@@ -436,7 +462,9 @@ pub(super) fn check_range(log: &Log, places: &[Place]) -> Result<(), Problem> {
             );
             return Err(Problem::new(Code::OffsetExpired, detail).resuming_at(cursor));
         }
-        if requested.check.resume_at(requested.next) > part.end {
+        // An open read can be ahead of a replica that it has switched to.
+        let is_end_binding = is_opening || log.leads(requested.part);
+        if is_end_binding && requested.check.resume_at(requested.next) > part.end {
             let detail = format!(
                 "offset {} of partition {} is above its end {}",
                 requested.next, requested.number, part.end

@@ -15,7 +15,6 @@ use super::publish_routing::slot_of_name;
 use super::route::{route, FastRoute, NDJSON};
 use super::routing::{is_follower_read, Destination};
 use super::state::Edge;
-use crate::envelope::COORDINATOR_SLOT;
 use crate::http::chunked::Decoder;
 use crate::http::head;
 use crate::http::response;
@@ -73,11 +72,7 @@ impl Edge {
     ) -> bool {
         let may_come = connection.hops > 0 || self.log.creates_topics();
         let is_topic_pending = match fast_route {
-            Some(FastRoute::Fetch(topic)) => {
-                let (slot, known) = (slot_of_name(topic), self.log.topic(topic.as_bytes()));
-                matches!(self.log.place(slot.unwrap_or(COORDINATOR_SLOT)), Place::Here)
-                    && self.is_ahead(head, known)
-            }
+            Some(FastRoute::Fetch(topic)) => self.is_read_early(connection, head, topic),
             Some(FastRoute::Publish(topic)) => may_come && self.is_topic_pending(connection, topic),
             Some(FastRoute::LegacyPublish) => {
                 may_come && parse_legacy(body).is_ok_and(|it| self.is_topic_pending(connection, &it.topic))
@@ -137,6 +132,13 @@ impl Edge {
             return Some(Served::Incomplete);
         }
         let mut place = self.destination(connection, head, fast_route, body);
+        if may_wait && matches!(place, Ok(Destination::Here)) && !connection.is_forwarding() {
+            match self.await_offsets(connection, head, fast_route, now_ns) {
+                Ok(true) => return Some(Served::Incomplete),
+                Ok(false) => {}
+                Err(problem) => place = Err(problem),
+            }
+        }
         let leaves = matches!(place, Ok(Destination::Member(_) | Destination::Several(..)));
         if leaves && !body.is_empty() && self.forwarded.is_used_up() {
             place = Err(forward_budget_exceeded());

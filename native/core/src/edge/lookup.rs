@@ -21,6 +21,7 @@ impl Edge {
     ///
     /// # Errors
     /// `offset_expired` if the record was removed by retention, has expired, or is corrupt.
+    /// `no_leader` if this node does not store the partition.
     pub fn look_up(
         &mut self,
         handle: u32,
@@ -29,6 +30,9 @@ impl Edge {
         now_ns: i64,
     ) -> Result<Lookup, Problem> {
         let log = &mut self.log;
+        if !log.is_local(handle) {
+            return Err(Problem::new(Code::NoLeader, "another node stores the message; retry the request"));
+        }
         log.settle(handle);
         let part = log.part(handle);
         if offset >= part.visible {

@@ -9,7 +9,8 @@
 //!
 //! 1. `upstream_events`, `receive`: entry points for the driver
 //! 2. `dispatch`, `ndjson`, `guard`: request framing, limits and access checks
-//! 3. `forward`, `routing`, `publish_routing`, `subscription_routing`: which node serves it
+//! 3. `forward`, `routing`, `publish_routing`, `subscription_routing`, `read_barrier`: which node
+//!    serves it, and when
 //! 4. `publish`, `read`, `lookup`: local handlers
 //! 5. `state`, `connection`, `session`, `proxy`: shared, per-connection and per-upstream state
 //! 6. `fetch`, `reader`, `encode`: reading and encoding messages
@@ -38,6 +39,7 @@ mod publish;
 mod publish_options;
 mod publish_routing;
 mod read;
+mod read_barrier;
 pub mod reader;
 mod receive;
 mod request;

@@ -1,4 +1,4 @@
-//! Batches of one partition that were read from disk or cloud storage for a reader.
+//! Batches of one partition that were read from disk, cloud storage or another node for a reader.
 
 use crate::batch;
 use crate::compaction;
@@ -40,6 +40,8 @@ pub struct Page {
     since_ns: i64,
     end: u64,
     bytes: Vec<u8>,
+    /// The length of the log entries at the start of `bytes`. Expanded batches follow them.
+    stored_len: usize,
     entries: Vec<Entry>,
     /// Offset ranges that are unreadable because of corruption.
     gaps: Vec<(u64, u64)>,
@@ -112,7 +114,19 @@ impl Page {
         }
         bytes.extend(expanded);
         let Want { topic_id, partition, offset: first, since_ns, .. } = *want;
-        Ok(Self { topic_id, partition, first, since_ns, end, bytes, entries, gaps })
+        Ok(Self { topic_id, partition, first, since_ns, end, bytes, stored_len: at, entries, gaps })
+    }
+
+    /// Returns the log entries from which another node can build the same page.
+    #[must_use]
+    pub fn entries(&self) -> &[u8] {
+        &self.bytes[..self.stored_len]
+    }
+
+    /// Returns the corrupt offset ranges.
+    #[must_use]
+    pub fn gaps(&self) -> &[(u64, u64)] {
+        &self.gaps
     }
 
     /// Returns true if the page's range includes `offset` of this partition.

@@ -29,7 +29,9 @@ pub struct Place {
 impl Place {
     pub(super) fn want(&self, log: &Log, records: u64) -> Want {
         let Self { topic_id, number: partition, next: offset, since_ns, .. } = *self;
-        Want { topic_id, partition, offset, since_ns, end: log.part(self.part).memory_low(), records }
+        let extent = log.extent(self.part);
+        let end = if extent.is_remote { extent.visible } else { log.part(self.part).memory_low() };
+        Want { topic_id, partition, offset, since_ns, end, records }
     }
 }
 

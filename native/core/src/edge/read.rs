@@ -5,6 +5,7 @@ use super::divergence;
 use super::encode::Form;
 use super::exchange::Exchange;
 use super::fetch::{self, Fetch};
+use super::read_barrier::unreachable;
 use super::reader::{Pulled, Reader};
 use super::route::{wanted_form, BATCH, NDJSON};
 use super::state::Edge;
@@ -133,7 +134,7 @@ impl Edge {
         waiting.reader.catch_up(&self.log);
         let places = waiting.reader.places();
         let in_range =
-            divergence::reject_diverged(places).and_then(|()| fetch::check_range(&self.log, places));
+            divergence::reject_diverged(places).and_then(|()| fetch::check_range(&self.log, places, false));
         if let Err(problem) = in_range.and_then(|()| self.check_unsent()) {
             // The position may have expired during the wait. A page can only report that as an
             // error.
@@ -149,12 +150,24 @@ impl Edge {
         let (bytes_max, messages_max) = (waiting.bytes_max, waiting.messages_max);
         let pulled = self.pull(&mut waiting.reader, bytes_max, messages_max, now_ns, &mut body);
         let has_output = pulled.messages > 0 || pulled.ended || waiting.reader.has_gaps();
+        let log = &self.log;
+        if !has_output && (is_due || now_ns >= waiting.wait_until_ns) {
+            let failed = waiting.reader.live_partitions(log).find(|part| log.is_unreachable(*part));
+if let Some(part) = failed {
+                let problem = unreachable(log, part);
+                self.fail_read(waiting, &problem, now_ns, out);
+                return Progress::Complete;
+            }
+        }
         if !has_output && !is_due && (pulled.more || now_ns < waiting.wait_until_ns) {
             self.scratch = body;
             return if pulled.more { Progress::Scanning } else { Progress::Waiting };
         }
         let cursor = waiting.reader.cursor();
-        let up_to_date = if pulled.more { "false" } else { "true" };
+        // While no leader can be elected, a node that serves its committed data will not get more.
+        let is_complete = |part| log.knows_end(part) || (self.shows_committed && !log.is_remote(part));
+        let has_more = pulled.more || !waiting.reader.live_partitions(log).all(is_complete);
+        let up_to_date = if has_more { "false" } else { "true" };
         let content_type = if is_json { "application/json" } else { BATCH };
         response::begin(out, 200, self.clock.date(now_ns), content_type, waiting.connection);
         waiting.warnings.write(out);

@@ -4,6 +4,8 @@
 //! advances. Readers with equal [`Reader::share_key`] values produce the same bytes, so the driver
 //! encodes once for all of them.
 
+mod remote;
+
 use super::divergence;
 use super::encode::{self, Form, Origin};
 use super::page::{Page, Want};
@@ -16,6 +18,7 @@ use crate::envelope::ENVELOPE_LEN;
 use crate::http::response::write_number;
 use crate::limits::{READ_GAPS_MAX, READ_SCAN_BYTES_MAX};
 use crate::log::lifetimes::{expiry_ns, given_ttl_s};
+use crate::log::remote::Extent;
 use crate::log::{Batch, Log};
 use crate::trie::pattern_matches;
 use hashbrown::HashMap;
@@ -127,6 +130,7 @@ pub struct Reader {
     ended: bool,
     /// The last page read from a lower tier.
     page: Option<Arc<Page>>,
+    remote: remote::RemotePages,
     /// Gaps to report at the end of a page response.
     gaps: Vec<Gap>,
     pub(super) checkpoints: Checkpoints,
@@ -162,6 +166,7 @@ impl Reader {
             awaited,
             ended: false,
             page: None,
+            remote: remote::RemotePages::default(),
             gaps: Vec::new(),
             checkpoints: Checkpoints::Off,
             partition: None,
@@ -239,7 +244,7 @@ impl Reader {
         let mut hash = Xxh3Default::default();
         (place.topic_id, place.part, place.next, place.epoch, self.form, self.json_values).hash(&mut hash);
         let part = log.part(place.part);
-        if Self::is_evicted(log, place) {
+        if log.is_remote(place.part) || Self::is_evicted(log, place) {
             return None;
         }
         let is_deleted = log.is_deleted(place.topic, place.topic_id);
@@ -263,9 +268,9 @@ impl Reader {
         self.checkpoints = other.checkpoints;
     }
 
-    /// Returns true if the next record at `place` must be read from a lower tier.
+    /// Returns true if the next record at `place` must be read from a lower tier of this node.
     fn is_evicted(log: &Log, place: &Place) -> bool {
-        if !log.has_disk() {
+        if !log.has_disk() || log.is_remote(place.part) {
             return false;
         }
         let part = log.part(place.part);
@@ -296,10 +301,22 @@ impl Reader {
         if let Some(place) = self.unresolved(log) {
             return Some(place.want(log, 1));
         }
+        if let Some(place) = self.unfetched(log) {
+            return Some(place.want(log, 0));
+        }
         let count = self.places.len();
         for step in 0..count {
             let place = &self.places[(self.turn + step) % count];
             if log.is_deleted(place.topic, place.topic_id) {
+                continue;
+            }
+            if log.is_remote(place.part) {
+                if self.needs_remote_page(log, place) {
+                    return Some(place.want(log, 0));
+                }
+                if self.remote.get(place).is_some() {
+                    return None;
+                }
                 continue;
             }
             if !Self::is_evicted(log, place) {
@@ -333,19 +350,23 @@ impl Reader {
     pub fn catch_up(&mut self, log: &Log) {
         for place in self.places.iter_mut().filter(|_| self.names_no_offset) {
             if !log.is_deleted(place.topic, place.topic_id) {
-                place.next = place.next.max(log.part(place.part).low);
+                place.next = place.next.max(log.extent(place.part).low);
             }
         }
     }
 
     /// Supplies the page that [`Reader::want`] requested.
     pub fn feed(&mut self, log: &Log, page: Arc<Page>) {
-        if divergence::complete(log, &mut self.places, &page) {
+        // A page may be incomplete if its slot left this node during the disk read.
+        let (topic_id, number) = page.place();
+        let has_left =
+            !log.leads_all() && log.known_part(topic_id, number).is_some_and(|part| log.is_remote(part));
+        if has_left || divergence::complete(log, &mut self.places, &page) {
             return;
         }
         divergence::stamp(log, &mut self.places);
         for place in &mut self.places {
-            if page.covers(place.topic_id, place.number, place.next) && place.since_ns != 0 {
+            if page.place() == (place.topic_id, place.number) && place.since_ns != 0 {
                 let part = log.part(place.part);
                 place.next = page.first_record();
                 if place.next >= part.memory_low() {
@@ -424,7 +445,9 @@ impl Reader {
         now_ns: i64,
         out: &mut Vec<u8>,
     ) -> Pulled {
-        if self.unresolved(log).is_some() || divergence::lookup(log, &self.places).is_some() {
+        if self.unresolved(log).or_else(|| self.unfetched(log)).is_some()
+            || divergence::lookup(log, &self.places).is_some()
+        {
             return Pulled { more: true, ..Pulled::default() };
         }
         let start = out.len();
@@ -442,30 +465,40 @@ impl Reader {
         divergence::stamp(log, &mut self.places);
         let messages_max = messages_max.min(self.left.unwrap_or(u64::MAX));
         let mut pulled = Pulled::default();
-        let mut scanned = 0;
+        let (mut scanned, mut unfetched) = (0, None);
         for step in 0..self.places.len() {
             let at = (self.turn + step) % self.places.len();
             if log.is_deleted(self.places[at].topic, self.places[at].topic_id) {
                 // A pattern read continues, and includes this topic again if it is undeleted.
                 self.ended |= self.awaited.is_none();
+                self.remote.release(&self.places[at]);
                 continue;
             }
-            let low = log.part(self.places[at].part).low;
+            let Extent { low, is_remote, .. } = log.extent(self.places[at].part);
             if self.places[at].next < low {
                 self.write_gap(at, low, "retention", out);
             }
             let before = self.places[at].next;
             let bytes_end = start + bytes_max;
             let mut pull = Pull { reader: self, at, clock, start, bytes_end, messages_max, now_ns, scanned };
-            pull.run(log, out, &mut pulled);
+            pull.run(log, is_remote, out, &mut pulled);
             scanned = pull.scanned;
+            if is_remote && !pulled.more && self.needs_remote_page(log, &self.places[at]) {
+                let has_advanced = self.places[at].next > before;
+                unfetched = unfetched.or(Some((at + usize::from(has_advanced)) % self.places.len()));
+                // Without output the driver fetches the page, so local traffic cannot starve it.
+                pulled.more = step == 0 && !has_advanced && !self.reports_gaps;
+            }
             if pulled.more {
                 // Rotate so that a busy partition cannot starve the others, unless this one made no
-                // progress.
-                let had_its_turn = usize::from(self.places[at].next > before);
+                // progress or still holds a page from another node.
+                let had_its_turn = usize::from(self.places[at].next > before && !is_remote);
                 self.turn = (at + had_its_turn) % self.places.len();
                 break;
             }
+        }
+        if let Some(at) = unfetched {
+            (self.turn, pulled.more) = (at, true);
         }
         if let Some(left) = &mut self.left {
             *left -= pulled.messages;
@@ -497,7 +530,7 @@ impl Reader {
         if batch.bytes.len() < bytes_min || expires || batch.base < place.next {
             return None;
         }
-        if Self::is_evicted(log, &place) || place.check != Check::Valid {
+        if log.is_remote(place.part) || Self::is_evicted(log, &place) || place.check != Check::Valid {
             return None;
         }
         let (slice, end) = (log.lease(&batch)?, batch.end());
@@ -564,7 +597,7 @@ struct Pull<'r, 'c> {
 }
 
 impl Pull<'_, '_> {
-    fn run(&mut self, log: &Log, out: &mut Vec<u8>, pulled: &mut Pulled) {
+    fn run(&mut self, log: &Log, is_remote: bool, out: &mut Vec<u8>, pulled: &mut Pulled) {
         let place = self.reader.places[self.at];
         let entry = log.topics().get(place.topic);
         let topic = self.reader.show_topic.then(|| entry.name_str());
@@ -575,8 +608,19 @@ impl Pull<'_, '_> {
             json_values: self.reader.json_values,
         };
         let mut scratch = Vec::new();
+        if is_remote {
+            while let Some(page) = self.reader.remote.get(&self.reader.places[self.at]).cloned() {
+                if !self.read_page(log, &page, &origin, &mut scratch, out, pulled) {
+                    pulled.more = true;
+                    return;
+                }
+            }
+            return self.reader.remote.release(&place);
+        }
+        self.reader.remote.release(&place);
         while Reader::is_evicted(log, &self.reader.places[self.at]) {
-            if !self.read_page(log, &origin, &mut scratch, out, pulled) {
+            let page = self.reader.page.clone();
+            if !page.is_some_and(|page| self.read_page(log, &page, &origin, &mut scratch, out, pulled)) {
                 pulled.more = true;
                 return;
             }
@@ -592,17 +636,17 @@ impl Pull<'_, '_> {
         *next = log.part(place.part).visible.max(*next);
     }
 
-    /// Writes records from the loaded page. Returns false at a limit or if another page is needed.
+    /// Writes records from a page. Returns false at a limit or if another page is needed.
     fn read_page(
         &mut self,
         log: &Log,
+        page: &Page,
         origin: &Origin<'_>,
         scratch: &mut Vec<u8>,
         out: &mut Vec<u8>,
         pulled: &mut Pulled,
     ) -> bool {
         let place = self.reader.places[self.at];
-        let Some(page) = self.reader.page.clone() else { return false };
         if place.since_ns != 0 || !page.covers(place.topic_id, place.number, place.next) {
             return false;
         }

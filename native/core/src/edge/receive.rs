@@ -211,12 +211,14 @@ impl Edge {
             }
             match served {
                 Ok(Served::Next(consumed)) => {
-                    (connection.leaderless_ns, connection.awaits_topic_ns) = (0, None);
+                    (connection.leaderless_ns, connection.awaits_topic_ns, connection.read_barrier) =
+                        (0, None, None);
                     at += consumed;
                 }
                 Ok(Served::Incomplete) => break,
                 Ok(Served::Step(consumed, next)) => {
-                    (connection.leaderless_ns, connection.awaits_topic_ns) = (0, None);
+                    (connection.leaderless_ns, connection.awaits_topic_ns, connection.read_barrier) =
+                        (0, None, None);
                     at += consumed;
                     match (&next, &connection.state) {
                         (Step::Close, _) => connection.state = State::Closed,

@@ -1,11 +1,10 @@
 //! Decides which node serves a request. Nothing is stored or created here.
 
 use super::connection::Connection;
-use super::fetch::Fetch;
+use super::fetch::{partition_of, Fetch};
 use super::proxy::split::{BodyFormat, RoutedMessage};
 use super::proxy::upstream::Upstream;
 use super::publish_routing::{slot_of_name, PublishTarget};
-use super::reader::is_pattern;
 use super::route::FastRoute;
 use super::state::Edge;
 use super::subscription_routing::slot_of_delivery;
@@ -13,10 +12,9 @@ use crate::envelope::COORDINATOR_SLOT;
 use crate::http::{Head, Known, Method};
 use crate::ids;
 use crate::json::publish::parse_legacy;
-use crate::limits::FORWARD_HOPS_MAX;
+use crate::limits::{FORWARD_HOPS_MAX, SLOTS_COUNT};
 use crate::log::Place;
 use crate::problem::{Code, Problem};
-use crate::trie::pattern_matches;
 
 /// Where a request is served.
 pub(super) enum Destination<'a> {
@@ -62,12 +60,47 @@ impl Edge {
             "topics" => one().and_then(|one| slot_of_topic_request(without_verb(&one), head)),
             "messages" => one()
                 .and_then(|one| ids::MessageId::parse(without_verb(&one).as_bytes()).ok())
-                .map(|id| self.log.slot_of_id(id.topic_id)),
+                .map(|id| self.slot_of_message(&id)),
             "cluster:rebalance" | "cluster:upgrade" => None,
             "store" if rest.starts_with("tiers") && head.method == Method::Post => None,
             _ => return None,
         };
-        slot.or(Some(COORDINATOR_SLOT))
+        let is_read = matches!(head.method, Method::Get | Method::Head);
+        slot.or_else(|| if is_read { self.slot_of_wide_read() } else { Some(COORDINATOR_SLOT) })
+    }
+
+    /// Returns the slot of a message's partition or, if that is unknown here, of its topic's record.
+    fn slot_of_message(&self, id: &ids::MessageId) -> u16 {
+        let part = self.log.known_part(id.topic_id, id.partition);
+        part.map_or_else(|| self.log.slot_of_id(id.topic_id), |part| self.log.part(part).slot)
+    }
+
+    /// Routes a pattern read, list or search. The coordinator serves it while it has a leader's
+    /// view of the topics; `None` lets this node serve it while that slot has no leader.
+    fn slot_of_wide_read(&self) -> Option<u16> {
+        let log = &self.log;
+        let is_leader = || (0..).take(SLOTS_COUNT).any(|slot| log.place(slot) == Place::Here);
+        let is_leaderless = log.place(COORDINATOR_SLOT) == Place::NoLeader;
+        let is_local = is_leaderless && log.has_remote_reads() && self.no_quorum.is_none() && is_leader();
+        (!is_local).then_some(COORDINATOR_SLOT)
+    }
+
+    /// Returns the slot of the one partition that a read names, or else of the topic's record.
+    fn slot_of_read(&mut self, head: &Head<'_>, topic: &str) -> Option<u16> {
+        let Some(first) = slot_of_name(topic) else { return self.slot_of_wide_read() };
+        let known = self.log.topic(topic.as_bytes());
+        let named = partition_of(head.query).and_then(|number| self.parts_of(known).get(number as usize));
+        Some(named.map_or(first, |part| self.log.part(*part).slot))
+    }
+
+    /// Returns true if a read for this node names a partition or offset that has not arrived yet.
+    pub(super) fn is_read_early(&mut self, connection: &Connection, head: &Head<'_>, topic: &str) -> bool {
+        let (slot, known) = (self.slot_of_read(head, topic), self.log.topic(topic.as_bytes()));
+        if slot.is_none_or(|slot| self.log.place(slot) == Place::Here) {
+            return self.is_ahead(head, known);
+        }
+        let named = partition_of(head.query).filter(|_| connection.hops > 0);
+        named.is_some_and(|number| self.log.place(ids::slot_of(topic.as_bytes(), number)) == Place::Here)
     }
 
     /// Routes the legacy `GET /topics/{topic}`. It reports subscribers, which the coordinator
@@ -82,6 +115,7 @@ impl Edge {
         let is_unknown = self.log.topic(topic.as_bytes()).is_none();
         let is_new = match self.log.place(COORDINATOR_SLOT) {
             Place::Here => is_unknown,
+            Place::NoLeader if self.log.has_remote_reads() && self.no_quorum.is_none() => true,
             // A relay has one hop left, so it assumes that the coordinator knows the same topics.
             _ => connection.hops > 0 && (is_unknown || matches!(self.log.place(slot), Place::Here)),
         };
@@ -126,8 +160,7 @@ impl Edge {
                 match replica {
                     Some(member) if member == self.log.here() => None,
                     Some(member) => return Ok(Destination::Member(member)),
-                    // Pattern reads go to the coordinator.
-                    None => slot_of_name(topic).or(Some(COORDINATOR_SLOT)),
+                    None => self.slot_of_read(head, topic),
                 }
             }
             None => delivery
@@ -146,7 +179,9 @@ impl Edge {
                 Err(no_leader(&format!("the subscriptions of slot {slot} are not loaded yet")))
             }
             Place::Here => match self.missing_data(head, fast_route) {
-                Some(what) => Err(no_leader(&format!("{what} is not fully replicated to this node yet"))),
+                Some(topic) => {
+                    Err(no_leader(&format!("topic {topic} is not fully replicated to this node yet")))
+                }
                 None => Ok(Destination::Here),
             },
             Place::Member(_) if connection.hops >= FORWARD_HOPS_MAX => Err(self.misrouted()),
@@ -167,51 +202,12 @@ impl Edge {
         is_fenced.then_some(problem)
     }
 
-    /// Names the topic or message of a read for which the local replica lacks data that is already
-    /// visible on its leader. Returns `None` if the replica is up to date.
+    /// Names the topic of a read that starts beyond a local replica which is out of sync.
     fn missing_data(&mut self, head: &Head<'_>, fast_route: Option<&FastRoute<'_>>) -> Option<String> {
-        if self.log.leads_all() || !matches!(head.method, Method::Get | Method::Head) {
-            return None;
-        }
-        let Some(FastRoute::Fetch(topic)) = fast_route else { return self.missing_message(head) };
-        let lacks = match self.log.topic(topic.as_bytes()) {
-            Some(known) => self.lags_on_topic(head, known),
-            None => is_pattern(topic) && self.log.may_be_behind() && self.lags_on_pattern(topic),
-        };
-        lacks.then(|| format!("topic {topic}"))
-    }
-
-    fn lags_on_topic(&self, head: &Head<'_>, topic: u32) -> bool {
-        let fetch = Fetch::parse(head.query, head.get_str(Known::LastEventId), 0).ok();
-        let number = fetch.and_then(|fetch| fetch.partition);
-        let parts =
-            self.log.topics().get(topic).parts.as_slice().iter().map(|part| (*part, self.log.part(*part)));
-        let mut wanted =
-            parts.filter(|(_, part)| number.is_none_or(|number| number == u32::from(part.number)));
-        wanted.any(|(part, _)| self.log.is_behind(part))
-            || (!self.log.has_all_of(topic) && self.is_ahead(head, Some(topic)))
-    }
-
-    fn lags_on_pattern(&self, pattern: &str) -> bool {
-        let topics = self.log.topics();
-        let count = u32::try_from(topics.len()).expect("topics_max is below 2^32");
-        let matching = (0..count)
-            .map(|at| topics.get(at))
-            .filter(|topic| topic.deleted_ns == 0 && pattern_matches(pattern.as_bytes(), &topic.name));
-        matching.flat_map(|topic| topic.parts.as_slice()).any(|part| self.log.is_behind(*part))
-    }
-
-    /// Names the message of a lookup by id if the local replica may not have received it yet.
-    fn missing_message(&self, head: &Head<'_>) -> Option<String> {
-        let path = head.path.strip_prefix("/v1").unwrap_or(head.path);
-        let id = crate::http::query::percent_decode_path(path.strip_prefix("/messages/")?).ok()?;
-        let wanted = ids::MessageId::parse(without_verb(&id).as_bytes()).ok()?;
-        let topic = self.log.topics().find_id(wanted.topic_id)?;
-        let part = *self.log.topics().get(topic).parts.as_slice().get(usize::from(wanted.partition))?;
-        let ids::Position::Offset(offset) = wanted.position else { return None };
-        let is_ahead = offset >= self.log.part(part).end && !self.log.leads(part);
-        (self.log.is_behind(part) || (is_ahead && !self.log.has_all_of(topic)))
-            .then(|| format!("message {id}"))
+        let Some(FastRoute::Fetch(topic)) = fast_route else { return None };
+        let known = self.log.topic(topic.as_bytes());
+        let lags = |part: &u32| !self.log.is_remote(*part) && !self.log.knows_end(*part);
+        (self.parts_of(known).iter().any(lags) && self.is_ahead(head, known)).then(|| topic.to_string())
     }
 
     /// Returns true if this replica may serve the read although no leader can be elected.
@@ -239,10 +235,17 @@ impl Edge {
     /// Selects the replica for a follower read. Returns `None` to use the leader.
     fn replica_for(&mut self, connection: &Connection, head: &Head<'_>, topic: &str) -> Option<u16> {
         let (here, known) = (self.log.here(), self.log.topic(topic.as_bytes()));
-        let slot = slot_of_name(topic)?;
+        let slot = slot_of_name(topic).and_then(|_| self.slot_of_read(head, topic))?;
+        let parts = self.parts_of(known);
+        let named = partition_of(head.query).and_then(|number| parts.get(number as usize));
+        let parts = named.map_or(parts, std::slice::from_ref).to_vec();
         if self.log.slots().replicas(slot).contains(&here) {
             // If this replica lags, other followers may too, so fall back to the leader.
-            let is_readable = self.log.follows(topic.as_bytes()) && self.replicates_topic(here, known);
+            let is_in_sync =
+                |part: &u32| self.log.is_local(*part) && self.log.is_current(self.log.part(*part).slot);
+            let is_replica =
+                known.is_some() && self.log.position(slot).is_some() && self.replicates(here, &parts);
+            let is_readable = is_replica && parts.iter().all(is_in_sync);
             return (is_readable && !self.is_ahead(head, known)).then_some(here);
         }
         if connection.hops > 0 || connection.upstream.as_deref().is_some_and(Upstream::has_retried) {
@@ -251,7 +254,7 @@ impl Edge {
         let random = self.log.next_random();
         let slots = self.log.slots();
         let members = slots.replicas(slot).iter().copied();
-        let others = members.filter(|member| self.replicates_topic(*member, known));
+        let others = members.filter(|member| self.replicates(*member, &parts));
         let others = others.map(|member| (member, &*slots.members()[usize::from(member)]));
         // Pipelined reads go to the same node so that they do not block each other.
         let last = connection.upstream.as_deref().and_then(Upstream::busy_member);
@@ -263,10 +266,10 @@ impl Edge {
         self.replica_selector.select(others, random)
     }
 
-    /// Returns true if `member` replicates every known partition of the topic.
-    fn replicates_topic(&self, member: u16, topic: Option<u32>) -> bool {
+    /// Returns true if `member` replicates all of these partitions.
+    fn replicates(&self, member: u16, parts: &[u32]) -> bool {
         let slots = self.log.slots();
-        self.parts_of(topic).iter().all(|part| slots.replicas(self.log.part(*part).slot).contains(&member))
+        parts.iter().all(|part| slots.replicas(self.log.part(*part).slot).contains(&member))
     }
 
     /// Returns true if a read starts beyond the local log in a partition that another node leads.

@@ -13,6 +13,7 @@ pub mod dedup;
 pub mod durable;
 mod ends;
 pub mod partition;
+pub mod remote;
 pub mod replica;
 pub mod topics;
 
@@ -196,6 +197,7 @@ pub struct Log {
     /// Deduplication windows, by partition, that replicated topic records have extended since the
     /// last sweep.
     longer_windows: HashMap<u32, u64>,
+    remote: remote::RemotePartitions,
     woken: Vec<u32>,
     shown: VisibilityFeed,
     retained: Vec<u32>,
@@ -265,6 +267,7 @@ impl Log {
             keyed: VecDeque::new(),
             dedup_window_s_max: Config::default().dedup_window_s,
             longer_windows: HashMap::new(),
+            remote: remote::RemotePartitions::default(),
             woken: Vec::new(),
             shown: VisibilityFeed::default(),
             retained: Vec::new(),
@@ -784,12 +787,16 @@ impl Log {
     pub fn watch(&mut self, handle: u32, waits: bool) {
         let watchers = &mut self.parts[handle as usize].watchers;
         *watchers = if waits { *watchers + 1 } else { watchers.saturating_sub(1) };
+        self.track_watch(handle);
     }
 
     /// Whether something must be sealed at the end of this tick.
     #[must_use]
     pub fn is_dirty(&self) -> bool {
-        !self.pending.is_empty() || !self.woken.is_empty() || self.disk.as_ref().is_some_and(Disk::is_used)
+        !self.pending.is_empty()
+            || !self.woken.is_empty()
+            || self.has_remote_requests()
+            || self.disk.as_ref().is_some_and(Disk::is_used)
     }
 
     /// Returns the latest node time that the log has seen, ns since the Unix epoch.

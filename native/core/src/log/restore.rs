@@ -418,7 +418,11 @@ impl Log {
     /// offsets assigned since startup, because expiry is not a gap.
     #[must_use]
     pub fn hole(&self, handle: u32, from: u64, to: u64) -> Option<(u64, &'static str)> {
-        let restored_end = self.disk.as_ref()?.restored_ends.get(handle as usize).copied()?;
+        let restored_end = if self.is_remote(handle) {
+            self.reported(handle)?.restored_end
+        } else {
+            self.disk.as_ref()?.restored_ends.get(handle as usize).copied()?
+        };
         let to = to.min(restored_end);
         if self.is_compaction_gap(handle, to.saturating_sub(from)) {
             return None;

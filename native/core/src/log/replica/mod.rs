@@ -10,6 +10,7 @@
 mod apply;
 mod assignment;
 mod follower;
+mod freshness;
 mod leader;
 mod metadata;
 mod removal;

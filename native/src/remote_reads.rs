@@ -1,0 +1,170 @@
+//! Bindings for reads between nodes: the serving side and the state of remote partitions.
+use crate::engine::Engine;
+use crate::partition_info::partition_info;
+use crate::reader::{want_tuple, WantTuple};
+use pyo3::prelude::*;
+use pyo3::types::{PyBytes, PyDict};
+use sprawl_core::edge::page::Want;
+use sprawl_core::log::remote::Offsets;
+use sprawl_core::log::{Log, Place};
+
+/// Topic id and partition number.
+type Key = (u64, u16);
+/// The fields of [`Offsets`] in order.
+type PyOffsets = (u32, u64, u64, u64, u64, u64, i64, i64);
+
+/// A result from memory, or the page that must be read from a lower tier instead.
+#[derive(IntoPyObject)]
+enum Stored<'py> {
+    Offset(u64),
+    Entries((Bound<'py, PyBytes>, u64)),
+    Evicted(WantTuple),
+}
+
+fn keys(log: &Log, handles: Vec<u32>) -> Vec<Key> {
+    let parts = handles.into_iter().map(|handle| log.part(handle));
+    parts.map(|part| (log.topics().get(part.topic).id, part.number)).collect()
+}
+
+fn local(log: &Log, key: Key) -> Option<u32> {
+    log.known_part(key.0, key.1).filter(|handle| log.is_local(*handle))
+}
+
+#[pyclass(frozen, module = "sprawl._native")]
+pub struct RemoteReads {
+    engine: Py<Engine>,
+}
+
+impl RemoteReads {
+    fn with_log<T>(&self, call: impl FnOnce(&mut Log) -> T) -> T {
+        call(&mut self.engine.get().lock().edge.log)
+    }
+}
+
+#[pymethods]
+impl RemoteReads {
+    #[new]
+    fn new(engine: Py<Engine>) -> Self {
+        Self { engine }
+    }
+
+    fn enable(&self, now_ns: i64) {
+        self.with_log(|log| log.enable_remote_reads(now_ns));
+    }
+
+    fn take_requests(&self) -> Option<(u64, Vec<Key>, Vec<Key>)> {
+        self.with_log(|log| {
+            let (round, refreshed, watched) =
+                log.has_remote_requests().then(|| log.take_remote_requests())?;
+            Some((round, keys(log, refreshed), keys(log, watched)))
+        })
+    }
+
+    fn renew_watches(&self) -> Vec<Key> {
+        self.with_log(|log| {
+            let watched = log.renew_remote_watches();
+            keys(log, watched)
+        })
+    }
+
+    #[pyo3(signature = (key, offsets, round_number = 0))]
+    fn apply(&self, key: Key, offsets: Option<PyOffsets>, round_number: u64) {
+        let offsets =
+            offsets.map(|(epoch, low, earliest, visible, end, restored_end, newest_ns, started_ns)| {
+                Offsets { epoch, low, earliest, visible, end, restored_end, newest_ns, started_ns }
+            });
+        self.with_log(|log| {
+            log.known_part(key.0, key.1).map(|handle| log.apply_report(handle, offsets, round_number))
+        });
+    }
+
+    fn wake(&self, key: Key) {
+        self.with_log(|log| log.known_part(key.0, key.1).map(|handle| log.wake_partition(handle)));
+    }
+
+    fn route(&self, key: Key) -> Option<(u16, Option<String>)> {
+        self.with_log(|log| {
+            let (slot, slots) = (log.part(log.known_part(key.0, key.1)?).slot, log.slots());
+            Some((slot, slots.members().get(usize::from(slots.leader(slot))).map(ToString::to_string)))
+        })
+    }
+
+    fn replicas(&self, slot: u16) -> Vec<String> {
+        self.with_log(|log| {
+            let slots = log.slots();
+            slots
+                .replicas(slot)
+                .iter()
+                .map(|member| slots.members()[usize::from(*member)].to_string())
+                .collect()
+        })
+    }
+
+    fn handle(&self, key: Key) -> Option<u32> {
+        self.with_log(|log| local(log, key))
+    }
+
+    fn offsets(&self, key: Key, slot: u16) -> Option<PyOffsets> {
+        let edge = &mut self.engine.get().lock().edge;
+        let log = &mut edge.log;
+        if (edge.no_quorum.is_some() && edge.is_replaceable) || !log.is_current(slot) {
+            return None;
+        }
+        let it = match local(log, key) {
+            Some(handle) => log.offsets(handle),
+            // A leader that does not know the partition yet has no records in it.
+            None if log.place(slot) == Place::Here => Offsets::default(),
+            None => return None,
+        };
+        Some((
+            it.epoch,
+            it.low,
+            it.earliest,
+            it.visible,
+            it.end,
+            it.restored_end,
+            it.newest_ns,
+            it.started_ns,
+        ))
+    }
+
+    fn offset_at(&self, key: Key, ns: i64, searched_end: Option<u64>) -> Option<Stored<'static>> {
+        self.with_log(|log| {
+            let handle = local(log, key)?;
+            let (part, since_ns) = (log.part(handle), log.time_on_disk(handle, ns));
+            if searched_end == Some(part.memory_low()) || since_ns == 0 {
+                return Some(Stored::Offset(log.first_since(handle, ns).min(part.visible)));
+            }
+            let (offset, end) = (part.low, part.memory_low());
+            let want = Want { topic_id: key.0, partition: key.1, offset, since_ns, end, records: 1 };
+            Some(Stored::Evicted(want_tuple(&want)))
+        })
+    }
+
+    fn read<'py>(
+        &self,
+        py: Python<'py>,
+        key: Key,
+        offset: u64,
+        records: u64,
+        bytes_max: usize,
+    ) -> Option<Stored<'py>> {
+        self.with_log(|log| {
+            let handle = local(log, key)?;
+            let part = Some(log.part(handle)).filter(|part| (part.low..part.visible).contains(&offset))?;
+            if log.has_disk() && offset < part.memory_low() {
+                return Some(Stored::Evicted((key.0, key.1, offset, 0, part.memory_low(), records)));
+            }
+            let (bytes, end) = log.copy_entries(handle, offset..offset.saturating_add(records), bytes_max);
+            Some(Stored::Entries((PyBytes::new(py, &bytes), end)))
+        })
+    }
+
+    fn describe<'py>(&self, py: Python<'py>, keys: Vec<Key>) -> PyResult<Vec<Option<Bound<'py, PyDict>>>> {
+        self.with_log(|log| {
+            log.expire(log.now_ns());
+            let describe = |key| local(log, key).map(|handle| partition_info(py, log, handle)).transpose();
+            keys.into_iter().map(describe).collect()
+        })
+    }
+}

@@ -1,0 +1,103 @@
+"""Replace a topic's local offsets and counts with those of its partitions' leaders."""
+
+from collections.abc import Sequence
+from typing import TypedDict, cast
+
+from sprawl._native import topic_id_parse
+from sprawl.broker.engine import Engine, PartitionInfo, TierUsage, TopicInfo, TopicSummary, UsageByTier
+from sprawl.cluster.reads.messages import TARGETS_MAX, Key
+from sprawl.cluster.reads.partitions import Partitions
+from sprawl.errors import Unavailable
+
+
+class Totals(TypedDict):
+    """The fields of a ``TopicSummary`` that are sums over partitions."""
+
+    records: int
+    bytes: int
+    oldest_ns: int | None
+    newest_ns: int | None
+    tiers: UsageByTier
+
+
+async def current_topic(engine: Engine, partitions: Partitions | None, name: str) -> TopicInfo | None:
+    """Like ``Engine.topic_get``, with current figures. Raises Unavailable."""
+    topic = engine.topic_get(name)
+    return None if topic is None else await refresh_topic(engine, partitions, topic)
+
+
+async def refresh_topic(
+    engine: Engine, partitions: Partitions | None, topic: TopicInfo, warnings: list[str] | None = None
+) -> TopicInfo:
+    """Return ``topic`` with current figures.
+
+    If a partition has no reachable replica, adds to ``warnings``, or raises Unavailable without it.
+    """
+    if partitions is None or engine.leads_topic(topic["name"]):
+        return topic
+    keys = _keys(topic["topic_id"], len(topic["partitions"]))
+    found = await _describe(partitions, keys)
+    if missing := [key[1] for key in keys if key not in found]:
+        detail = f"partition {missing[0]} of topic {topic['name']} has no reachable replica"
+        if warnings is None:
+            raise Unavailable(detail, code="no_leader", retry_after_s=1)
+        warnings.append(f"offsets and counts are incomplete: {detail}")
+    pairs = zip(keys, topic["partitions"], strict=True)
+    return {**topic, "partitions": [found.get(key) or local for key, local in pairs]}
+
+
+async def refresh_summaries(
+    engine: Engine, partitions: Partitions | None, topics: Sequence[TopicSummary], warnings: list[str]
+) -> list[TopicSummary]:
+    """Return ``topics`` with current totals, and warn if some partitions are unreachable."""
+    if partitions is None or engine.leads_all:
+        return list(topics)
+    current: list[TopicSummary] = []
+    missing = 0
+    while len(current) < len(topics):
+        # Bound the work per step, because a page can have a million partitions.
+        step: list[tuple[TopicSummary, list[Key]]] = []
+        wanted: list[Key] = []
+        for topic in topics[len(current) :]:
+            step.append((topic, _keys(topic["topic_id"], topic["partitions"])))
+            wanted += step[-1][1]
+            if len(wanted) >= TARGETS_MAX:
+                break
+        found = await _describe(partitions, wanted)
+        missing += len(wanted) - len(found)
+        for topic, keys in step:
+            current.append({**topic, **totals([found[key] for key in keys if found.get(key)])})
+    if missing:
+        warnings.append(f"counts are incomplete: {missing} partitions have no reachable replica")
+    return current
+
+
+def totals(partitions: Sequence[PartitionInfo]) -> Totals:
+    """Sum the usage of partitions."""
+    tiers: UsageByTier = {"memory": _sum([p["tiers"]["memory"] for p in partitions])}
+    if on_disk := [p["tiers"]["disk"] for p in partitions if "disk" in p["tiers"]]:
+        tiers["disk"] = _sum(on_disk)
+    if in_cloud := [p["tiers"]["cloud"] for p in partitions if "cloud" in p["tiers"]]:
+        tiers["cloud"] = _sum(in_cloud)
+    return {**_sum(partitions), "tiers": tiers}
+
+
+def _sum(entries: Sequence[TierUsage]) -> TierUsage:
+    oldest = [it["oldest_ns"] for it in entries if it["oldest_ns"] is not None]
+    newest = [it["newest_ns"] for it in entries if it["newest_ns"] is not None]
+    return {
+        "records": sum(it["records"] for it in entries),
+        "bytes": sum(it["bytes"] for it in entries),
+        "oldest_ns": min(oldest, default=None),
+        "newest_ns": max(newest, default=None),
+    }
+
+
+def _keys(topic_id: str, count: int) -> list[Key]:
+    number = topic_id_parse(topic_id)
+    assert number is not None, "the engine formats valid ids"
+    return [(number, partition) for partition in range(count)]
+
+
+async def _describe(partitions: Partitions, keys: Sequence[Key]) -> dict[Key, PartitionInfo]:
+    return cast("dict[Key, PartitionInfo]", await partitions.describe(keys))

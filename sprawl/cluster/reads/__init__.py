@@ -1,0 +1,1 @@
+"""Reads of partitions that other nodes lead. See ``docs/design/reads.md``."""

@@ -1,0 +1,79 @@
+"""Read offsets, pages and counts from this node's replicas, for itself or for a peer."""
+
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final
+
+from sprawl._native import Page, RemoteReads
+from sprawl.cluster.reads.messages import Offsets, Result, Target
+from sprawl.errors import Unavailable
+from sprawl.limits import DISK_PAGE_BYTES
+from sprawl.log.reads import Want
+
+ReadPage = Callable[[Want], Awaitable[Page | None]]
+"""Reads a page from the disk or cloud tier. Returns None if that fails."""
+
+
+class LocalPartitions:
+    """Serves the partitions that this node stores. Any other partition's result is None."""
+
+    def __init__(self, native: RemoteReads, read_page: ReadPage | None) -> None:
+        self._native: Final = native
+        self._read_page: Final = read_page
+
+    def offsets(self, target: Target) -> Offsets | None:
+        """Return a partition's offsets if this node is its leader or an in-sync follower."""
+        found = self._native.offsets(target.key, target.slot)
+        return None if found is None else Offsets(*found)
+
+    def describe(self, targets: Sequence[Target]) -> list[dict[str, object] | None]:
+        """Return each partition's counts; an empty dict if its leader does not know it yet."""
+        found = self._native.describe([target.key for target in targets])
+        return [
+            info or ({} if self.offsets(target) else None)
+            for target, info in zip(targets, found, strict=True)
+        ]
+
+    async def read(self, targets: Sequence[Target]) -> list[Result | None]:
+        """Serve the targets in order, omitting further pages once the response is full."""
+        results: list[Result | None] = []
+        bytes_left = DISK_PAGE_BYTES
+        for target in targets:
+            try:
+                at_time = await self._offset_at(target) if target.at_ns else 0
+                wants_page = target.records and bytes_left > 0
+                page = await self._page(target, bytes_left) if wants_page else None
+            except Unavailable:
+                results.append(None)
+                continue
+            bytes_left -= len(page[0]) if page else 0
+            # This also discards the result if the slot left this node during a disk read.
+            offsets = self.offsets(target)
+            results.append(None if offsets is None else Result(offsets, at_time, page))
+        return results
+
+    async def _offset_at(self, target: Target) -> int:
+        searched_end = None
+        while isinstance(found := self._native.offset_at(target.key, target.at_ns, searched_end), tuple):
+            page = await self._load(found)
+            # More records may have been evicted during the read.
+            *_, searched_end, _ = found
+            if page.first_record < searched_end:
+                return page.first_record
+        return found or 0
+
+    async def _page(
+        self, target: Target, bytes_max: int
+    ) -> tuple[bytes, int, list[tuple[int, int]]] | None:
+        match self._native.read(target.key, target.offset, target.records, bytes_max):
+            case None:
+                return None
+            case (entries, end):
+                return entries, end, []
+            case want:
+                return (await self._load(want)).export()
+
+    async def _load(self, want: Want) -> Page:
+        page = None if self._read_page is None else await self._read_page(want)
+        if page is None:
+            raise Unavailable("the disk tier cannot be read now")
+        return page

@@ -1,0 +1,101 @@
+"""The MessagePack bodies on the ``READS`` channel.
+
+A response lists one result per requested partition, which is None if the node cannot serve it.
+"""
+
+from typing import Annotated, Final, NamedTuple, TypeVar
+
+import msgspec
+from msgspec import Meta, Struct
+
+from sprawl.errors import LinkBroken
+from sprawl.limits import OFFSET_MAX, PARTITIONS_MAX, SLOTS_COUNT
+
+TARGETS_MAX: Final = 4_096
+"""The most partitions in one request."""
+
+WATCH_LEASE_S: Final = 4.0
+"""How long a leader reports changes after the last request to watch a partition."""
+
+_Offset = Annotated[int, Meta(ge=0, le=OFFSET_MAX)]
+_Time = Annotated[int, Meta(ge=-OFFSET_MAX, le=OFFSET_MAX)]
+_T = TypeVar("_T")
+
+Key = tuple[Annotated[int, Meta(ge=0)], Annotated[int, Meta(ge=0, lt=PARTITIONS_MAX)]]
+"""A topic id and a partition number."""
+
+
+class Offsets(NamedTuple):
+    """A partition's offsets. ``native/core/src/log/remote.rs`` describes the fields."""
+
+    epoch: Annotated[int, Meta(ge=0, lt=1 << 32)]
+    low: _Offset
+    earliest: _Offset
+    visible: _Offset
+    end: _Offset
+    restored_end: _Offset
+    newest_ns: _Time
+    started_ns: _Time
+
+
+class Target(Struct, frozen=True, array_like=True):
+    """A partition, with a time to look up (``at_ns``) or ``records`` to read from ``offset``."""
+
+    key: Key
+    slot: Annotated[int, Meta(ge=0, lt=SLOTS_COUNT)] = 0
+    at_ns: _Time = 0
+    offset: _Offset = 0
+    records: _Offset = 0
+
+
+_Targets = Annotated[list[Target], Meta(max_length=TARGETS_MAX)]
+
+
+class Read(Struct, frozen=True, array_like=True, tag=1):
+    """Requests a ``Result`` per target. With ``watch``, ``Changes`` messages follow."""
+
+    targets: _Targets
+    watch: bool = False
+
+
+class Describe(Struct, frozen=True, array_like=True, tag=2):
+    """Requests each target's counts and usage. An empty map stands for an unknown partition."""
+
+    targets: _Targets
+
+
+class Search(Struct, frozen=True, array_like=True, tag=3):
+    """Requests the newest message with an idempotency key, outside the ``excluded`` topics."""
+
+    idempotency_key: str
+    excluded: frozenset[str]
+
+
+class Result(Struct, frozen=True, array_like=True):
+    """A partition's offsets, and the offset at the requested time or the requested page.
+
+    A page has log entries, an end offset and corrupt ranges. It is omitted if the response is full
+    or the offset is no longer retained.
+    """
+
+    offsets: Offsets
+    at_time: _Offset = 0
+    page: tuple[bytes, _Offset, list[tuple[_Offset, _Offset]]] | None = None
+
+
+REQUEST: Final[msgspec.msgpack.Decoder[Read | Describe | Search]] = msgspec.msgpack.Decoder(
+    Read | Describe | Search
+)
+RESULTS: Final = msgspec.msgpack.Decoder(list[Result | None])
+DESCRIPTIONS: Final = msgspec.msgpack.Decoder(list[dict[str, object] | None])
+CHANGES: Final = msgspec.msgpack.Decoder(list[tuple[Key, Offsets]])
+
+encode: Final = msgspec.msgpack.encode
+
+
+def decode(decoder: "msgspec.msgpack.Decoder[_T]", body: bytes) -> _T:
+    """Decode a peer's message. Raises LinkBroken if it is malformed."""
+    try:
+        return decoder.decode(body)
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        raise LinkBroken(f"invalid message on the reads channel: {error}") from error

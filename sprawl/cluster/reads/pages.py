@@ -1,0 +1,103 @@
+"""Fetch pages and time lookups from other nodes for local readers."""
+
+import asyncio
+import logging
+from collections import defaultdict
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Final
+
+from sprawl._native import Page, Reader
+from sprawl.cluster.reads.messages import Key, Result, Target
+from sprawl.cluster.reads.partitions import Partitions
+from sprawl.cluster.reads.watermarks import Start, Watermarks
+from sprawl.log.reads import Want
+
+_log: Final = logging.getLogger("sprawl.cluster")
+
+# Keeps the responses that a peer has to queue within its link's buffer.
+_REQUESTS_PER_PEER_MAX: Final = 8
+_RETRY_DELAY_S: Final = 0.1
+
+
+@dataclass(slots=True)
+class _Fetch:
+    """A request in flight, shared by the readers at the same position."""
+
+    task: "asyncio.Task[None]"
+    result: Result | None = None
+    page: Page | None = None
+
+
+class RemotePages:
+    """Serves ``Reader.remote_wants``."""
+
+    def __init__(
+        self, partitions: Partitions, watermarks: Watermarks, start: Start, wake: Callable[[], None]
+    ) -> None:
+        self._partitions: Final = partitions
+        self._watermarks: Final = watermarks
+        self._start: Final = start
+        self._wake: Final = wake
+        self._in_flight: Final[dict[Want, _Fetch]] = {}
+        self._limits: Final[dict[str | None, asyncio.Semaphore]] = defaultdict(
+            lambda: asyncio.Semaphore(_REQUESTS_PER_PEER_MAX)
+        )
+
+    def fetch(self, reader: object, done: Callable[[bool], None]) -> bool:
+        """Feed ``reader`` and call ``done(True)``. Return False if it needs no other node.
+
+        A failure does not end the read: the reader skips the partition or requests it again.
+        """
+        if not isinstance(reader, Reader) or not (wants := reader.remote_wants):
+            return False
+        new = {want[:2]: want for want in wants if want not in self._in_flight}
+        for node_id, targets in self._partitions.route(map(_target, new.values())).items():
+            task = self._start(self._request(node_id, targets, new))
+            self._in_flight.update((new[target.key], _Fetch(task)) for target in targets)
+        self._start(self._feed(reader, {want: self._in_flight[want] for want in wants}, done))
+        return True
+
+    async def _request(self, node_id: str | None, targets: list[Target], wants: dict[Key, Want]) -> None:
+        async with self._limits[node_id]:
+            results = await self._partitions.read(node_id, targets)
+        for target, result in zip(targets, results, strict=True):
+            want = wants[target.key]
+            fetch = self._in_flight.pop(want)
+            *_, known_end, _ = want
+            if result is not None:
+                self._partitions.native.apply(target.key, result.offsets)
+            if result is None or result.offsets.visible < known_end:
+                self._watermarks.fail(target.key)
+                continue
+            try:
+                # Retention may have removed part of the page while the leader was reading it.
+                if result.page is not None and target.offset >= result.offsets.low:
+                    entries, end, gaps = result.page
+                    fetch.page = Page(want, end, [entries], gaps)
+                fetch.result = result
+            except ValueError as error:
+                _log.error("node %s sent a corrupt page of topic id %x: %s", node_id, want[0], error)
+                self._watermarks.fail(target.key)
+        self._wake()
+
+    async def _feed(self, reader: Reader, fetches: dict[Want, _Fetch], done: Callable[[bool], None]) -> None:
+        await asyncio.wait({fetch.task for fetch in fetches.values()})
+        is_lookup = False
+        for (topic_id, partition, _, since_ns, *_), fetch in fetches.items():
+            is_lookup = since_ns != 0
+            if is_lookup and (result := fetch.result) is not None:
+                reader.feed_offset((topic_id, partition), result.at_time, result.offsets.visible)
+        if not is_lookup:
+            reader.feed_remote([fetch.page for fetch in fetches.values() if fetch.page is not None])
+        elif any(fetch.result is None for fetch in fetches.values()):
+            await asyncio.sleep(_RETRY_DELAY_S)
+        # As a callback, an error in one client's connection cannot fail this task.
+        asyncio.get_running_loop().call_soon(done, True)
+
+
+def _target(want: Want) -> Target:
+    topic_id, partition, offset, since_ns, _, records = want
+    if since_ns:
+        return Target((topic_id, partition), at_ns=since_ns)
+    return Target((topic_id, partition), offset=offset, records=records)

@@ -1,0 +1,176 @@
+"""Query partitions wherever they are stored, with one request per leader."""
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
+
+from msgspec import structs
+
+from sprawl._native import Engine, RemoteReads
+from sprawl.cluster.reads.local import LocalPartitions, ReadPage
+from sprawl.cluster.reads.messages import (
+    DESCRIPTIONS,
+    RESULTS,
+    TARGETS_MAX,
+    Describe,
+    Key,
+    Read,
+    Result,
+    Search,
+    Target,
+    decode,
+    encode,
+)
+from sprawl.errors import ConnectionFailed, SprawlError, Unavailable
+
+if TYPE_CHECKING:
+    from msgspec.msgpack import Decoder
+
+Call = Callable[[str, bytes, float], Awaitable[bytes]]
+"""Sends a request to a node, with a timeout in seconds."""
+
+Routes = dict[str | None, list[Target]]
+"""Targets by the node that serves them. The key None has those that no node can serve."""
+
+_OFFSETS_TIMEOUT_S: Final = 5.0
+# A page or a search may need the cloud tier.
+_STORAGE_TIMEOUT_S: Final = 30.0
+# A follower's counts are an acceptable substitute for those of a slow leader.
+_DESCRIBE_TIMEOUT_S: Final = 2.0
+_RETRY_DELAYS_S: Final = (0, 0.02, 0.08, 0.3, 0.6)
+_T = TypeVar("_T")
+
+
+class PartitionOffsets(NamedTuple):
+    """The first readable offset, the high watermark, the log end and the offset at a time."""
+
+    earliest: int
+    visible: int
+    end: int
+    at_time: int
+
+
+class Partitions:
+    """The state of any partition. Until ``connect``, only local replicas are used."""
+
+    def __init__(self, engine: Engine, node_id: str, read_page: ReadPage | None = None) -> None:
+        self.native: Final = RemoteReads(engine)
+        self.local: Final = LocalPartitions(self.native, read_page)
+        self.node_id: Final = node_id
+        self.search_local: Callable[[Search], Awaitable[bytes]] | None = None
+        """Serves a search. The broker sets it and defines the response."""
+        self._call: Call | None = None
+        self._is_linked: Callable[[str], bool] = lambda _: False
+
+    def connect(self, call: Call, is_linked: Callable[[str], bool]) -> None:
+        """Start using the other nodes."""
+        self._call, self._is_linked = call, is_linked
+
+    async def offsets(self, keys: Iterable[Key], at_ns: int = 0) -> dict[Key, PartitionOffsets]:
+        """Return the leaders' offsets, and make them known to the readers that are opened next.
+
+        ``at_time`` is the first offset appended at or after ``at_ns``, or the high watermark.
+        Raises Unavailable if a partition is unknown or has no reachable leader for a second.
+        """
+        missing = [Target(key, at_ns=at_ns) for key in keys]
+        found: dict[Key, PartitionOffsets] = {}
+
+        async def ask(node_id: str | None, targets: list[Target]) -> None:
+            for target, result in zip(targets, await self.read(node_id, targets), strict=True):
+                if result is not None:
+                    it = result.offsets
+                    found[target.key] = PartitionOffsets(it.earliest, it.visible, it.end, result.at_time)
+                    if node_id != self.node_id:
+                        self.native.apply(target.key, it)
+
+        for delay_s in _RETRY_DELAYS_S:
+            await asyncio.sleep(delay_s)
+            await asyncio.gather(*(ask(*route) for route in self.route(missing).items()))
+            if not (missing := [target for target in missing if target.key not in found]):
+                return found
+        detail = f"partition {missing[0].key[1]} has no reachable leader at the moment"
+        raise Unavailable(detail, code="no_leader", retry_after_s=1)
+
+    async def describe(self, keys: Iterable[Key]) -> dict[Key, dict[str, object]]:
+        """Return each partition's ``PartitionInfo`` from its leader, or else from a follower.
+
+        The dict is empty if the partition is too new to have records. A partition without a
+        reachable replica is omitted.
+        """
+        found: dict[Key, dict[str, object]] = {}
+
+        async def ask(node_id: str | None, targets: list[Target]) -> None:
+            if node_id == self.node_id:
+                infos = self.local.describe(targets)
+            else:
+                infos = await self._request(node_id, targets, Describe, DESCRIPTIONS, _DESCRIBE_TIMEOUT_S)
+            for target, info in zip(targets, infos, strict=True):
+                if info is not None:
+                    found.setdefault(target.key, info)
+
+        routes = self.route(map(Target, keys))
+        await asyncio.gather(*(ask(*route) for route in routes.items()))
+        fallback: Routes = defaultdict(list)
+        for asked, targets in routes.items():
+            for target in (target for target in targets if target.key not in found):
+                is_local = self.native.handle(target.key) is not None
+                replicas = {self.node_id} if is_local else set(self.native.replicas(target.slot))
+                for node_id in replicas - {asked}:
+                    fallback[node_id].append(target)
+        await asyncio.gather(*(ask(*route) for route in fallback.items()))
+        return found
+
+    async def search(self, node_id: str, request: Search) -> bytes:
+        """Run a search on a node and return its response. Raises SprawlError."""
+        if node_id != self.node_id:
+            return await self._send(node_id, encode(request), _STORAGE_TIMEOUT_S)
+        assert self.search_local is not None, "the edge starts before the cluster"
+        return await self.search_local(request)
+
+    def route(self, targets: Iterable[Target]) -> Routes:
+        """Group targets by leader and fill in their slots.
+
+        A follower stands in for a leader to which this node has no direct link.
+        """
+        routes: Routes = defaultdict(list)
+        for target in targets:
+            slot, node_id = self.native.route(target.key) or (0, None)
+            if node_id is not None and node_id != self.node_id and not self._is_linked(node_id):
+                node_id = next(filter(self._is_linked, self.native.replicas(slot)), None)
+            routes[node_id].append(structs.replace(target, slot=slot))
+        return routes
+
+    async def read(
+        self, node_id: str | None, targets: list[Target], *, watch: bool = False
+    ) -> list[Result | None]:
+        """Read routed targets from a node. The result is None for each one that failed."""
+        if node_id == self.node_id:
+            return await self.local.read(targets)
+        needs_storage = any(target.records or target.at_ns for target in targets)
+        timeout_s = _STORAGE_TIMEOUT_S if needs_storage else _OFFSETS_TIMEOUT_S
+        return await self._request(node_id, targets, lambda some: Read(some, watch), RESULTS, timeout_s)
+
+    async def _request(
+        self,
+        node_id: str | None,
+        targets: Sequence[Target],
+        new_request: Callable[[list[Target]], object],
+        decoder: "Decoder[list[_T | None]]",
+        timeout_s: float,
+    ) -> list[_T | None]:
+        results: list[_T | None] = []
+        while some := list(targets[len(results) : len(results) + TARGETS_MAX]):
+            try:
+                found = decode(decoder, await self._send(node_id, encode(new_request(some)), timeout_s))
+            except SprawlError:
+                break
+            if len(found) != len(some):
+                break
+            results += found
+        return results + [None] * (len(targets) - len(results))
+
+    def _send(self, node_id: str | None, body: bytes, timeout_s: float) -> Awaitable[bytes]:
+        if node_id is None or self._call is None:
+            raise ConnectionFailed("there is no link to the partition's leader")
+        return self._call(node_id, body, timeout_s)

@@ -1,0 +1,69 @@
+"""Connect remote reads to the peer links and the listener."""
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from typing import Final
+
+from sprawl.cluster.links import Channel, Links
+from sprawl.cluster.reads.interfaces import Listener
+from sprawl.cluster.reads.messages import REQUEST, Describe, Search, decode, encode
+from sprawl.cluster.reads.notifier import Notifier
+from sprawl.cluster.reads.pages import RemotePages
+from sprawl.cluster.reads.partitions import Partitions
+from sprawl.cluster.reads.watermarks import RENEW_INTERVAL_S, Watermarks
+
+_TICK_S: Final = 0.1
+
+
+class ReadService:
+    """Serves the peers' reads, and sends those of local readers."""
+
+    def __init__(self, partitions: Partitions, links: Links, listener: Listener, now_ns: int) -> None:
+        self._partitions: Final = partitions
+        self._tasks: Final[set[asyncio.Task[None]]] = set()
+        self._watermarks: Final = Watermarks(partitions, listener, self._start)
+        self._notifier: Final = Notifier(
+            partitions, listener, lambda node_id, body: links.send(node_id, Channel.READS, body)
+        )
+        pages = RemotePages(partitions, self._watermarks, self._start, listener.schedule_tick)
+        partitions.connect(
+            lambda node_id, body, timeout_s: links.call(node_id, Channel.READS, body, timeout_s),
+            lambda node_id: node_id in links.node_ids,
+        )
+        links.on_request(Channel.READS, self._handle)
+        links.on_message(Channel.READS, self._watermarks.receive)
+        listener.use_remote_reads(self._watermarks.send_requests, pages.fetch)
+        partitions.native.enable(now_ns)
+
+    async def run(self, routing_changes: Callable[[], int]) -> None:
+        """Renew watches periodically and when ``routing_changes()`` grows, until cancelled."""
+        loop = asyncio.get_running_loop()
+        changes, renew_s = 0, 0.0
+        try:
+            while True:
+                await asyncio.sleep(_TICK_S)
+                if loop.time() < renew_s and changes == routing_changes():
+                    self._watermarks.retry_failed()
+                    continue
+                changes, renew_s = routing_changes(), loop.time() + RENEW_INTERVAL_S
+                self._notifier.expire()
+                self._watermarks.renew()
+        finally:
+            for task in self._tasks:
+                task.cancel()
+
+    async def _handle(self, node_id: str, body: bytes) -> bytes:
+        request, partitions = decode(REQUEST, body), self._partitions
+        if isinstance(request, Search):
+            return await partitions.search(partitions.node_id, request)
+        if isinstance(request, Describe):
+            return encode(partitions.local.describe(request.targets))
+        if request.watch:
+            self._notifier.watch(node_id, request.targets)
+        return encode(await partitions.local.read(request.targets))
+
+    def _start(self, work: Coroutine[None, None, None]) -> "asyncio.Task[None]":
+        task = asyncio.create_task(work, name="cluster.read")
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return task
