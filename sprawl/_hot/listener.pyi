@@ -82,6 +82,16 @@ class Listener:
     def unwatch(self, reader: object) -> None:
         """Stop watching ``reader``. Does nothing if it is not watched."""
 
+    def use_remote_reads(
+        self,
+        send_requests: Callable[[], None],
+        read_remote: Callable[[object, Callable[[bool], None]], bool],
+    ) -> None:
+        """Call ``send_requests`` after each tick, and try ``read_remote`` before a disk read."""
+
+    def retry_leaderless(self) -> None:
+        """Retry the requests that wait for a leader or for its offsets."""
+
     def use_disk(
         self,
         wake_committer: Callable[[], None],

@@ -7,8 +7,9 @@ once the message is only in the cloud tier and the deduplication window has pass
 
 import asyncio
 import re
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing
+from functools import partial
 from typing import Final, Literal
 
 from msgspec import Struct
@@ -16,7 +17,7 @@ from msgspec import Struct
 from sprawl._native import find_key, topic_id_parse, topic_id_text
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine, StoredMessage
-from sprawl.errors import Expired, NotFound
+from sprawl.errors import Expired, NotFound, Unavailable
 from sprawl.limits import IDEMPOTENCY_KEY_BYTES_MAX, OFFSET_MAX
 from sprawl.security import rights
 from sprawl.security.principal import Principal
@@ -40,6 +41,11 @@ class FoundMessage(Struct, frozen=True):
     stored: StoredMessage
 
 
+TopicFilter = Callable[[str], bool]
+KeySearch = Callable[[str, TopicFilter], Awaitable[FoundMessage | None]]
+"""Finds the newest message with an idempotency key in the topics that the filter accepts."""
+
+
 def parse_message_id(message_id: str) -> tuple[int, int, int] | None:
     """Return the topic id, partition and offset in a broker-assigned id, or None."""
     parsed = _BROKER_ID.fullmatch(message_id)
@@ -49,23 +55,31 @@ def parse_message_id(message_id: str) -> tuple[int, int, int] | None:
 
 
 async def await_message(
-    engine: Engine, disk: DiskWaits, message_id: str, principal: Principal | None = None
+    engine: Engine,
+    disk: DiskWaits,
+    message_id: str,
+    principal: Principal | None = None,
+    search: KeySearch | None = None,
 ) -> FoundMessage:
     """Call ``find_message``, retrying for half a second in case replication is lagging."""
     for wait_s in _RETRY_DELAYS_S:
         try:
-            return await find_message(engine, disk, message_id, principal)
+            return await find_message(engine, disk, message_id, principal, search)
         except NotFound:
             if engine.leads_all:
                 raise
         await asyncio.sleep(wait_s)
-    return await find_message(engine, disk, message_id, principal)
+    return await find_message(engine, disk, message_id, principal, search)
 
 
 async def find_message(
-    engine: Engine, disk: DiskWaits, message_id: str, principal: Principal | None = None
+    engine: Engine,
+    disk: DiskWaits,
+    message_id: str,
+    principal: Principal | None = None,
+    search: KeySearch | None = None,
 ) -> FoundMessage:
-    """Return the message with this id.
+    """Return the message with this id. ``search`` replaces the local search by idempotency key.
 
     Raises NotFound, Expired if it has aged out, or Unavailable if the disk cannot be read. Raises
     NotAllowed for a broker id in a topic that ``principal`` may not read.
@@ -80,16 +94,22 @@ async def find_message(
         found is None
         and 0 < len(message_id.encode("utf-8", "replace")) <= IDEMPOTENCY_KEY_BYTES_MAX
     ):
-        found = await _by_key(engine, disk, message_id, principal)
+        search = search or partial(find_by_key, engine, disk)
+        try:
+            found = await search(message_id, partial(rights.may_read, principal))
+        except Expired:
+            # The topic of an expired match is unknown, so it may be a forbidden one.
+            if rights.may_read(principal, ">"):
+                raise
     if found is None:
         raise NotFound(f"message {message_id[:64]!r} was not found", code="message_not_found")
     return found
 
 
-async def _by_key(
-    engine: Engine, disk: DiskWaits, key: str, principal: Principal | None
+async def find_by_key(
+    engine: Engine, disk: DiskWaits, key: str, may_read: TopicFilter
 ) -> FoundMessage | None:
-    """Return the newest readable message with the idempotency key ``key``, or None.
+    """Return the newest readable local message with the idempotency key ``key``, or None.
 
     Raises Expired if all matches have expired.
     """
@@ -98,12 +118,15 @@ async def _by_key(
         async for position in positions:
             try:
                 found = await _read_at(engine, disk, key, position)
-                if found is not None and rights.may_read(principal, found.stored["topic"]):
+                if found is not None and may_read(found.stored["topic"]):
                     return found
             except Expired as error:
                 expired = expired or error
-    # The topic of an expired match is unknown, so it may be a forbidden one.
-    if expired is not None and rights.may_read(principal, ">"):
+            except Unavailable as error:
+                # The slot has left this node, and its leader is searched too.
+                if error.code != "no_leader":
+                    raise
+    if expired is not None:
         raise expired
     return None
 

@@ -57,7 +57,9 @@ async def search_cluster(
         searched.add(node_id)
 
     slots = cluster.slots()
-    await asyncio.gather(*map(ask, {slot.leader or partitions.node_id for slot in slots} | {partitions.node_id}))
+    await asyncio.gather(
+        *map(ask, {slot.leader or partitions.node_id for slot in slots} | {partitions.node_id})
+    )
     if found:
         return max(found, key=lambda match: match.stored["append_ns"])
     if any(searched.isdisjoint(slot.in_sync) for slot in slots):

@@ -4,7 +4,14 @@ from collections.abc import Sequence
 from typing import TypedDict, cast
 
 from sprawl._native import topic_id_parse
-from sprawl.broker.engine import Engine, PartitionInfo, TierUsage, TopicInfo, TopicSummary, UsageByTier
+from sprawl.broker.engine import (
+    Engine,
+    PartitionInfo,
+    TierUsage,
+    TopicInfo,
+    TopicSummary,
+    UsageByTier,
+)
 from sprawl.cluster.reads.messages import TARGETS_MAX, Key
 from sprawl.cluster.reads.partitions import Partitions
 from sprawl.errors import Unavailable
@@ -20,14 +27,19 @@ class Totals(TypedDict):
     tiers: UsageByTier
 
 
-async def current_topic(engine: Engine, partitions: Partitions | None, name: str) -> TopicInfo | None:
+async def current_topic(
+    engine: Engine, partitions: Partitions | None, name: str
+) -> TopicInfo | None:
     """Like ``Engine.topic_get``, with current figures. Raises Unavailable."""
     topic = engine.topic_get(name)
     return None if topic is None else await refresh_topic(engine, partitions, topic)
 
 
 async def refresh_topic(
-    engine: Engine, partitions: Partitions | None, topic: TopicInfo, warnings: list[str] | None = None
+    engine: Engine,
+    partitions: Partitions | None,
+    topic: TopicInfo,
+    warnings: list[str] | None = None,
 ) -> TopicInfo:
     """Return ``topic`` with current figures.
 
@@ -47,7 +59,10 @@ async def refresh_topic(
 
 
 async def refresh_summaries(
-    engine: Engine, partitions: Partitions | None, topics: Sequence[TopicSummary], warnings: list[str]
+    engine: Engine,
+    partitions: Partitions | None,
+    topics: Sequence[TopicSummary],
+    warnings: list[str],
 ) -> list[TopicSummary]:
     """Return ``topics`` with current totals, and warn if some partitions are unreachable."""
     if partitions is None or engine.leads_all:

@@ -2,6 +2,7 @@
 
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
+from functools import partial
 
 from msgspec import Struct
 from starlette.datastructures import Headers, QueryParams
@@ -11,12 +12,15 @@ from sprawl.broker.acks import Acks
 from sprawl.broker.cluster_api import ClusterApi
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine, Stats
+from sprawl.broker.find_message import FoundMessage, await_message
 from sprawl.broker.group_lag import GroupLag
 from sprawl.broker.legacy_subscriptions import Subscriptions
 from sprawl.broker.pull import Pulls
 from sprawl.broker.redrive.manager import Redrives
+from sprawl.broker.search_cluster import search_cluster
 from sprawl.broker.tiers import Cloud, Disk
 from sprawl.client.http import Connection
+from sprawl.cluster.reads.partitions import Partitions
 from sprawl.delivery.groups import Groups
 from sprawl.delivery.push.manager import PushManager
 from sprawl.delivery.subscriptions import Subscriptions as Delivery
@@ -63,6 +67,7 @@ class Context:
     tier: Disk | None = None
     cloud: Cloud | None = None
     peers: Peers | None = None
+    partitions: Partitions | None = None
     upgrade: Upgrade | None = None
     predictor: Predictor | None = None
     group_lag: GroupLag | None = None
@@ -141,6 +146,15 @@ class Call(Struct, frozen=True, kw_only=True):
     def view(self) -> NodeView:
         """The node's identity, settings and state."""
         return self.context.view
+
+    async def find_message(self, message_id: str) -> FoundMessage:
+        """Find a message that the caller may read. Raises as ``broker.find_message`` does."""
+        search, partitions = None, self.context.partitions
+        if partitions is not None and not self.engine.leads_all:
+            search = partial(search_cluster, partitions, self.view.cluster)
+        return await await_message(
+            self.engine, self.context.disk, message_id, self.principal, search
+        )
 
     async def wait_durable(self) -> None:
         """Wait until all writes so far are durable. Raises Timeout if the outcome is unknown."""

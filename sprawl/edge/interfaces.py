@@ -10,6 +10,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Protocol
 
 from sprawl._native import Page
+from sprawl.cluster.reads.interfaces import Listener as ReadListener
 from sprawl.edge.caps import ConnectionCaps
 from sprawl.errors import SprawlError
 from sprawl.log.reads import Want
@@ -245,7 +246,7 @@ class Watcher(Protocol):
         """
 
 
-class Listener(Watcher, Protocol):
+class Listener(Watcher, ReadListener, Protocol):
     """The compiled side of one listening port."""
 
     @property

@@ -24,8 +24,10 @@ from sprawl.broker.legacy_subscriptions import Delivery, Subscriptions
 from sprawl.broker.message_state import inspect_message
 from sprawl.broker.pull import Pulls
 from sprawl.broker.redrive.manager import Redrives
+from sprawl.broker.search_cluster import serve_search
 from sprawl.broker.tiers import Cloud, Disk
 from sprawl.client.http import Connection
+from sprawl.cluster.reads.partitions import Partitions
 from sprawl.delivery.groups import Groups
 from sprawl.delivery.live import LiveSubscription
 from sprawl.delivery.push.manager import PushManager
@@ -93,6 +95,7 @@ class EdgeServer:
         find_key: FindKey | None = None,
         cloud: Cloud | None = None,
         peers: Peers | None = None,
+        partitions: Partitions | None = None,
         upgrade: Upgrade | None = None,
         predictor: Predictor | None = None,
         certificate: ServerCertificate | None = None,
@@ -125,6 +128,9 @@ class EdgeServer:
         self._ports: list[_Port] = []
         self._timers: list[asyncio.Task[None]] = []
         self._disk = DiskWaits(find_key)
+        self._partitions = partitions
+        if partitions is not None:
+            partitions.search_local = partial(serve_search, engine, self._disk)
         self._pulls = Pulls(delivery, self._disk, engine.mark)
         self._acks = Acks(delivery, self._disk, engine.mark)
         self._api = ClusterApi(partial(self._connect, NO_CLIENT if authenticator else LOCAL_CLIENT))
@@ -278,6 +284,7 @@ class EdgeServer:
             tier=self._tier,
             cloud=self._cloud,
             peers=self._peers,
+            partitions=self._partitions,
             upgrade=self._upgrade,
             connect=self._connect,
             connect_as=self._connect,

@@ -46,6 +46,7 @@ from sprawl.settings.table import TABLE
 if TYPE_CHECKING:
     from sprawl._native import Engine
     from sprawl.cluster.membership import Cluster
+    from sprawl.cluster.reads.partitions import Partitions
     from sprawl.cluster.tiering_rpc import TieringRpc
     from sprawl.delivery.subscriptions import Subscriptions
     from sprawl.edge.caps import ConnectionCaps
@@ -196,6 +197,7 @@ def build_components(
     from sprawl._hot.timing import NodeTime
     from sprawl._native import Engine
     from sprawl.broker.user_records import user_records
+    from sprawl.cluster.reads.partitions import Partitions
     from sprawl.delivery.groups import Groups
     from sprawl.delivery.push.connector import Connector
     from sprawl.delivery.push.manager import PushManager
@@ -281,6 +283,7 @@ def build_components(
             groups=groups,
             connected=lazy_cluster.use,
             peers=lazy_cluster,
+            partitions=Partitions(engine, view.node_id),
             predictor=predictor,
         )
         return Components(
@@ -344,6 +347,7 @@ def build_components(
             lambda: lazy_cluster.moves,
             may_join=bool(seeds) or has_joined(directory.path),
         )
+    partitions = Partitions(engine, view.node_id, disk.reader.page)
     records = Records(engine, has_disk=True, now_ns=view.now_ns)
     # In a replicated log, each slot's leader loads that slot's subscriptions.
     found = {} if disk.replica.is_replica else load_standalone(disk.subscriptions, records)
@@ -386,6 +390,7 @@ def build_components(
         None if predictor is None else predictor.slots,
         storage,
         cloud,
+        partitions,
     )
 
     def connected(listener: "Listening") -> None:
@@ -403,6 +408,7 @@ def build_components(
         find_key=disk.lookups.find_key,
         cloud=cloud,
         peers=lazy_cluster,
+        partitions=partitions,
         upgrade=succession,
         predictor=predictor,
     )
@@ -436,7 +442,9 @@ class _LazyCluster:
         forecasts: "SlotForecasts | None",
         storage: "ReplicaStorage | None" = None,
         cloud: "CloudTier | None" = None,
+        partitions: "Partitions | None" = None,
     ) -> None:
+        self._partitions = partitions
         self._storage = storage
         self._cloud = cloud
         self._settings = settings
@@ -481,6 +489,7 @@ class _LazyCluster:
     def new(self, sockets: Sequence[socket.socket]) -> ClusterService:
         """Create the cluster service without starting it."""
         from sprawl.cluster.membership import Cluster, LocalNode
+        from sprawl.cluster.reads.service import ReadService
         from sprawl.security import KeyRing
 
         assert self._listener is not None, "the edge must start before the cluster"
@@ -521,6 +530,11 @@ class _LazyCluster:
             certificates=self._certificates,
             is_insecure=settings.insecure,
         )
+        if self._partitions is not None:
+            reads = ReadService(
+                self._partitions, self._cluster.links, self._listener, view.now_ns()
+            )
+            self._tasks.start("cluster.reads", reads.run(lambda: self._engine.slots_changes))
         return self._cluster
 
     def _report(self, rates: Rates) -> None:

@@ -16,7 +16,7 @@ from sprawl._native import cursor_decode, cursor_encode, decode_batches, slot_of
 from tests.cluster.conftest import Nodes, ask, payloads, retry_unavailable, until
 from tests.cluster.sharded import make_node, slot_rows, start_sharded, until_settled
 
-pytestmark = [pytest.mark.long, pytest.mark.xdist_group("sharded-reads")]
+pytestmark = pytest.mark.long
 
 WIDTH = 16
 NDJSON = "application/x-ndjson"
@@ -177,7 +177,9 @@ def test_pattern_streams_include_topics_created_later(cluster):
     fill(cluster[0], "live.old", "before")
     with ExitStack() as stack:
         forms = zip(cluster[1:4], (NDJSON, "text/event-stream", "websocket"), strict=True)
-        streams = [stack.enter_context(stream(n, "live.*", "from=latest", form)) for n, form in forms]
+        streams = [
+            stack.enter_context(stream(n, "live.*", "from=latest", form)) for n, form in forms
+        ]
         create(cluster[4], "live.new")
         expected = fill(cluster[4], "live.old", "old") + fill(cluster[4], "live.new", "new")
         for messages in streams:
@@ -223,7 +225,9 @@ def test_slot_0_without_a_leader_blocks_only_its_own_partitions(cluster):
     leader, replicas = rows[0]["leader"], rows[0]["replicas"]
     down = {leader, next(name for name in replicas if name != leader)}
     node = next(node for node in cluster if node.name not in replicas)
-    healthy = next(t for n in count() if not down <= set(rows[slot_of(t := f"up.{n}", 0)]["replicas"]))
+    healthy = next(
+        t for n in count() if not down <= set(rows[slot_of(t := f"up.{n}", 0)]["replicas"])
+    )
     blocked = next(t for n in count() if slot_of(t := f"down.{n}", 0) == 0)
     for topic in (healthy, blocked):
         put(node, topic, topic)

@@ -327,6 +327,11 @@ class Cluster:
         return () if self._replication is None else self._replication.lag.far_behind()
 
     @property
+    def links(self) -> Links:
+        """The connections to the other nodes."""
+        return self._links
+
+    @property
     def traffic_bytes(self) -> int:
         """Total bytes sent and received on links since startup."""
         return self._links.traffic_bytes

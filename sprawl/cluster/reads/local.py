@@ -53,7 +53,9 @@ class LocalPartitions:
 
     async def _offset_at(self, target: Target) -> int:
         searched_end = None
-        while isinstance(found := self._native.offset_at(target.key, target.at_ns, searched_end), tuple):
+        while isinstance(
+            found := self._native.offset_at(target.key, target.at_ns, searched_end), tuple
+        ):
             page = await self._load(found)
             # More records may have been evicted during the read.
             *_, searched_end, _ = found

@@ -50,7 +50,9 @@ class Notifier:
         """Remove the watches that have not been renewed."""
         now_s = self._loop.time()
         for key, watch in list(self._watches.items()):
-            watch.expiry_by_peer = {peer: s for peer, s in watch.expiry_by_peer.items() if s > now_s}
+            watch.expiry_by_peer = {
+                peer: s for peer, s in watch.expiry_by_peer.items() if s > now_s
+            }
             if not watch.expiry_by_peer:
                 self._listener.unwatch(self._watches.pop(key))
 

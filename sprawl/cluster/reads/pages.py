@@ -58,7 +58,9 @@ class RemotePages:
         self._start(self._feed(reader, {want: self._in_flight[want] for want in wants}, done))
         return True
 
-    async def _request(self, node_id: str | None, targets: list[Target], wants: dict[Key, Want]) -> None:
+    async def _request(
+        self, node_id: str | None, targets: list[Target], wants: dict[Key, Want]
+    ) -> None:
         async with self._limits[node_id]:
             results = await self._partitions.read(node_id, targets)
         for target, result in zip(targets, results, strict=True):
@@ -77,11 +79,15 @@ class RemotePages:
                     fetch.page = Page(want, end, [entries], gaps)
                 fetch.result = result
             except ValueError as error:
-                _log.error("node %s sent a corrupt page of topic id %x: %s", node_id, want[0], error)
+                _log.error(
+                    "node %s sent a corrupt page of topic id %x: %s", node_id, want[0], error
+                )
                 self._watermarks.fail(target.key)
         self._wake()
 
-    async def _feed(self, reader: Reader, fetches: dict[Want, _Fetch], done: Callable[[bool], None]) -> None:
+    async def _feed(
+        self, reader: Reader, fetches: dict[Want, _Fetch], done: Callable[[bool], None]
+    ) -> None:
         await asyncio.wait({fetch.task for fetch in fetches.values()})
         is_lookup = False
         for (topic_id, partition, _, since_ns, *_), fetch in fetches.items():

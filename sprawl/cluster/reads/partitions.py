@@ -80,7 +80,9 @@ class Partitions:
             for target, result in zip(targets, await self.read(node_id, targets), strict=True):
                 if result is not None:
                     it = result.offsets
-                    found[target.key] = PartitionOffsets(it.earliest, it.visible, it.end, result.at_time)
+                    found[target.key] = PartitionOffsets(
+                        it.earliest, it.visible, it.end, result.at_time
+                    )
                     if node_id != self.node_id:
                         self.native.apply(target.key, it)
 
@@ -104,7 +106,9 @@ class Partitions:
             if node_id == self.node_id:
                 infos = self.local.describe(targets)
             else:
-                infos = await self._request(node_id, targets, Describe, DESCRIPTIONS, _DESCRIBE_TIMEOUT_S)
+                infos = await self._request(
+                    node_id, targets, Describe, DESCRIPTIONS, _DESCRIBE_TIMEOUT_S
+                )
             for target, info in zip(targets, infos, strict=True):
                 if info is not None:
                     found.setdefault(target.key, info)
@@ -149,7 +153,9 @@ class Partitions:
             return await self.local.read(targets)
         needs_storage = any(target.records or target.at_ns for target in targets)
         timeout_s = _STORAGE_TIMEOUT_S if needs_storage else _OFFSETS_TIMEOUT_S
-        return await self._request(node_id, targets, lambda some: Read(some, watch), RESULTS, timeout_s)
+        return await self._request(
+            node_id, targets, lambda some: Read(some, watch), RESULTS, timeout_s
+        )
 
     async def _request(
         self,
@@ -162,7 +168,9 @@ class Partitions:
         results: list[_T | None] = []
         while some := list(targets[len(results) : len(results) + TARGETS_MAX]):
             try:
-                found = decode(decoder, await self._send(node_id, encode(new_request(some)), timeout_s))
+                found = decode(
+                    decoder, await self._send(node_id, encode(new_request(some)), timeout_s)
+                )
             except SprawlError:
                 break
             if len(found) != len(some):

@@ -18,7 +18,9 @@ _TICK_S: Final = 0.1
 class ReadService:
     """Serves the peers' reads, and sends those of local readers."""
 
-    def __init__(self, partitions: Partitions, links: Links, listener: Listener, now_ns: int) -> None:
+    def __init__(
+        self, partitions: Partitions, links: Links, listener: Listener, now_ns: int
+    ) -> None:
         self._partitions: Final = partitions
         self._tasks: Final[set[asyncio.Task[None]]] = set()
         self._watermarks: Final = Watermarks(partitions, listener, self._start)

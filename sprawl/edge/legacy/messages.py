@@ -2,7 +2,6 @@
 
 from starlette.responses import Response
 
-from sprawl.broker.find_message import await_message
 from sprawl.edge.call import Call
 from sprawl.edge.formats import json_response, rfc3339, text_or_base64
 
@@ -10,7 +9,7 @@ from sprawl.edge.formats import json_response, rfc3339, text_or_base64
 async def get(call: Call) -> Response:
     """Return one message by its broker-assigned or publisher-assigned id."""
     asked = call.path["id"]
-    found = await await_message(call.engine, call.context.disk, asked, call.principal)
+    found = await call.find_message(asked)
     stored = found.stored
     return json_response(
         {

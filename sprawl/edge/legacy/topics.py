@@ -6,8 +6,9 @@ from functools import partial
 from starlette.responses import Response
 
 from sprawl._native import slot_of
-from sprawl.broker.engine import PartitionInfo, TierUsage, TopicSummary, UsageByTier
+from sprawl.broker.engine import TopicSummary, UsageByTier
 from sprawl.broker.find_topic import find_topic, topics_page
+from sprawl.broker.topic_stats import refresh_summaries, refresh_topic, totals
 from sprawl.edge.call import Call
 from sprawl.edge.formats import json_response, rfc3339_or_none
 from sprawl.edge.query import integer
@@ -15,7 +16,7 @@ from sprawl.limits import TOPICS_LEGACY_PAGE_MAX, TOPICS_PAGE_MAX
 from sprawl.security import rights
 
 
-def page(call: Call) -> Response:
+async def page(call: Call) -> Response:
     """List topics. Above the limit (10,000), the response includes ``next_page_token``."""
     maximum = TOPICS_LEGACY_PAGE_MAX
     limit = integer(call.query, "limit", maximum, 1, maximum)
@@ -26,6 +27,7 @@ def page(call: Call) -> Response:
         part, token = topics_page(call.engine, "", wanted, token)
         topics += part
     topics = [topic for topic in topics if rights.may_describe(call.principal, topic["name"])]
+    topics = await refresh_summaries(call.engine, call.context.partitions, topics, call.warnings)
     fields: dict[str, object] = {
         "count": len(topics),
         "topics": _describe(call, topics),
@@ -35,22 +37,17 @@ def page(call: Call) -> Response:
     return json_response(fields)
 
 
-def get(call: Call) -> Response:
+async def get(call: Call) -> Response:
     """Return one topic's statistics, summed over its partitions."""
     found = find_topic(call.engine, call.path["topic"])
+    found = await refresh_topic(call.engine, call.context.partitions, found, call.warnings)
     entries = found["partitions"]
-    oldest = [p["oldest_ns"] for p in entries if p["oldest_ns"] is not None]
-    newest = [p["newest_ns"] for p in entries if p["newest_ns"] is not None]
     summary: TopicSummary = {
         "name": found["name"],
         "topic_id": found["topic_id"],
         "partitions": len(entries),
-        "records": sum(p["records"] for p in entries),
-        "bytes": sum(p["bytes"] for p in entries),
-        "oldest_ns": min(oldest, default=None),
-        "newest_ns": max(newest, default=None),
         "created_ns": found["created_ns"],
-        "tiers": _tiers(entries),
+        **totals(entries),
     }
     return json_response(_describe(call, [summary])[0])
 
@@ -85,23 +82,3 @@ def _coldest(tiers: UsageByTier) -> str:
     if "cloud" in tiers and tiers["cloud"]["records"] > 0:
         return "cloud"
     return "disk" if "disk" in tiers and tiers["disk"]["records"] > 0 else "memory"
-
-
-def _tiers(partitions: Sequence[PartitionInfo]) -> UsageByTier:
-    tiers: UsageByTier = {"memory": _sum([p["tiers"]["memory"] for p in partitions])}
-    if on_disk := [p["tiers"]["disk"] for p in partitions if "disk" in p["tiers"]]:
-        tiers["disk"] = _sum(on_disk)
-    if in_cloud := [p["tiers"]["cloud"] for p in partitions if "cloud" in p["tiers"]]:
-        tiers["cloud"] = _sum(in_cloud)
-    return tiers
-
-
-def _sum(entries: Sequence[TierUsage]) -> TierUsage:
-    oldest = [h["oldest_ns"] for h in entries if h["oldest_ns"] is not None]
-    newest = [h["newest_ns"] for h in entries if h["newest_ns"] is not None]
-    return {
-        "records": sum(h["records"] for h in entries),
-        "bytes": sum(h["bytes"] for h in entries),
-        "oldest_ns": min(oldest, default=None),
-        "newest_ns": max(newest, default=None),
-    }

@@ -7,7 +7,6 @@ from starlette.responses import Response
 
 from sprawl.broker.explain_delivery import Delivery, DeliveryExplainer
 from sprawl.broker.explain_message import expiry_of, subscribers_of
-from sprawl.broker.find_message import await_message
 from sprawl.broker.find_topic import find_topic
 from sprawl.broker.redrive.headers import origin_of
 from sprawl.delivery.config import check_name
@@ -22,7 +21,7 @@ _REQUESTS_AT_ONCE: Final = 16
 
 async def message(call: Call) -> Response:
     """Return a message's location, expiry and state in each subscription."""
-    found = await await_message(call.engine, call.context.disk, call.path["id"], call.principal)
+    found = await call.find_message(call.path["id"])
     topic = find_topic(call.engine, found.stored["topic"])
     (slot,) = call.view.cluster.slots([topic["partitions"][found.partition]["slot"]])
     expires_ns, expires_by = expiry_of(call.engine, topic, found.stored) or (None, None)

@@ -5,7 +5,7 @@ from base64 import b64encode
 import orjson
 from starlette.responses import Response
 
-from sprawl.broker.find_message import FoundMessage, await_message
+from sprawl.broker.find_message import FoundMessage
 from sprawl.edge.call import Call
 from sprawl.edge.formats import json_response, rfc3339, text_or_base64
 from sprawl.edge.query import choice
@@ -14,7 +14,7 @@ from sprawl.edge.query import choice
 async def get(call: Call) -> Response:
     """Return one message by id, in the same format as a topic read."""
     form = choice(call.query, "value", "text", ("text", "base64", "json"))
-    found = await await_message(call.engine, call.context.disk, call.path["id"], call.principal)
+    found = await call.find_message(call.path["id"])
     return json_response(_describe(found, form))
 
 

@@ -8,6 +8,7 @@ from sprawl.broker.engine import PartitionInfo, TierUsage, TopicInfo, TopicSumma
 from sprawl.broker.find_topic import find_topic, visible_topics_page
 from sprawl.broker.purge_topic import await_removal, purge_topic
 from sprawl.broker.put_topic import put_topic, settings_needing_upgrade
+from sprawl.broker.topic_stats import refresh_summaries, refresh_topic
 from sprawl.cluster.view import ClusterView, SlotView
 from sprawl.edge.call import Call
 from sprawl.edge.formats import json_response, rfc3339, rfc3339_or_none
@@ -42,20 +43,22 @@ async def put(call: Call) -> Response:
     if "replicas" in config:
         reason = "every topic has three replicas (one per storage node in a smaller cluster)"
         call.warnings.append(ignored("field", "replicas", reason))
-    details = _details(find_topic(call.engine, name), call.view.cluster)
+    found = find_topic(call.engine, name)
     await call.wait_durable()
-    return json_response(details, 201 if outcome == "created" else 200)
+    if outcome == "created":
+        return json_response(_details(found, call.view.cluster), 201)
+    return json_response(await _current_details(call, found))
 
 
-def get(call: Call) -> Response:
+async def get(call: Call) -> Response:
     """Return a topic with its partitions."""
     # The engine has already routed the request by this parameter.
     integer(call.query, "leader_of", 0, 0, PARTITIONS_MAX - 1)
     found = find_topic(call.engine, call.path["topic"])
-    return json_response(_details(found, call.view.cluster))
+    return json_response(await _current_details(call, found))
 
 
-def page(call: Call) -> Response:
+async def page(call: Call) -> Response:
     """Return one page of topics, in creation order."""
     limit = integer(call.query, "limit", TOPICS_PAGE_DEFAULT, 1, TOPICS_PAGE_MAX)
     prefix, token = call.query.get("prefix", ""), call.query.get("page_token", "")
@@ -63,6 +66,7 @@ def page(call: Call) -> Response:
     topics, next_token = visible_topics_page(
         call.engine, call.principal, prefix, limit, token, deleted=deleted, search=search
     )
+    topics = await refresh_summaries(call.engine, call.context.partitions, topics, call.warnings)
     fields = {"topics": [_summary(topic) for topic in topics], "next_page_token": next_token}
     return json_response(fields)
 
@@ -83,16 +87,21 @@ async def purge(call: Call) -> Response:
     offsets = await purge_topic(call.engine, api, name, below, request.topic_id or None)
     await call.wait_durable()
     status = 200 if await await_removal(call.engine, api, name, offsets) else 202
-    return json_response(_details(find_topic(call.engine, name), call.view.cluster), status)
+    return json_response(await _current_details(call, find_topic(call.engine, name)), status)
 
 
 async def undelete(call: Call) -> Response:
     """Restore a deleted topic and return it."""
     topic_id, rename = call.query.get("topic_id"), flag(call.query, "rename")
     name = undelete_topic(call.engine, call.path["topic"], topic_id, rename=rename)
-    details = _details(find_topic(call.engine, name), call.view.cluster)
+    found = find_topic(call.engine, name)
     await call.wait_durable()
-    return json_response(details)
+    return json_response(await _current_details(call, found))
+
+
+async def _current_details(call: Call, topic: TopicInfo) -> dict[str, object]:
+    topic = await refresh_topic(call.engine, call.context.partitions, topic, call.warnings)
+    return _details(topic, call.view.cluster)
 
 
 def _details(topic: TopicInfo, cluster: ClusterView) -> dict[str, object]:

@@ -153,7 +153,7 @@ impl Edge {
         let log = &self.log;
         if !has_output && (is_due || now_ns >= waiting.wait_until_ns) {
             let failed = waiting.reader.live_partitions(log).find(|part| log.is_unreachable(*part));
-if let Some(part) = failed {
+            if let Some(part) = failed {
                 let problem = unreachable(log, part);
                 self.fail_read(waiting, &problem, now_ns, out);
                 return Progress::Complete;

@@ -8,7 +8,8 @@ impl Log {
     /// follows it and has reached the last high watermark that the leader reported.
     #[must_use]
     pub fn is_current(&self, slot: u16) -> bool {
-        self.stream_of(slot).is_none_or(|stream| {
+        let stream = self.replicas.as_deref().and_then(|it| it.streams[usize::from(slot)].as_deref());
+        stream.is_none_or(|stream| {
             let is_leading = matches!(stream.role, Role::Leading(_));
             let is_settled =
                 stream.uncommitted.front().is_none_or(|open| open.sequence >= stream.initial_end);
