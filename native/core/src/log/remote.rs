@@ -106,7 +106,7 @@ impl Log {
     fn is_local_follower(&self, handle: u32) -> bool {
         let slot = self.part(handle).slot;
         let is_complete = || self.slots.replicas(slot).contains(&self.here) && !self.is_behind(handle);
-        self.stores(slot) && (!self.has_remote_reads() || is_complete())
+        self.stores(slot) && !self.is_installing(slot) && (!self.has_remote_reads() || is_complete())
     }
 
     /// Returns whether a read must fetch the partition's records from another node.
