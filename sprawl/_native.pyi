@@ -1517,6 +1517,16 @@ class Credit:
 class Reader:
     """A log reader that returns messages already encoded in one response format."""
 
+    @property
+    def remote_wants(self) -> list[_Want]:
+        """The pages or time lookups to request from other nodes. Empty if ``want`` is local."""
+
+    def feed_remote(self, pages: Sequence[Page]) -> None:
+        """Supply the pages that other nodes returned."""
+
+    def feed_offset(self, key: tuple[int, int], offset: int, visible: int) -> None:
+        """Supply the result of a time lookup, and the partition's high watermark."""
+
     cursor: str
     ended: bool
     ending: bytes | None
@@ -1947,6 +1957,64 @@ class Page:
         ``gaps`` lists corrupt offset ranges. Releases the GIL. Raises ValueError for corrupt bytes
         or another partition's data.
         """
+
+    @property
+    def first_record(self) -> int:
+        """The first offset that has a record or is corrupt, or ``end``."""
+
+    def export(self) -> tuple[bytes, int, list[tuple[int, int]]]:
+        """Return the envelopes, end and gaps from which a peer can build the same page."""
+
+_PartitionKey: TypeAlias = tuple[int, int]
+_Offsets: TypeAlias = tuple[int, int, int, int, int, int, int, int]
+
+@final
+class RemoteReads:
+    """Reads between nodes. A key is a topic id and a partition number."""
+
+    def __new__(cls, engine: Engine) -> RemoteReads: ...
+    def enable(self, now_ns: int) -> None:
+        """Make readers depend on ``apply`` for the partitions that this node does not lead."""
+
+    def take_requests(self) -> tuple[int, list[_PartitionKey], list[_PartitionKey]] | None:
+        """Return a round number, the partitions to refresh in it, and those to start watching."""
+
+    def renew_watches(self) -> list[_PartitionKey]:
+        """Drop unused offsets, and return the remote partitions that have waiting readers."""
+
+    def apply(self, key: _PartitionKey, offsets: _Offsets | None, round_number: int = 0) -> None:
+        """Record a remote partition's offsets, or with None that it is unreachable."""
+
+    def wake(self, key: _PartitionKey) -> None:
+        """Wake a partition's readers at the end of this tick."""
+
+    def route(self, key: _PartitionKey) -> tuple[int, str | None] | None:
+        """Return a partition's slot and leader, or None if the partition is unknown."""
+
+    def replicas(self, slot: int) -> list[str]:
+        """Return the nodes assigned to a slot."""
+
+    def handle(self, key: _PartitionKey) -> int | None:
+        """Return a partition's handle if its local replica is readable."""
+
+    def offsets(self, key: _PartitionKey, slot: int) -> _Offsets | None:
+        """Return the local offsets if they are current; all 0 for a led but unknown partition."""
+
+    def offset_at(
+        self, key: _PartitionKey, ns: int, searched_end: int | None
+    ) -> int | _Want | None:
+        """Return the first offset appended at or after ``ns``, or the page to search first.
+
+        ``searched_end`` is the end of such a page that had no match.
+        """
+
+    def read(
+        self, key: _PartitionKey, offset: int, records: int, bytes_max: int
+    ) -> tuple[bytes, int] | _Want | None:
+        """Return envelopes and their end offset, a page to load, or None if out of range."""
+
+    def describe(self, keys: Sequence[_PartitionKey]) -> list[dict[str, object] | None]:
+        """Describe each readable local partition as ``Engine.topic_get`` does."""
 
 @final
 class Slice:
