@@ -546,6 +546,8 @@ class Replicas:
         """Stop storing these (slot, epoch) pairs, and truncate their uncommitted entries."""
     def stores(self, slot: int) -> bool:
         """Return whether this node is a replica or a learner of a slot."""
+    def isolate(self, slots: Sequence[int]) -> None:
+        """Set the led slots without a quorum, and abandon the responses that wait for them."""
     def caught_up(self, peer: int, slots: Sequence[int], entries_max: int) -> list[int]:
         """Return led slots in which ``peer`` lacks at most ``entries_max`` entries in total."""
     def rest(self, slots: Sequence[tuple[int, int]], now_ns: int) -> None:

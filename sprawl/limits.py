@@ -898,6 +898,8 @@ DISK_STUCK_S: Final = 2.5
 REPLICA_DISCONNECTED_TICKS: Final = 50
 # Ticks that an election waits for silent replicas when most others may have lost unsynced data.
 REPLICA_ELECTION_WAIT_TICKS: Final = 50
+# Interval at which a leader checks for slots that commit nothing, and isolates them.
+REPLICA_STALLED_TICKS: Final = 30
 # Ticks after which a leadership transfer to a lagging replica is cancelled.
 REPLICA_TRANSFER_TICKS: Final = 5
 # Ticks that a new replica has to catch up.

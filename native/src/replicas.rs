@@ -53,6 +53,10 @@ impl Replicas {
         self.engine.get().lock().edge.log.replicate(&slots, &Duty::Unassigned, now_ns);
     }
 
+    fn isolate(&self, slots: Vec<u16>) {
+        self.engine.get().lock().edge.log.isolate(&slots);
+    }
+
     fn stores(&self, slot: u16) -> bool {
         self.engine.get().lock().edge.log.stores(slot)
     }

@@ -4,7 +4,7 @@
 
 - ``SlotRoles`` tells the log which slots to lead and follow, and ``PeerStreams`` ships entries.
 - ``MetadataBroadcast`` exchanges the topics and subscriptions of slots that a node does not store.
-- ``ServedSlots`` decides when a leader accepts client requests.
+- ``ServedSlots`` decides when a leader accepts client requests, and ``SlotIsolation`` when it stops.
 - ``Elections`` replaces failed leaders.
 - ``Leadership``, ``PreferredLeaders`` and ``ReplicaPlacement`` plan voluntary changes, which
   ``Transfers`` executes.
@@ -25,6 +25,7 @@ from sprawl.cluster.replication.context import Context
 from sprawl.cluster.replication.effects import Effects
 from sprawl.cluster.replication.elections import Elections
 from sprawl.cluster.replication.health import NodeHealth
+from sprawl.cluster.replication.isolation import SlotIsolation
 from sprawl.cluster.replication.lag import FollowerLag
 from sprawl.cluster.replication.leadership import Leadership
 from sprawl.cluster.replication.local_assignments import Assignments
@@ -79,6 +80,7 @@ class Replicator:
         self.roles: Final = SlotRoles(context, log, now_ns)
         self._metadata = MetadataBroadcast(context, log, effects, self.streams, now_ns)
         self._served = ServedSlots(context, log, effects)
+        self._isolation = SlotIsolation(context, log, self._served)
         self.lag: Final = FollowerLag(context, log)
         self._elections = Elections(context, log, effects, proposals, health)
         self._transfers = Transfers(context, log, proposals, self.roles, self._served, self.lag)
@@ -327,6 +329,8 @@ class Replicator:
             self._fail_abandoned_requests()
         self._transfers.tick()
         if context.is_participating:
+            self._isolation.tick()
+            self._fail_abandoned_requests()
             self.leadership.yield_if_unfit()
             self._placement.replace_failed_nodes()
             self._placement.promote_learners()

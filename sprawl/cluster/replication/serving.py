@@ -31,6 +31,8 @@ class ServedSlots:
         self._recovering: set[int] = set()
         # Led slots that accept no writes during a leadership transfer.
         self._paused: Collection[int] = ()
+        # Led slots without a write quorum.
+        self._isolated: set[int] = set()
 
     @property
     def is_coordinator(self) -> bool:
@@ -70,24 +72,29 @@ class ServedSlots:
             return
         if self._recovering:
             remaining = self._recovering.intersection(self._log.unsettled())
-            if remaining == self._recovering:
+            if remaining == self._recovering and not self._may_coordinate():
                 return
             self._recovering = remaining
             self.serve_ready_slots()
         elif self._coordinator != "elected":
             return
-        if self._coordinator == "elected" and not self._recovering:
+        if self._may_coordinate():
             self._coordinator = "active"
             self._effects.become_coordinator()
             _log.info("[Node %s] Became the cluster coordinator", short_id(self._context.me))
         self.publish_routes()
 
+    def _may_coordinate(self) -> bool:
+        return self._coordinator == "elected" and self._recovering <= self._isolated - {0}
+
     def serve_ready_slots(self) -> None:
-        """Start serving the led slots that are neither recovering nor paused.
+        """Start serving the led slots that are not recovering, paused or isolated.
 
         A slot that is already served stays served when its epoch changes under the same leader.
         """
-        ready = self._context.assignments.led.keys() - self._recovering.union(self._paused)
+        ready = self._context.assignments.led.keys() - self._recovering.union(
+            self._paused, self._isolated
+        )
         self._serve((self._served or frozenset()) | ready)
 
     def set_paused(self, slots: Collection[int]) -> None:
@@ -96,6 +103,13 @@ class ServedSlots:
         # Connected consumers would keep writing progress, so the target would never catch up.
         self._serve((self._served or frozenset()).difference(slots))
 
+    def set_isolated(self, slots: set[int]) -> None:
+        """Replace the set of slots without a write quorum, and serve the ones that have left it."""
+        self._isolated = slots
+        self._serve((self._served or frozenset()) - slots)
+        self.publish_routes()
+        self.serve_ready_slots()
+
     def publish_routes(self) -> None:
         """Route requests by the slot table, treating the slots that are not ready as leaderless."""
         context, table = self._context, self._context.table
@@ -103,7 +117,7 @@ class ServedSlots:
         if context.is_rejoining:
             self._effects.route(table.without_leaders(range(SLOTS_COUNT)))
             return
-        not_ready = self._recovering.union(self._paused)
+        not_ready = self._recovering.union(self._paused, self._isolated)
         if context.assignments.coordinator == context.me and not self.is_coordinator:
             not_ready.add(0)
         self._effects.route(table.without_leaders(list(not_ready)) if not_ready else table)

@@ -388,17 +388,39 @@ def test_slots_without_a_quorum_do_not_block_a_second_failover(
     assert not {None, *lost}.intersection(leader for leader, *_ in led)
 
 
-def test_losing_two_replicas_at_once_does_not_block_acks(wide_world: Changing) -> None:
-    world, coordinator = wide_world, wide_world.nodes["a"]
-    topics = list(map(str, range(SLOTS_COUNT)))
-    hit = next(topic for topic in topics if world.replicas_of(topic) == set("abc"))
-    other = next(topic for topic in topics if world.replicas_of(topic) == set("ade"))
+def test_leader_that_loses_both_followers_gets_new_ones_at_once(wide_world: Changing) -> None:
+    world, topic = wide_world, wide_world.topic_on("abc")
     world.end("b")
     world.end("c")
-    coordinator.publish(hit, "X")
-    coordinator.publish(other, "Y")
-    world.pump("ade", 20)
-    assert {(hit, "X"), (other, "Y")} <= world.acked.keys()
+    world.pump("ade", 30)
+    (leader,) = (name for name in "ade" if world.nodes[name].leads(topic))
+    world.nodes[leader].publish(topic, "X")
+    world.pump("ade", 3)
+    assert (topic, "X") in world.acked
+
+
+@pytest.mark.parametrize("is_connected", [True, False])
+def test_led_slot_without_a_quorum_does_not_block_the_others(
+    wide_world: Changing, monkeypatch: pytest.MonkeyPatch, is_connected: bool
+) -> None:
+    monkeypatch.setattr(limits, "REPLICA_STALLED_TICKS", 3 if is_connected else 10_000)
+    world, leader = wide_world, wide_world.nodes["a"]
+    blocked, other = world.topic_on("abc"), world.topic_on("ade")
+    cut = "" if is_connected else "bc"
+    for name in cut:
+        world.cut("a", name)
+    leader.publish(blocked, "X")
+    world.pump("ade", 8)
+    assert not leader.leads(blocked)
+    leader.publish(other, "Y")
+    world.pump("ade", 3)
+    assert (other, "Y") in world.acked
+    for name in cut:
+        world.connect("a", name)
+    world.pump("abcde", 6)
+    assert leader.leads(blocked)
+    assert (blocked, "X") not in world.acked
+    assert leader.read_all(blocked) == {"X": 0}
 
 
 def test_leader_with_a_stalled_disk_is_deposed(world: Changing) -> None:

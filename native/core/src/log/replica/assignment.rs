@@ -1,4 +1,4 @@
-//! Which slots this node stores, and when a follower is ready for a new assignment.
+//! Which slots this node stores and serves, and when a follower is ready for a new assignment.
 
 use super::super::Log;
 use super::{Replicas, Role, Stream};
@@ -11,6 +11,13 @@ impl Replicas {
 }
 
 impl Stream {
+    /// Moves the ticks that wait for this slot to `aborted`.
+    pub(super) fn abandon(&mut self, aborted: &mut Vec<(u64, bool)>) {
+        for open in self.uncommitted.iter_mut().filter(|open| open.tick != 0) {
+            aborted.push((std::mem::take(&mut open.tick), open.is_on_majority));
+        }
+    }
+
     /// Returns how many envelopes below `end` the follower `peer` has not synced. Returns `None` if
     /// it is not streaming from memory, or has not acknowledged in this epoch.
     fn lag_of(&self, peer: u16, end: u64) -> Option<u64> {
@@ -42,6 +49,21 @@ impl Log {
             Some(slot)
         };
         slots.iter().filter_map(|slot| admit(*slot)).collect()
+    }
+
+    /// Sets the led slots that have no quorum. Their envelopes stop blocking the responses and the
+    /// replication budget of other slots. See [`Log::void_mark`] for the pending responses.
+    ///
+    /// The caller must not serve these slots again until all their envelopes are committed.
+    pub fn isolate(&mut self, slots: &[u16]) {
+        self.seal(self.last_ns);
+        let Some(replicas) = self.replicas.as_deref_mut() else { return };
+        replicas.isolated_bytes = 0;
+        for slot in slots {
+            let Some(stream) = replicas.streams[usize::from(*slot)].as_deref_mut() else { continue };
+            replicas.isolated_bytes += stream.awaited_bytes();
+            stream.abandon(&mut replicas.aborted_ticks);
+        }
     }
 
     /// Truncates the uncommitted envelopes of slots that this node no longer stores. No leader will

@@ -247,6 +247,8 @@ pub(super) struct Replicas {
     unsynced: VecDeque<Unsynced>,
     /// Uncommitted bytes in slots that have a leader.
     awaited_bytes: u64,
+    /// The part of `awaited_bytes` that is in isolated slots.
+    isolated_bytes: u64,
     /// Ticks waiting for envelopes to commit.
     uncommitted: Ticks,
     /// Ticks waiting for envelopes to reach the memory of a majority.
@@ -282,6 +284,7 @@ impl Replicas {
             peers: BTreeMap::new(),
             unsynced: VecDeque::new(),
             awaited_bytes: 0,
+            isolated_bytes: 0,
             uncommitted: Ticks::default(),
             awaiting_majority: Ticks::default(),
             quorum_tick: 0,
@@ -567,7 +570,7 @@ impl Log {
         let Some(replicas) = self.replicas.as_deref() else { return Ok(()) };
         self.check_leads(self.part(handle).slot)?;
         let bound = (self.setup.memory_bytes_max as u64 / AWAITED_SHARE).min(OPEN_BYTES_MAX);
-        let awaited = replicas.awaited_bytes;
+        let awaited = replicas.awaited_bytes.saturating_sub(replicas.isolated_bytes);
         if awaited > 0 && awaited + size as u64 > bound && self.is_replicated(self.part(handle).slot) {
             let detail = format!("{awaited} bytes are waiting for replication; the limit is {bound}");
             return Err(Problem::new(Code::DiskBehind, detail));
@@ -854,11 +857,8 @@ impl Log {
         let Some(replicas) = self.replicas.as_deref_mut() else { return };
         for slot in slots {
             let Some(stream) = replicas.streams[usize::from(*slot)].as_deref_mut() else { continue };
-            if matches!(stream.role, Role::Leading(_)) {
-                continue;
-            }
-            for open in stream.uncommitted.iter_mut().filter(|open| open.tick != 0) {
-                replicas.aborted_ticks.push((std::mem::take(&mut open.tick), open.is_on_majority));
+            if !matches!(stream.role, Role::Leading(_)) {
+                stream.abandon(&mut replicas.aborted_ticks);
             }
         }
     }
