@@ -152,7 +152,7 @@ def test_migration_to_another_placement_survives_kills(expected, nodes):
 
     def have_all_died():
         for node in nodes:
-            if not node.is_running:
+            if not node.is_running():
                 assert node._process.poll() == -signal.SIGKILL, node.log.read_text()
                 del node.settings["COMPAT_KILL_AT"]
                 node.spawn()
