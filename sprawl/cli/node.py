@@ -56,9 +56,10 @@ def _run(argv: list[str], environment: Mapping[str, str]) -> int:
     from sprawl.node.process import RESTART, collect_rarely, restart_process
 
     collect_rarely()
-    from sprawl.node.launch import launch
+    from sprawl.node.launch import launch, launch_group
 
-    status = launch(loaded, lambda: load(invocation, environment))
+    start = launch if loaded.settings.processes == 1 else launch_group
+    status = start(loaded, lambda: load(invocation, environment))
     if status == RESTART:
         restart_process()
     return status

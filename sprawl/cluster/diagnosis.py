@@ -8,6 +8,7 @@ from typing import Final, Literal, NamedTuple
 
 from sprawl.cluster.addresses import format_address
 from sprawl.cluster.load import Load, Reports
+from sprawl.cluster.placement import replication_factor
 from sprawl.cluster.view import ClusterView, MemberView
 from sprawl.limits import REPLICAS_WANTED_COUNT, SLOTS_COUNT, VOLUME_WARN_PERCENT
 
@@ -152,7 +153,7 @@ def _count_slots(cluster: ClusterView, available: set[str], healthy: set[str]) -
         return SlotHealth(SLOTS_COUNT, 0, 0 if cluster.leader_id else SLOTS_COUNT)
     names, groups = cluster.table.members, cluster.table.groups()
     storage_nodes = {index for (_, _, replicas, _), _ in groups for index in replicas}
-    wanted = min(REPLICAS_WANTED_COUNT, len(storage_nodes))
+    wanted = min(replication_factor(cluster.placement) or REPLICAS_WANTED_COUNT, len(storage_nodes))
     under_replicated = leaderless = 0
     for (leader, _, replicas, in_sync), slots in groups:
         synced = {names[index] for bit, index in enumerate(replicas) if in_sync >> bit & 1}

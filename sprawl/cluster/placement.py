@@ -16,11 +16,17 @@ _EPSILON_PERMILLE: Final = 100
 
 
 class PlacedNode(NamedTuple):
-    """A storage node and its failure domain."""
+    """A storage node and its failure domain. ``process_group`` is set by ``-processes``."""
 
     node_id: str
     zone: str = ""
     host: str = ""
+    process_group: str = ""
+
+
+def replication_factor(nodes: Iterable[PlacedNode]) -> int:
+    """Return the number of copies of each slot. A process group stores at most one."""
+    return min(REPLICAS_WANTED_COUNT, len({node.process_group or node.node_id for node in nodes}))
 
 
 class Placement:
@@ -28,6 +34,9 @@ class Placement:
 
     def __init__(self, nodes: tuple[PlacedNode, ...]) -> None:
         self.node_ids: Final = frozenset(node.node_id for node in nodes)
+        self.copies: Final = replication_factor(nodes)
+        self.is_sharded: Final = len(nodes) > self.copies
+        """Whether nodes store different slots."""
         self.targets: Final[Sequence[tuple[str, ...]]] = _targets(nodes)
         """Each slot's replicas, with the preferred leader first."""
         self._slots: dict[str, frozenset[int]] = {}
@@ -57,15 +66,16 @@ def _targets(nodes: Sequence[PlacedNode]) -> list[tuple[str, ...]]:
     if not nodes:
         return [()] * SLOTS_COUNT
     ring = HashRing([(node.node_id, RING_WEIGHT) for node in nodes])
-    zones, hosts = _numbered(node.zone for node in nodes), _numbered(node.host for node in nodes)
+    copies, zones = replication_factor(nodes), _numbered(node.zone for node in nodes)
+    hosts = _numbered(node.process_group or node.host for node in nodes)
+    if len(set(hosts)) < copies and any(node.process_group for node in nodes):
+        hosts = _numbered(node.process_group or node.node_id for node in nodes)
     if {len(set(zones)), len(set(hosts))} <= {1, len(nodes)}:
         # All replica sets span equally many failure domains.
-        placed = ring.placement(REPLICAS_WANTED_COUNT, epsilon_permille=_EPSILON_PERMILLE)
+        placed = ring.placement(copies, epsilon_permille=_EPSILON_PERMILLE)
     else:
         domains = list(zip(zones, hosts, strict=True))
-        placed = ring.placement_across(
-            REPLICAS_WANTED_COUNT, domains, epsilon_permille=_EPSILON_PERMILLE
-        )
+        placed = ring.placement_across(copies, domains, epsilon_permille=_EPSILON_PERMILLE)
     # This blocks the event loop, and many slots share a replica set.
     names = cache(lambda *indexes: tuple([nodes[at].node_id for at in indexes]))
     return list(starmap(names, placed[:SLOTS_COUNT]))

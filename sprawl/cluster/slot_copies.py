@@ -204,6 +204,11 @@ class SlotCopies:
         layout = self.layout()
         return 0 if layout is None else layout.stored
 
+    @property
+    def replication_factor(self) -> int:
+        """The number of copies that each slot should have."""
+        return placement_of(self._state().placement).copies
+
     def incomplete(self) -> Slots:
         """Return the slots that wait for a snapshot."""
         return slots_of(self._installing())

@@ -1,4 +1,4 @@
-"""Drop the slots that this node no longer stores, once three replicas have all of their data."""
+"""Drop the slots that this node no longer stores, once their replicas have all of their data."""
 
 import asyncio
 import logging
@@ -6,7 +6,7 @@ from typing import Final
 
 from sprawl.cluster.slot_copies import SlotCopies, StoredLog
 from sprawl.errors import Unavailable
-from sprawl.limits import REPLICAS_WANTED_COUNT, SURPLUS_CHECK_S
+from sprawl.limits import SURPLUS_CHECK_S
 from sprawl.model import ALL_SLOTS
 
 _log: Final = logging.getLogger("sprawl.cluster")
@@ -46,7 +46,7 @@ class SurplusSlots:
             slot: (end, replicas)
             for slot, (end, replicas) in surplus.items()
             if sum(statuses[name].confirms(slot, end) for name in statuses.keys() & replicas)
-            >= REPLICAS_WANTED_COUNT
+            >= self._copies.replication_factor
         }
         if confirmed:
             # A slot may return or move again while the drop waits for its turn.

@@ -14,13 +14,14 @@ from sprawl.node.view import LiveView
 def banner_lines(view: LiveView) -> list[str]:
     """Return the node's identity, addresses and tiers, followed by example commands."""
     settings = view.settings
+    port = settings.http_port or view.http_port
     scheme = "https" if settings.tls_cert else "http"
-    http = f"{scheme}://{_host(settings.http_addr)}:{view.http_port}"
+    http = f"{scheme}://{_host(settings.http_addr)}:{port}"
     health = f":{view.health_port}" if view.health_port else "none"
     node_option = "" if http == "http://localhost:8080" else f" -n {http}"
     ctl = _command("sprawlctl") + node_option
     addresses = (
-        f"  {scheme.upper()} {settings.http_addr}:{view.http_port} · health {health} · "
+        f"  {scheme.upper()} {settings.http_addr}:{port} · health {health} · "
         f"cluster {settings.bind_addr}:{view.bind_port} · console {http}/console/"
     )
     lines = [
@@ -57,7 +58,7 @@ def tiers_line(view: LiveView) -> str:
 
 def _cluster_hint(view: LiveView, ctl: str) -> str:
     """Return the cluster size or, for a standalone node, the command to start a second one."""
-    count = len(view.cluster.members)
+    count = max(len(view.cluster.members), view.settings.processes)
     if count > 1:
         return f"one of {count} nodes: {ctl} cluster shows them"
     # The port after this node's HTTP port is its default health port.

@@ -507,6 +507,7 @@ class _LazyCluster:
                 http_port=view.http_port,
                 boots=self._directory,
                 seeds=self._seeds,
+                process_group=settings.process_group,
                 zone=settings.zone,
                 host_label=settings.host_label or socket.gethostname(),
                 spreads_leaders=settings.spread_leaders,

@@ -10,6 +10,7 @@ import contextlib
 import logging
 import os
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
@@ -26,6 +27,13 @@ from sprawl.node.object_store import object_store
 from sprawl.node.peers import check_peer_authentication, secret_warnings
 from sprawl.node.ports import bind_ports
 from sprawl.node.process import freeze_imports
+from sprawl.node.process_group import (
+    GroupMember,
+    check_group,
+    group_member,
+    process_settings,
+    require_all_processes,
+)
 from sprawl.node.siblings import sibling_warnings
 from sprawl.node.tls import load_certificate
 from sprawl.settings import Loaded, Settings
@@ -57,6 +65,30 @@ def launch(loaded: Loaded, reload: Callable[[], Loaded]) -> int:
     return uvloop.run(_run_node(loaded, clock, reload))
 
 
+def launch_group(loaded: Loaded, reload: Callable[[], Loaded]) -> int:
+    """Run the supervisor of several processes, or one of the nodes that it has started."""
+    from sprawl.node.supervisor import Supervisor, stop_with_supervisor
+
+    if (member := group_member(os.environ)) is not None:
+
+        def own(given: Loaded) -> Loaded:
+            return replace(given, settings=process_settings(given.settings, member))
+
+        stop_with_supervisor()
+        return launch(own(loaded), lambda: own(reload()))
+    settings = loaded.settings
+    check_group(settings)
+    # Bind exclusively once, or the processes could share the HTTP port with another group.
+    with contextlib.closing(bind_ports(settings)) as ports, _open_directory(settings) as directory:
+        node_id, path, port = directory.identity.node_id, directory.path, ports.http_port
+    require_all_processes(path, node_id, settings.processes)
+    members = [GroupMember(index, node_id, str(path), port) for index in range(settings.processes)]
+    check_peer_authentication(process_settings(settings, members[-1]))
+    logs.configure(log_format=settings.log_format, level=settings.log_level, clock=SystemClock())
+    _log.info("starting %d processes that share HTTP port %d", len(members), port)
+    return asyncio.run(Supervisor(members).run())
+
+
 async def _run_node(loaded: Loaded, clock: SystemClock, reload: Callable[[], Loaded]) -> int:
     """Acquire the ports and data directory, run the node, and release them."""
     settings = loaded.settings
@@ -80,6 +112,7 @@ async def _run_node(loaded: Loaded, clock: SystemClock, reload: Callable[[], Loa
             await asyncio.to_thread(preload_components)
             await store_check.wait()
         directory = stack.enter_context(_open_directory(settings))
+        require_all_processes(directory.path, directory.identity.node_id, settings.processes)
         if settings.audit_file:
             stack.enter_context(open_audit_file(settings.audit_file, clock))
         place = file_system_warning(directory.path) if settings.has_disk else ""

@@ -319,7 +319,7 @@ class Node:
         if warning and not _is_loopback(http_addr):
             _log.warning(warning)
         view.log_leadership()
-        if sys.stderr.isatty():
+        if sys.stderr.isatty() and view.settings.process_group in ("", view.node_id):
             sys.stderr.write("\n".join([*banner_lines(view), ""]))
             sys.stderr.flush()
 

@@ -62,7 +62,11 @@ def bind_ports(settings: Settings) -> Ports:
     """Bind the HTTP, cluster, Kafka and health ports in that order. On failure, close them all."""
     ports = Ports()
     try:
-        ports.http = _listen("HTTP", settings.http_addr, settings.http_port)
+        is_shared = bool(settings.process_group)
+        if is_shared:
+            # The advertised port, on which clients reach the leader of a partition directly.
+            ports.http = _listen("HTTP", settings.http_addr, 0)
+        ports.http += _listen("HTTP", settings.http_addr, settings.http_port, is_shared=is_shared)
         ports.cluster = _bind_cluster(settings.bind_addr, settings.bind_port)
         ports.address = advertised_host(settings, ports.cluster[0])
         if settings.kafka_port:
@@ -92,7 +96,7 @@ def _bind_health(ports: Ports, settings: Settings) -> None:
         return
     is_given = settings.is_given("health_port")
     own = {
-        ports.http_port: "HTTP",
+        settings.http_port or ports.http_port: "HTTP",
         settings.bind_port: "cluster",
         settings.kafka_port: "Kafka",
     }.get(port)
@@ -117,11 +121,14 @@ def _own_port(port: int, role: str) -> StartError:
     )
 
 
-def _listen(role: str, host: str, port: int, *, identify_owner: bool = True) -> list[socket.socket]:
+def _listen(
+    role: str, host: str, port: int, *, identify_owner: bool = True, is_shared: bool = False
+) -> list[socket.socket]:
     """Return a non-blocking listening socket for each address that ``host`` resolves to.
 
     ``role`` selects the flag that the error message suggests. With ``identify_owner``, the message
-    also says which process is using the port.
+    also says which process is using the port. With ``is_shared``, the kernel divides connections
+    among all processes that listen on it.
     """
     sockets: list[socket.socket] = []
     try:
@@ -129,6 +136,7 @@ def _listen(role: str, host: str, port: int, *, identify_owner: bool = True) -> 
             sock = socket.socket(family, socket.SOCK_STREAM)
             sockets.append(sock)
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, is_shared)
             _bind(sock, family, address)
             # Inherited by connections. It stops the kernel from buffering megabytes for a stalled
             # client.

@@ -99,6 +99,16 @@ class Settings:
     )
 
     # Placement.
+    processes: int = _option(
+        1,
+        "integer",
+        "processes that share the HTTP port, one per core",
+        "SPRAWL_PROCESSES",
+        low=1,
+        high=64,
+    )
+    # The node id of the first process, if a supervisor started this one.
+    process_group: str = ""
     zone: str = _option(
         "", "label", "availability zone; replicas are spread over zones", "SPRAWL_ZONE"
     )

@@ -62,6 +62,7 @@ class Member(Struct, frozen=True, array_like=True):
     state: MemberState = "active"
     zone: Label = ""
     host_label: Label = ""
+    process_group: Label = ""
 
 
 class SigningKey(Struct, frozen=True, array_like=True):
@@ -168,7 +169,7 @@ class Barrier(Struct, frozen=True, array_like=True, tag=12):
 class ChangePlacement(Struct, frozen=True, array_like=True, tag=13):
     """Adds storage nodes, given as (node id, boot counter), and removes failed ones.
 
-    A node that has restarted since is skipped, and a removal never leaves fewer than three.
+    A node that has restarted since is skipped, and a removal never lowers the replication factor.
     """
 
     added: Annotated[tuple[tuple[NodeId, Count], ...], Meta(max_length=MEMBERS_COUNT_MAX)] = ()

@@ -37,12 +37,11 @@ from sprawl.cluster.control.commands import (
     TakeLeadership,
     decode_request,
 )
-from sprawl.cluster.placement import PlacedNode
+from sprawl.cluster.placement import PlacedNode, replication_factor
 from sprawl.limits import (
     CONTROL_OUTCOMES_MAX,
     CONTROL_VOTERS_MAX,
     MEMBERS_COUNT_MAX,
-    REPLICAS_WANTED_COUNT,
     SIGNING_KEYS_MAX,
     SLOTS_COUNT,
 )
@@ -171,10 +170,10 @@ class Machine:
             count -= 1 - count % 2
         zones, hosts, voters = Counter[str](), Counter[str](), []
         for _ in range(count):
-            member = min(assigned, key=lambda one: (zones[one.zone], hosts[one.host_label]))
+            member = min(assigned, key=lambda one: (zones[one.zone], hosts[_host(one)]))
             assigned.remove(member)
             zones[member.zone] += 1
-            hosts[member.host_label] += 1
+            hosts[_host(member)] += 1
             voters.append(member.node_id)
         return sorted(voters)
 
@@ -287,6 +286,10 @@ class Machine:
     def _placed_ids(self) -> set[str]:
         return {node.node_id for node in self.state.placement} or set(self._assigned_nodes())
 
+    def _placed_nodes(self, node_ids: Iterable[str]) -> tuple[PlacedNode, ...]:
+        members = (self.state.members[name] for name in sorted(node_ids))
+        return tuple(PlacedNode(m.node_id, m.zone, m.host_label, m.process_group) for m in members)
+
     def _change_placement(
         self, added: Sequence[tuple[str, int]], removed: Sequence[str]
     ) -> Outcome:
@@ -294,9 +297,10 @@ class Machine:
         boots = {(name, member.boot_count) for name, member in state.members.items()}
         admitted = {name for name, _ in boots.intersection(added)} - {*state.decommissioned}
         placed = (self._placed_ids() | admitted).difference(removed)
-        if removed and len(placed) < REPLICAS_WANTED_COUNT:
-            return Outcome("last_replica", "fewer than three storage nodes would remain")
-        if len(placed) > REPLICAS_WANTED_COUNT:
+        copies = replication_factor(self._placed_nodes(placed))
+        if copies < (before := replication_factor(self._placed_nodes(self._placed_ids()))):
+            return Outcome("last_replica", f"the other nodes cannot store {before} copies")
+        if len(placed) > copies:
             raised = self._set_feature_level(max(state.feature_level, FEATURE_SHARDING))
             if not raised.is_ok:
                 return raised
@@ -320,8 +324,7 @@ class Machine:
         A node discards the slots for which it is no longer a learner. The new epoch invalidates any
         pending promotion that relies on its acks.
         """
-        members = [self.state.members[name] for name in sorted(node_ids)]
-        placement = tuple(PlacedNode(one.node_id, one.zone, one.host_label) for one in members)
+        placement = self._placed_nodes(node_ids)
         if placement == self.state.placement:
             return 0
         self.state.placement = placement
@@ -506,6 +509,10 @@ def lost_disk(node_id: str) -> str:
         f"{node_id} is a storage node but started without its data: remove it from the cluster "
         "so that it can join as a new node"
     )
+
+
+def _host(member: Member) -> str:
+    return member.process_group or member.host_label
 
 
 def _address(member: Member) -> tuple[str, int]:

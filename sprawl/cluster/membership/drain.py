@@ -10,6 +10,7 @@ from sprawl.cluster.control.commands import Mark
 from sprawl.cluster.links import Links
 from sprawl.cluster.membership.quorum_gate import QuorumGate
 from sprawl.cluster.membership.raft_group import RaftGroup
+from sprawl.cluster.placement import replication_factor
 from sprawl.cluster.replication import Replication
 from sprawl.errors import Timeout, Unavailable
 
@@ -85,7 +86,7 @@ class Drainer:
         active = {name for name, member in state.members.items() if member.state == "active"}
         candidates = state.storage_nodes & active & {*self._links.node_ids}
         is_needed = self._node_id in state.storage_nodes and not leaders.isdisjoint(state.leaders)
-        return is_needed and len(candidates) > 1
+        return is_needed and len(candidates) > 1 and replication_factor(state.placement) != 1
 
     async def _withdraw(self, control: Control, replication: Replication) -> None:
         """Make the other of two storage nodes the only replica and voter.

@@ -28,6 +28,7 @@ class LocalNode(msgspec.Struct, frozen=True, kw_only=True):
     seeds: tuple[str, ...] = ()
     zone: str = ""
     host_label: str = ""
+    process_group: str = ""
     spreads_leaders: bool = True
 
     @property
@@ -47,6 +48,7 @@ class LocalNode(msgspec.Struct, frozen=True, kw_only=True):
             feature_level=FEATURE_SHARDING,
             zone=self.zone,
             host_label=self.host_label,
+            process_group=self.process_group,
         )
 
 

@@ -11,6 +11,7 @@ from collections.abc import Callable, Collection
 from typing import Final
 
 from sprawl.cluster.control import ClusterState
+from sprawl.cluster.placement import placement_of
 from sprawl.limits import REPLICAS_WANTED_COUNT
 
 _log: Final = logging.getLogger("sprawl.cluster")
@@ -29,6 +30,10 @@ def is_replicated(state: ClusterState, expected: set[str]) -> bool:
         return False
     names = state.table.members
     replica_sets = [{names[index] for index in entry[2]} for entry, _ in state.table.groups()]
+    placement = placement_of(state.placement)
+    if placement.is_sharded and placement.copies < REPLICAS_WANTED_COUNT:
+        # The processes of one or two hosts.
+        return expected <= placement.node_ids and min(map(len, replica_sets)) >= placement.copies
     return all(
         len(nodes) >= REPLICAS_WANTED_COUNT or expected.issubset(nodes)
         for nodes in (*replica_sets, state.voters)

@@ -131,7 +131,9 @@ class Assignments:
             has_single_leader=all(group.leader == first.leader for group in groups)
             and not vacancies,
             copies=min(len(group.replicas) for group in groups),
-            is_redundant=all(map(_is_redundant, assigned)) if assigned else None,
+            is_redundant=all(map(_is_redundant, assigned)) and placement.copies > 1
+            if assigned
+            else None,
             replaceable_leaders=frozenset(
                 group.leader for group in groups if group.leader and len(group.replicas) > 1
             ),
@@ -160,12 +162,12 @@ class Assignments:
     @property
     def is_undersized(self) -> bool:
         """Whether there are fewer than three storage nodes, in which case one leads all slots."""
-        return len(self.storage_nodes) < REPLICAS_WANTED_COUNT
+        return len(self.storage_nodes) < REPLICAS_WANTED_COUNT and not self.placement.is_sharded
 
     @property
     def is_pair(self) -> bool:
         """Whether this node is one of exactly two storage nodes."""
-        return self.me in self.storage_nodes and len(self.storage_nodes) == 2
+        return self.me in self.storage_nodes and len(self.storage_nodes) == 2 and self.is_undersized
 
     @property
     def is_replicated(self) -> bool:

@@ -5,7 +5,8 @@ from typing import Final
 
 from sprawl import limits
 from sprawl._native import Replicas
-from sprawl.cluster.control.commands import ChangePlacement, SetInSync, SlotPlan
+from sprawl.cluster.control.commands import ChangePlacement, SetInSync, SlotPlan, change_slots
+from sprawl.cluster.placement import replication_factor
 from sprawl.cluster.replication.context import Context
 from sprawl.cluster.replication.lag import FollowerLag
 from sprawl.cluster.replication.proposals import Proposals
@@ -57,6 +58,25 @@ class ReplicaPlacement:
                     plans.setdefault(learner, {}).update(copy_plan(plan, moved))
         self._transfers.start(plans)
 
+    def remove_surplus_replicas(self) -> None:
+        """Remove one replica from each led slot that has more than its target.
+
+        This is how a slot with fewer than three copies completes a move. The remaining replicas
+        are all in every quorum, and at least one of them has each committed entry.
+        """
+        me, assignments = self._context.me, self._context.assignments
+        has_few = assignments.placement.copies < REPLICAS_WANTED_COUNT
+        if not (has_few and assignments.is_placed and self._transfers.is_step_due):
+            return
+        plans: dict[int, SlotPlan] = {}
+        for group, target, slots in assignments.led_by_target:
+            if me in target and {*target} < {*group.replicas}:
+                removed = max({*group.replicas} - {*target})
+                kept = [name for name in group.replicas if name != removed]
+                plans |= copy_plan(SlotPlan(0, group.epoch, me, kept, (me,)), slots)
+        if plans and (ready := sorted(plans.keys() - set(self._log.unconfirmed()))):
+            self._proposals.submit(change_slots(plans[slot] for slot in ready))
+
     def replace_failed_nodes(self) -> None:
         """On the Raft leader, remove a long-failed node from the placement if others can cover.
 
@@ -68,7 +88,10 @@ class ReplicaPlacement:
         failed = (context.dead | context.stalled) & placed
         self._failed_ticks = {name: self._failed_ticks.get(name, 0) + 1 for name in sorted(failed)}
         is_deciding = context.raft_leader == context.me and assignments.is_placed
-        if not is_deciding or self._proposals.is_pending or len(placed) <= REPLICAS_WANTED_COUNT:
+        if not (failed and is_deciding) or self._proposals.is_pending:
+            return
+        live = (node for node in context.placed if node.node_id not in failed)
+        if replication_factor(live) < REPLICAS_WANTED_COUNT:
             return
         blocking = {
             name

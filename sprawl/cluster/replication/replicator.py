@@ -132,7 +132,8 @@ class Replicator:
         """Whether this node is one of exactly two storage nodes, or is about to get a second."""
         context, assignments = self.context, self.context.assignments
         joining = context.connected.keys() & assignments.placement.node_ids - context.draining
-        return assignments.is_pair or (bool(joining) and assignments.storage_nodes == {context.me})
+        is_alone = assignments.storage_nodes == {context.me} and assignments.is_undersized
+        return assignments.is_pair or (bool(joining) and is_alone)
 
     def is_assigned(self, node_id: str) -> bool:
         """Return whether a node is a replica of any slot, so commits may rely on its acks."""
@@ -334,6 +335,7 @@ class Replicator:
             self.leadership.yield_if_unfit()
             self._placement.replace_failed_nodes()
             self._placement.promote_learners()
+            self._placement.remove_surplus_replicas()
             self.preferred.tick()
             self._placement.mark_pairs_in_sync()
         self.leadership.tick_consolidation(retry=retry)

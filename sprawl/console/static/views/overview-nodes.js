@@ -33,11 +33,17 @@ export function Nodes({ cluster, nodeId, withLoad }) {
     <strong>${node_id}</strong>
     ${node_id === nodeId && html` <span class="tag">this node</span>`}
     ${node_id === cluster.leader && html` <span class="tag">Raft leader</span>`}`;
+  const replicas = (member) => html`
+    ${count(member.replicas)}
+    ${member.incoming > 0 && html` <span class="tag">${count(member.incoming)} incoming</span>`}
+    ${member.outgoing > 0 && html` <span class="tag">${count(member.outgoing)} outgoing</span>`}
+    ${member.decommissioned && html` <span class="tag">decommissioned</span>`}`;
   const columns = [
     ["Node", name],
     ["Status", status],
     ["Address", ({ url }) => html`<a href="${url}/console/">${url.split("//")[1]}</a>`],
     ["Slots led", (member) => count(member.leads), "number"],
+    ["Replicas", replicas, "number"],
     ...(withLoad ? LOAD_COLUMNS : []),
   ];
   const rows = cluster.members.toSorted((a, b) => a.node_id.localeCompare(b.node_id));
