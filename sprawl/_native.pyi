@@ -643,12 +643,6 @@ class Replicas:
         Returns None if a leader has not started streaming.
         """
 
-    def carry_for(self, peer: int, now_ns: int) -> bool:
-        """Re-append uncommitted envelopes so that earlier data can be sealed for a snapshot.
-
-        Returns False if that is unsafe, as when an ack from ``peer`` may have counted toward them.
-        """
-
     def unsettled(self) -> list[int]:
         """Return the led slots that still have uncommitted envelopes from earlier epochs."""
 

@@ -904,8 +904,6 @@ REPLICA_STALLED_TICKS: Final = 30
 REPLICA_TRANSFER_TICKS: Final = 5
 # Ticks that a new replica has to catch up.
 REPLICA_CATCH_UP_TICKS: Final = 50
-# Ticks for which the coordinator keeps all slots after the last request to gather them.
-REPLICA_CONSOLIDATE_TICKS: Final = 300
 # Ticks for which a recovered node must stay healthy before its slots return to it.
 REPLICA_STEP_TICKS: Final = 50
 # Longest backoff before a replica that failed to catch up is tried again: five minutes.
@@ -914,13 +912,20 @@ REPLICA_BACKOFF_TICKS_MAX: Final = 3_000
 REPLICA_READ_ENTRIES_MAX: Final = 1_024
 # Bytes of one snapshot page, which the receiver writes in one transaction.
 SNAPSHOT_PAGE_BYTES: Final = 2 * MIB
+# Log entries, partitions or records examined for one snapshot page.
+SNAPSHOT_PAGE_ENTRIES_MAX: Final = 8_192
+# Ticks for which a replica collects the slots that need a snapshot before it starts a transfer.
+SNAPSHOT_GATHER_TICKS: Final = 2
+# Ticks before a failed snapshot request is repeated, and before a corrupt source is asked again.
+SNAPSHOT_RETRY_TICKS: Final = 10
+SNAPSHOT_CORRUPT_TICKS: Final = 3_000
 # Time after a snapshot request in which the log is not deleted or cleaned.
 SNAPSHOT_HOLD_S: Final = 60
-# The same hold after the last page, while the receiver restarts and catches up.
+# The same hold after the last page, while the receiver catches up.
 SNAPSHOT_FINAL_HOLD_S: Final = 10
 # Interval at which a replica with a corrupt log retries a snapshot transfer.
 SNAPSHOT_REPAIR_S: Final = 3_600
-# Timeout of a snapshot request. The coordinator may wait for its disk and for other replicas.
+# Timeout of a snapshot request, and of sealing the log for a snapshot or a backup.
 SNAPSHOT_TIMEOUT_S: Final = 30.0
 # Log bytes reclaimed or refilled per transaction, rounded up to a whole entry.
 SPARSE_STEP_BYTES: Final = 2 * MIB

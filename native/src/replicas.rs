@@ -165,10 +165,6 @@ impl Replicas {
         self.engine.get().lock().edge.log.lacks(peer, &slots)
     }
 
-    fn carry_for(&self, peer: u16, now_ns: i64) -> bool {
-        self.engine.get().lock().edge.log.carry_for(peer, now_ns)
-    }
-
     fn unsettled(&self) -> Vec<u16> {
         self.engine.get().lock().edge.log.unsettled()
     }

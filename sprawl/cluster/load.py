@@ -48,13 +48,13 @@ class Load(Struct, frozen=True, array_like=True):
         appended_per_s: Total for the slots that the node leads, as is ``appended_bytes_per_s``.
         slots: The busiest of those slots. The requester fills this in from gossiped ``Rates``.
         is_in_sync: The node has all committed data of its slots and keeps serving.
-        is_stuck: The node must not lead: its disk hangs, its log is about to be replaced, or its
-            clock is wrong.
+        is_stuck: The node must not lead: its disk hangs or its clock is wrong.
         is_store_unreachable: The node gives up its slots because only its peers can use the object store.
         rules_digest: Identifies the access rules in use. Empty without authentication.
         disk_state: The state of the disk tier, as in ``DiskStats``. Empty without that tier.
         bucket_state: ``unreachable``, ``fenced`` or ``failing`` if there is a ``bucket_error``.
         lagging_followers: The followers that stay far behind this node.
+        snapshot_bytes: Received so far, of about ``snapshot_total_bytes``, in running transfers.
     """
 
     uptime_s: Figure
@@ -81,6 +81,8 @@ class Load(Struct, frozen=True, array_like=True):
     bucket_error: str = ""
     lagging_followers: tuple[str, ...] = ()
     kafka_address: str = ""
+    snapshot_bytes: int = 0
+    snapshot_total_bytes: int = 0
 
 
 class Reports(NamedTuple):

@@ -252,6 +252,22 @@ def load_dedup_states(store: LogStore, since_ns: int) -> dict[int, list[tuple[in
     return found
 
 
+def dedup_state_names(store: LogStore, since_ns: int) -> Iterator[tuple[int, bytes]]:
+    """Yield the window and key of each deduplication checkpoint from ``since_ns`` onwards."""
+    for name in store.state_names(DEDUP_STATE):
+        first_lsn, newest_ns, _, _ = _KNOWN_PLACE.unpack(name[len(DEDUP_STATE) :])
+        if newest_ns >= since_ns:
+            yield first_lsn, name
+
+
+def imported_dedup_states(values: Iterable[bytes], now_ns: int) -> dict[bytes, bytes]:
+    """Encode a snapshot's values of sections 6 and 7 as checkpoints that precede all windows."""
+    return {
+        DEDUP_STATE + _KNOWN_PLACE.pack(0, now_ns, value[1], number): value
+        for number, value in enumerate(values)
+    }
+
+
 def expired_dedup_keys(store: LogStore, since_ns: int) -> list[bytes]:
     """Return the keys of the deduplication checkpoints that are older than ``since_ns``."""
     return [

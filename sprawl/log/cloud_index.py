@@ -1,12 +1,13 @@
 """Export and import one slot's part of the cloud catalogue, for slot snapshots.
 
-A snapshot carries only the batches above the slot's upload watermark. The receiver reads the
-others from the bucket. These functions block, so call them on pool threads.
+Uploads that are still on the local disk are omitted: a snapshot carries their batches and manifest
+records as entries. These functions block, so call them on pool threads.
 """
 
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
+from sprawl._native import SegmentManifest
 from sprawl.log.catalogue import (
     BUILD_KEY,
     COLD_STATE,
@@ -16,6 +17,7 @@ from sprawl.log.catalogue import (
     slot_records,
     states_of_records,
 )
+from sprawl.log.checkpoint import cut_sequence
 from sprawl.log.owner_record import OWNER_KEY, decode_owner
 from sprawl.log.store import LogStore
 from sprawl.model import COORDINATOR_SLOT
@@ -23,13 +25,17 @@ from sprawl.model import COORDINATOR_SLOT
 _WINDOW_END_BYTES: Final = 8
 
 
-def export_cloud_index(store: LogStore, slot: int, cover: int) -> Iterator[Record]:
-    """Yield a slot's manifest records up to the upload watermark ``cover``, which is -1 if none.
-
-    Pieces above it are included too: their commit is in progress, and may precede the snapshot.
-    """
+def export_cloud_index(store: LogStore, catalogue: Catalogue, slot: int) -> Iterator[Record]:
+    """Yield the pieces of a slot that recovery counts in the cloud tier, then their watermark."""
+    cut_lsn, cut = store.cut_lsn(), cut_sequence(store, slot)
+    cover, exported = catalogue.cover(slot), cut
     for name, value in store.state_iter(COLD_STATE + slot.to_bytes(2, "big")):
-        yield name.removeprefix(COLD_STATE), value[_WINDOW_END_BYTES:]
+        piece = value[_WINDOW_END_BYTES:]
+        ((_, _, first, last),) = SegmentManifest(piece).covers
+        if first <= cut or int.from_bytes(value[:_WINDOW_END_BYTES], "little") <= cut_lsn:
+            exported = max(exported, last)
+            yield name.removeprefix(COLD_STATE), piece
+    cover = min(cover, exported)
     if cover >= 0:
         yield from slot_records([(slot, 0, 0, cover)], [])[0][1]
     if slot == COORDINATOR_SLOT:

@@ -76,10 +76,16 @@ UNVERIFIED_STATE: Final = b"doubted"
 """State key: a replica crashed and may lack unsynced entries until it has caught up."""
 
 LOST_REPLICA: Final = b"2"
-"""``REPLICA_STATE`` value: the log was corrupt, and is empty until a snapshot replaces it."""
+"""``REPLICA_STATE`` value: the log was corrupt, and its slots are being fetched again."""
 
 SHARED_REPLICA: Final = b"3"
 """``REPLICA_STATE`` value: peers have all acknowledged writes, so a corrupt log is replaceable."""
+
+INSTALL_STATE: Final = b"installs"
+"""State key: the slots that snapshots are replacing, and the progress of their transfers."""
+
+LOG_ID_STATE: Final = b"log id"
+"""State key: a random id that ties snapshot cursors to the positions of this log."""
 
 DAMAGED_STATE: Final = b"damaged"
 """State key: the end positions of known corrupt ranges, each with a count of 1."""

@@ -1,9 +1,16 @@
 """Durable flags that record whether a log is replicated and how far it can be trusted."""
 
+import secrets
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 
 from sprawl.log.catalogue import CLUSTER_STATE, HISTORY_STATE
-from sprawl.log.recovery import FORGOTTEN_STATE, LOST_REPLICA, SHARED_REPLICA, UNVERIFIED_STATE
+from sprawl.log.recovery import (
+    FORGOTTEN_STATE,
+    LOG_ID_STATE,
+    LOST_REPLICA,
+    SHARED_REPLICA,
+    UNVERIFIED_STATE,
+)
 from sprawl.log.store import FORMAT_QUEUES, REPLICA_STATE, LogStore
 
 
@@ -12,7 +19,7 @@ class ReplicaStatus:
 
     Attributes:
         is_replica: Other nodes also store slots of this log.
-        is_lost: The log was corrupt and was replaced by an empty one that awaits a snapshot.
+        is_lost: The log was corrupt and was replaced by an empty one, which is being refilled.
         is_shared: Other nodes have every acknowledged write.
         has_lost_log: The log was memory-only and lost entries that counted towards a quorum.
         may_lack_entries: Either ``has_lost_log``, or the node crashed and may lack unsynced entries.
@@ -32,6 +39,7 @@ class ReplicaStatus:
         self.has_lost_log = store.state_get(FORGOTTEN_STATE) is not None
         self.may_lack_entries = self.has_lost_log or store.state_get(UNVERIFIED_STATE) is not None
         self._raised_format = store.raised_format(FORMAT_QUEUES)
+        self._log_id = store.state_get(LOG_ID_STATE)
         self._put_states = put_states
         self._has_cloud = has_cloud
 
@@ -53,9 +61,21 @@ class ReplicaStatus:
         Startup replaces a corrupt log only if they do.
         """
         assert self.is_replica, "the log is not replicated"
-        assert not self.is_lost, "a lost log stays lost until a snapshot replaces it"
+        assert not self.is_lost, "a lost log stays lost until it is restored"
         await self._put_states({REPLICA_STATE: SHARED_REPLICA if is_shared else b"1"}, ())
         self.is_shared = is_shared
+
+    async def mark_restored(self) -> None:
+        """Record that all slots of a lost log have caught up with their leaders."""
+        await self._put_states({REPLICA_STATE: SHARED_REPLICA}, ())
+        self.is_lost, self.is_shared = False, True
+
+    async def log_id(self) -> bytes:
+        """Return an id that changes if the log is replaced."""
+        if self._log_id is None:
+            self._log_id = secrets.token_bytes(16)
+            await self._put_states({LOG_ID_STATE: self._log_id}, ())
+        return self._log_id
 
     async def mark_recovered(self) -> None:
         """Record that the log again has every entry that counted towards a quorum.

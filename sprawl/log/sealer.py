@@ -81,7 +81,7 @@ class WindowSealer:
         self._engine = engine
         self._committer = committer
         self._pool = pool
-        self._sealed_lsn = sealed_lsn
+        self.sealed_lsn = sealed_lsn
         self._window_bytes = window_bytes
         self._clock = clock
         self._manifests = manifests
@@ -138,10 +138,10 @@ class WindowSealer:
         try:
             async with asyncio.timeout(SNAPSHOT_TIMEOUT_S):
                 await self._wait_synced(head_lsn)
-                while self._sealed_lsn < head_lsn:
+                while self.sealed_lsn < head_lsn:
                     await self.seal_synced()
-                    if self._sealed_lsn != before_lsn:
-                        before_lsn, since_s = self._sealed_lsn, self._loop.time()
+                    if self.sealed_lsn != before_lsn:
+                        before_lsn, since_s = self.sealed_lsn, self._loop.time()
                     waited_s = self._loop.time() - since_s
                     if waited_s >= _NO_PROGRESS_TIMEOUT_S:
                         raise TimeoutError
@@ -151,7 +151,7 @@ class WindowSealer:
         except TimeoutError as error:
             detail = "the log tail is not committed: waiting for another replica to acknowledge it"
             raise Unavailable(detail, retry_after_s=1) from error
-        return self._sealed_lsn
+        return self.sealed_lsn
 
     def _start(self, bytes_min: int) -> bool:
         """Start sealing if ``bytes_min`` bytes are ready. Return True if a seal is in progress."""
@@ -253,7 +253,7 @@ class WindowSealer:
 
     def _finish(self, window: Window) -> None:
         self._windows.append(window)
-        self._sealed_lsn = window.end_lsn
+        self.sealed_lsn = window.end_lsn
         self._engine.window_sealed(window.end_lsn)
         self._is_sealing = False
         self._sealed_event.set()

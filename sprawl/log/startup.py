@@ -5,6 +5,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final, Protocol, TypeVar
 
+from sprawl._native import SlotSnapshots
 from sprawl.clock import Clock
 from sprawl.errors import LogDamaged, SprawlError, StartError
 from sprawl.log.catalogue import (
@@ -31,6 +32,7 @@ from sprawl.log.recovery import (
 )
 from sprawl.log.recovery import Engine as RecoveryEngine
 from sprawl.log.recovery import Found as FoundLog
+from sprawl.log.snapshot.base import reserve_sequences, restore_skipped_offsets, restore_slot_ends
 from sprawl.log.snapshot.receive import (
     delete_quarantined_log,
     has_quarantined_log,
@@ -51,6 +53,10 @@ _log: Final = logging.getLogger("sprawl.log")
 
 class RecoverableEngine(Engine, RecoveryEngine, Protocol):
     """An engine that can be recovered from a stored log and then drive a disk tier."""
+
+    @property
+    def snapshots(self) -> SlotSnapshots:
+        """The engine's slot snapshot operations."""
 
 
 EngineT = TypeVar("EngineT", bound=RecoverableEngine)
@@ -110,6 +116,8 @@ def open_tier(
         restore_dedup(engine, store, found.windows, began_ns)
         # Save before any append, or a crash would make this downtime count towards retention.
         store.state_put(time_state(began_ns, engine.lapses()))
+        snapshots = engine.snapshots
+        restore_slot_ends(snapshots, store)
         if store.state_get(REPLICA_STATE) is not None:
             assert replay is not None, "a replica log requires a replay function"
             data = _log_bytes(store, found.end_lsn, found.open_lsn)
@@ -118,6 +126,9 @@ def open_tier(
                 store.state_put({UNVERIFIED_STATE: b"1"})
             doubts = (store.state_get(state) for state in (FORGOTTEN_STATE, UNVERIFIED_STATE))
             replay(engine, data, began_ns, not any(doubts))
+        else:
+            reserve_sequences(snapshots, store, subscriptions)
+        restore_skipped_offsets(snapshots, store)
         # Purge deleted topics after everything that refers to them is loaded, and before serving.
         while engine.sweep(began_ns):
             pass
@@ -178,7 +189,7 @@ def _open_log(
             names = (CLUSTER_STATE, HISTORY_STATE, BINDING_STATE)
             found_states = {name: store.state_get(name) for name in names}
         _log.error(
-            "%s: this node will replace its log with a snapshot from the leader", error.detail
+            "%s: this node will replace its log with snapshots from other replicas", error.detail
         )
     except BaseException:
         store.close()

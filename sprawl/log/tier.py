@@ -53,8 +53,6 @@ from sprawl.log.pruning.remote_fetch import RemoteFetcher
 from sprawl.log.pruning.state import PrunedWindows
 from sprawl.log.reads import Want
 from sprawl.log.recovery import (
-    DAMAGED_STATE,
-    UNCLEAN_STATE,
     DamagedBytes,
     log_end,
 )
@@ -62,9 +60,6 @@ from sprawl.log.replica_status import ReplicaStatus
 from sprawl.log.scrub import Scrubber
 from sprawl.log.sealer import Buffers, WindowSealer
 from sprawl.log.sealer import Engine as SealerEngine
-from sprawl.log.snapshot.receive import (
-    LogCopy,
-)
 from sprawl.log.snapshot.send import SnapshotSender
 from sprawl.log.starts import start_state
 from sprawl.log.stats import DiskStats
@@ -200,12 +195,14 @@ class DiskTier:
         self._start = start
         self._engine = engine
         self._clock = clock
-        self._now_ns = now_ns
+        self.now_ns = now_ns
         self._loop = asyncio.get_running_loop()
         self._memory_age_s = memory_age_s
         self._seal_age_s = seal_age_s
         self._time_saved_at_ns = clock.monotonic_ns()
         self._is_saving_time = False
+        # The end of each snapshot receiver's hold on the windows.
+        self._pins_ns: dict[str, int] = {}
         self._listener: Listener | None = None
         self._on_progress: Callable[[], None] | None = None
         self._make_room: MakeRoom | None = None
@@ -343,8 +340,7 @@ class DiskTier:
             now_ns=now_ns,
         )
 
-        new_sender = partial(
-            SnapshotSender,
+        sender = SnapshotSender(
             store,
             windows,
             run=run,
@@ -352,11 +348,10 @@ class DiskTier:
             time_state=self._time_state,
             clock=clock,
         )
-        self.snapshots: Final = new_sender()
         self.backups: Final = BackupSource(
             store,
             engine,
-            snapshots=new_sender(),
+            snapshots=sender,
             pruned=self.pruned,
             peers=self.remote_fetcher,
             run=run,
@@ -452,7 +447,7 @@ class DiskTier:
         if self.sealer.seal_if_older(self._seal_age_s):
             # Chunks are evicted whole. Under light traffic an open chunk would pin old messages.
             self._engine.end_chunk()
-        await self.maintenance.age_out(self._now_ns() - int(self._memory_age_s * SECOND_NS))
+        await self.maintenance.age_out(self.now_ns() - int(self._memory_age_s * SECOND_NS))
 
     async def maintain(self) -> None:
         """Apply retention, reclaim obsolete space and enforce the size limit. Call every second."""
@@ -535,32 +530,11 @@ class DiskTier:
         if raised := await self.pool.run(partial(self.store.raised_format, number)):
             await self.maintenance.put_states(raised)
 
-    def new_copy(self, *, is_strict: bool) -> LogCopy:
-        """Start receiving another node's log, which replaces this one at the next startup.
-
-        With ``is_strict``, a copy that contains any corruption is rejected.
-        """
-        return LogCopy(
-            self.store.path.parent,
-            self._start,
-            self._clock,
-            is_strict=is_strict,
-            is_volatile=self.store.is_volatile,
-        )
+    def pin(self, receiver: str, seconds: int) -> None:
+        """Suspend the deletion and cleaning of windows for a snapshot, unless space runs low."""
+        self._pins_ns[receiver] = self._clock.monotonic_ns() + seconds * SECOND_NS
 
     # --- Status ---
-
-    async def is_replayable(self) -> bool:
-        """Return True if a new replica could rebuild this log from its entries alone.
-
-        That requires that nothing was removed, and that no crash or corruption skipped offsets.
-        """
-        if self.pruned or any(window.cleaned_bytes for window in self.windows.all):
-            return False
-        names = (DAMAGED_STATE, UNCLEAN_STATE)
-        return await self.pool.run(
-            lambda: self.store.cut_lsn() == 0 and not any(map(self.store.state_get, names))
-        )
 
     @property
     def is_stuck(self) -> bool:
@@ -641,10 +615,11 @@ class DiskTier:
         self._is_saving_time = False
 
     def _is_being_copied(self) -> bool:
-        return self.snapshots.is_pinned or self.backups.is_active
+        is_pinned = self._clock.monotonic_ns() < max(self._pins_ns.values(), default=0)
+        return is_pinned or self.backups.is_active
 
     def _time_state(self) -> dict[bytes, bytes]:
-        return time_state(self._now_ns(), self._engine.lapses())
+        return time_state(self.now_ns(), self._engine.lapses())
 
 
 def _log_failure(task: "asyncio.Task[int] | asyncio.Task[None]") -> None:

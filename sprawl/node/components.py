@@ -370,7 +370,7 @@ def build_components(
         disk,
         succession,
         cloud=cloud,
-        request_restart=tasks.request_restart,
+        snapshot_bytes_per_second=settings.snapshot_rate,
         is_volatile=is_volatile,
     )
     predictor = _predictor(settings, view, tasks, directory, engine)
@@ -623,6 +623,7 @@ class _LazyCluster:
     def _load(self) -> Load:
         bucket_state, bucket_error = ("", "") if self._cloud is None else self._cloud.fault()
         stats, sample, rates = self._engine.stats(), self._view.system(), self._meter.rates
+        copied, total = (0, 0) if self._cluster is None else self._cluster.snapshot_bytes()
         return Load(
             uptime_s=round(self._view.uptime_s(), 3),
             cpu_percent=sample.cpu_percent,
@@ -643,6 +644,8 @@ class _LazyCluster:
             bucket_state=bucket_state,
             bucket_error=bucket_error,
             lagging_followers=() if self._cluster is None else self._cluster.lagging_followers(),
+            snapshot_bytes=copied,
+            snapshot_total_bytes=total,
         )
 
     async def evict_memory(self) -> None:

@@ -16,6 +16,7 @@ from sprawl.edge.interfaces import Listener
 from sprawl.errors import InvalidRequest, Unavailable
 from sprawl.limits import SLOTS_COUNT, SURPLUS_CHECK_S
 from sprawl.log.pruning.remote_fetch import Envelopes
+from sprawl.log.snapshot.storage import DiskSnapshots
 from sprawl.log.tier import DiskTier
 from sprawl.model import Absence, Slots
 
@@ -51,7 +52,7 @@ class ReplicaStorage:
         ownership: Ownership,
         *,
         cloud: "CloudTier | None",
-        request_restart: Callable[[str], None],
+        snapshot_bytes_per_second: int = 0,
         is_volatile: bool = False,
     ) -> None:
         self.replicas: Final = Replicas(engine)
@@ -64,9 +65,9 @@ class ReplicaStorage:
             ownership.suspend_retention()
         # The last claim that was verified against this node's bucket.
         self._verified_claim = ""
-        self.request_restart: Final = request_restart
-        self.snapshot_source: Final = disk.snapshots
-        self.new_copy: Final = disk.new_copy
+        self.snapshots: Final = DiskSnapshots(
+            engine, disk, lambda: self.on_replicated([]), snapshot_bytes_per_second
+        )
         self.read_stream: Final = disk.lookups.read_stream
         self.serve_batches: Final = disk.remote_fetcher.serve_batches
         self.drop_slots: Final = disk.floors.drop
@@ -87,7 +88,7 @@ class ReplicaStorage:
 
     @property
     def is_lost(self) -> bool:
-        """Whether the log was corrupt and stays empty until a snapshot is installed."""
+        """Whether the log was corrupt and has not been restored yet."""
         return self._disk.replica.is_lost
 
     @property
@@ -176,15 +177,6 @@ class ReplicaStorage:
     def is_empty(self) -> bool:
         """Whether nothing has ever been appended."""
         return self.head_lsn == 0
-
-    async def is_whole(self) -> bool:
-        """Return whether a new replica can catch up by replaying entries, without a snapshot.
-
-        This is never the case once the log is bound to a bucket.
-        """
-        return (
-            self._cloud is None or not self._cloud.admission.claim
-        ) and await self._disk.is_replayable()
 
     @property
     def claim(self) -> bytes:

@@ -118,6 +118,15 @@ class Settings:
         "machine name, if not the host name; replicas are spread over machines",
         "SPRAWL_HOST_LABEL",
     )
+    snapshot_rate: int = _option(
+        64 << 20,
+        "size",
+        "bytes per second at which this node copies slots from others; 0 is unlimited",
+        "SPRAWL_SNAPSHOT_RATE",
+        unit="bytes",
+        low=0,
+        high=_BYTES_MAX,
+    )
     spread_leaders: bool = _option(
         True, "boolean", "return slots to their preferred leaders", "SPRAWL_SPREAD_LEADERS"
     )

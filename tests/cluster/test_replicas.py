@@ -530,11 +530,11 @@ def test_a_replica_that_detects_corruption_resyncs_once_it_can_be_spared(
     third.program = "scrub-at-start"
     second.kill()
     third.start()
-    until(lambda: "The log is corrupt, but its repair is postponed" in third.log.read_text())
+    until(lambda: "repairing them once their replicas are up" in third.log.read_text())
     publisher.publish(first)
     assert "Fetching a snapshot" not in third.log.read_text()
     second.start()
-    until(lambda: "starting again: received a snapshot" in third.log.read_text())
+    until(lambda: "Installed a snapshot" in third.log.read_text())
     takes_part(three, publisher, third)
     assert payloads(third, "other") == ["here it is damaged"]
 
@@ -564,7 +564,7 @@ def test_a_replica_that_is_too_far_behind_installs_a_snapshot(
     publisher, third = Publisher(), three[2]
     outrun(three, publisher)
     third.start()
-    until(lambda: "starting again: received a snapshot" in third.log.read_text())
+    until(lambda: "Installed a snapshot" in third.log.read_text())
     takes_part(three, publisher, third)
 
 

@@ -210,10 +210,8 @@ def _others() -> dict[str, Mapping[str, bytes]]:
         },
         "transfer": {"two": encode_transfer("node-b", [(7, 3), (4_095, 9)])},
         "copy": {
-            "begin": msgspec.msgpack.encode([1]),
-            "entries": msgspec.msgpack.encode([2, "log", b"\0" * 8]),
-            "seal": msgspec.msgpack.encode([3]),
-            "end": msgspec.msgpack.encode([4]),
+            "begin": msgspec.msgpack.encode([[0, 7], "verify"]),
+            "entries": msgspec.msgpack.encode([[4_095], "copy", b"\0" * 8]),
         },
         "cloud": {
             "record": msgspec.msgpack.encode(record),

@@ -45,11 +45,10 @@ from sprawl.cluster.load import decode_load
 from sprawl.cluster.membership import join_protocol
 from sprawl.cluster.rates import decode_rates
 from sprawl.cluster.replication.messages import decode_positions, decode_transfer
-from sprawl.cluster.replication.snapshot_rpc import Database, Entries, handle_request
 from sprawl.cluster.slot_copies import SlotCopies
 from sprawl.cluster.tiering_rpc import TieringRpc
 from sprawl.delivery import shard_rpc
-from sprawl.errors import LinkBroken, LinkRefused, SprawlError
+from sprawl.errors import InvalidRequest, LinkBroken, LinkRefused, SprawlError
 from sprawl.limits import (
     GOSSIP_DATAGRAM_BYTES_MAX,
     LINK_RECORD_BYTES_MAX,
@@ -59,6 +58,7 @@ from sprawl.limits import (
 from sprawl.log.cloud.permits import Permits
 from sprawl.log.cloud.slot_requests import SlotRequest, decode_message
 from sprawl.log.pruning.remote_fetch import Asked, Envelopes
+from sprawl.log.snapshot import pages
 from sprawl.model import Absence
 from sprawl.security import KeyRing
 from tests.unit.cluster.control.test_golden import COMMANDS, MEMBER
@@ -259,19 +259,7 @@ def _is_read(read: Callable[[bytes], object], refusal: type[Exception], data: by
 
 
 class _Log:
-    """Fake snapshot source and cloud tier."""
-
-    async def begin(self, who: str) -> int:
-        return 1
-
-    async def entries(self, who: str, database: Database, after: bytes) -> Entries:
-        return [(after, b"value")]
-
-    async def seal(self, who: str, carry: Callable[[], bool]) -> int:
-        return 2
-
-    async def end(self, who: str) -> Mapping[bytes, bytes]:
-        return {b"time": b""}
+    """Fake cloud tier."""
 
     @property
     def recorder(self) -> "_Log":
@@ -343,7 +331,7 @@ def _ends(work: Coroutine[Any, Any, T]) -> T:
 
 def copy(data: bytes) -> bool:
     """Fuzz a snapshot transfer request."""
-    return _is_read(lambda body: _ends(handle_request(_Log(), "node-b", body)), LinkBroken, data)
+    return _is_read(lambda body: pages.decode(body, pages.Request), InvalidRequest, data)
 
 
 def cloud(data: bytes) -> bool:

@@ -5,12 +5,25 @@ sequence, with truncations applied, so that the oracle can compare nodes.
 """
 
 import struct
+from collections.abc import Sequence
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from sprawl._native import Engine, Lifespans, Page, build_window, decode_batches, seal_window
+from sprawl._native import (
+    Engine,
+    Lifespans,
+    Page,
+    Replicas,
+    build_window,
+    decode_batches,
+    index_without_slots,
+    seal_window,
+    snapshot_entries,
+    snapshot_pack,
+)
 from sprawl.log.checkpoint import subscription_records
 from sprawl.log.reads import Want
+from sprawl.model import slot_bits, slots_of
 from tests.models.envelope import HEAD, REST
 
 if TYPE_CHECKING:
@@ -29,6 +42,7 @@ class Window(NamedTuple):
     first_lsn: int
     end_lsn: int
     sections: dict[int, list[bytes]]
+    pairs: Any
 
 
 class Disk:
@@ -51,6 +65,13 @@ class Disk:
         """The latest log position of each (slot, sequence). Re-appending voids the earlier one."""
         self.places: dict[tuple[int, int, int], tuple[int, int]] = {}
         """(slot, sequence) by topic id, partition and offset. May include truncated entries."""
+        self.install_state = b""
+        self.snapshot_ends: dict[int, Any] = {}
+        self.is_lost = False
+        self.former: dict[int, list[bytes]] = {}
+        """Entries that were dropped for a snapshot. Their acks may have counted."""
+        self._installed_counts: dict[int, int] = {}
+        self._topics: dict[bytes, bytes] = {}
         self.shelf: Shelf | None = None
         """The store used by the cloud tier, in runs that have one."""
 
@@ -71,10 +92,11 @@ class Disk:
                 del held[sequence:]
                 cuts.append((slot, sequence))
             elif kind not in _LOCAL:
-                assert sequence == len(held), (
-                    f"sequence {sequence} of slot {slot} follows {len(held)}"
-                )
-                held.append(data[at : at + length])
+                if sequence >= self._installed_counts.get(slot, 0):
+                    assert sequence == len(held), (
+                        f"sequence {sequence} of slot {slot} follows {len(held)}"
+                    )
+                    held.append(data[at : at + length])
                 self._lsns[slot, sequence] = first_lsn + at
                 if kind == _BATCH:
                     batch = at + _ENVELOPE.size
@@ -83,6 +105,35 @@ class Disk:
                         self.places[topic_id, partition, each] = slot, sequence
             at += length
         return cuts
+
+    def remember(self, slots: Sequence[int]) -> None:
+        """Keep the entries of slots that are about to be dropped, for the oracle."""
+        for slot in slots:
+            self.former.setdefault(slot, []).extend(self.slots[slot])
+
+    def drop(self, slots: Sequence[int], topics: list[tuple[bytes, bytes]]) -> None:
+        """Remove sealed slots, and checkpoint their topics."""
+        self._topics.update(topics)
+        for slot in slots:
+            self.slots[slot] = []
+            self.snapshot_ends.pop(slot, None)
+            self._installed_counts.pop(slot, None)
+        prefixes = tuple(b"/" + slot.to_bytes(2) for slot in slots)
+        for at, window in enumerate(self.windows):
+            kept = [
+                (key, state)
+                for value in window.sections.get(_SNAPSHOT, ())
+                for key, state in snapshot_entries(value)
+                if not key.startswith(prefixes) or Replicas.is_metadata_key(key)
+            ]
+            if filtered := index_without_slots(window.pairs, slot_bits(slots_of(slots))):
+                self.windows[at] = _window(window.first_lsn, window.end_lsn, filtered[1])
+            self.windows[at].sections[_SNAPSHOT] = list(map(bytes, snapshot_pack(kept)))
+
+    def install(self, slot: int, entries: list[bytes]) -> None:
+        """Record the entries that a snapshot stands for, before its batches are written."""
+        if len(entries) > len(self.slots[slot]):
+            self.slots[slot], self._installed_counts[slot] = entries, len(entries)
 
     def seal(self, engine: Engine, bytes_min: int) -> None:
         """Seal a log segment if at least ``bytes_min`` bytes are ready."""
@@ -112,6 +163,10 @@ class Disk:
             self.lapses.append((self.newest_ns, now_ns))
         for lapse in self.lapses:
             engine.add_lapse(*lapse)
+        for topic in self._topics.items():
+            engine.restore_topic(*topic)
+        for end in self.snapshot_ends.values():
+            engine.snapshots.install_end(end)
         for window in self.windows:
             for value in window.sections.get(_SNAPSHOT, ()):
                 engine.restore_topics(value)
@@ -130,8 +185,10 @@ class Disk:
             for value in window.sections.get(_PRODUCERS, ()):
                 engine.restore_producers(window.first_lsn, value)
 
-    def read(self, slot: int, first: int, end: int, bytes_max: int) -> tuple[bytes, int]:
-        """Return at least one entry of a slot, and the next sequence."""
+    def read(self, slot: int, first: int, end: int, bytes_max: int) -> tuple[bytes, int] | None:
+        """Return at least one entry and the next sequence, or None if a snapshot is needed."""
+        if first < self._installed_counts.get(slot, 0) or end > len(self.slots[slot]):
+            return None
         found = b""
         for sequence in range(first, end):
             envelope = self.slots[slot][sequence]
@@ -194,22 +251,28 @@ class Disk:
         return found
 
     def has(self, slot: int, sequence: int, envelope: bytes | bytearray) -> bool:
-        """Return whether recovery would find this entry at this slot and sequence."""
+        """Return whether this entry is stored at this slot and sequence, or was until a drop."""
         held = self.slots[slot]
-        return sequence < len(held) and held[sequence] == envelope
+        return held[sequence : sequence + 1] == [envelope] or envelope in self.former.get(slot, ())
 
 
 def _window(first_lsn: int, end_lsn: int, pairs: Any) -> Window:
     sections: dict[int, list[bytes]] = {}
     for key, value in pairs:
         sections.setdefault(key[8], []).append(bytes(value))
-    return Window(first_lsn, end_lsn, sections)
+    return Window(first_lsn, end_lsn, sections, pairs)
 
 
 def epoch_of(envelope: bytes) -> int:
     """Return the slot epoch in which an entry was appended."""
     epoch: int = _ENVELOPE.unpack_from(envelope)[5]
     return epoch
+
+
+def topic_of(envelope: bytes) -> int | None:
+    """Return the topic id of a batch, or None for an internal record."""
+    head = _ENVELOPE.unpack_from(envelope)
+    return head[9] if head[2] == _BATCH else None
 
 
 def offsets_of(envelope: bytes | bytearray, value: bytes) -> list[int]:

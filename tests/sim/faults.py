@@ -15,7 +15,6 @@ from sprawl.cluster.control.commands import (
     Boot,
     Command,
     CreateCluster,
-    Join,
     Leave,
     Mark,
     PutKey,
@@ -35,7 +34,6 @@ if TYPE_CHECKING:
     from tests.sim.world import World
 
 FAULTS_S: Final = 18
-_CONSOLIDATION_TICKS: Final = 12
 
 
 def _victim(world: "World") -> str:
@@ -244,50 +242,23 @@ def _remove(world: "World") -> None:
         world.remove(name)
 
 
-def _replace_coordinator(world: "World") -> None:
-    """Depose the coordinator, as if it needed a snapshot."""
-    if world.hosts:
-        world.rng.choice(list(world.hosts.values())).replicator.leadership.replace_coordinator()
+def _delete_entries(world: "World") -> None:
+    """Make lagging followers need snapshots. Simulated snapshots have no cloud index."""
+    world.deletes_entries = world.bucket is None
 
 
-def _abort_snapshot(world: "World") -> None:
-    """Start a snapshot transfer, which consolidates leadership, and then abort it."""
-    coordinator, host = world.coordinator(), world.hosts.get(world.rng.choice(world.names))
-    if coordinator is not None and host is not None and host is not coordinator:
-        coordinator.replicator.leadership.consolidate()
-        # Simulated ticks are long, so shorten this to a few seconds.
-        coordinator.replicator.leadership._consolidation_ticks = _CONSOLIDATION_TICKS
-        world.at(host, MS, _suspend, world, host, coordinator.name, _CONSOLIDATION_TICKS)
+def corrupt_slots(world: "World") -> None:
+    """Make a node replace its slots with snapshots, as if they were corrupt."""
+    if world.hosts and world.bucket is None and len(world.names) > 2:
+        replicator = world.rng.choice(list(world.hosts.values())).replicator
+        replicator.snapshots.sources.corrupt |= replicator.context.assignments.stored
 
 
-def _suspend(world: "World", host: "Host", coordinator: str, tries_count: int) -> None:
-    if host.replicator.suspend_for_snapshot(coordinator):
-        delay_ns = world.rng.randrange(200 * MS, 3_000 * MS)
-        world.at(host, delay_ns, host.replicator.resume)
-    elif tries_count:
-        world.at(host, 400 * MS, _suspend, world, host, coordinator, tries_count - 1)
-
-
-def _lose_log(world: "World", tries_count: int = 40) -> None:
-    """Suspend and fence an unassigned node, then replace its log with an empty one."""
-    if len(world.names) == 3:
-        return
-    names = [name for name in world.hosts if name not in world.removed]
-    name = next(
-        (name for name in names if world.hosts[name].replicator.suspend_if_unassigned()), None
-    )
-    if name is not None:
-        host = world.hosts[name]
-        host.agree(Join(member_of(name, host.disk.boot_count)), partial(_fenced, world, host))
-    elif tries_count:
-        world.later(0.2, _lose_log, world, tries_count - 1)
-
-
-def _fenced(world: "World", host: "Host", outcome: Outcome | None) -> None:
-    if outcome is not None and outcome.count:
-        world.at(host, 0, world.lose_log, host.name)
-    else:
-        host.replicator.resume()
+def _lose_log(world: "World") -> None:
+    """Replace a node's log with an empty one, if other nodes have all its entries."""
+    names = [name for name, host in world.hosts.items() if host.replicator.is_redundant]
+    if names and len(world.names) == 3 and world.bucket is None:
+        world.lose_log(world.rng.choice(names))
 
 
 def _propose_commands(world: "World") -> None:
@@ -351,8 +322,8 @@ TWO_NODE: Final = {
 }
 # Mostly harmless operations. They are added to the faults above, which find more bugs.
 MILD: Final = {
-    "replace coordinator": _replace_coordinator,
-    "copy": _abort_snapshot,
+    "delete entries": _delete_entries,
+    "corrupt": corrupt_slots,
     "lose log": _lose_log,
     "requests": _propose_commands,
 }

@@ -32,12 +32,14 @@ from sprawl.cluster.membership.quorum import missing_quorum
 from sprawl.cluster.replication.admission import admit, applicants
 from sprawl.cluster.replication.connectivity import decode_link_report, encode_link_report
 from sprawl.cluster.replication.effects import ReadRange
+from sprawl.cluster.replication.snapshot_state import Step
 from sprawl.limits import REPLICA_MESSAGE_BYTES
 from tests.sim.cloud import Cloud
 from tests.sim.delivery import Delivery
 from tests.sim.disk import Disk
 from tests.sim.net import Link
 from tests.sim.slots import FewReplicas, FewSlots
+from tests.sim.snapshots import run_step
 from tests.unit.cluster.gossip.network import MS
 from tests.unit.cluster.replication.nodes import ReplicaNode
 
@@ -130,6 +132,7 @@ class Host(ReplicaNode):
         if world.bucket is not None and disk.shelf is not None:
             self.cloud = Cloud(self, world.bucket, disk.shelf)
         self.delivery: Final = None if world.consumers is None else Delivery(self)
+        self.replicator.snapshots.restore(disk.install_state, is_lost=disk.is_lost)
         world.oracle.watch(self)
 
     def new_log(self) -> Replicas:
@@ -380,10 +383,13 @@ class Host(ReplicaNode):
         self.world.at(self, self.world.rng.randint(*self.disk_ns), self._stored, node_id, wanted)
 
     def _stored(self, node_id: str, wanted: ReadRange) -> None:
-        self.replicator.streams.read_completed(
-            node_id, wanted, self.disk.read(*wanted, REPLICA_MESSAGE_BYTES)
-        )
+        is_deleted = self.world.deletes_entries and self.world.rng.random() < 0.5
+        found = None if is_deleted else self.disk.read(*wanted, REPLICA_MESSAGE_BYTES)
+        self.replicator.streams.read_completed(node_id, wanted, found)
         self.turn()
+
+    def run_snapshot_step(self, step: Step) -> None:
+        run_step(self, step)
 
     def become_coordinator(self) -> None:
         super().become_coordinator()

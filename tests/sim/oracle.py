@@ -96,7 +96,7 @@ class Oracle:
         replicator = other.replicator
         return not (
             replicator.context.is_rejoining
-            or replicator.context.is_suspended
+            or slot in replicator.snapshots.incomplete
             or slot in other.log.doubtful()
         )
 
@@ -284,6 +284,12 @@ class Oracle:
         """Run a last check on an exited process and drop its state."""
         self.check_log(host)
         self._marks.pop(host, None)
+
+    def forget_slots(self, host: "Host", slots: list[int]) -> None:
+        """Reset the checked positions of slots that a node drops."""
+        self._marks.pop(host, None)
+        for slot in slots:
+            self._checked[host.name][slot] = 0
 
     def forget_log(self, name: str) -> None:
         """Reset the checked positions of a node whose log was replaced."""

@@ -148,6 +148,9 @@ class World(Net):
         """The object store, in runs with a cloud tier."""
         self.moved_count = 0
         """The number of log segments deleted locally after upload."""
+        self.deletes_entries = False
+        """Whether leaders may claim that the entries which a follower needs are gone."""
+        self.snapshots_count = 0
         self.disks: Final = {name: self._new_disk(name) for name in names}
         self.oracle: Final = Oracle(self, slots.COUNT)
         self.messages: list[Message] = []
@@ -281,10 +284,13 @@ class World(Net):
             self.at(host, self.rng.randrange(2 * SECOND_NS), host.refresh_stalled)
 
     def lose_log(self, name: str) -> None:
-        """Restart a node with an empty log, as if from an empty snapshot."""
+        """Restart a node with an empty log, as if its log were corrupt."""
         self.crash(name, has_power=True)
         disk = self._new_disk(name)
         disk.boot_count, disk.is_replica = self.disks[name].boot_count, True
+        disk.is_lost = True
+        self.disks[name].remember(range(slots.COUNT))
+        disk.former = self.disks[name].former
         self.disks[name] = disk
         self.oracle.forget_log(name)
         self.restart(name)
@@ -603,7 +609,7 @@ class World(Net):
         if any(message.offset is None and not self._is_left(message) for message in self.messages):
             return False
         views = [host.replicator.context for host in storage_nodes]
-        if any(view.assignments.learning or view.placed != views[0].placed for view in views):
+        if any(view.assignments.learning or view.witnessed or view.placed != views[0].placed for view in views):
             return False
         logs = ([host.disk.slots[at] for host in self.replicas(at)] for at in range(slots.COUNT))
         return all(same.count(same[0]) == len(same) for same in logs) and all(

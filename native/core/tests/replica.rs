@@ -100,10 +100,6 @@ enum Op {
     Crash {
         node: usize,
     },
-    /// Replace the node's log with a snapshot from the leader.
-    Copy {
-        node: usize,
-    },
     /// Elect a new leader for the slot, without one node if possible.
     Elect {
         slot: usize,
@@ -135,7 +131,6 @@ fn ops() -> impl Strategy<Value = Vec<Op>> {
         16 => (node(), node()).prop_map(|(one, other)| Op::Exchange { one, other }),
         1 => (node(), node()).prop_map(|(one, other)| Op::Lose { one, other }),
         1 => node().prop_map(|node| Op::Crash { node }),
-        2 => node().prop_map(|node| Op::Copy { node }),
         2 => (0..5_usize, node()).prop_map(|(slot, without)| Op::Elect { slot, without }),
         4 => node().prop_map(|node| Op::Learn { node }),
     ];
@@ -647,39 +642,6 @@ impl World {
         self.start(at, false);
     }
 
-    /// Restarts a node from a snapshot of the leader of all slots. Returns `false` if none is
-    /// available.
-    fn copy(&mut self, at: usize) -> bool {
-        let leaders: BTreeSet<_> = self.nodes[at].known.values().map(|(_, leader)| *leader).collect();
-        let Some(from) = leaders.first().copied().flatten().filter(|from| leaders.len() == 1 && *from != at)
-        else {
-            return false;
-        };
-        // The node stops accepting data, and its earlier messages arrive before the snapshot
-        // request.
-        while self.deliver(at, from, 0) || self.deliver(at, from, 1) {}
-        let (now_ns, lent) = (self.now_ns, &mut self.nodes[from]);
-        let mut end = lent.settle(now_ns);
-        let head = lent.log.ring().head_lsn();
-        if end < head && lent.log.carry_for(at as u16, now_ns) {
-            end = lent.settle(now_ns);
-            assert!(end >= head, "windows end at {end} and not at {head}");
-        }
-        if end < head {
-            return false;
-        }
-        let disk = lent.disk[..end as usize].to_vec();
-        let window = |&(first, end, _): &(u64, u64, _)| {
-            let built = disk::build(first, &[&disk[first as usize..end as usize]], true, &[]);
-            (first, end, built.expect("all of it is whole"))
-        };
-        let windows = lent.windows.iter().map(window).collect();
-        let node = &mut self.nodes[at];
-        (node.disk, node.windows, node.synced) = (disk, windows, Image::default());
-        self.start(at, true);
-        true
-    }
-
     fn start(&mut self, at: usize, was_clean: bool) {
         for other in (0..NODES).filter(|other| *other != at) {
             self.links.remove(&(at, other));
@@ -950,7 +912,6 @@ fn simulate_in(mut world: World, ops: Vec<Op>) -> u64 {
             Op::Exchange { one, other } if one != other => world.exchange(one, other),
             Op::Lose { one, other } if one != other => world.lose(one, other),
             Op::Crash { node } => world.crash(node),
-            Op::Copy { node } => drop(world.copy(node)),
             Op::Elect { slot, without } => {
                 let slot = *world.table.keys().nth(slot).expect("there are five");
                 world.elect(slot, without);
@@ -1222,40 +1183,6 @@ fn a_crash_loses_nothing_that_a_majority_had_in_memory() {
     world.heal();
     assert_eq!((levels(&world), world.doubts), (vec![Level::Quorum], 1));
     world.check_equal();
-}
-
-/// With the third node down, nothing commits until the second has a snapshot, so uncommitted data
-/// is moved after it. Data that the second node may have acknowledged is not.
-#[test]
-fn snapshot_does_not_wait_for_leader_only_data() {
-    let mut world = World::new();
-    world.heal();
-    let publish = |world: &mut World| {
-        while world.count % 3 != 2 {
-            world.count += 1; // the next one is at `quorum`
-        }
-        world.publish(0, 0, 10, None, None);
-        world.nodes[0].log.end_tick(world.now_ns);
-    };
-    publish(&mut world);
-    assert!(world.copy(1));
-    world.check();
-    assert!(world.acked.is_empty());
-    world.learn(1);
-    world.exchange(1, 0);
-    world.check();
-    assert_eq!(world.acked.len(), 1);
-    // The second node's in-memory ack counted toward the quorum, and still does after a reconnect.
-    assert!(!world.copy(1));
-    world.lose(0, 1);
-    assert!(!world.copy(1));
-    world.nodes[1].settle(world.now_ns);
-    world.exchange(1, 0);
-    assert!(world.copy(1));
-    world.crash(0);
-    world.heal();
-    world.check_equal();
-    assert_eq!(world.acked.len(), 1);
 }
 
 /// Unsynced data on a follower, in any slot, must not delay a `quorum` ack.
@@ -1663,7 +1590,7 @@ fn uncommitted_records_do_not_trigger_retention() {
 fn retry_waits_for_a_current_majority() {
     let publish = |key| Op::Publish { node: 0, topic: 0, size: 1, key, producer: None };
     simulate(vec![
-        Op::Copy { node: 2 },
+        Op::Crash { node: 2 },
         publish(None),
         publish(None),
         publish(None),

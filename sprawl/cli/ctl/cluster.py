@@ -47,8 +47,16 @@ def cluster(context: click.Context, nodes: tuple[str, ...], output: str) -> None
     run(work())
 
 
+def _snapshot_progress(member: Member) -> str | None:
+    load = member.load
+    if load is None or not load.snapshot_total_bytes:
+        return None
+    return f"{load.snapshot_bytes / MIB:.0f}/{load.snapshot_total_bytes / MIB:.0f} MiB"
+
+
 def _member_rows(members: Sequence[Member]) -> list[out.Row]:
     """Return one table row per member. Unreachable members have empty load columns."""
+    is_copying = any(map(_snapshot_progress, members))
     is_moving = any(member.incoming for member in members)
     return [
         {
@@ -65,6 +73,7 @@ def _member_rows(members: Sequence[Member]) -> list[out.Row]:
             "uptime_s": member.load and round(member.load.uptime_s),
             "clock_ahead_s": member.load and round(member.load.clock_ahead_s, 1),
             **({"incoming": member.incoming, "outgoing": member.outgoing} if is_moving else {}),
+            **({"snapshot": _snapshot_progress(member)} if is_copying else {}),
         }
         for member in members
     ]

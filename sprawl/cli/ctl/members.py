@@ -25,6 +25,8 @@ class Load(msgspec.Struct, frozen=True):
     appended_per_s: float = 0.0
     appended_bytes_per_s: float = 0.0
     delivered_per_s: float = 0.0
+    snapshot_bytes: int = 0
+    snapshot_total_bytes: int = 0
 
 
 class Member(msgspec.Struct, frozen=True):

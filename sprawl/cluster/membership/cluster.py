@@ -8,7 +8,6 @@ import os
 import socket
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
-from functools import partial
 from random import Random
 from typing import Final
 
@@ -193,6 +192,7 @@ class Cluster:
             log,
             has_booted=self._is_registered,
             is_sound=lambda: log is not None and not (log.is_damaged or log.is_lost),
+            installing=lambda: self._replication.incomplete_slots if self._replication else (),
         )
         if log is not None:
             self._replication = Replication(
@@ -206,7 +206,6 @@ class Cluster:
                 transfer_raft_leadership=self._transfer_raft_leadership,
                 report_unreachable=self._router.set_partitioned,
                 spreads_leaders=node.spreads_leaders,
-                sole_slots=partial(self._copies.count_sole_copies, node.node_id),
             )
             self._balancing = Balancing(
                 self._replication,
@@ -321,6 +320,10 @@ class Cluster:
     def follower_lags(self) -> Mapping[str, int]:
         """Return the number of this node's log entries that each connected follower lacks."""
         return {} if self._replication is None else self._replication.lag.entries_behind()
+
+    def snapshot_bytes(self) -> tuple[int, int]:
+        """Return the received and the estimated total bytes of the snapshots in progress."""
+        return (0, 0) if self._replication is None else self._replication.snapshot_progress[1:]
 
     def lagging_followers(self) -> tuple[str, ...]:
         """Return the followers that stay far behind this node."""

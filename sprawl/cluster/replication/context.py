@@ -10,14 +10,16 @@ from sprawl.cluster.replication.local_assignments import Assignments
 class Context:
     """This node's view of the cluster and its logical clocks. Only ``Replicator`` updates it."""
 
-    def __init__(self, node_id: str, *, is_rejoining: bool, is_suspended: bool) -> None:
+    def __init__(self, node_id: str, *, is_rejoining: bool) -> None:
         self.me = node_id
         self.is_active = is_rejoining
         """Whether the local log is replicated at all. False on single nodes and proxy nodes."""
         self.is_rejoining = is_rejoining
         """True from a restart until the metadata is current and this node's old epochs ended."""
-        self.is_suspended = is_suspended
-        """Whether the log is lost or being replaced, so entries are neither accepted nor acked."""
+        self.installing: set[int] = set()
+        """Slots that a snapshot is replacing. They are neither led nor followed."""
+        self.witnessed: dict[int, tuple[int, int]] = {}
+        """The former (last epoch, log end) of each dropped slot that has not caught up again."""
         self.is_metadata_current = False
         """Whether all Raft commands committed before this process started have been applied."""
         self.table: SlotTable | None = None
@@ -47,7 +49,7 @@ class Context:
     @property
     def is_participating(self) -> bool:
         """Whether this node may lead, follow and take part in slot elections."""
-        return not (self.is_rejoining or self.is_suspended)
+        return not self.is_rejoining
 
     @property
     def remote_coordinator(self) -> str | None:

@@ -1,14 +1,12 @@
 """Connects the ``Replicator`` state machine to peer links, Raft, the disk and timers.
 
-It also recruits storage nodes and arranges snapshot transfers. Replication costs nothing until a
-second node can store the log. A node records on disk that it is a replica before acting as one.
+Replication costs nothing until a second node can store the log. A node records on disk that it is a
+replica before acting as one.
 """
 
 import asyncio
 import logging
-import math
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping
-from functools import partial
 from typing import Any, Final, Protocol
 
 from sprawl._native import Replicas, SlotTable
@@ -16,9 +14,7 @@ from sprawl.cluster.control import ClusterState
 from sprawl.cluster.control.commands import (
     FEATURE_DELAYS,
     FEATURE_QUORUM,
-    FEATURE_STORAGE_NODES,
     Command,
-    Join,
     SetFeatureLevel,
 )
 from sprawl.cluster.control.state_machine import Outcome
@@ -27,12 +23,8 @@ from sprawl.cluster.replication.admission import Admission
 from sprawl.cluster.replication.effects import ReadRange
 from sprawl.cluster.replication.lag import FollowerLag
 from sprawl.cluster.replication.replicator import Replicator
-from sprawl.cluster.replication.snapshot_rpc import (
-    SnapshotSink,
-    SnapshotSource,
-    download,
-    handle_request,
-)
+from sprawl.cluster.replication.snapshot_driver import SnapshotDriver, SnapshotStorage
+from sprawl.cluster.replication.snapshot_state import Progress, Step
 from sprawl.cluster.subscription_rpc import SubscriptionRpc
 from sprawl.errors import (
     InvalidRequest,
@@ -45,8 +37,6 @@ from sprawl.errors import (
 from sprawl.limits import (
     REPLICA_MESSAGE_BYTES,
     REPLICA_TICK_S,
-    SNAPSHOT_REPAIR_S,
-    SNAPSHOT_TIMEOUT_S,
 )
 from sprawl.model import short_id
 
@@ -55,24 +45,12 @@ _log: Final = logging.getLogger("sprawl.cluster")
 # on success, or else the reason for the rejection.
 _CAN_REPLICATE: Final = b"\1\6\0\0"
 _REPLICATE: Final = b"\1\7\0\0"
-_FETCH_SNAPSHOT: Final = b"\1\x09\0\0"
-# Asks the coordinator to lead all slots for a while.
-_CONSOLIDATE: Final = b"\1\x0b\0\0"
 _REQUEST_TIMEOUT_S: Final = 2.0
 _INVITE_S: Final = 1.0
-# Snapshot status responses. Peers compare these texts, so they are part of the protocol.
-_IN_PROGRESS: Final = "it gets a copy of the log"
-_RETRYING: Final = "it could not get a copy of the log yet, and tries again soon"
-_FAILED: Final = "it could not get a copy of the log, and tries again later"
-# The initial delay before a failed snapshot is retried. It doubles with each failure.
-_COPY_AGAIN_S: Final = 5.0
 # Catch-up throttling: pause for this multiple of a disk read's duration, up to the maximum. A large
 # message from memory is followed by the maximum pause.
 _PAUSE_FACTOR: Final = 4
 _PAUSE_S_MAX: Final = 0.01
-# The delay before a node whose snapshot failed is asked again. Each attempt consolidates
-# leadership.
-_RENEW_AGAIN_S: Final = 300.0
 
 
 class OwnershipManager(Protocol):
@@ -126,7 +104,7 @@ class ReplicatedLog(Protocol):
 
     @property
     def is_lost(self) -> bool:
-        """Whether the log was discarded as corrupt, and is empty until a snapshot replaces it."""
+        """Whether the log was discarded as corrupt, and has not been restored yet."""
 
     @property
     def is_shared(self) -> bool:
@@ -158,8 +136,8 @@ class ReplicatedLog(Protocol):
         """Whether corruption has been detected in the log."""
 
     @property
-    def snapshot_source(self) -> SnapshotSource:
-        """The interface that serves snapshots of this log."""
+    def snapshots(self) -> SnapshotStorage:
+        """The interface that serves and installs slot snapshots."""
 
     @property
     def head_lsn(self) -> int:
@@ -169,20 +147,8 @@ class ReplicatedLog(Protocol):
     def is_empty(self) -> bool:
         """Whether nothing has ever been appended."""
 
-    async def is_whole(self) -> bool:
-        """Return whether a new replica can rebuild the log from its entries, without a snapshot."""
-
     async def inherit(self) -> None:
         """Adopt a log that another cluster replicated, when this node bootstraps a new cluster."""
-
-    def new_copy(self, *, is_strict: bool) -> SnapshotSink:
-        """Return a writer for a peer's snapshot, which replaces the local log on restart.
-
-        With ``is_strict``, a snapshot that contains corruption is rejected.
-        """
-
-    def request_restart(self, why: str) -> None:
-        """Shut down this node cleanly and restart it."""
 
     async def refusal(self) -> str:
         """Return why this log cannot be replicated, or an empty string if it can."""
@@ -252,11 +218,8 @@ class Replication:
         transfer_raft_leadership: Callable[[str], None],
         report_unreachable: Callable[[frozenset[str]], None],
         spreads_leaders: bool = True,
-        sole_slots: Callable[[], Awaitable[int]] | None = None,
     ) -> None:
         self._held: Final = log
-        # Counts the slots for which this node has data that no other node has.
-        self._sole_slots: Final = sole_slots
         self._links: Final = links
         self._agree: Final = agree
         self._spawn: Final = spawn
@@ -269,7 +232,6 @@ class Replication:
             self,
             now_ns=now_ns,
             is_rejoining=log.is_replica,
-            is_suspended=log.is_lost,
         )
         self._replicator.preferred.is_enabled = spreads_leaders
         self._admission: Final = Admission(
@@ -283,33 +245,25 @@ class Replication:
         self._is_flushing = False
         self._leaders: Final = SubscriptionRpc(node_id, links, spawn)
         self._ownership_task: asyncio.Task[None] | None = None
-        self._copying: asyncio.Task[None] | None = None
+        self._snapshots: Final = SnapshotDriver(self._replicator, log.snapshots, links)
         self._head_lsn = 0
         # Log growth during the last tick.
         self._grown_bytes = 0
         # Spare nodes whose catch-up is paused after a large message.
         self._paused: set[str] = set()
-        # Consecutive snapshot failures, and the status of the current or next attempt.
-        self._failed_count = 0
-        self._snapshot_status = _IN_PROGRESS
         self._inviting: asyncio.Task[None] | None = None
         self._invited_s = 0.0
         self._state = ClusterState(node_id)
         # Readiness does not wait for these nodes: they cannot store this log, or need a snapshot.
         self.deferred_node_ids: Final[set[str]] = set()
         self._redundancy_task: asyncio.Task[None] | None = None
-        # Followers that need a snapshot, in order of discovery.
-        self._needs_snapshot: dict[str, None] = {}
-        self._repair_at_s = 0.0
-        # After the source's log proved corrupt, do not replace an intact log before this time.
-        self._renew_at_s = 0.0
         # The last reason logged for each subject.
         self._warned: dict[str, str] = {}
         self._leaders.serve(log.ownership.connect(self._leaders))
         links.on_message(Channel.REPLICATION, self._receive)
         links.on_message(Channel.ACKS, self._receive)
         links.on_request(Channel.ACKS, self._handle_request)
-        links.on_request(Channel.REPLICATION, self._serve_snapshot)
+        links.on_request(Channel.REPLICATION, self._snapshots.serve)
 
     async def run(self) -> None:
         """Tick the replicator and run periodic maintenance until cancelled."""
@@ -340,7 +294,7 @@ class Replication:
             await self._held.record_refetched()
             if has_lost_log:
                 _log.info("Recovered the lost in-memory log, as far as other replicas had it")
-        await self._repair()
+        await self._snapshots.repair()
         self.deferred_node_ids.update(await self._admission.step(self._state))
         self._begin_quorum()
         await self._check_coordinator_replicates()
@@ -420,8 +374,13 @@ class Replication:
 
     @property
     def is_stuck(self) -> bool:
-        """Whether this node cannot lead: its disk is stalled or its log is being replaced."""
-        return self._held.is_stuck or self._replicator.context.is_suspended
+        """Whether this node cannot lead, because its disk is stalled."""
+        return self._held.is_stuck
+
+    @property
+    def snapshot_progress(self) -> Progress:
+        """The state of the snapshots that this node is fetching."""
+        return self._replicator.snapshots.progress()
 
     @property
     def lag(self) -> FollowerLag:
@@ -429,10 +388,9 @@ class Replication:
         return self._replicator.lag
 
     @property
-    def is_sound(self) -> bool:
-        """Whether the log is durable, has no known corruption, and is not being replaced."""
-        is_going = self._replicator.context.is_suspended or self._copying is not None
-        return not (is_going or self._held.is_damaged or self._held.is_volatile)
+    def incomplete_slots(self) -> Collection[int]:
+        """The slots that were dropped for a snapshot or lost, and have not caught up since."""
+        return self._replicator.snapshots.incomplete
 
     @property
     def has_partner(self) -> bool:
@@ -495,11 +453,10 @@ class Replication:
         """
         self._spawn("replication.read", self._read(node_id, wanted))
 
-    def require_snapshot(self, node_id: str) -> None:
-        """Ask a follower to fetch a snapshot, unless it was asked recently."""
-        if node_id not in self._needs_snapshot:
-            self._needs_snapshot[node_id] = None
-            self._spawn("replication.renew", self._request_snapshot(node_id))
+    def run_snapshot_step(self, step: Step) -> None:
+        """Run a step of a snapshot transfer in the background."""
+        self.deferred_node_ids.add(self._state.node_id)
+        self._spawn("replication.snapshot", self._snapshots.run_step(step))
 
     def notify_progress(self, woken: list[int]) -> None:
         """Wake the readers of the ``woken`` partitions, and recheck requests awaiting a commit."""
@@ -558,6 +515,12 @@ class Replication:
             self._replicator.proposals.finished()
 
     async def _read(self, node_id: str, wanted: ReadRange) -> None:
+        if wanted[1] == 0:
+            # A new replica needs state that entries do not carry, and snapshots are throttled.
+            self.deferred_node_ids.add(node_id)
+            self._replicator.streams.read_completed(node_id, wanted, None)
+            self._changed()
+            return
         began_s = self._loop.time()
         try:
             found = await self._held.read_stream(*wanted, REPLICA_MESSAGE_BYTES)
@@ -654,216 +617,18 @@ class Replication:
             _log.warning("node %s sent a response that is not UTF-8: %s", short_id(node_id), error)
         return None
 
-    async def _handle_request(self, node_id: str, body: bytes) -> bytes:
+    async def _handle_request(self, _node_id: str, body: bytes) -> bytes:
         request, claim = body[: len(_REPLICATE)], body[len(_REPLICATE) :]
-        if request not in (_CAN_REPLICATE, _REPLICATE, _FETCH_SNAPSHOT, _CONSOLIDATE):
+        if request not in (_CAN_REPLICATE, _REPLICATE):
             raise LinkBroken("unknown replication request type")
-        if request == _CONSOLIDATE:
-            self._replicator.leadership.consolidate()
-            return b""
         why = await self._held.binding_conflict(claim)
         if not why and not self._held.is_replica and not self._held.is_empty:
             why = "its log contains data from before it joined"
         if why:
             self.deferred_node_ids.add(self._state.node_id)
             return why.encode()
-        if request == _FETCH_SNAPSHOT:
-            self._begin_renewal(node_id)
-        if request != _CAN_REPLICATE and self._copying is not None:
-            # Any entries that it accepted now would be lost when the snapshot replaces its log.
-            return self._snapshot_status.encode()
         if request == _REPLICATE:
             if not self._replicator.context.assignments.stored:
                 self._suspend_retention()
             await self._held.become_replica(self._changed)
         return b""
-
-    async def _request_snapshot(self, node_id: str) -> None:
-        again_s = _COPY_AGAIN_S
-        if node_id == self._replicator.context.remote_coordinator:
-            _log.warning(
-                "Coordinator %s needs a snapshot: electing another coordinator",
-                short_id(node_id),
-            )
-            self._replicator.leadership.replace_coordinator()
-        elif not (self._can_fence(node_id) or self._may_suspend(node_id)):
-            what = f"Node {short_id(node_id)} needs a snapshot"
-            self._warn_once(
-                f"copy {node_id}", what, "waiting for another node's snapshot to finish"
-            )
-        elif self._can_fence(node_id) or await self._consolidate():
-            _log.warning(
-                "Node %s needs entries that this log no longer has: asking it to fetch a snapshot",
-                short_id(node_id),
-            )
-            if await self._request(node_id, _FETCH_SNAPSHOT) == _FAILED:
-                again_s = _RENEW_AGAIN_S
-        await asyncio.sleep(again_s)
-        del self._needs_snapshot[node_id]
-
-    def _may_suspend(self, node_id: str) -> bool:
-        """Return whether a replica may suspend itself for a snapshot now.
-
-        If all connected replicas need one, they take turns in order of discovery. A sole follower
-        always may, because nothing can be committed until it has the snapshot.
-        """
-        others = self._replicator.storage_nodes & set(self._links.node_ids) - {node_id}
-        lacking = [name for name in self._needs_snapshot if name in others or name == node_id]
-        return len(lacking) <= len(others) or lacking[0] == node_id
-
-    async def _consolidate(self) -> bool:
-        """Request that the coordinator lead all slots, and return whether this node now does.
-
-        A remote coordinator will then detect the need for a snapshot itself.
-        """
-        coordinator = self._replicator.context.remote_coordinator
-        if coordinator is None:
-            self._replicator.leadership.consolidate()
-        else:
-            await self._request(coordinator, _CONSOLIDATE)
-        return coordinator is None and self._replicator.context.assignments.has_single_leader
-
-    async def _repair(self) -> None:
-        """Fetch a snapshot from the coordinator if the local log is lost or corrupt."""
-        if self._held.is_lost and self._replicator.has_partner:
-            # Withdraw first, so that the other node can commit alone during the snapshot.
-            self._replicator.leadership.withdraw()
-            return
-        coordinator = self._replicator.context.remote_coordinator
-        is_whole = not (self._held.is_lost or (self._held.is_replica and self._held.is_damaged))
-        # If a snapshot did not repair the log, retry only after a long delay.
-        is_due = self._held.is_lost or self._loop.time() >= self._repair_at_s
-        if coordinator is None or coordinator not in self._links.node_ids or is_whole or not is_due:
-            return
-        if not self._held.is_lost and self._is_needed(coordinator):
-            why = "it would block publishes until a third node is available"
-            self._warn_once("repair", "The log is corrupt, but its repair is postponed", why)
-            return
-        if (
-            not self._can_fence(self._state.node_id)
-            and not self._replicator.context.assignments.has_single_leader
-        ):
-            await self._request(coordinator, _CONSOLIDATE)
-        elif self._held.is_lost:
-            self._begin_copy(coordinator)
-        elif self._copying is None:
-            self._repair_at_s = self._loop.time() + SNAPSHOT_REPAIR_S
-            self._begin_copy(coordinator, is_strict=True)
-
-    def _is_needed(self, coordinator: str) -> bool:
-        """Return whether the coordinator needs this node for a quorum until a third returns."""
-        others = self._replicator.storage_nodes - {coordinator, self._state.node_id}
-        is_alone = bool(others) and others.isdisjoint(self._links.node_ids)
-        return is_alone and not self._can_fence(self._state.node_id)
-
-    def _can_fence(self, node_id: str) -> bool:
-        """Return whether a node replicates no slot and a new epoch can invalidate its past acks.
-
-        Such a node can safely replace its log with a snapshot from any source.
-        """
-        is_fenced = self._state.feature_level >= FEATURE_STORAGE_NODES
-        return is_fenced and not self._replicator.is_assigned(node_id)
-
-    async def _suspend_and_fence(self) -> bool:
-        """Suspend replication, and start a new epoch in all slots to invalidate our earlier acks.
-
-        Return False if this node cannot be fenced that way. Raises Unavailable if it is assigned a
-        slot meanwhile.
-        """
-        me = self._state.members.get(self._state.node_id)
-        if me is None or not self._held.is_replica or not self._can_fence(me.node_id):
-            return False
-        if not self._replicator.suspend_if_unassigned() or not (await self._agree(Join(me))).count:
-            raise Unavailable("this node has become an assigned replica", retry_after_s=1)
-        return True
-
-    def _begin_renewal(self, requester: str) -> None:
-        """Start replacing the local log with a snapshot, as the slot leader ``requester`` asked.
-
-        The source is the coordinator if that is another node, or else ``requester``. An assigned
-        replica that still has its log accepts only a snapshot without corruption.
-        """
-        node_id = self._replicator.context.remote_coordinator or requester
-        if self._held.is_lost or self._replicator.is_redundant is None:
-            self._begin_copy(node_id)
-        elif self._loop.time() >= self._renew_at_s:
-            self._begin_copy(node_id, is_strict=True)
-
-    def _begin_copy(self, node_id: str, *, is_strict: bool = False) -> None:
-        if self._copying is None:
-            work = self._copy(node_id, is_strict=is_strict)
-            self._copying = self._spawn("replication.copy", work)
-
-    def _serve_snapshot(self, node_id: str, body: bytes) -> bytes | Awaitable[bytes]:
-        """Handle a snapshot request. For an assigned replica, keep leading all slots meanwhile."""
-        if self._replicator.is_assigned(node_id):
-            self._replicator.leadership.consolidate()
-        return handle_request(
-            self._held.snapshot_source,
-            node_id,
-            body,
-            partial(self._replicator.reappend_uncommitted, node_id),
-        )
-
-    async def _require_redundancy(self) -> None:
-        """Raise Unavailable if replacing this log would lose the only full history of any slot."""
-        is_kept = self._held.is_replica and not self._held.is_lost
-        if is_kept and self._sole_slots is not None and (count := await self._sole_slots()):
-            detail = f"no other reachable storage node has the full history of {count} slots yet"
-            raise Unavailable(detail, retry_after_s=1)
-
-    async def _copy(self, node_id: str, *, is_strict: bool) -> None:
-        """Download a snapshot and restart with it. On failure, resume and back off.
-
-        ``node_id`` is the source. With ``is_strict``, a snapshot that contains corruption is
-        rejected.
-        """
-
-        async def call(request: bytes) -> bytes:
-            return await self._links.call(node_id, Channel.REPLICATION, request, SNAPSHOT_TIMEOUT_S)
-
-        def suspend() -> None:
-            is_known = self._held.is_replica and not is_fenced
-            if is_known and not self._replicator.suspend_for_snapshot(node_id):
-                raise Unavailable("another node leads now", retry_after_s=1)
-
-        _log.info("Fetching a snapshot from node %s", short_id(node_id))
-        is_fenced = False
-        try:
-            await self._require_redundancy()
-            is_fenced = await self._suspend_and_fence()
-            copy = await asyncio.to_thread(partial(self._held.new_copy, is_strict=is_strict))
-            try:
-                size = await download(copy, call, asyncio.to_thread, suspend)
-            except (SprawlError, OSError):
-                # No thread is using the snapshot any more.
-                await asyncio.to_thread(copy.remove)
-                raise
-            finally:
-                # After a cancellation a thread may still be writing, and `close` waits for it.
-                await asyncio.to_thread(copy.close)
-        except (SprawlError, OSError) as error:
-            _log.warning("Failed to fetch a snapshot from node %s: %s", short_id(node_id), error)
-            if isinstance(error, LogDamaged):
-                self._renew_at_s = self._loop.time() + SNAPSHOT_REPAIR_S
-                if len(self._replicator.storage_nodes) == 2:
-                    # Both logs are corrupt and each attempt blocks publishes, so stop until
-                    # restart.
-                    self._repair_at_s = math.inf
-            if self._held.is_replica and not self._held.is_lost:
-                self._replicator.resume()
-            if isinstance(error, Unavailable):
-                # The source changed or was busy. Retry soon, as publishes may wait for this node.
-                self._snapshot_status = _RETRYING
-                await asyncio.sleep(_COPY_AGAIN_S)
-            else:
-                self._snapshot_status = _FAILED
-                # Do not back off with volatile logs, which are short and drop entries quickly.
-                pause_s = _COPY_AGAIN_S * (1 if self._held.is_volatile else 2**self._failed_count)
-                await asyncio.sleep(min(pause_s, SNAPSHOT_REPAIR_S))
-                self._failed_count += 1
-            self._snapshot_status, self._copying = _IN_PROGRESS, None
-        else:
-            self._held.request_restart(
-                f"received a snapshot from node {short_id(node_id)}, {size} bytes"
-            )

@@ -5,6 +5,7 @@ from typing import Protocol
 from sprawl._native import SlotTable
 from sprawl.cluster.control.commands import Command
 from sprawl.cluster.links import Channel
+from sprawl.cluster.replication.snapshot_state import Step
 
 ReadRange = tuple[int, int, int]
 """Log entries to read from disk: slot, first sequence, and first sequence still in memory."""
@@ -37,8 +38,8 @@ class Effects(Protocol):
     def route(self, table: SlotTable) -> None:
         """Route requests by this table, and stamp new log entries with its epochs."""
 
-    def require_snapshot(self, node_id: str) -> None:
-        """Arrange a snapshot for a follower that needs entries this log no longer has."""
+    def run_snapshot_step(self, step: Step) -> None:
+        """Start a step of a snapshot transfer, and report its outcome to ``SnapshotReceiver``."""
 
     def notify_progress(self, woken: list[int]) -> None:
         """Wake the readers of the ``woken`` partitions, and recheck requests awaiting a commit."""

@@ -71,14 +71,12 @@ class Elections:
     def advance(self) -> None:
         """Report local log positions for leaderless slots, and decide elections if Raft leader.
 
-        A node that has restarted or is replacing its log first gives up the slots that it leads.
+        A node that has restarted first gives up the slots that it leads.
         """
         context = self._context
         if context.table is None:
             return
-        # A suspended node may have been elected on positions that it reported earlier.
-        leads_without_log = context.is_suspended and context.assignments.led
-        if (context.is_rejoining and context.is_metadata_current) or leads_without_log:
+        if context.is_rejoining and context.is_metadata_current:
             if not self._proposals.is_pending:
                 self.depose(context.me)
             return
@@ -98,8 +96,13 @@ class Elections:
         positions = [
             LogPosition(slot, epoch, last_epoch, end, slot in incomplete)
             for slot, epoch, last_epoch, end, synced, _ in self._log.positions()
-            if synced == end and epoch == epochs.get(slot)
+            if (synced == end or slot in context.installing) and epoch == epochs.get(slot)
         ]
+        if witnessed := context.witnessed:
+            positions = [
+                one.as_witness(witnessed[one.slot]) if one.slot in witnessed else one
+                for one in positions
+            ]
         if context.raft_leader == context.me:
             self._record(context.me, positions)
         elif context.raft_leader is not None and positions:

@@ -17,6 +17,10 @@ from sprawl.cluster.control.commands import TakeLeadership
 from sprawl.cluster.replication.messages import LogPosition
 
 
+def _candidate_ends(reports: Mapping[str, LogPosition]) -> dict[str, tuple[int, int]]:
+    return {name: (one.last_epoch, one.end) for name, one in reports.items() if not one.is_witness}
+
+
 class Vacancy(NamedTuple):
     """A slot without a leader."""
 
@@ -25,12 +29,29 @@ class Vacancy(NamedTuple):
     is_pair: bool = False
     """Whether the slot has two replicas and both received every acknowledged entry."""
 
+    def winners(self, reports: Mapping[str, LogPosition]) -> list[str]:
+        """Return the most up-to-date replicas that can lead, or none if the election must wait.
+
+        A witness that is ahead of them may have acknowledged entries that a silent replica has.
+        """
+        ends = _candidate_ends(reports)
+        best = max(ends.values(), default=(0, 0))
+        if len(ends) < len(reports) < len(self.replicas) and any(
+            (position.last_epoch, position.end) > best for position in reports.values()
+        ):
+            return []
+        return [name for name, end in ends.items() if end == best]
+
     def is_clean(self, reports: Mapping[str, LogPosition]) -> bool:
         """Return whether some reporting replica must have all entries acked at ``quorum``.
 
         ``reports`` has the log position of each replica that has reported, by node id.
         """
-        intact_count = [position.may_have_lost for position in reports.values()].count(False)
+        intact = [position for position in reports.values() if not position.may_have_lost]
+        intact_count = len(intact)
+        if witnessed := [(one.last_epoch, one.end) for one in intact if one.is_witness]:
+            best = max(_candidate_ends(reports).values(), default=(0, 0))
+            intact_count -= sum(end > best for end in witnessed)
         return 2 * intact_count > len(self.replicas) or (self.is_pair and intact_count > 0)
 
 
@@ -101,6 +122,8 @@ class Failover:
             first = replicas[0]
             if 2 * len(reports) <= len(replicas) or (first in awaited and first not in reports):
                 continue
+            if not (winners := vacancy.winners(reports)):
+                continue
             if not vacancy.is_clean(reports):
                 if self._should_wait(slot, live, tick):
                     continue
@@ -108,9 +131,7 @@ class Failover:
                 if len(replicas) > 1 or not self._is_volatile:
                     unclean_slots.append(slot)
             del self._reports[slot]
-            ends = {name: (position.last_epoch, position.end) for name, position in reports.items()}
-            highest = max(ends.values())
-            up_to_date[slot] = [name for name in replicas if ends.get(name) == highest]
+            up_to_date[slot] = [name for name in replicas if name in winners]
         self.unclean_slots = tuple(unclean_slots)
         if 0 in up_to_date:
             count = Counter(name for names in up_to_date.values() for name in names)

@@ -49,7 +49,6 @@ class Leadership:
         self.is_withdrawing = False
         """Whether this node is leaving all slots to the other node of a two-node cluster."""
         # Remaining ticks for which the coordinator must lead all slots.
-        self._consolidation_ticks = 0
         # Consecutive ticks for which this node has had no connection to a live storage node.
         self._partitioned_ticks = 0
         self._reported_unreachable: frozenset[str] | None = None
@@ -59,7 +58,7 @@ class Leadership:
         """Whether this node is the coordinator and may distribute leadership across nodes."""
         is_ready = self._served.is_coordinator and self._context.assignments.is_fully_replicated
         is_split = any(map(self._health.is_partitioned, self._context.assignments.storage_nodes))
-        return is_ready and not is_split and not self._consolidation_ticks
+        return is_ready and not is_split
 
     def move(self, slots: Collection[int], target: str) -> None:
         """On the coordinator, ask the leaders of ``slots`` to transfer them to another replica."""
@@ -90,21 +89,6 @@ class Leadership:
             slots = [slot for slot, epoch in slot_epochs if led.get(slot) == epoch]
             self._transfers.transfer_leadership({target: slots})
 
-    def consolidate(self) -> None:
-        """Make the coordinator lead all slots for a while. Call again to extend that time."""
-        self._consolidation_ticks = limits.REPLICA_CONSOLIDATE_TICKS
-
-    def replace_coordinator(self) -> None:
-        """Depose a remote coordinator that needs a snapshot, unless it is the only replica."""
-        coordinator = self._context.remote_coordinator
-        replaceable = self._context.assignments.replaceable_leaders
-        if (
-            coordinator is not None
-            and coordinator in replaceable
-            and not self._proposals.is_pending
-        ):
-            self._elections.depose(coordinator)
-
     def step_down(self) -> bool:
         """Give up leadership before shutdown. Return False if no led slot has other replicas."""
         if self._context.me not in self._context.assignments.replaceable_leaders:
@@ -123,7 +107,8 @@ class Leadership:
         context, assignments = self._context, self._context.assignments
         if not assignments.is_pair:
             return
-        self.is_withdrawing = True
+        # A node that withdraws for a snapshot keeps running.
+        self.is_withdrawing = not context.installing
         (other,) = assignments.storage_nodes - {context.me}
         if self._transfers.is_running or self._proposals.is_pending:
             return
@@ -135,14 +120,10 @@ class Leadership:
                 {other: {slot: SlotPlan(slot, epoch, None, only, only) for slot, epoch in led}}
             )
             return
-        # A leader has all entries, and so do both in-sync replicas of a leaderless slot. The
-        # election for such a slot must not wait for a node that has lost its log.
-        leaders = {other, None} if context.is_suspended else {other}
         plans = [
             SlotPlan(slot, group.epoch, group.leader, only, only)
             for group in assignments.groups
-            if context.me in group.replicas and group.leader in leaders
-            if group.leader is not None or group.is_pair_in_sync
+            if context.me in group.replicas and group.leader == other
             for slot in group.slots
         ]
         if plans:
@@ -202,13 +183,12 @@ class Leadership:
             self._transfer_all(self._successors())
 
     def tick_consolidation(self, *, retry: bool) -> None:
-        """Move slots to the coordinator, if that was requested or there are under three replicas.
+        """Move slots to the coordinator while there are under three replicas.
 
         The coordinator sends transfer requests only on ticks with ``retry``.
         """
         context, assignments = self._context, self._context.assignments
-        self._consolidation_ticks = max(0, self._consolidation_ticks - 1)
-        if not (assignments.is_undersized or self._consolidation_ticks):
+        if not assignments.is_undersized:
             return
         coordinator = assignments.coordinator
         if coordinator is None or assignments.vacancies or assignments.has_single_leader:
@@ -216,7 +196,7 @@ class Leadership:
         # A draining coordinator transfers its own slots, and its successor collects the rest.
         if coordinator != context.me:
             is_leaving = coordinator in context.draining and context.me not in context.draining
-            if assignments.is_undersized and assignments.led and not is_leaving:
+            if assignments.led and not is_leaving:
                 self._transfers.transfer_leadership({coordinator: assignments.led})
         elif retry and not self._successors():
             self.move(range(SLOTS_COUNT), context.me)

@@ -1,4 +1,4 @@
-"""Encodes and decodes replica position reports and leadership-transfer requests.
+"""Encodes and decodes position reports, leadership-transfer requests and snapshot notices.
 
 The native log handles all other replication messages. docs/design/protocols.md has the layouts.
 """
@@ -14,7 +14,9 @@ FETCH_HEADER: Final = b"\1\2\0\0"
 ACK_HEADER: Final = b"\1\3\0\0"
 _POSITIONS_HEADER: Final = b"\1\4\0\0"
 _TRANSFER_HEADER: Final = b"\1\x0a\0\0"
+SNAPSHOT_NOTICE_HEADER: Final = b"\1\x10\0\0"
 
+_NOTICE: Final = struct.Struct("<H2xIQ")
 _POSITION: Final = struct.Struct("<HHIIIQ")
 _TARGET_LENGTH: Final = struct.Struct("<HH")
 _SLOT_EPOCH: Final = struct.Struct("<HHI")
@@ -34,12 +36,20 @@ class LogPosition(NamedTuple):
     """The slot sequence that follows the last entry."""
     may_have_lost: bool = False
     """Whether a crash may have lost entries that the replica acknowledged from memory."""
+    is_witness: bool = False
+    """Whether the replica has discarded entries below this position, so that it cannot lead."""
+
+    def as_witness(self, former: tuple[int, int]) -> "LogPosition":
+        """Return the report of a replica that once had the (last epoch, end) ``former``."""
+        last_epoch, end = max(former, (self.last_epoch, self.end))
+        return self._replace(last_epoch=last_epoch, end=end, is_witness=True)
 
 
 def encode_positions(positions: Iterable[LogPosition]) -> bytes:
     """Encode the report that a replica sends to the Raft leader during failover."""
     return _POSITIONS_HEADER + b"".join(
-        _POSITION.pack(p.slot, p.may_have_lost, p.epoch, p.last_epoch, 0, p.end) for p in positions
+        _POSITION.pack(p.slot, p.may_have_lost | p.is_witness << 1, p.epoch, p.last_epoch, 0, p.end)
+        for p in positions
     )
 
 
@@ -62,9 +72,9 @@ def decode_positions(message: bytes) -> list[LogPosition]:
         )
     positions = []
     for slot, flags, epoch, last_epoch, reserved, end in _POSITION.iter_unpack(body):
-        if slot >= SLOTS_COUNT or flags > 1 or reserved:
+        if slot >= SLOTS_COUNT or flags > 3 or reserved:
             raise ValueError(f"{invalid}: slot {slot}, flags {flags}, reserved field {reserved}")
-        positions.append(LogPosition(slot, epoch, last_epoch, end, bool(flags)))
+        positions.append(LogPosition(slot, epoch, last_epoch, end, bool(flags & 1), flags > 1))
     return positions
 
 
@@ -97,3 +107,20 @@ def decode_transfer(message: bytes) -> tuple[str, list[tuple[int, int]]]:
             raise ValueError(f"{invalid}: slot {slot}, flags {flags}")
         slots.append((slot, epoch))
     return name.decode(), slots
+
+
+def encode_snapshot_notice(slots: Iterable[tuple[int, int, int]]) -> bytes:
+    """Encode a leader's notice that it cannot ship these (slot, epoch, first sequence)."""
+    return SNAPSHOT_NOTICE_HEADER + b"".join(_NOTICE.pack(*entry) for entry in slots)
+
+
+def decode_snapshot_notice(message: bytes) -> list[tuple[int, int, int]]:
+    """Decode a snapshot notice. Raise ValueError if it is malformed."""
+    body = message[len(SNAPSHOT_NOTICE_HEADER) :]
+    count, rest = divmod(len(body), _NOTICE.size)
+    if rest or count > SLOTS_COUNT:
+        raise ValueError(f"invalid snapshot notice: cannot parse {len(body)} bytes as a slot list")
+    entries = list(_NOTICE.iter_unpack(body))
+    if any(slot >= SLOTS_COUNT for slot, _, _ in entries):
+        raise ValueError(f"invalid snapshot notice: a slot is not below {SLOTS_COUNT}")
+    return entries

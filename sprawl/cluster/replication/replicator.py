@@ -6,6 +6,7 @@
 - ``MetadataBroadcast`` exchanges the topics and subscriptions of slots that a node does not store.
 - ``ServedSlots`` decides when a leader accepts client requests, and ``SlotIsolation`` when it stops.
 - ``Elections`` replaces failed leaders.
+- ``SnapshotReceiver`` copies the slots whose entries cannot be shipped.
 - ``Leadership``, ``PreferredLeaders`` and ``ReplicaPlacement`` plan voluntary changes, which
   ``Transfers`` executes.
 
@@ -32,7 +33,9 @@ from sprawl.cluster.replication.local_assignments import Assignments
 from sprawl.cluster.replication.messages import (
     ACK_HEADER,
     FETCH_HEADER,
+    SNAPSHOT_NOTICE_HEADER,
     decode_positions,
+    decode_snapshot_notice,
     decode_transfer,
     is_position_report,
     is_transfer_request,
@@ -43,6 +46,7 @@ from sprawl.cluster.replication.proposals import Proposals
 from sprawl.cluster.replication.replica_placement import ReplicaPlacement
 from sprawl.cluster.replication.roles import SlotRoles
 from sprawl.cluster.replication.serving import ServedSlots
+from sprawl.cluster.replication.snapshots import SnapshotReceiver
 from sprawl.cluster.replication.streams import PeerStreams
 from sprawl.cluster.replication.transfers import Transfers
 from sprawl.model import short_id
@@ -54,8 +58,7 @@ class Replicator:
     """One node's replication state machine. Each input calls ``effects`` synchronously.
 
     Pass ``is_rejoining`` if the node was a replica before this start; it then stays passive until
-    ``metadata_caught_up``. Pass ``is_suspended`` if it lost its log; it then stays passive until
-    it restarts from a snapshot.
+    ``metadata_caught_up``.
     """
 
     def __init__(
@@ -66,12 +69,11 @@ class Replicator:
         *,
         now_ns: Callable[[], int],
         is_rejoining: bool,
-        is_suspended: bool = False,
     ) -> None:
         self._log = log
         self._effects = effects
         self._now_ns = now_ns
-        context = Context(node_id, is_rejoining=is_rejoining, is_suspended=is_suspended)
+        context = Context(node_id, is_rejoining=is_rejoining)
         proposals, links = Proposals(effects), LinkMonitor()
         health = NodeHealth(context, links)
         self.context: Final = context
@@ -98,6 +100,7 @@ class Replicator:
             elections=self._elections,
             preferred=self.preferred,
         )
+        self.snapshots: Final = SnapshotReceiver(context, log, effects, self._apply_roles)
         self._warned_peers: set[str] = set()
 
     @property
@@ -193,51 +196,6 @@ class Replicator:
         """Set the nodes that cannot use the bucket, to which no slot should return."""
         self.context.without_bucket = node_ids
 
-    # --- Snapshot transfer ---
-
-    def suspend_for_snapshot(self, source: str) -> bool:
-        """Stop replicating, so that a snapshot from ``source`` can replace the local log.
-
-        Return False and do nothing unless ``source`` leads all slots. Only then does its log cover
-        the acks that this node sent to it or to earlier leaders.
-        """
-        context = self.context
-        leads_all = context.assignments.has_single_leader and context.remote_coordinator == source
-        if leads_all:
-            context.is_suspended = True
-            # The local log goes stale from now on. This redirects its readers to other nodes.
-            self.streams.reset()
-        return leads_all
-
-    def suspend_if_unassigned(self) -> bool:
-        """Stop replicating before a snapshot, or return False if this node is an assigned replica.
-
-        The caller must then start a new epoch in all slots, to invalidate this node's earlier acks.
-        """
-        if self.is_assigned(self.context.me):
-            return False
-        self.context.is_suspended = True
-        self.streams.reset()
-        return True
-
-    def resume(self) -> None:
-        """If suspended, resume with the existing log, as after reconnecting to all peers."""
-        if not self.context.is_suspended:
-            return
-        self.context.is_suspended = False
-        self.streams.reset()
-        if self.context.table is not None:
-            self._apply(self.context.table)
-
-    def reappend_uncommitted(self, node_id: str) -> bool:
-        """Append the uncommitted entries again, after the end of the snapshot for ``node_id``.
-
-        Return False if a publish may have been acknowledged because that node had stored it.
-        """
-        is_appended = self._log.carry_for(self.context.peer_number(node_id), self._now_ns())
-        self._effects.notify_progress([])
-        return is_appended
-
     # --- Peers and time ---
 
     def peer_connected(self, node_id: str) -> None:
@@ -274,6 +232,9 @@ class Replicator:
             return
         if not context.is_active or not context.is_participating:
             return
+        if body.startswith(SNAPSHOT_NOTICE_HEADER):
+            self.snapshots.require(decode_snapshot_notice(body))
+            return
         if body.startswith(FETCH_HEADER):
             self.roles.add_fetcher(node_id)
         elif body.startswith(ACK_HEADER):
@@ -299,8 +260,6 @@ class Replicator:
 
         With ``send_commits``, send commit positions now instead of on the next tick.
         """
-        if self.context.is_suspended:
-            return False
         # Send topic records before the batches that need them.
         has_more = self._metadata.flush()
         has_more |= self.streams.flush(send_commits=send_commits)
@@ -331,7 +290,10 @@ class Replicator:
         self._transfers.tick()
         if context.is_participating:
             self._isolation.tick()
+            self.snapshots.tick()
             self._fail_abandoned_requests()
+            if repairs := self.snapshots.led_repairs():
+                self._transfers.transfer_leadership(repairs)
             self.leadership.yield_if_unfit()
             self._placement.replace_failed_nodes()
             self._placement.promote_learners()
@@ -359,9 +321,6 @@ class Replicator:
         served.drop_lost_slots()
         if context.is_rejoining:
             context.is_rejoining = not context.is_metadata_current or bool(assignments.led)
-        if context.is_suspended:
-            served.publish_routes()
-            return
         served.update_coordinator()
         served.begin_recovery(self.roles.newly_led())
         self._transfers.drop_finished()
@@ -377,6 +336,11 @@ class Replicator:
         served.serve_ready_slots()
         self._effects.notify_progress([])
         for node_id in context.connected:
+            self.streams.request_entries(node_id)
+
+    def _apply_roles(self) -> None:
+        self.roles.apply()
+        for node_id in self.context.connected:
             self.streams.request_entries(node_id)
 
     def _fail_abandoned_requests(self) -> None:

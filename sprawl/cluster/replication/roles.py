@@ -45,8 +45,7 @@ class SlotRoles:
         """Forget the fetch request of a peer that disconnected."""
         if node_id in self.fetchers:
             self.fetchers.remove(node_id)
-            if not self._context.is_suspended:
-                self.apply()
+            self.apply()
 
     def set_incoming(self, slots_by_node: Mapping[str, Collection[int]]) -> None:
         """Include future replicas in the joint quorums of their slots, from the next ``apply``."""
@@ -101,6 +100,10 @@ class SlotRoles:
             for incoming, same in by_incoming.items():
                 role = self._leader_role(group, target, incoming)
                 roles.setdefault((group.epoch, role), set()).update(same)
+        for (epoch, role), members in list(roles.items()) if context.installing else ():
+            if role.kind in ("lead", "follow"):
+                roles.setdefault((epoch, _IDLE), set()).update(members & context.installing)
+                members.difference_update(context.installing)
         return {key: frozenset(slots) for key, slots in roles.items()}
 
     def _leader_role(self, group: SlotGroup, target: tuple[str, ...], incoming: str) -> _Role:

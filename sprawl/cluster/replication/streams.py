@@ -4,6 +4,7 @@ from sprawl._native import Replicas
 from sprawl.cluster.links import Channel
 from sprawl.cluster.replication.context import Context
 from sprawl.cluster.replication.effects import Effects, ReadRange
+from sprawl.cluster.replication.messages import encode_snapshot_notice
 from sprawl.limits import REPLICA_MESSAGE_BYTES, REPLICA_MESSAGES_COUNT
 
 
@@ -17,6 +18,8 @@ class PeerStreams:
         # Disk reads by follower and slot.
         self._queued_reads: dict[str, dict[int, ReadRange]] = {}
         self._active_reads: dict[str, set[int]] = {}
+        # The first sequence that needs a snapshot, by follower and slot.
+        self._unshippable: dict[str, dict[int, int]] = {}
 
     def flush(self, *, send_commits: bool) -> bool:
         """Send pending acks and entries to all peers. Return True if more can be sent at once.
@@ -50,6 +53,7 @@ class PeerStreams:
         for node_id, peer in self._context.connected.items():
             if retry:
                 self.request_entries(node_id)
+            self._send_snapshot_notice(node_id)
             self._send_commits(node_id, peer)
 
     def request_entries(self, node_id: str) -> None:
@@ -71,7 +75,7 @@ class PeerStreams:
         """
         self._active_reads[node_id].discard(wanted[0])
         if found is None:
-            self._effects.require_snapshot(node_id)
+            self._unshippable.setdefault(node_id, {})[wanted[0]] = wanted[1]
             return
         body = self._log.feed_stored(self._context.peer_number(node_id), wanted, *found)
         if body is not None:
@@ -89,11 +93,12 @@ class PeerStreams:
     def cancel_reads(self, node_id: str) -> None:
         """Drop a follower's disk reads that have not started."""
         self._queued_reads.pop(node_id, None)
+        self._unshippable.pop(node_id, None)
 
-    def reset(self) -> None:
-        """Restart all streams, as if every connection had been lost."""
-        for peer in self._context.connected.values():
-            self._log.lose_peer(peer)
+    def _send_snapshot_notice(self, node_id: str) -> None:
+        led, firsts = self._context.assignments.led, self._unshippable.pop(node_id, {})
+        if slots := [(slot, led[slot], first) for slot, first in firsts.items() if slot in led]:
+            self._effects.send(node_id, Channel.ACKS, encode_snapshot_notice(slots))
 
     def _send_commits(self, node_id: str, peer: int) -> None:
         if self._effects.credit(node_id, Channel.ACKS) > 0 and (body := self._log.committed(peer)):

@@ -262,6 +262,8 @@ class MemberLoad(TypedDict):
     appended_per_s: float
     appended_bytes_per_s: float
     delivered_per_s: float
+    snapshot_bytes: Count
+    snapshot_total_bytes: Count
     round_trip_s: float
     rules_digest: str
 

@@ -112,6 +112,8 @@ def _describe(load: Load) -> dict[str, object]:
         "appended_per_s": load.appended_per_s,
         "appended_bytes_per_s": load.appended_bytes_per_s,
         "delivered_per_s": load.delivered_per_s,
+        "snapshot_bytes": load.snapshot_bytes,
+        "snapshot_total_bytes": load.snapshot_total_bytes,
         "round_trip_s": load.round_trip_s,
         "is_stuck": load.is_stuck,
         "lacks_store": load.is_store_unreachable,

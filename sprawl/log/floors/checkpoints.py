@@ -14,13 +14,12 @@ from sprawl.log.checkpoint import (
     subscription_states,
 )
 from sprawl.log.compaction.horizons import horizon_changes, load_horizons
+from sprawl.log.snapshot.base import BASE_STATE
 from sprawl.log.store import LogStore
 
 # The types of subscription records that only a slot's replicas have: progress, leases, group
 # members and committed offsets.
 _UNSHARED_TYPES: Final = b"pqlcoide"
-# The state that a slot snapshot installed.
-_SNAPSHOT_BASE: Final = b"base:"
 
 
 def checkpoint_changes(
@@ -49,6 +48,6 @@ def _keys_of_slot(store: LogStore, slot: int) -> Iterator[bytes]:
     number = slot.to_bytes(2, "big")
     yield COVER_STATE + number
     yield from store.state_names(COLD_STATE + number)
-    yield from store.state_names(_SNAPSHOT_BASE + number)
+    yield from store.state_names(BASE_STATE + number)
     (prefix,) = subscription_states({b"/" + number: b""})
     yield from (name for name in store.state_names(prefix) if name[len(prefix)] in _UNSHARED_TYPES)

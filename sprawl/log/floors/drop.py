@@ -93,7 +93,7 @@ class SlotFloors:
             self._replicas.prepare_drop(slots)
             self._on_changed()
             ends = self._ends(slots)
-            floor_lsn = await disk.sealer.seal_until_now(self._unblock_sealing)
+            floor_lsn = await disk.sealer.seal_until_now(self.unblock_sealing)
             if self._ends(slots) != ends or not is_allowed():
                 raise Unavailable("the slots are in use again", retry_after_s=1)
             partitions = set(self._replicas.drop_slots(slots))
@@ -115,7 +115,8 @@ class SlotFloors:
     def _ends(self, slots: Sequence[int] | None) -> dict[int, int]:
         return {slot: end for slot, _, _, end, *_ in self._replicas.positions(slots)}
 
-    def _unblock_sealing(self) -> bool:
+    def unblock_sealing(self) -> bool:
+        """Re-append uncommitted entries, so that sealing needs no quorum. False if it must wait."""
         is_moved = self._replicas.unblock_sealing()
         self._on_changed()
         return is_moved

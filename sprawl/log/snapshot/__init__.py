@@ -1,1 +1,1 @@
-"""Snapshot transfer: copy a whole log from one node to another."""
+"""Slot snapshots for replicas, and copies of a whole log for backups."""

@@ -1,11 +1,11 @@
-"""Receive a copy of another node's log, and install it at the next startup.
+"""Write a whole log, as a backup or to replace a corrupt one, and install it at startup.
 
 The existing log is untouched until the copy is synced and has passed the startup checks, so a crash
 leaves either the old log or the new one. Everything here blocks. See docs/design/replication.md.
 
 ``copy/`` is a transfer in progress, ``copied/`` a complete one, and ``log.old`` the log being
-replaced. If ``copied/keeps`` exists, the old log is quarantined as ``log.damaged`` until a real
-copy arrives. ``log.damaged.N`` is left for the operator to delete.
+replaced. If ``copied/keeps`` exists, the old log is quarantined as ``log.damaged`` until its
+slots are restored. ``log.damaged.N`` is left for the operator to delete.
 """
 
 import shutil
@@ -21,10 +21,11 @@ from sprawl.log.filesystem import sync_folder
 from sprawl.log.journal import JOURNAL_NAME, make_journal
 from sprawl.log.recovery import (
     FORGOTTEN_STATE,
+    INSTALL_STATE,
+    LOG_ID_STATE,
     LOST_REPLICA,
     SHARED_REPLICA,
     UNVERIFIED_STATE,
-    damaged_ranges,
     find_log,
 )
 from sprawl.log.starts import START_STATE, Starts, start_state
@@ -36,15 +37,16 @@ _OLD_NAME: Final = "log.old"
 _DAMAGED_NAME: Final = "log.damaged"
 _KEEPS_NAME: Final = "keeps"
 # State records that describe the sender itself and are not copied.
-_OWN_STATES: Final = frozenset({START_STATE, REPLICA_STATE, FORGOTTEN_STATE, UNVERIFIED_STATE})
+_OWN_STATES: Final = frozenset(
+    {START_STATE, REPLICA_STATE, FORGOTTEN_STATE, UNVERIFIED_STATE, INSTALL_STATE, LOG_ID_STATE}
+)
 
 
 class LogCopy:
     """An incoming copy of a log. It is thread-safe and must always be closed.
 
-    ``directory`` is the locked data directory and ``start`` the current boot number. ``is_strict``
-    rejects a copy with any corruption. ``keeps_log`` quarantines the replaced log instead of
-    deleting it. ``is_volatile`` skips all syncs.
+    ``directory`` is the locked data directory and ``start`` the current boot number. ``keeps_log``
+    quarantines the replaced log instead of deleting it.
     """
 
     def __init__(
@@ -53,13 +55,10 @@ class LogCopy:
         start: int,
         clock: Clock,
         *,
-        is_strict: bool = False,
         keeps_log: bool = False,
-        is_volatile: bool = False,
     ) -> None:
         # A cancelled task may close the store while a thread is writing, which would crash LMDB.
         self._lock = threading.Lock()
-        self._is_strict = is_strict
         self._directory = directory
         self._start = start
         self._folder = directory / _COPY_NAME
@@ -67,9 +66,7 @@ class LogCopy:
         self._folder.mkdir(mode=0o700)
         if keeps_log:
             (self._folder / _KEEPS_NAME).touch()
-        self._store = LogStore(
-            self._folder, disk_bytes_max=0, is_new=True, clock=clock, is_volatile=is_volatile
-        )
+        self._store = LogStore(self._folder, disk_bytes_max=0, is_new=True, clock=clock)
 
     def put(self, database: Database, entries: Sequence[tuple[bytes, bytes]]) -> None:
         """Write and sync a page of the sender's key-value pairs. Raises DiskFull."""
@@ -117,8 +114,6 @@ class LogCopy:
         )
         if find_log(store, Starts(self._start + 1, self._start, was_clean=True)).lost:
             raise LogDamaged("the received copy of the log is damaged")
-        if self._is_strict and damaged_ranges(store, store.cut_lsn(), end_lsn):
-            raise LogDamaged("the log of the other node is damaged, too")
         store.close()
         copied = self._directory / _COPIED_NAME
         shutil.rmtree(copied, ignore_errors=True)

@@ -1,9 +1,9 @@
-"""Serve a full copy of the log to another node, as pages of the three raw databases.
+"""Serve a full copy of the log for a backup, as pages of the three raw databases.
 
 From ``begin`` until the receiver goes idle, windows are deleted or cleaned only if space runs low.
 If the oldest windows are deleted anyway, a second pass over the state records sends their
 checkpoint. Any other change fails the transfer. The copy ends with a window that includes
-everything appended before ``seal``. See docs/design/replication.md.
+everything appended before ``seal``.
 """
 
 from bisect import bisect_left

@@ -1,4 +1,4 @@
-"""Snapshot transfer of a live log: a node that starts from the copy has the sender's state."""
+"""Copy of a live log, as for a backup: a node that starts from the copy has the sender's state."""
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -9,8 +9,7 @@ import pytest
 
 from sprawl._native import Replicas
 from sprawl.clock import SystemClock
-from sprawl.cluster.replication import snapshot_rpc
-from sprawl.errors import LinkBroken, LogDamaged, Unavailable
+from sprawl.errors import LogDamaged, Unavailable
 from sprawl.log.checkpoint import TOPIC_STATE, load_subscriptions
 from sprawl.log.snapshot import receive as receive_module
 from sprawl.log.snapshot import send as send_module
@@ -20,10 +19,6 @@ from tests.unit.log.test_cleaning import SECOND, House
 from tests.unit.log.test_recovery import LOST_OFFSETS
 
 TOPICS = ("busy", "quiet", "gone", "short", "shown")
-
-
-async def in_place(work: Callable[[], None]) -> None:
-    work()
 
 
 async def lived(directory: Path, rng: Random) -> House:
@@ -90,18 +85,29 @@ async def copied(
     between: Callable[[], Awaitable[None]],
     start: int = 1,
     *,
-    is_strict: bool = False,
     who: str = "b",
 ) -> None:
     """Copy a log, calling ``between`` before each response."""
-    copy = LogCopy(directory, start, house.tier._clock, is_strict=is_strict)
+    copy, sender = LogCopy(directory, start, house.tier._clock), house.tier.backups._snapshots
 
-    async def ask(request: bytes) -> bytes:
+    async def ask(step, *arguments):
         await between()
-        return await snapshot_rpc.handle_request(house.tier.snapshots, who, request)
+        return await step(who, *arguments)
+
+    async def download(database):
+        after = b""
+        while page := await ask(sender.entries, database, after):
+            copy.put(database, page)
+            after = page[-1][0]
 
     try:
-        await snapshot_rpc.download(copy, ask, in_place)
+        house.tier.backups._session = who
+        settled_lsn = await ask(sender.begin)
+        await download("state")
+        end_lsn = await ask(sender.seal, lambda: False)
+        for database in ("index", "log", "state"):
+            await download(database)
+        copy.finish(settled_lsn, end_lsn, await ask(sender.end))
     finally:
         copy.close()
 
@@ -136,7 +142,6 @@ def test_copy_matches_the_source_and_continues_replicating(
                 await house.tier.evict_memory()
                 await house.tier.compact(60)
 
-        assert not await house.tier.is_replayable()
         await copied(house, second, between)
         assert (dropped > 0) == is_full
         install_copy(second)
@@ -243,10 +248,10 @@ def test_transfer_fails_if_copied_data_changes(tmp_path: Path) -> None:
         # A failed transfer does not block the next receiver.
         await copied(house, second, nothing, who="c")
         with pytest.raises(Unavailable, match="no snapshot transfer"):
-            await house.tier.snapshots.entries("c", "log", b"")
-        await house.tier.snapshots.begin("b")
+            await house.tier.backups._snapshots.entries("c", "log", b"")
+        await house.tier.backups._snapshots.begin("b")
         with pytest.raises(Unavailable, match="another node"):
-            await house.tier.snapshots.begin("c")
+            await house.tier.backups._snapshots.begin("c")
         await house.tier.stop()
 
     asyncio.run(live())
@@ -257,7 +262,7 @@ def test_transfer_fails_if_the_receiver_misses_deleted_windows(tmp_path: Path) -
 
     async def live() -> None:
         house = await with_windows(tmp_path, 3)
-        sender, maintenance = house.tier.snapshots, house.tier.maintenance
+        sender, maintenance = house.tier.backups._snapshots, house.tier.maintenance
         for is_told in (True, False):
             await sender.begin("b")
             await sender.seal("b", lambda: False)
@@ -281,7 +286,7 @@ def test_copy_start_is_frozen_at_the_final_state_pass(
 
     async def live() -> None:
         house = await with_windows(tmp_path, 4)
-        sender, maintenance = house.tier.snapshots, house.tier.maintenance
+        sender, maintenance = house.tier.backups._snapshots, house.tier.maintenance
         await sender.begin("b")
         await sender.seal("b", lambda: False)
         await maintenance._drop(house.tier.windows.all[0], house.engine.discard_value)
@@ -305,7 +310,7 @@ def test_topic_purged_during_a_transfer_is_not_resurrected(tmp_path: Path) -> No
 
     async def live() -> None:
         house = await with_windows(tmp_path, 3)
-        sender, maintenance = house.tier.snapshots, house.tier.maintenance
+        sender, maintenance = house.tier.backups._snapshots, house.tier.maintenance
         await maintenance._drop(house.tier.windows.all[0], house.engine.discard_value)
         (name,) = house.tier.store.state_names(TOPIC_STATE)
         await sender.begin("b")
@@ -358,12 +363,6 @@ def test_abandoned_copy_leaves_no_files(tmp_path: Path) -> None:
     copy.put("state", [(b"key", b"value")])
     copy.remove()
     assert list(tmp_path.iterdir()) == []
-
-
-@pytest.mark.parametrize("body", [b"", b"\x91\x05", b"\x93\x02\xa3abc\xc4\x00"])
-def test_malformed_request_breaks_the_link(body: bytes) -> None:
-    with pytest.raises(LinkBroken):
-        asyncio.run(snapshot_rpc.handle_request(None, "b", body))  # type: ignore[arg-type]
 
 
 def test_corrupt_replica_stays_empty_until_a_snapshot_arrives(tmp_path: Path) -> None:
@@ -427,32 +426,6 @@ def test_corrupt_log_without_other_copies_is_not_replaced(tmp_path: Path) -> Non
 
     asyncio.run(live())
     assert [path.name for path in tmp_path.iterdir()] == ["log"]
-
-
-def test_strict_copy_rejects_a_corrupt_source(tmp_path: Path) -> None:
-    first, second = tmp_path / "first", tmp_path / "second"
-    first.mkdir()
-    second.mkdir()
-
-    async def live() -> None:
-        house = House(first, 1)
-        house.open()
-        await house.publish("t", 3)
-        await house.tier.evict_memory()
-        await house.tier.stop()
-        data = (first / "log/data.mdb").read_bytes()
-        (first / "log/data.mdb").write_bytes(data.replace(b"2....", b"3...."))
-        house = House(first, 2)
-        house.open()
-        with pytest.raises(LogDamaged, match="damaged, too"):
-            await copied(house, second, nothing, is_strict=True)
-        install_copy(second)
-        assert list(second.iterdir()) == []
-        # A node without any data accepts a partly corrupt copy.
-        await copied(house, second, nothing)
-        await house.tier.stop()
-
-    asyncio.run(live())
 
 
 def test_copy_grows_its_memory_map(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

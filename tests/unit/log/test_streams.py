@@ -39,7 +39,6 @@ def test_entries_are_returned_in_sequence_order(tmp_path: Path, bytes_max: int) 
                 parts, sequence = parts + part, after
             assert parts == whole
             assert await house.tier.lookups.read_stream(slot, end, end + 1, bytes_max) is None
-            assert await house.tier.is_replayable()
         finally:
             await house.tier.stop()
 

@@ -1,7 +1,7 @@
 """A seeded test cluster of real logs and replicators, with a fake network, disks and Raft.
 
-Syncs, messages and table updates are delayed at random, connections drop, and nodes sometimes
-restart from a snapshot. Once everything is delivered, exactly one node must be the coordinator, and
+Syncs, messages and table updates are delayed at random, and connections drop.
+Once everything is delivered, exactly one node must be the coordinator, and
 it must have every acknowledged message exactly once.
 """
 
@@ -27,6 +27,7 @@ from sprawl.cluster.control.state_machine import Machine
 from sprawl.cluster.links import Channel
 from sprawl.cluster.replication.effects import ReadRange
 from sprawl.cluster.replication.replicator import Replicator
+from sprawl.cluster.replication.snapshot_state import Step
 from sprawl.node.replica_storage import replay
 
 NAMES = ("a", "b", "c")
@@ -112,8 +113,8 @@ class ReplicaNode:
     def read(self, node_id: str, wanted: ReadRange) -> None:
         raise AssertionError(f"unexpected disk read for {node_id}: {wanted}")
 
-    def require_snapshot(self, node_id: str) -> None:
-        raise AssertionError(f"unexpected snapshot for {node_id}")
+    def run_snapshot_step(self, step: Step) -> None:
+        raise AssertionError(f"unexpected snapshot step {step}")
 
     def route(self, table: SlotTable) -> None:
         self.table = table
@@ -222,10 +223,8 @@ class World:
     # Most tests choose the leaders themselves.
     spreads_leaders = False
 
-    def __init__(self, seed: int, copies: float = 0.5) -> None:
-        """``copies`` is the relative frequency of snapshot transfers."""
+    def __init__(self, seed: int) -> None:
         self.rng = Random(seed)
-        self._weights = (20, 40, 60, 8, 0.5, copies, 4 * copies, 1)
         self.now_ns = 1_700_000_000_000_000_000
         self.links: dict[tuple[str, str], dict[Channel, deque[bytes]]] = {}
         self.commands: list[tuple[str, Command]] = []
@@ -234,8 +233,6 @@ class World:
         self.leaders: set[tuple[str, str]] = set()
         self.dead: set[str] = set()
         self.draining: set[str] = set()
-        self.copying: dict[str, tuple[Node, int, int]] = {}
-        self.copied_count = 0
         self._machine = Machine()
         self._count = itertools.count(1)
         self.nodes = {name: Node(name, self) for name in NAMES}
@@ -298,39 +295,6 @@ class World:
         self.dead.add(name)
         self.raft_leader = self.rng.choice(self.living())
 
-    def begin_copy(self, name: str) -> None:
-        """Suspend a node and start a snapshot of the coordinator's current log."""
-        replicator = self.nodes[name].replicator
-        coordinator = replicator.context.remote_coordinator
-        if name in self.copying or coordinator is None:
-            return
-        # The real driver also requests consolidation first.
-        self.nodes[coordinator].replicator.leadership.consolidate()
-        if replicator.suspend_for_snapshot(coordinator):
-            source = self.nodes[coordinator]
-            assert source.table is not None
-            self.copying[name] = source, source.engine.head_lsn(), source.table.epoch(0)
-
-    def end_copy(self, name: str) -> None:
-        """Restart a node from its snapshot, or resume if the snapshot is not fully committed."""
-        source, end_lsn, epoch = self.copying.pop(name)
-        assert source.table is not None
-        is_coordinator = source.serves and source.table.epoch(0) == epoch
-        is_committed = len(source.disk) >= end_lsn and not Replicas(source.engine).awaited_bytes
-        if source.name in self.dead or not is_coordinator or not is_committed:
-            self.nodes[name].replicator.resume()
-            return
-        others = [other for other in self.living() if other != name]
-        for other in others:
-            self.cut(name, other)
-        self.commands = [one for one in self.commands if one[0] != name]
-        self.nodes[name] = Node(name, self, source.disk[:end_lsn])
-        self.copied_count += 1
-        self.learn(name)
-        self.nodes[name].replicator.metadata_caught_up()
-        for other in others:
-            self.connect(name, other)
-
     def deliver(self, one: str, other: str, channel: Channel) -> bool:
         sent = self.links.get((one, other))
         if sent is None or not sent[channel]:
@@ -365,7 +329,7 @@ class World:
         self.now_ns += 1_000_000
         rng = self.rng
         name = rng.choice(self.living())
-        match rng.choices(range(8), self._weights)[0]:
+        match rng.choices(range(6), (20, 40, 60, 8, 0.5, 1))[0]:
             case 0:
                 node, topic = self.nodes[name], rng.choice(TOPICS)
                 if node.leads(topic):
@@ -386,10 +350,6 @@ class World:
                 elif one != other:
                     self.connect(one, other)
             case 5:
-                self.begin_copy(name)
-            case 6 if name in self.copying:
-                self.end_copy(name)
-            case 7:
                 slots = {slot_of(topic, 0) for topic in rng.sample(TOPICS, rng.randint(1, 3))}
                 if self.nodes[name].replicator.leadership.may_balance:
                     self.nodes[name].replicator.leadership.move(slots, rng.choice(NAMES))
@@ -408,8 +368,6 @@ class World:
         for one, other in itertools.combinations(self.living(), 2):
             if (one, other) not in self.links:
                 self.connect(one, other)
-        for name in tuple(self.copying):
-            self.end_copy(name)
         for _ in range(400):
             self.turn()
             serving = self.serving()

@@ -17,7 +17,7 @@ def _pump(world: World, slow: tuple[str, ...] = ()) -> None:
 
 
 def test_draining_election_winner_transfers_leadership_after_catch_up() -> None:
-    world = World(1, copies=0)
+    world = World(1)
     coordinator = world.heal()
     _pump(world)
     drained, other = (name for name in world.nodes if name != coordinator)
@@ -38,7 +38,7 @@ def test_draining_election_winner_transfers_leadership_after_catch_up() -> None:
 
 
 def test_leader_without_bucket_access_transfers_all_slots() -> None:
-    world = World(1, copies=0)
+    world = World(1)
     coordinator = world.heal()
     _pump(world)
     able = max(name for name in world.nodes if name != coordinator)
@@ -50,7 +50,7 @@ def test_leader_without_bucket_access_transfers_all_slots() -> None:
 
 
 def test_leadership_does_not_bounce_between_two_draining_nodes() -> None:
-    world = World(1, copies=0)
+    world = World(1)
     coordinator = world.heal()
     _pump(world)
     drained = [name for name in world.nodes if name != coordinator]
@@ -69,7 +69,7 @@ def test_leadership_does_not_bounce_between_two_draining_nodes() -> None:
 
 @pytest.mark.parametrize("is_taken", [True, False])
 def test_subscriptions_are_paused_during_a_leadership_transfer(is_taken: bool) -> None:
-    world = World(1, copies=0)
+    world = World(1)
     coordinator = world.heal()
     _pump(world)
     successor = min(world.nodes.keys() - {coordinator})

@@ -14,16 +14,14 @@ from sprawl.cluster.control import ClusterState
 from sprawl.cluster.control.commands import (
     FEATURE_PRUNING,
     FEATURE_QUORUM,
-    FEATURE_STORAGE_NODES,
-    Join,
     Member,
     SetFeatureLevel,
 )
-from sprawl.cluster.control.state_machine import Outcome
 from sprawl.cluster.links import Channel
+from sprawl.cluster.placement import PlacedNode
 from sprawl.cluster.replication import Replication, driver
-from sprawl.errors import LogDamaged, Unavailable
-from sprawl.limits import REPLICA_MESSAGE_BYTES, SLOTS_COUNT, STORAGE_NODES_MAX
+from sprawl.errors import Unavailable
+from sprawl.limits import REPLICA_MESSAGE_BYTES, SLOTS_COUNT
 from tests.unit.cluster.links.nodes import Node, spawn, until
 
 
@@ -46,7 +44,7 @@ def replication_of(node: Node, **members: object) -> Replication:
         may_lack_entries=False,
         bucket_failover_nodes=frozenset(),
         is_volatile=False,
-        snapshot_source=None,
+        snapshots=Mock(bytes_per_second=0, saved_state=b"", is_lost=False, corrupt_slots=lambda: 0),
         head_lsn=0,
         claim=b"",
         refusal=AsyncMock(return_value=""),
@@ -66,6 +64,13 @@ def replication_of(node: Node, **members: object) -> Replication:
     )
 
 
+def state_of(table: SlotTable) -> ClusterState:
+    """Return the coordinator's state, in which the replicas of slot 0 are the placed nodes."""
+    members = {name: Member(name, "h", 1, 2, 1) for name in table.members}
+    placed = tuple(PlacedNode(table.members[at], "", "") for at in table.replicas(0))
+    return ClusterState("a", "c1", members, table, leader_id="a", placement=placed)
+
+
 async def test_request_is_retried_after_a_non_utf8_response(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -83,7 +88,7 @@ async def test_request_is_retried_after_a_non_utf8_response(
         coordinator.connect(node)
     replication = replication_of(coordinator, is_replica=False)
     table = SlotTable(["a", "b", "c"], [(0, 1, [0], 1)] * SLOTS_COUNT, 1)
-    replication.learn(ClusterState("a", "c1", table=table, leader_id="a"), ())
+    replication.learn(state_of(table), ())
     running = spawn("replication", replication.run())
     try:
         await until(lambda: len(asked) > 4 or running.done())
@@ -118,12 +123,11 @@ async def test_unassigned_node_is_invited_to_replace_a_removed_replica(
         is_replica=False,
         become_replica=AsyncMock(),
         take_over=Mock(),
-        is_whole=AsyncMock(return_value=True),
         on_replicated=Mock(),
     )
     # The third replica was removed, and another node has joined.
     table = SlotTable(["a", "b", "d"], [(0, 1, [0, 1], 0b11)] * SLOTS_COUNT, 1)
-    replication.learn(ClusterState("a", "c1", table=table, leader_id="a"), ())
+    replication.learn(state_of(table), ())
     running = spawn("replication", replication.run())
     try:
         await until(lambda: driver._REPLICATE in asked["d"] or running.done())
@@ -166,93 +170,6 @@ async def test_spare_node_is_throttled_only_under_light_traffic(
         await other.links.stop()
 
 
-async def test_failed_snapshot_does_not_block_other_candidates(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(driver, "_INVITE_S", 0.01)
-    nodes = [await Node(name).start() for name in "abcd"]
-    coordinator, *others = nodes
-    held: set[str] = set()
-
-    def responder(name: str) -> Callable[[str, bytes], bytes]:
-        def response(_: str, request: bytes) -> bytes:
-            if request == driver._REPLICATE:
-                held.add(name)
-            return driver._FAILED.encode() if name == "b" and request == driver._PREPARE else b""
-
-        return response
-
-    for name, node in zip("bcd", others, strict=True):
-        node.links.on_request(Channel.ACKS, responder(name))
-        coordinator.connect(node)
-    replication = replication_of(
-        coordinator,
-        is_replica=False,
-        become_replica=AsyncMock(),
-        is_whole=AsyncMock(return_value=False),
-        on_replicated=Mock(),
-    )
-    table = SlotTable(["a", "b", "c", "d"], [(0, 1, [0], 1)] * SLOTS_COUNT, 1)
-    replication.learn(ClusterState("a", "c1", table=table, leader_id="a"), ())
-    running = spawn("replication", replication.run())
-    try:
-        await until(lambda: held == {"c", "d"} or running.done())
-        assert not running.done()
-    finally:
-        running.cancel()
-        for node in nodes:
-            await node.links.stop()
-
-
-async def test_feature_level_rises_for_a_fourth_storage_node() -> None:
-    nodes = [await Node(name).start() for name in "ad"]
-    coordinator, fourth = nodes
-    responses, asked = [b"", *2 * [b"it has no disk tier"]], list[bytes]()
-
-    def response(_: str, request: bytes) -> bytes:
-        asked.append(request)
-        return responses.pop()
-
-    fourth.links.on_request(Channel.ACKS, response)
-    coordinator.connect(fourth)
-    replication = replication_of(
-        coordinator,
-        is_replica=False,
-        is_shared=True,
-        is_whole=AsyncMock(return_value=True),
-        take_over=Mock(),
-        on_replicated=Mock(),
-    )
-    agree = replication._agree
-    assert isinstance(agree, AsyncMock)
-    table = SlotTable(["a", "b", "c", "d"], [(0, 1, [0, 1, 2], 0b111)] * SLOTS_COUNT, 1)
-
-    def learn(level: int) -> None:
-        members = {name: Member(name, "h", 1, 1, 1, FEATURE_PRUNING) for name in "abcd"}
-        state = ClusterState(
-            "a", "c1", members=members, table=table, feature_level=level, leader_id="a"
-        )
-        replication.learn(state, ())
-
-    try:
-        learn(1)
-        await until(lambda: replication.may_balance and "d" in coordinator.links.node_ids)
-        # A proposal from the first call would be visible after the second.
-        for _ in range(2):
-            await replication._invite()
-        assert asked == [driver._CAN_REPLICATE] * 2
-        assert not agree.called
-        await replication._invite()
-        await until(lambda: agree.called)
-        agree.assert_called_once_with(SetFeatureLevel(FEATURE_PRUNING))
-        assert asked == [driver._CAN_REPLICATE] * 3
-        learn(FEATURE_PRUNING)
-        assert replication._admissible_counts() == range(1, STORAGE_NODES_MAX - 2)
-    finally:
-        for node in nodes:
-            await node.links.stop()
-
-
 async def test_quorum_level_is_enabled_on_first_use() -> None:
     node = await Node("a").start()
     replication = replication_of(
@@ -285,152 +202,6 @@ async def test_quorum_level_is_enabled_on_first_use() -> None:
         assert engine.ask_quorum()
     finally:
         await node.links.stop()
-
-
-async def replica_and_coordinator(new_copy: Mock) -> list[Node]:
-    """Start follower a and coordinator b. Node a creates snapshots with ``new_copy``."""
-    nodes = [await Node(name).start() for name in "ab"]
-    replica, coordinator = nodes
-    replication = replication_of(
-        replica,
-        is_replica=True,
-        is_shared=True,
-        is_empty=False,
-        new_copy=new_copy,
-        on_replicated=Mock(),
-    )
-    table = SlotTable(["a", "b", "c"], [(1, 1, [0, 1, 2], 0b111)] * SLOTS_COUNT, 1)
-    replication.learn(ClusterState("a", "c1", table=table, leader_id="b"), ())
-    replication.begin()
-    coordinator.connect(replica)
-    return nodes
-
-
-async def test_replica_keeps_its_log_if_the_snapshot_source_is_corrupt(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(driver, "_COPY_AGAIN_S", 0)
-    new_copy = Mock(side_effect=LogDamaged("the log of the other node is damaged, too"))
-    nodes = await replica_and_coordinator(new_copy)
-    coordinator = nodes[1]
-    try:
-        await until(lambda: "a" in coordinator.links.node_ids)
-
-        async def renew() -> bytes:
-            return await coordinator.links.call("a", Channel.ACKS, b"\1\x09\0\0", 60)
-
-        assert await renew() == b"it gets a copy of the log"
-        async with asyncio.timeout(60):
-            while await renew():
-                # The first attempt has not ended.
-                await asyncio.sleep(0)
-        new_copy.assert_called_once_with(is_strict=True)
-    finally:
-        for node in nodes:
-            await node.links.stop()
-
-
-async def test_transient_snapshot_failures_are_retried_without_backoff(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(driver, "_COPY_AGAIN_S", 0.001)
-    new_copy = Mock(side_effect=Unavailable("a part of what is copied has changed or gone"))
-    nodes = await replica_and_coordinator(new_copy)
-    coordinator = nodes[1]
-    try:
-        await until(lambda: "a" in coordinator.links.node_ids)
-        # With exponential backoff, the last delay would be hours.
-        async with asyncio.timeout(60):
-            while new_copy.call_count < 25:
-                response = await coordinator.links.call(
-                    "a", Channel.ACKS, driver._FETCH_SNAPSHOT, 60
-                )
-                # That response would make the coordinator wait for minutes.
-                assert response.decode() != driver._FAILED
-    finally:
-        for node in nodes:
-            await node.links.stop()
-
-
-async def test_unassigned_node_fetches_a_snapshot_without_consolidation() -> None:
-    nodes = [await Node(name).start() for name in "abd"]
-    leader, coordinator, late = nodes
-    asked: list[str] = []
-    entries = [(1, 1, [0, 1, 2], 0b111)] + [(0, 1, [0, 1, 2], 0b111)] * (SLOTS_COUNT - 1)
-    table = SlotTable(["a", "b", "c", "d"], entries, 1)
-    members = {name: Member(name, "h", 1, 1, 1, FEATURE_STORAGE_NODES) for name in "abcd"}
-
-    def responder(name: str) -> Callable[[str, bytes], bytes]:
-        def response(sender: str, _: bytes) -> bytes:
-            asked.append(f"{sender} asks {name}")
-            # An empty response aborts the snapshot.
-            return b""
-
-        return response
-
-    coordinator.links.on_request(Channel.ACKS, responder("the coordinator"))
-    replications = []
-    for node in (leader, late):
-        replication = replication_of(
-            node,
-            is_replica=True,
-            is_shared=True,
-            is_empty=False,
-            new_copy=Mock(),
-            on_replicated=Mock(),
-        )
-        name = node.node_id
-        state = ClusterState(
-            name,
-            "c1",
-            members=members,
-            table=table,
-            feature_level=FEATURE_STORAGE_NODES,
-            leader_id="b",
-        )
-        replication.learn(state, ())
-        replication.begin()
-        replications.append(replication)
-    coordinator.links.on_request(Channel.REPLICATION, responder("for the log of the coordinator"))
-    agree = replications[1]._agree
-    assert isinstance(agree, AsyncMock)
-    agree.return_value = Outcome("ok", count=SLOTS_COUNT)
-    coordinator.connect(leader)
-    coordinator.connect(late)
-    leader.connect(late)
-    try:
-        await until(lambda: all(len(node.links.node_ids) == 2 for node in nodes))
-        replications[0].require_snapshot("d")
-        await until(lambda: asked)
-        assert asked == ["d asks for the log of the coordinator"]
-        agree.assert_called_once_with(Join(members["d"]))
-    finally:
-        for node in nodes:
-            await node.links.stop()
-
-
-async def test_two_replicas_fetch_snapshots_one_at_a_time() -> None:
-    nodes = [await Node(name).start() for name in "abc"]
-    coordinator, second, third = nodes
-    replication = replication_of(coordinator, is_replica=True, is_shared=True)
-    table = SlotTable(["a", "b", "c"], [(0, 1, [0, 1, 2], 0b111)] * SLOTS_COUNT, 1)
-    replication.learn(ClusterState("a", "c1", table=table, leader_id="a"), ())
-    coordinator.connect(second)
-    try:
-        await until(lambda: coordinator.links.node_ids == ("b",))
-        replication._needs_snapshot["b"] = None
-        # Nothing can be committed without b in any case.
-        assert replication._may_suspend("b")
-        coordinator.connect(third)
-        await until(lambda: len(coordinator.links.node_ids) == 2)
-        assert replication._may_suspend("b")
-        # Now c needs a snapshot too.
-        replication._needs_snapshot["c"] = None
-        assert replication._may_suspend("b")
-        assert not replication._may_suspend("c")
-    finally:
-        for node in nodes:
-            await node.links.stop()
 
 
 async def test_leader_changes_update_served_slots_and_suspend_retention() -> None:

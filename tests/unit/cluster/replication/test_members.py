@@ -160,14 +160,6 @@ def test_leader_can_become_the_only_replica(world: Changing) -> None:
     world.check_kept("a")
 
 
-def test_coordinator_without_other_replicas_is_not_replaced(new_world: Changing) -> None:
-    new_world.nodes["b"].replicator.leadership.replace_coordinator()
-    assert not new_world.commands
-    new_world.pump("abc", 40)
-    new_world.nodes["b"].replicator.leadership.replace_coordinator()
-    assert new_world.commands
-
-
 @pytest.mark.parametrize("is_removed", [True, False])
 def test_lost_learner_is_replaced_by_another_node(
     new_world: Changing, monkeypatch: pytest.MonkeyPatch, *, is_removed: bool

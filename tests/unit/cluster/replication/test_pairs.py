@@ -14,7 +14,7 @@ def _pair(seed: int, monkeypatch: pytest.MonkeyPatch) -> World:
     """Return a cluster in which a and b replicate all slots and a leads them."""
     monkeypatch.setattr(nodes, "NAMES", ("a", "b"))
     monkeypatch.setattr(nodes, "STORAGE_COUNT", 2)
-    world = World(seed, copies=0)
+    world = World(seed)
     _until(world, {"a", "b"})
     return world
 

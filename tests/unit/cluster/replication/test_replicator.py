@@ -35,33 +35,6 @@ def test_acked_messages_survive_the_loss_of_the_leader(
     world.check_kept(successor)
 
 
-def test_node_sends_no_acks_during_a_snapshot_transfer() -> None:
-    world = World(1)
-    coordinator = world.heal()
-    one, other = (name for name in world.nodes if name != coordinator)
-    world.cut(coordinator, other)
-    assert world.nodes[one].engine.is_in_sync
-    world.begin_copy(one)
-    # Its log is going stale, so it must not serve reads.
-    assert not world.nodes[one].engine.is_in_sync
-    world.nodes[coordinator].publish("two", "late")
-    for _ in range(20):
-        world.turn()
-    assert world.nodes[coordinator].waiting
-    # The snapshot is rejected while an entry is uncommitted, so the node resumes and acks it.
-    world.end_copy(one)
-    assert world.copied_count == 0
-    for _ in range(20):
-        world.turn()
-    assert not world.nodes[coordinator].waiting
-    assert world.nodes[one].engine.is_in_sync
-    world.begin_copy(one)
-    world.end_copy(one)
-    assert world.copied_count == 1
-    world.kill(coordinator)
-    world.check_kept(world.heal())
-
-
 def test_replica_knows_whether_its_log_is_redundant() -> None:
     world = World(1)
     one = world.nodes["a"].replicator
@@ -72,20 +45,6 @@ def test_replica_knows_whether_its_log_is_redundant() -> None:
     for _ in range(40):
         world.turn()
     assert [node.replicator.is_redundant for node in world.nodes.values()] == [True] * 3
-
-
-def test_resume_without_suspension_does_not_interrupt_replication() -> None:
-    world = World(1)
-    coordinator = world.heal()
-    for _ in range(40):
-        # Let the followers send their fetch requests.
-        world.turn()
-    # As if a snapshot failed that the node had started before it became leader.
-    world.nodes[coordinator].replicator.resume()
-    world.nodes[coordinator].publish("two", "late")
-    for _ in range(20):
-        world.turn()
-    assert not world.nodes[coordinator].waiting
 
 
 def test_restarted_node_does_not_serve_its_previous_slots() -> None:

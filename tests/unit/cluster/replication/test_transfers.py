@@ -48,7 +48,7 @@ def leads(world: World) -> dict[str, int]:
     return count
 
 
-def test_coordinator_spreads_and_consolidates_leadership(world: World) -> None:
+def test_coordinator_spreads_leadership(world: World) -> None:
     coordinator = world.nodes["a"].replicator
     coordinator.leadership.move(range(1_000, 3_000), "b")
     for _ in range(10):
@@ -59,12 +59,6 @@ def test_coordinator_spreads_and_consolidates_leadership(world: World) -> None:
     # Node c received slots from both b and the coordinator.
     assert leads(world) == {"a": 1_096, "b": 1_000, "c": 2_000}
     assert coordinator.leadership.may_balance
-    coordinator.leadership.consolidate()
-    for _ in range(40):
-        world.turn()
-    assert leads(world) == {"a": 4_096, "b": 0, "c": 0}
-    assert coordinator.context.assignments.has_single_leader
-    assert not coordinator.leadership.may_balance
 
 
 def test_transfer_to_an_unresponsive_node_is_aborted(world: World) -> None:

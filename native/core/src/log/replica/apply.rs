@@ -19,7 +19,7 @@ use super::super::partition::Entry;
 use super::super::restore::state_bytes_max;
 use super::super::time::{millis, seconds};
 use super::super::{Log, TopicRecord};
-use super::{finish_creation, Location, Role, Stream, Uncommitted, OPEN_BYTES_MAX};
+use super::{finish_creation, Location, Role, Uncommitted, OPEN_BYTES_MAX};
 use crate::batch::{self, Builder, Header, Keyed, Record};
 use crate::delay;
 use crate::disk::verify_all;
@@ -608,24 +608,6 @@ impl Log {
         if head - oldest_lsn > 2 * bytes {
             self.relocate_uncommitted();
         }
-    }
-
-    /// Re-appends uncommitted envelopes now, so that everything before them can be sealed into a
-    /// snapshot for `peer`, without which they may never commit. Returns `false` if that is unsafe,
-    /// as when an earlier ack from the peer may have counted toward them.
-    pub fn carry_for(&mut self, peer: u16, now_ns: i64) -> bool {
-        self.seal(now_ns);
-        let Some(replicas) = self.replicas.as_deref() else { return true };
-        let may_count = |stream: &Stream| {
-            let Some(open) = stream.uncommitted.front() else { return false };
-            let Role::Leading(followers) = &stream.role else { return true };
-            let follower = followers.iter().find(|follower| follower.peer == peer);
-            // A follower that has not reported in this epoch may have everything from earlier
-            // epochs.
-            follower
-                .is_none_or(|follower| follower.max_reported.unwrap_or(stream.initial_end) > open.sequence)
-        };
-        !replicas.streams.iter().flatten().any(|stream| may_count(stream)) && self.relocate_uncommitted()
     }
 
     /// Re-appends all uncommitted envelopes. Returns `false` if they cannot be moved yet.

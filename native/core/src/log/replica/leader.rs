@@ -29,7 +29,6 @@ impl Follower {
             next: None,
             end: 0,
             synced: 0,
-            max_reported: None,
             is_send_queued: false,
             high_watermark: 0,
             is_watermark_queued: false,
@@ -166,7 +165,6 @@ impl Log {
             let from = begin(&self.ends, entry);
             follower.next = Some(from);
             follower.has_acked &= entry.end >= follower.synced;
-            follower.max_reported.get_or_insert(from);
             // The synced position moves back only if the follower lost its disk.
             follower.synced = follower.synced.min(entry.end);
             follower.end = follower.end.min(entry.end);
@@ -189,7 +187,6 @@ impl Log {
             let (end, synced) = (entry.end.min(next), entry.synced.min(next));
             let (had, had_synced) = (follower.end, follower.synced);
             (follower.end, follower.synced) = (end.max(had), synced.max(had_synced));
-            follower.max_reported = follower.max_reported.max(Some(end));
             follower.has_acked = true;
             if synced > had_synced {
                 replicas.advance_high_watermark(entry.slot, &self.ends, shown);

@@ -107,9 +107,6 @@ struct Follower {
     /// The sequence after the last envelope that the follower has in memory.
     end: u64,
     synced: u64,
-    /// The highest log end that the follower has reported in this epoch, across reconnects. Its
-    /// acks cannot have counted toward anything later. `None` before its first report.
-    max_reported: Option<u64>,
     is_send_queued: bool,
     /// The last high watermark sent to the follower.
     high_watermark: u64,
@@ -614,9 +611,7 @@ impl Log {
                         if let Some(follower) = known {
                             follower.counts = counts;
                         } else {
-                            // The peer may already have been a follower in this epoch.
-                            let reach = Some(self.ends.next(slot));
-                            followers.push(Follower { max_reported: reach, ..Follower::new(peer, counts) });
+                            followers.push(Follower::new(peer, counts));
                         }
                     }
                 }
@@ -680,8 +675,8 @@ impl Log {
                 Role::Leading(followers) => {
                     led.push(slot);
                     for follower in followers.iter_mut().filter(|follower| follower.peer == peer) {
-                        let Follower { counts, synced, max_reported: reach, .. } = *follower;
-                        *follower = Follower { synced, max_reported: reach, ..Follower::new(peer, counts) };
+                        let Follower { counts, synced, .. } = *follower;
+                        *follower = Follower { synced, ..Follower::new(peer, counts) };
                     }
                 }
                 Role::Following(following) if following.leader == peer => {

@@ -1,0 +1,131 @@
+"""Runs the I/O of slot snapshots over peer links and the local storage, and schedules repairs."""
+
+import asyncio
+import logging
+from collections.abc import Collection
+from typing import Final, Protocol
+
+from msgspec import msgpack
+
+from sprawl.cluster.links import Channel, Links
+from sprawl.cluster.replication.replicator import Replicator
+from sprawl.cluster.replication.snapshot_state import (
+    UNKNOWN_POSITION,
+    Drop,
+    Fetch,
+    Install,
+    Save,
+    Step,
+)
+from sprawl.errors import SprawlError
+from sprawl.limits import SNAPSHOT_REPAIR_S, SNAPSHOT_TIMEOUT_S
+from sprawl.log.snapshot.pages import Page, Request, decode
+from sprawl.model import Slots
+
+_log: Final = logging.getLogger("sprawl.cluster")
+
+
+class SnapshotStorage(Protocol):
+    """The local storage, as snapshots use it. Changes are durable on return."""
+
+    @property
+    def bytes_per_second(self) -> int:
+        """The limit on the rate at which this node fetches snapshots, or 0."""
+
+    @property
+    def saved_state(self) -> bytes:
+        """The last argument of ``save`` before this start, or empty."""
+
+    @property
+    def is_lost(self) -> bool:
+        """Whether the log was discarded as corrupt, and has not been restored yet."""
+
+    def corrupt_slots(self) -> Slots:
+        """Return the slots whose local copy is known to be corrupt."""
+
+    async def read(self, receiver: str, request: Request) -> Page:
+        """Read a page for a peer."""
+
+    async def save(self, state: bytes) -> None:
+        """Store the receiver's state."""
+
+    async def drop(self, slots: Collection[int]) -> None:
+        """Discard the local data of slots."""
+
+    async def install(self, page: Page) -> None:
+        """Apply a peer's page."""
+
+    async def mark_restored(self) -> None:
+        """Record that a lost log has been fetched again."""
+
+
+class SnapshotDriver:
+    """Connects a replicator's ``SnapshotReceiver`` to the node, and serves other receivers."""
+
+    def __init__(self, replicator: Replicator, storage: SnapshotStorage, links: Links) -> None:
+        self._replicator = replicator
+        self._receiver = replicator.snapshots
+        self._storage = storage
+        self._links = links
+        self._repair_at_s: dict[int, float] = {}
+        self._last_error = ""
+        self._receiver.bytes_per_second = storage.bytes_per_second
+        self._receiver.restore(storage.saved_state, is_lost=storage.is_lost)
+
+    async def serve(self, node_id: str, body: bytes) -> bytes:
+        """Handle a peer's request for a page."""
+        request = decode(body, Request)
+        rejection = self._receiver.admit(node_id, request)
+        return msgpack.encode(rejection or await self._storage.read(node_id, request))
+
+    async def run_step(self, step: Step) -> None:
+        """Run a step, and report its outcome to the receiver."""
+        try:
+            page = await self._run(step)
+        except SprawlError as error:
+            if error.detail != self._last_error:
+                self._last_error = error.detail
+                _log.warning("A snapshot transfer failed and will be retried: %s", error.detail)
+            self._receiver.step_failed()
+        else:
+            self._receiver.step_finished(page)
+
+    async def _run(self, step: Step) -> Page | None:
+        match step:
+            case Fetch(source, request):
+                body = msgpack.encode(request)
+                body = await self._links.call(source, Channel.REPLICATION, body, SNAPSHOT_TIMEOUT_S)
+                return decode(body, Page)
+            case Save(state):
+                await self._storage.save(state)
+            case Drop(slots):
+                await self._storage.drop(slots)
+            case Install(page):
+                await self._storage.install(page)
+        return None
+
+    async def repair(self) -> None:
+        """Schedule snapshots of corrupt slots, and follow the recovery of a lost log."""
+        context, now_s = self._replicator.context, asyncio.get_running_loop().time()
+        corrupt = self._storage.corrupt_slots()
+        # If a snapshot did not repair a slot, retry only after a long delay.
+        self._repair_at_s = {
+            slot: at_s
+            for slot, at_s in self._repair_at_s.items()
+            if at_s > now_s and corrupt >> slot & 1
+        }
+        candidates = context.assignments.stored - self._repair_at_s.keys() if corrupt else ()
+        if context.is_active and (due := {slot for slot in candidates if corrupt >> slot & 1}):
+            _log.warning(
+                "%d slots are corrupt: repairing them once their replicas are up", len(due)
+            )
+            self._repair_at_s |= dict.fromkeys(due, now_s + SNAPSHOT_REPAIR_S)
+            self._receiver.sources.corrupt |= due
+        if not self._storage.is_lost:
+            return
+        if UNKNOWN_POSITION not in context.witnessed.values():
+            await self._storage.mark_restored()
+            _log.info("Restored the corrupt log from other replicas")
+        elif context.installing:
+            # Let the other of two nodes commit alone during the transfer.
+            self._replicator.leadership.withdraw()

@@ -1,0 +1,101 @@
+"""Decides which slots need a snapshot, and which replica should send it."""
+
+from collections.abc import Collection, Iterable
+
+from sprawl import limits
+from sprawl._native import Replicas
+from sprawl.cluster.replication.context import Context
+from sprawl.cluster.replication.local_assignments import SlotGroup
+from sprawl.cluster.replication.snapshot_state import Transfer
+from sprawl.log.snapshot.pages import Mode
+
+
+class SnapshotSources:
+    """Prefers a slot's leader, and tries its other replicas after a rejection."""
+
+    def __init__(self, context: Context, log: Replicas) -> None:
+        self._context = context
+        self._log = log
+        self.required: dict[int, tuple[int, int]] = {}
+        """The leader's epoch and the first sequence that it cannot ship, by slot."""
+        self.corrupt: set[int] = set()
+        """Slots whose local copy awaits repair."""
+        # The tick until which a (node, slot) is not asked again, and whether its copy is corrupt.
+        self._rejections: dict[tuple[str, int], tuple[int, bool]] = {}
+
+    def reject(self, node_id: str, slots: Iterable[int], *, is_corrupt: bool = False) -> None:
+        """Avoid a node as the source of ``slots`` for a while."""
+        ticks = limits.SNAPSHOT_CORRUPT_TICKS if is_corrupt else limits.SNAPSHOT_RETRY_TICKS
+        for slot in slots:
+            self._rejections[node_id, slot] = self._context.ticks + ticks, is_corrupt
+
+    def forget(self, slots: Iterable[int]) -> None:
+        """Record that the local data of ``slots`` was discarded."""
+        for slot in slots:
+            self.required.pop(slot, None)
+            self.corrupt.discard(slot)
+
+    def replaceable(self) -> set[int]:
+        """Return the slots that need a snapshot and may get one now."""
+        context = self._context
+        self.corrupt &= context.assignments.stored
+        self.required = {
+            slot: self.required[slot]
+            for slot, epoch, *_, committed in self._log.positions(list(self.required))
+            if slot in context.assignments.stored
+            and epoch == self.required[slot][0]
+            and committed <= self.required[slot][1]
+        }
+        found: set[int] = set()
+        for group in context.assignments.groups if self.required or self.corrupt else ():
+            if group.leader not in (None, context.me):
+                found |= self.required.keys() & group.slots
+            if self.corrupt and self._may_repair(group):
+                found |= self.corrupt & group.slots
+        return found
+
+    def are_led_elsewhere(self, slots: set[int]) -> bool:
+        """Return whether other nodes lead all ``slots``, and none is about to leave them to us.
+
+        Only then may the slots be dropped: an open election could have their current positions.
+        """
+        context = self._context
+        unfit = {None, context.me, *(context.draining if context.assignments.is_pair else ())}
+        groups = context.assignments.groups
+        return all(slots.isdisjoint(group.slots) for group in groups if group.leader in unfit)
+
+    def _may_repair(self, group: SlotGroup) -> bool:
+        """Return whether all other replicas are available, so that a repair blocks no quorum."""
+        context = self._context
+        others = set(group.replicas) - {context.me}
+        # With two nodes, leadership cannot move for single slots.
+        if len(others) < (2 if group.leader == context.me else 1):
+            return False
+        return others <= context.connected.keys() - context.draining
+
+    def plan(self, busy: Collection[int]) -> list[Transfer]:
+        """Return new transfers for the slots that need one and are not ``busy``."""
+        context = self._context
+        self._rejections = {
+            key: found for key, found in self._rejections.items() if found[0] > context.ticks
+        }
+        slots = self.replaceable().difference(busy)
+        written = {slot for slot, _, _, end, *_ in self._log.positions(list(slots)) if end}
+        planned: dict[tuple[str, Mode, bool], set[int]] = {}
+        for group in context.assignments.groups if slots else ():
+            is_assigned = context.me in group.replicas
+            for slot in slots & group.slots:
+                if choice := self._choose(group, slot, has_data=is_assigned and slot in written):
+                    planned.setdefault((*choice, is_assigned), set()).add(slot)
+        return [Transfer(source, some, mode) for (source, mode, _), some in sorted(planned.items())]
+
+    def _choose(self, group: SlotGroup, slot: int, *, has_data: bool) -> tuple[str, Mode] | None:
+        context = self._context
+        others = [name for name in group.replicas if name != context.me]
+        others.sort(key=lambda name: name != group.leader)
+        for name in others:
+            if name in context.connected and (name, slot) not in self._rejections:
+                # The local copy may be the last intact one, so check the source before dropping it.
+                return name, "verify" if has_data else "copy"
+        are_corrupt = all(self._rejections.get((name, slot), (0, False))[1] for name in others)
+        return (others[0], "salvage") if are_corrupt and not has_data else None

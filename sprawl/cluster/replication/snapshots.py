@@ -1,0 +1,325 @@
+"""Replaces the local copies of slots with snapshots from their other replicas.
+
+The receiver runs one I/O step at a time. Each job is a generator that yields steps, and that ends
+early if one fails. The order of the steps keeps these invariants across a crash:
+
+- A slot is stored as installing before it is dropped, and until its last page is synced.
+- An installing slot is neither led nor followed, so it acknowledges nothing.
+- A dropped slot cannot win an election until it has caught up with a leader. It still reports its
+  former position, so that no replica wins without the entries that this one acknowledged.
+"""
+
+import contextlib
+import logging
+from collections.abc import Callable, Collection, Generator, Iterable
+from typing import Final
+
+from msgspec import msgpack
+
+from sprawl import limits
+from sprawl._native import Replicas
+from sprawl.cluster.replication.context import Context
+from sprawl.cluster.replication.effects import Effects
+from sprawl.cluster.replication.snapshot_sources import SnapshotSources
+from sprawl.cluster.replication.snapshot_state import (
+    UNKNOWN_POSITION,
+    Drop,
+    Fetch,
+    Install,
+    InstallState,
+    Progress,
+    Save,
+    Step,
+    Transfer,
+)
+from sprawl.log.snapshot.pages import Page, Request
+from sprawl.model import short_id
+
+_log: Final = logging.getLogger("sprawl.cluster")
+
+_Job = Generator[Step, Page | None, None]
+
+
+class _StepFailed(Exception):
+    """Raised in a job whose current step has failed."""
+
+
+class SnapshotReceiver:
+    """The receiving state machine. ``roles_changed`` applies ``context.installing`` to the log."""
+
+    def __init__(
+        self, context: Context, log: Replicas, effects: Effects, roles_changed: Callable[[], None]
+    ) -> None:
+        self._context = context
+        self._replicas = log
+        self._log = log.snapshots
+        self._effects = effects
+        self._roles_changed = roles_changed
+        self.sources: Final = SnapshotSources(context, log)
+        self.bytes_per_second = 0
+        """The rate limit over all transfers, or 0 for none."""
+        self._debt_bytes = 0.0
+        self._transfers: list[Transfer] = []
+        self._job: _Job | None = None
+        self._current: Transfer | None = None
+        # The ticks of the first and the latest of a transfer's consecutive failures.
+        self._failures: dict[Transfer, tuple[int, int]] = {}
+        self._plan_tick = 0
+
+    def restore(self, state: bytes, *, is_lost: bool = False) -> None:
+        """Load the last saved state at startup. ``is_lost`` means that the log was discarded."""
+        saved = msgpack.decode(state, type=InstallState) if state else InstallState()
+        if is_lost and not state:
+            saved.witnessed = dict.fromkeys(range(limits.SLOTS_COUNT), UNKNOWN_POSITION)
+        self._context.witnessed, self._context.installing = saved.witnessed, saved.installing
+        self._transfers = saved.transfers
+        if saved.installing:
+            self._log.set_installing(sorted(saved.installing), True)
+            self._log.commit_installed(sorted(self._resumable_slots()))
+
+    @property
+    def incomplete(self) -> Collection[int]:
+        """The slots that were dropped or lost, and have not caught up with a leader since."""
+        return self._context.witnessed.keys()
+
+    def progress(self) -> Progress:
+        """Summarize the pending and running transfers."""
+        return Progress(
+            len(self._context.installing.union(self.sources.required)),
+            sum(one.done_bytes for one in self._transfers),
+            sum(max(one.total_bytes, one.done_bytes) for one in self._transfers),
+        )
+
+    def led_repairs(self) -> dict[str, set[int]]:
+        """Return the corrupt slots that this node must stop leading, by their verified source."""
+        led = self._context.assignments.led.keys()
+        verified = (one for one in self._transfers if one.mode != "verify")
+        return {one.source: slots for one in verified if (slots := led & one.slots)}
+
+    def require(self, slots: Iterable[tuple[int, int, int]]) -> None:
+        """Handle a leader's notice that it cannot ship these (slot, epoch, first sequence)."""
+        for slot, epoch, first in slots:
+            if slot not in self._context.installing:
+                if slot not in self.sources.required:
+                    # More notices may follow, and each transfer costs a pass over the source's log.
+                    self._plan_tick = self._context.ticks + limits.SNAPSHOT_GATHER_TICKS
+                self.sources.required[slot] = epoch, first
+
+    def admit(self, node_id: str, request: Request) -> Page | None:
+        """On the source, prepare to serve a request, or return a page that rejects it."""
+        context = self._context
+        complete = context.assignments.stored.difference(context.witnessed)
+        if lacking := sorted(set(request.slots) - complete):
+            return Page(unavailable=lacking)
+        if request.mode != "verify":
+            self._log.reset_follower(context.peer_number(node_id), request.slots)
+        return None
+
+    def tick(self) -> None:
+        """Plan new transfers, and continue the throttled and failed ones."""
+        allowance = self.bytes_per_second * limits.REPLICA_TICK_S
+        self._debt_bytes = max(self._debt_bytes - allowance, -allowance)
+        context = self._context
+        if context.is_participating and context.ticks >= self._plan_tick:
+            self._plan_tick = context.ticks + limits.SNAPSHOT_GATHER_TICKS
+            # Plan the queued transfers again, so that they include the slots required since.
+            begun = [
+                one
+                for one in self._transfers
+                if one.cursor or one.total_bytes or one is self._current
+            ]
+            busy = context.installing.union(*(one.slots for one in begun))
+            self._transfers = begun + self.sources.plan(busy)
+        self._start_job()
+
+    def step_finished(self, page: Page | None = None) -> None:
+        """Continue after a successful step. ``page`` is the result of a ``Fetch``."""
+        assert self._job is not None, "no step is running"
+        try:
+            step = self._job.send(page)
+        except StopIteration:
+            if self._current is not None:
+                self._failures.pop(self._current, None)
+            self._job = self._current = None
+            self._start_job()
+        else:
+            self._effects.run_snapshot_step(step)
+
+    def step_failed(self) -> None:
+        """End the current job. It is retried later, and from another source if it keeps failing."""
+        assert self._job is not None, "no step is running"
+        with contextlib.suppress(_StepFailed, StopIteration):
+            self._job.throw(_StepFailed())
+        transfer, self._job, self._current = self._current, None, None
+        if transfer is None:
+            return
+        now = self._context.ticks
+        since, _ = self._failures.pop(transfer, (now, now))
+        # A learner can wait for its source to restart, but a quorum may need an assigned replica.
+        patience = (
+            limits.REPLICA_CATCH_UP_TICKS
+            if self._is_urgent(transfer)
+            else limits.REPLICA_REPLACE_TICKS
+        )
+        if transfer.cursor and now - since < patience:
+            self._failures[transfer] = since, now
+        else:
+            self._abandon(transfer)
+
+    def _abandon(self, transfer: Transfer) -> None:
+        self.sources.reject(transfer.source, transfer.slots)
+        transfer.slots.clear()
+
+    def _is_urgent(self, transfer: Transfer) -> bool:
+        return not transfer.slots <= self._context.assignments.learning
+
+    def _resumable(self) -> list[Transfer]:
+        return [one for one in self._transfers if one.cursor and one.mode != "verify"]
+
+    def _resumable_slots(self) -> set[int]:
+        return set[int]().union(*(one.slots for one in self._resumable()))
+
+    def _start_job(self) -> None:
+        has_work = self._transfers or self._context.witnessed
+        if has_work and self._job is None and self._context.is_participating:
+            self._job = self._next_job()
+            if self._job is not None:
+                self.step_finished()
+
+    def _next_job(self) -> _Job | None:
+        context, assignments = self._context, self._context.assignments
+        replaceable = self.sources.replaceable()
+        for one in self._transfers:
+            one.slots &= assignments.stored if one.cursor else replaceable
+        self._transfers = [one for one in self._transfers if one.slots]
+        self._failures = {one: ticks for one, ticks in self._failures.items() if one.slots}
+        if abandoned := context.installing - self._resumable_slots():
+            return self._discard(abandoned)
+        if complete := self._caught_up():
+            return self._complete(complete)
+        if self.bytes_per_second and self._debt_bytes >= 0:
+            return None
+        retry_tick = context.ticks - limits.SNAPSHOT_RETRY_TICKS
+        waiting = {one for one, (_, latest) in self._failures.items() if latest > retry_tick}
+        ready = [
+            one
+            for one in self._transfers
+            if one not in waiting
+            and (one.cursor or one.mode == "verify" or self.sources.are_led_elsewhere(one.slots))
+        ]
+        self._current = transfer = max(ready, key=self._is_urgent, default=None)
+        if transfer is None:
+            return None
+        if transfer.mode == "verify":
+            return self._verify(transfer)
+        return self._continue(transfer) if transfer.cursor else self._begin(transfer)
+
+    def _caught_up(self) -> set[int]:
+        """Return the incomplete slots whose former positions no election needs any more."""
+        context = self._context
+        following = context.witnessed.keys() - context.installing
+        if not following:
+            return following
+        # A forced removal can leave this node as the only replica.
+        alone = (one.slots for one in context.assignments.groups if one.replicas == (context.me,))
+        shared = following.intersection(context.assignments.stored).difference(*alone)
+        return following - shared.difference(self._log.level_slots(sorted(shared)))
+
+    # --- Jobs ---
+
+    def _fetch(self, transfer: Transfer) -> Generator[Step, Page | None, Page | None]:
+        """Return the next page, or None after removing the slots that the source rejects."""
+        source = transfer.source
+        page = yield Fetch(source, Request(sorted(transfer.slots), transfer.mode, transfer.cursor))
+        assert page is not None
+        if self.bytes_per_second:
+            self._debt_bytes += page.throttled_bytes
+        if not (page.unavailable or page.corrupt):
+            transfer.total_bytes = max(1, page.total_bytes)
+            return page
+        if page.corrupt:
+            count = len(page.corrupt)
+            _log.warning("Node %s has corrupt copies of %d slots", short_id(source), count)
+        self.sources.reject(source, page.unavailable)
+        self.sources.reject(source, page.corrupt, is_corrupt=True)
+        transfer.slots.difference_update(page.unavailable, page.corrupt)
+        return None
+
+    def _verify(self, transfer: Transfer) -> _Job:
+        if page := (yield from self._fetch(transfer)):
+            transfer.cursor = page.cursor
+            if not page.cursor:
+                transfer.mode = "copy"
+
+    def _begin(self, transfer: Transfer) -> _Job:
+        """Stop following, fetch the first page, and only then discard the local data."""
+        context, slots = self._context, sorted(transfer.slots)
+        before = dict(context.witnessed)
+        for slot, _, last_epoch, end, *_ in self._replicas.positions(slots):
+            context.witnessed[slot] = max((last_epoch, end), before.get(slot, (0, 0)))
+        self._set_installing(slots, is_installing=True)
+        try:
+            page = yield from self._fetch(transfer)
+            if page is not None and not self.sources.are_led_elsewhere(transfer.slots):
+                raise _StepFailed
+        except _StepFailed:
+            page = None
+            self._abandon(transfer)
+        if page is None:
+            context.witnessed = before
+            self._set_installing(slots, is_installing=False)
+            return
+        _log.info(
+            "Fetching a snapshot of %d slots from node %s", len(slots), short_id(transfer.source)
+        )
+        yield self._save()
+        yield Drop(slots)
+        self.sources.forget(slots)
+        yield from self._install(transfer, page)
+
+    def _continue(self, transfer: Transfer) -> _Job:
+        if page := (yield from self._fetch(transfer)):
+            yield from self._install(transfer, page)
+
+    def _install(self, transfer: Transfer, page: Page) -> _Job:
+        yield Install(page)
+        transfer.cursor = page.cursor
+        transfer.done_bytes += len(page.content)
+        yield self._save(installed=() if page.cursor else transfer.slots)
+        if not page.cursor:
+            _log.info(
+                "Installed a snapshot of %d slots from node %s: %d bytes",
+                len(transfer.slots),
+                short_id(transfer.source),
+                transfer.done_bytes,
+            )
+            self._set_installing(transfer.slots, is_installing=False)
+            transfer.slots.clear()
+
+    def _discard(self, slots: set[int]) -> _Job:
+        """Drop partial snapshots. Their leaders will require new ones."""
+        # Store first that their transfer has ended, so that a restart does not resume it.
+        yield self._save()
+        yield Drop(sorted(slots))
+        yield self._save(installed=slots)
+        self._set_installing(slots, is_installing=False)
+
+    def _complete(self, slots: set[int]) -> _Job:
+        yield self._save(complete=slots)
+        for slot in slots:
+            del self._context.witnessed[slot]
+        self._roles_changed()
+
+    def _save(self, installed: Collection[int] = (), complete: Collection[int] = ()) -> Save:
+        context = self._context
+        witnessed = {slot: at for slot, at in context.witnessed.items() if slot not in complete}
+        state = InstallState(witnessed, context.installing.difference(installed), self._resumable())
+        return Save(msgpack.encode(state))
+
+    def _set_installing(self, slots: Collection[int], *, is_installing: bool) -> None:
+        if is_installing:
+            self._context.installing.update(slots)
+        else:
+            self._context.installing.difference_update(slots)
+        self._log.set_installing(sorted(slots), is_installing)
+        self._roles_changed()

@@ -1,0 +1,61 @@
+"""State records for the positions that a snapshot's entries do not imply.
+
+| state | key | value |
+|---|---|---|
+| ``base:`` | slot u16 | a ``SlotEnd`` as MessagePack |
+| ``base:`` | slot u16, topic id u64, partition u16 | the offset at which the partition resumes |
+"""
+
+import struct
+from collections.abc import Iterable
+from typing import Final
+
+from msgspec import msgpack
+
+from sprawl._native import SlotSnapshots
+from sprawl.limits import SLOTS_COUNT
+from sprawl.log.checkpoint import sequence_states
+from sprawl.log.snapshot.pages import SlotEnd
+from sprawl.log.store import LogStore, counter, counter_of
+
+BASE_STATE: Final = b"base:"
+_SLOT: Final = struct.Struct(">5sH")
+_PARTITION: Final = struct.Struct(">5sHQH")
+
+
+def end_states(ends: Iterable[SlotEnd]) -> dict[bytes, bytes]:
+    """Encode where slots continue after their snapshot."""
+    return {_SLOT.pack(BASE_STATE, end[0]): msgpack.encode(end) for end in ends}
+
+
+def resume_state(slot: int, topic_id: int, partition: int, offset: int) -> dict[bytes, bytes]:
+    """Encode that a partition skips to ``offset``, as the snapshot's source did after a crash."""
+    return {_PARTITION.pack(BASE_STATE, slot, topic_id, partition): counter(offset)}
+
+
+def restore_slot_ends(log: SlotSnapshots, store: LogStore) -> None:
+    """Load the ends of installed snapshots. Call before the log tail is replayed."""
+    for name, value in store.state_iter(BASE_STATE):
+        if len(name) == _SLOT.size:
+            log.install_end(msgpack.decode(value, type=SlotEnd))
+
+
+def restore_skipped_offsets(log: SlotSnapshots, store: LogStore) -> None:
+    """Load the offsets that snapshots skipped. Call after the log tail is replayed."""
+    for name, value in store.state_iter(BASE_STATE):
+        if len(name) == _PARTITION.size:
+            *_, topic_id, partition = _PARTITION.unpack(name)
+            log.resume_partition(topic_id, partition, counter_of(name, value))
+
+
+def reserve_sequences(log: SlotSnapshots, store: LogStore, record_keys: Iterable[bytes]) -> None:
+    """Make future replicas fetch a snapshot of the slots that have state but no entries.
+
+    A restore from a bucket and an offset jump after a crash both leave such slots. ``record_keys``
+    are the keys of ``$sys.subscriptions``.
+    """
+    slots = {
+        int.from_bytes(key[1:3]) % SLOTS_COUNT if key[:1] == b"/" else 0 for key in record_keys
+    }
+    if reserved := log.reserve_sequences(sorted(slots)):
+        store.state_put(sequence_states((slot, 0, 0) for slot in reserved))

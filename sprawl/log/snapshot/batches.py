@@ -1,0 +1,82 @@
+"""Read the live entries of a set of slots in log order, for a snapshot. Runs on pool threads."""
+
+import struct
+from bisect import bisect_left
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import lru_cache
+from typing import Final
+
+from sprawl._native import SlotSnapshots, entries_of_slots
+from sprawl.errors import LogDamaged
+from sprawl.limits import SNAPSHOT_PAGE_BYTES, SNAPSHOT_PAGE_ENTRIES_MAX
+from sprawl.log.store import Cleaned, LogStore, Pruned
+from sprawl.log.windows import IndexDamaged, Window, Windows
+
+_SECTION: Final = struct.Struct(">QB")
+_PARTITIONS: Final = 1
+_MANIFESTS_ID: Final = 2
+# Concurrent transfers whose position in a window's index is cached.
+_CACHED_WINDOWS_COUNT: Final = 2
+
+_Indexed = tuple[int, int, int, int, int, int, int]
+"""Relative LSN, length, slot, topic id, partition, base offset and record count."""
+
+
+@dataclass(slots=True)
+class Batches:
+    """A page of entries, their partitions, and the slots whose entries could not be read."""
+
+    next_lsn: int
+    entries: list[bytes] = field(default_factory=list)
+    partitions: set[tuple[int, int]] = field(default_factory=set)
+    corrupt: set[int] = field(default_factory=set)
+    pruned: set[int] = field(default_factory=set)
+
+
+class BatchReader:
+    """Finds retained batches and manifest records. Other records are sent from checkpoints."""
+
+    def __init__(
+        self, store: LogStore, windows: Windows, is_needed: Callable[[int, int, int], bool]
+    ) -> None:
+        self._store = store
+        self._windows = windows
+        self._is_needed = is_needed
+        self._indexed = lru_cache(_CACHED_WINDOWS_COUNT)(self._load_index)
+
+    def read(self, window: Window, slots: bytes, lsn: int) -> Batches:
+        """Read a page of a window from ``lsn``, for the bitmap ``slots``. Raises IndexDamaged."""
+        indexed = self._indexed(window, slots)
+        at = bisect_left(indexed, (lsn - window.first_lsn,))
+        end = min(len(indexed), at + SNAPSHOT_PAGE_ENTRIES_MAX)
+        live: list[_Indexed] = []
+        size = 0
+        while at < end and (not live or size + indexed[at][1] <= SNAPSHOT_PAGE_BYTES):
+            _, length, _, topic_id, partition, base, records = indexed[at]
+            if topic_id == _MANIFESTS_ID or self._is_needed(topic_id, partition, base + records):
+                live.append(indexed[at])
+                size += length
+            at += 1
+        page = Batches(window.first_lsn + indexed[at][0] if at < len(indexed) else window.end_lsn)
+        found = self._store.read_entries([(window.first_lsn + one[0], one[1]) for one in live])
+        for (_, _, slot, topic_id, partition, _, _), entry in zip(live, found, strict=True):
+            if isinstance(entry, bytes) and SlotSnapshots.is_intact(entry):
+                page.entries.append(entry)
+                page.partitions.add((topic_id, partition))
+            elif isinstance(entry, Pruned):
+                page.pruned.add(slot)
+            elif not isinstance(entry, Cleaned):
+                page.corrupt.add(slot)
+        if at == len(indexed):
+            self._indexed.cache_clear()
+        return page
+
+    def _load_index(self, window: Window, slots: bytes) -> list[_Indexed]:
+        # A missing index value would silently omit batches.
+        self._windows.verify_window_index(window)
+        values = self._store.index_iter(_SECTION.pack(window.first_lsn, _PARTITIONS))
+        try:
+            return sorted(entry for _, value in values for entry in entries_of_slots(value, slots))
+        except LogDamaged as error:
+            raise IndexDamaged(window, error.detail) from error

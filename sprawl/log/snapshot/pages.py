@@ -1,0 +1,72 @@
+"""The messages of a slot snapshot transfer. See docs/design/protocols.md."""
+
+from typing import Annotated, Literal, TypeVar
+
+from msgspec import DecodeError, Meta, Struct, msgpack
+
+from sprawl.errors import InvalidRequest
+from sprawl.limits import SLOTS_COUNT
+
+T = TypeVar("T")
+Slot = Annotated[int, Meta(ge=0, lt=SLOTS_COUNT)]
+SlotList = Annotated[list[Slot], Meta(max_length=SLOTS_COUNT)]
+Number = Annotated[int, Meta(ge=0, le=1 << 62)]
+_Epoch = Annotated[int, Meta(ge=0, lt=1 << 32)]
+_Partition = Annotated[int, Meta(ge=0, lt=1 << 16)]
+
+Record = tuple[bytes, bytes]
+SlotEnd = tuple[Slot, Number, list[tuple[_Epoch, Number]], tuple[Number, Number, Number]]
+"""Slot, next sequence, each epoch with its first sequence, and the internal topics' offsets."""
+PartitionOffsets = tuple[Annotated[int, Meta(ge=0)], _Partition, Number, Number]
+"""Topic id, partition, log start offset, and the offset at which it resumed after recovery."""
+
+Mode = Literal["verify", "copy", "salvage"]
+"""``verify`` only checks the source's batches, and ``salvage`` omits the corrupt ones."""
+
+
+class Request(Struct, array_like=True, frozen=True):
+    """Asks for the page at ``cursor``, which is empty at first. Later requests may omit slots."""
+
+    slots: SlotList
+    mode: Mode
+    cursor: bytes = b""
+
+
+class Page(Struct, array_like=True, frozen=True):
+    """A part of a snapshot and the next cursor, which is empty after the last part.
+
+    A page that lists ``unavailable`` or ``corrupt`` slots has nothing else.
+    """
+
+    cursor: bytes = b""
+    content: bytes = b""
+    total_bytes: Number = 0
+    """The estimated size of the snapshot."""
+    throttled_bytes: Number = 0
+    """Bytes read, unless they are newer than the transfer, which must outrun the publishers."""
+    unavailable: SlotList = []
+    corrupt: SlotList = []
+
+
+class Content(Struct, omit_defaults=True):
+    """The data of a page, in the order of installation."""
+
+    downtime: list[tuple[Number, Number]] = []
+    topics: list[Record] = []
+    starts: list[PartitionOffsets] = []
+    cloud: list[tuple[Slot, Record]] = []
+    entries: bytes = b""
+    ends: list[SlotEnd] = []
+    are_offsets_final: bool = False
+    """Whether the partitions in ``starts`` have received all their batches."""
+    dedup: list[bytes] = []
+    records: list[tuple[Slot, Record]] = []
+    metadata: list[bytes] = []
+
+
+def decode(data: bytes, kind: type[T]) -> T:
+    """Decode a snapshot message. Raises InvalidRequest."""
+    try:
+        return msgpack.decode(data, type=kind)
+    except (DecodeError, UnicodeDecodeError, RecursionError) as error:
+        raise InvalidRequest(f"invalid snapshot message: {error}") from error

@@ -1,0 +1,207 @@
+"""A slot snapshot leaves the receiver with the source's state, also across restarts."""
+
+from random import Random
+
+import pytest
+
+from sprawl._native import slot_of
+from sprawl.errors import InvalidRequest
+from sprawl.log.checkpoint import load_subscriptions
+from sprawl.log.snapshot.pages import Page, Request
+from sprawl.log.snapshot.storage import DiskSnapshots
+from tests.unit.log.test_copies import TOPICS, lived
+from tests.unit.log.test_dedup import put
+from tests.unit.log.test_floors import ALL, Replica
+from tests.unit.log.test_key_compaction_steps import offsets_after, publish
+
+SLOT = slot_of("t", 0)
+SLOTS = sorted({SLOT, *(slot_of(topic, 0) for topic in TOPICS)})
+
+
+class Node(Replica):
+    def open(self):
+        super().open()
+        self.snapshots = DiskSnapshots(self.engine, self.tier, self.end_tick, 0)
+
+    def lead(self):
+        self.replicas.lead(ALL, [(0, False)], self.now_ns)
+
+    def expect_snapshot(self):
+        self.replicas.rest(ALL, self.now_ns)
+        self.engine.snapshots.set_installing(SLOTS, True)
+        self.engine.snapshots.commit_installed(SLOTS)
+
+
+@pytest.fixture
+async def nodes(tmp_path, monkeypatch):
+    monkeypatch.setattr("sprawl.log.snapshot.batches.SNAPSHOT_PAGE_BYTES", 40_000)
+    monkeypatch.setattr("sprawl.log.snapshot.states.SNAPSHOT_PAGE_ENTRIES_MAX", 3)
+    monkeypatch.setattr("sprawl.log.snapshot.export.SNAPSHOT_PAGE_ENTRIES_MAX", 3)
+    monkeypatch.setattr("sprawl.log.snapshot.export.SNAPSHOT_HOLD_S", 0)
+    source, receiver = made = Node(tmp_path / "source", 1), Node(tmp_path / "receiver", 1)
+    for node in made:
+        node.directory.mkdir()
+        node.open()
+    source.lead()
+    await receiver.tier.replica.become_replica()
+    yield made
+    for node in made:
+        await node.tier.stop()
+
+
+async def copy(source, receiver, between=None, mode="copy"):
+    """Transfer and catch up, or return the page that rejects the transfer."""
+    receiver.expect_snapshot()
+    cursor = None
+    while cursor != b"":
+        receiver.now_ns = source.now_ns
+        page = await source.snapshots.read("b", Request(SLOTS, mode, cursor or b""))
+        if page.unavailable or page.corrupt:
+            return page
+        await receiver.snapshots.install(page)
+        if between is not None:
+            await between(page)
+        cursor = page.cursor
+    receiver.engine.snapshots.set_installing(SLOTS, False)
+    return None
+
+
+async def assert_equal(source, receiver, topics=("t",)):
+    for _ in range(2):
+        for node in (source, receiver):
+            while node.engine.sweep(source.now_ns):
+                pass
+        for topic in topics:
+            assert receiver.totals(topic) == source.totals(topic), topic
+        assert await receiver.messages(*topics) == await source.messages(*topics)
+        assert receiver.engine.snapshots.sealed_ends(SLOTS) == source.engine.snapshots.sealed_ends(
+            SLOTS
+        )
+        await receiver.assert_intact()
+        await receiver.restart()
+
+
+@pytest.mark.parametrize("seed", range(4))
+async def test_log_with_retention_and_crashes(nodes, tmp_path, seed):
+    source, receiver = nodes
+    (tmp_path / "old").mkdir()
+    old = await lived(tmp_path / "old", Random(seed))
+    for node in (old, source):
+        await node.tier.stop()
+    source.directory, source.number, source.now_ns = old.directory, old.number + 1, old.now_ns
+    source.open()
+    source.lead()
+
+    async def repeat_after_restart(page):
+        await receiver.restart()
+        receiver.expect_snapshot()
+        await receiver.snapshots.install(page)
+
+    assert await copy(source, receiver, repeat_after_restart if seed % 2 else None) is None
+    await assert_equal(source, receiver, [one for one in TOPICS if source.engine.topic_get(one)])
+
+
+async def test_receiver_follows_and_can_lead(nodes):
+    source, receiver = nodes
+    source.engine.topic_put("t", {"retention": {"count": 2}})
+    first = await put(source, "t", "retired")
+    progress = {b"/" + SLOT.to_bytes(2) + b"o" + bytes([at]) * 16: b"1" for at in range(7)}
+    source.engine.record_subscriptions(SLOT, list(progress.items()), source.now_ns)
+    await publish(source, *[("k", "v")] * 5)
+    await source.tier.compact(60)
+    assert await copy(source, receiver) is None
+    assert receiver.totals("t")[:3] == (4, 6, 2)
+    # Log shipping must not skip the entries that the snapshot omitted.
+    assert await receiver.tier.lookups.read_stream(SLOT, 1, 4, 1 << 20) is None
+    await source.publish("t", 2)
+    await receiver.catch_up(source)
+    await receiver.restart()
+    receiver.lead()
+    assert load_subscriptions(receiver.tier.store) == progress
+    retried = await put(receiver, "t", "retired")
+    assert (retried["duplicate"], retried["offset"]) == (True, first["offset"])
+    assert (await put(receiver, "t", "new"))["offset"] == 8
+
+
+async def test_retention_overtakes_the_transfer(nodes):
+    source, receiver = nodes
+    for _ in range(3):
+        await source.publish("t", 30)
+        await source.tier.evict_memory()
+
+    async def retire(_):
+        if len(source.tier.windows.all) == 3:
+            await receiver.tier.evict_memory()
+            source.engine.topic_put("t", {"retention": {"count": 5}})
+            source.end_tick()
+            await source.tier.evict_memory()
+            await source.tier.compact(60)
+
+    assert await copy(source, receiver, retire) is None
+    assert receiver.totals("t")[:3] == (85, 90, 5)
+    await assert_equal(source, receiver)
+
+
+async def test_snapshot_larger_than_memory(nodes, monkeypatch):
+    monkeypatch.setattr("sprawl.log.snapshot.batches.SNAPSHOT_PAGE_BYTES", 2 << 20)
+    source, receiver = nodes
+    for _ in range(24):
+        await source.publish("t", 4, 100_000)
+        await source.tier.evict_memory()
+    assert await copy(source, receiver) is None
+    await assert_equal(source, receiver)
+
+
+@pytest.mark.parametrize("ttl", [{}, {"ttl_s": 1_000}])
+async def test_compacted_batches(nodes, ttl):
+    source, receiver = nodes
+    source.engine.topic_put("t", {"compaction": True, **ttl})
+    await publish(source, ("a", "1" * 500), ("b", "1"), ("c", "1" * 500))
+    await publish(source, ("a", "2"), ("c", "2"))
+    assert await offsets_after(source, 0) == [1, 3, 4]
+    assert await copy(source, receiver) is None
+    await assert_equal(source, receiver)
+
+
+async def test_compaction_ahead_of_the_transfer_restarts_it(nodes):
+    source, receiver = nodes
+    source.engine.topic_put("t", {"compaction": True, "tombstone_retention_s": 1})
+    await publish(source, ("a", "1" * 500))
+    await publish(source, ("a", None), ("b", "1"))
+
+    async def remove_tombstone(_):
+        await offsets_after(source, 0)
+        assert await offsets_after(source, 5) == [2]
+
+    assert await copy(source, receiver, remove_tombstone) == Page(unavailable=[SLOT])
+
+
+async def test_cursor_survives_a_restart_of_the_source_but_not_a_drop(nodes):
+    source, _ = nodes
+    await source.publish("t", 50)
+    await source.tier.evict_memory()
+    first = await source.snapshots.read("b", Request([SLOT], "copy"))
+    request = Request([SLOT], "copy", first.cursor)
+    await source.restart()
+    assert (await source.snapshots.read("b", request)).throttled_bytes > 0
+    source.replicas.rest(ALL, source.now_ns)
+    await source.snapshots.drop([SLOT])
+    assert await source.snapshots.read("b", request) == Page(unavailable=[SLOT])
+    with pytest.raises(InvalidRequest, match="invalid snapshot message"):
+        await source.snapshots.read("b", Request([SLOT], "copy", b"\xc1"))
+
+
+async def test_corrupt_source_is_only_salvaged(nodes):
+    source, receiver = nodes
+    await source.publish("t", 3)
+    await source.tier.evict_memory()
+    await source.tier.stop()
+    data = source.directory / "log/data.mdb"
+    data.write_bytes(data.read_bytes().replace(b"2....", b"3...."))
+    source.number += 1
+    source.open()
+    source.lead()
+    for mode in ("verify", "copy"):
+        assert await copy(source, receiver, mode=mode) == Page(corrupt=[SLOT])
+    assert await copy(source, receiver, mode="salvage") is None
+    assert await receiver.messages("t") == {"t": [(0, "1"), (2, "3")]}
