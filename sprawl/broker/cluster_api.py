@@ -28,6 +28,7 @@ class PartitionOffsets(msgspec.Struct, frozen=True):
     low_offset: int
     high_offset: int
     oldest: str | None
+    replicas: tuple[str, ...] = ()
 
 
 class TopicOffsets(msgspec.Struct, frozen=True):

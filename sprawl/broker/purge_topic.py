@@ -56,9 +56,15 @@ async def await_removal(engine: Engine, api: ClusterApi, name: str, below: Seque
 async def _is_removed(engine: Engine, api: ClusterApi, name: str, below: Sequence[int]) -> bool:
     leaders = (await api.offsets(name)).partitions
     local = find_topic(engine, name)["partitions"]
+    # A purge runs on the leader of partition 0.
+    node_id = leaders[0].leader
     # The start offset of an empty partition can stay below offsets that expired or were skipped.
     return all(
         (leader.low_offset >= offset or leader.oldest is None)
-        and (own["low_offset"] >= offset or (own["high_offset"] >= offset and not own["records"]))
+        and (
+            node_id not in leader.replicas
+            or own["low_offset"] >= offset
+            or (own["high_offset"] >= offset and not own["records"])
+        )
         for offset, leader, own in zip(below, leaders, local, strict=False)
     )

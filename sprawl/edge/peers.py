@@ -21,6 +21,9 @@ class Peers(Protocol):
     async def topics(self) -> tuple[int, Sequence[str]]:
         """Return the cluster's topic count and up to ``TOPIC_NAMES_LISTED_MAX`` topic names."""
 
+    async def propagate_metadata(self) -> None:
+        """Wait briefly until the other nodes have this node's committed topic changes."""
+
     async def evict_memory(self) -> None:
         """Make all other nodes evict their memory tiers.
 

@@ -648,6 +648,11 @@ class _LazyCluster:
             snapshot_total_bytes=total,
         )
 
+    async def propagate_metadata(self) -> None:
+        """Wait briefly until the other nodes have this node's committed topic changes."""
+        if self._cluster is not None:
+            await self._cluster.propagate_metadata()
+
     async def evict_memory(self) -> None:
         """Ask all peers to evict their memory tiers."""
         if self._cluster is not None:

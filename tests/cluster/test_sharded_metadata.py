@@ -91,3 +91,13 @@ def test_restarted_node_learns_that_a_topic_was_recreated(cluster):
     until_settled(cluster)
     fill([node], "again", 16)
     assert offsets(node, "again", 16) == [(0, 3)] * 16
+
+
+def test_publish_right_after_a_deletion_goes_to_a_new_topic(cluster):
+    with httpx.Client(timeout=60) as client:
+        for at, node in enumerate(cluster * 3):
+            call(node, "PUT", f"reused{at}", 201, partitions=16)
+            url = f"{node.url}/v1/topics/reused{at}"
+            assert client.delete(url).status_code == 204
+            assert client.post(f"{url}/messages", content="x").status_code == 201
+            assert offsets(node, f"reused{at}", 1) == [(0, 1)]

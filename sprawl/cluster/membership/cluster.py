@@ -317,6 +317,11 @@ class Cluster:
         """Return the members' most recent load reports without contacting them."""
         return self._monitor.latest(self._links.node_ids)
 
+    async def propagate_metadata(self) -> None:
+        """Wait briefly until the other nodes have this node's committed topic changes."""
+        if self._replication is not None:
+            await self._replication.propagate_metadata()
+
     def follower_lags(self) -> Mapping[str, int]:
         """Return the number of this node's log entries that each connected follower lacks."""
         return {} if self._replication is None else self._replication.lag.entries_behind()

@@ -416,6 +416,13 @@ class Replication:
         self._replicator.leadership.move(slots, to)
         self._changed()
 
+    async def propagate_metadata(self) -> None:
+        """Wait briefly until the other nodes have this node's committed topic changes."""
+        done = asyncio.Event()
+        self._replicator.barrier.start(done.set)
+        self._changed()
+        await done.wait()
+
     def up(self, node_id: str) -> None:
         """Handle a new peer connection, and check soon if the peer can become a storage node."""
         self._invited_s = 0.0

@@ -21,6 +21,7 @@ from typing import Final
 from sprawl import limits
 from sprawl._native import Replicas, SlotTable
 from sprawl.cluster.placement import PlacedNode
+from sprawl.cluster.replication.barrier import Barrier, is_barrier_message
 from sprawl.cluster.replication.connectivity import LinkMonitor
 from sprawl.cluster.replication.context import Context
 from sprawl.cluster.replication.effects import Effects
@@ -80,6 +81,7 @@ class Replicator:
         self.proposals: Final = proposals
         self.streams: Final = PeerStreams(context, log, effects)
         self.roles: Final = SlotRoles(context, log, now_ns)
+        self.barrier: Final = Barrier(context, effects)
         self._metadata = MetadataBroadcast(context, log, effects, self.streams, now_ns)
         self._served = ServedSlots(context, log, effects)
         self._isolation = SlotIsolation(context, log, self._served)
@@ -220,6 +222,9 @@ class Replicator:
     def receive(self, node_id: str, body: bytes) -> None:
         """Handle a peer's message. Raise ValueError or InvalidRequest if it is malformed."""
         context = self.context
+        if is_barrier_message(body):
+            self.barrier.receive(node_id, body)
+            return
         if is_metadata_message(body):
             self._metadata.receive(node_id, body)
             return
@@ -265,6 +270,7 @@ class Replicator:
         has_more |= self.streams.flush(send_commits=send_commits)
         self._served.check_recovery()
         self._transfers.try_finish()
+        self.barrier.flush(has_backlog=has_more)
         return has_more
 
     def tick(self) -> None:

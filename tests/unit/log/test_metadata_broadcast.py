@@ -297,6 +297,24 @@ async def test_retention_waits_for_current_metadata(pair):
     assert node.counts() == [0, 0]
 
 
+async def test_local_records_survive_cleaning_and_window_deletion(pair):
+    leader, node = pair
+    await leader.change(1)
+    node.store(slot_of("short", 0))
+    broadcast(*pair)
+    leader.engine.topic_put("short", {"retention": {"count": 1}})
+    await leader.publish("short", 100)
+    replicate(*pair)
+    await node.seal()
+    assert await node.tier.compact(60)
+    assert node.tier.windows.all[0].cleaned_bytes > 0
+    await node.crash()
+    assert node.state() == (1, {CONFIG: b"1"})
+    await node.tier.maintenance._drop(node.tier.windows.all[0], node.engine.discard_value)
+    await node.crash()
+    assert node.state() == (1, {CONFIG: b"1"})
+
+
 async def test_truncated_update_is_rejected_without_effect(pair):
     leader, node = pair
     await leader.change(1)
@@ -331,6 +349,8 @@ async def test_metadata_converges_across_moves_and_crashes(pair, seed):
             stored = () if step == "drop" else rng.choice([(), (SLOT,)])
             if step == "crash":
                 await node.crash()
+                if rng.random() < 0.5:
+                    assert node.log.unblock_sealing()
             node.store(*stored)
             disconnect(*pair)
             if step == "drop":

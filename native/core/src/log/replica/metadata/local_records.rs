@@ -8,7 +8,7 @@ use super::super::super::internal_topics::{CONFIGS_ID, LOCAL_PARTITION, SUBSCRIP
 use super::super::super::restore::{state, STATE_HEAD_MAX};
 use super::super::super::{Log, TopicRecord};
 use super::super::subscription_records::for_each_record;
-use super::super::{Location, State, Undo};
+use super::super::{Location, State, Stream, Undo};
 use super::state::{belongs_to, topic_id_of};
 use super::wire::{is_subscription_record, malformed};
 use super::{is_metadata_key, LocalRecord, Metadata, Version};
@@ -247,7 +247,7 @@ impl Log {
     /// Truncates entries that may be committed without this node knowing it. Topics keep the
     /// partitions that have batches in other slots, which proves that their creation committed.
     pub(in crate::log) fn truncate_keeping_topics(&mut self, slot: u16, from: u64) {
-        let locations = self.stream_of(slot).into_iter().flat_map(|stream| stream.uncommitted_locations());
+        let locations = self.stream_of(slot).into_iter().flat_map(Stream::uncommitted_locations);
         let keys: BTreeSet<_> = locations.flat_map(|held| self.metadata_keys_at(*held)).collect();
         let committed: BTreeMap<_, _> = self.committed_records(slot, keys.clone()).into_iter().collect();
         self.truncate(slot, from);

@@ -2,7 +2,7 @@
 //!
 //! Metadata is the topic records and the subscription records that [`is_metadata_key`] selects.
 //! The slot's log is authoritative. Other nodes subscribe to its leader, and keep what they receive
-//! as *local records* in their own log. See `docs/design/replication.md`.
+//! as *local records* in their own log. See `docs/design/metadata.md`.
 
 mod local_records;
 mod missing_topics;

@@ -1,0 +1,80 @@
+"""Confirms that the connected peers have processed the replication traffic sent so far.
+
+A topic change waits for this before it responds. Otherwise the client's next publish could reach a
+partition leader that still has the old settings, or a topic that was just deleted.
+"""
+
+import struct
+from collections import deque
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+from sprawl.cluster.links import Channel
+from sprawl.cluster.replication.context import Context
+from sprawl.cluster.replication.effects import Effects
+
+_REQUEST: Final = b"\1\x1c\0\0"
+_RESPONSE: Final = b"\1\x1d\0\0"
+_MESSAGE: Final = struct.Struct("<4sQ")
+# The change is already durable, so a stalled peer must not delay its response for long.
+_TIMEOUT_TICKS: Final = 10
+
+
+class _Waiter(NamedTuple):
+    number: int
+    deadline_ticks: int
+    done: Callable[[], None]
+
+
+def is_barrier_message(message: bytes) -> bool:
+    """Return whether a replication message is a barrier or its response."""
+    return message.startswith((_REQUEST, _RESPONSE))
+
+
+class Barrier:
+    """Sends numbered markers behind log entries and metadata updates, and collects responses."""
+
+    def __init__(self, context: Context, effects: Effects) -> None:
+        self._context = context
+        self._effects = effects
+        self._number = 0
+        self._waiters = deque[_Waiter]()
+        # The newest barrier number by peer.
+        self._sent: dict[str, int] = {}
+        self._confirmed: dict[str, int] = {}
+
+    def start(self, done: Callable[[], None]) -> None:
+        """Call ``done`` once the other storage nodes have responded, or after a second."""
+        context = self._context
+        if not context.is_active or context.assignments.has_single_leader:
+            done()
+            return
+        self._number += 1
+        self._waiters.append(_Waiter(self._number, context.ticks + _TIMEOUT_TICKS, done))
+
+    def flush(self, *, has_backlog: bool) -> None:
+        """Send pending barriers unless they would overtake a backlog, and release waiters."""
+        if not self._waiters:
+            return
+        context, effects = self._context, self._effects
+        peers = sorted(context.connected.keys() & context.assignments.storage_nodes - context.dead)
+        for node_id in () if has_backlog else peers:
+            is_due = self._sent.get(node_id, 0) < self._number
+            if is_due and effects.credit(node_id, Channel.REPLICATION) > 0:
+                self._sent[node_id] = self._number
+                effects.send(node_id, Channel.REPLICATION, _MESSAGE.pack(_REQUEST, self._number))
+        confirmed = min((self._confirmed.get(name, 0) for name in peers), default=self._number)
+        while self._waiters and (
+            self._waiters[0].number <= confirmed or self._waiters[0].deadline_ticks <= context.ticks
+        ):
+            self._waiters.popleft().done()
+
+    def receive(self, node_id: str, body: bytes) -> None:
+        """Handle a barrier or a response. Raise ValueError if it is malformed."""
+        if len(body) != _MESSAGE.size:
+            raise ValueError(f"invalid barrier: {len(body)} bytes, expected {_MESSAGE.size}")
+        header, number = _MESSAGE.unpack(body)
+        if header == _REQUEST:
+            self._effects.send(node_id, Channel.ACKS, _MESSAGE.pack(_RESPONSE, number))
+        else:
+            self._confirmed[node_id] = number

@@ -1,0 +1,60 @@
+"""A barrier waits for every connected storage node, but not forever."""
+
+from types import SimpleNamespace
+from unittest.mock import Mock
+
+import pytest
+
+from sprawl.cluster.replication.barrier import Barrier
+from sprawl.cluster.replication.local_assignments import Assignments
+
+
+class Node:
+    def __init__(self):
+        self.context = SimpleNamespace(
+            is_active=True,
+            assignments=Assignments("a", storage_nodes=frozenset("abcd")),
+            connected={"b": 0, "c": 1, "proxy": 2},
+            dead=frozenset(),
+            ticks=0,
+        )
+        self.sent = {}
+        self.barrier = Barrier(self.context, self)
+
+    def credit(self, node_id, channel):
+        return 1
+
+    def send(self, node_id, channel, body):
+        self.sent[node_id] = body
+
+    def deliver(self, node_id):
+        peer = Node()
+        peer.barrier.receive("a", self.sent.pop(node_id))
+        self.barrier.receive(node_id, peer.sent["a"])
+        self.barrier.flush(has_backlog=False)
+
+
+def test_response_to_an_earlier_barrier_does_not_release_a_later_one():
+    node, first, second = Node(), Mock(), Mock()
+    node.barrier.start(first)
+    node.barrier.flush(has_backlog=True)
+    assert not node.sent
+    node.barrier.flush(has_backlog=False)
+    node.deliver("b")
+    assert not first.called
+    node.barrier.start(second)
+    node.deliver("c")
+    node.deliver("b")
+    assert first.called and not second.called
+    node.deliver("c")
+    assert second.called and not node.sent
+
+
+@pytest.mark.parametrize("change", [{"ticks": 10}, {"dead": {"c"}}, {"connected": {"b": 0}}])
+def test_silent_peer_does_not_block(change):
+    node, done = Node(), Mock()
+    node.barrier.start(done)
+    node.barrier.flush(has_backlog=False)
+    vars(node.context).update(change)
+    node.deliver("b")
+    done.assert_called_once()
