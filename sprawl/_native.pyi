@@ -2214,6 +2214,12 @@ class KafkaFetch:
     def is_ready(self) -> bool:
         """Return True if there is enough data, a gap or an error to respond with."""
 
+    def is_past_end(self) -> bool:
+        """Return True if an offset is beyond the local log."""
+
+    def confirm_leadership(self) -> None:
+        """Report offsets beyond the log as out of range, instead of as a possible leader change."""
+
     def wants(self) -> list[tuple[int, tuple[int, int, int, int, int, int]]]:
         """List the reads from lower tiers, each with an index for ``feed``."""
 
@@ -2221,7 +2227,7 @@ class KafkaFetch:
         """Supply a page, or None if it could not be read."""
 
     def respond(self, now_ns: int) -> bytes:
-        """Encode the response."""
+        """Encode the response. Afterwards, ``wants`` predicts the reads of the next request."""
 
 @final
 class KafkaOffsetSearch:

@@ -302,6 +302,8 @@ KAFKA_WRITE_STALL_TIMEOUT_S: Final = 60
 # Disk pages that a node prefetches for Kafka consumers, and how long it keeps an unused one.
 KAFKA_READ_AHEAD_PAGES_MAX: Final = 16
 KAFKA_READ_AHEAD_S: Final = 1.0
+# Time for which one confirmation of leadership covers Kafka heartbeats.
+KAFKA_HEARTBEAT_LEASE_S: Final = 1.0
 # Response bytes that reset the stall timeout.
 WRITE_PROGRESS_BYTES_MIN: Final = 64 * KIB
 # Seconds a read may ask to wait for its first message.

@@ -97,6 +97,14 @@ impl KafkaFetch {
         self.inner.is_ready(&mut self.engine.get().lock().edge)
     }
 
+    fn is_past_end(&self) -> bool {
+        self.inner.is_past_end(&mut self.engine.get().lock().edge)
+    }
+
+    fn confirm_leadership(&mut self) {
+        self.inner.confirm_leadership();
+    }
+
     fn wants(&self) -> Vec<(usize, WantTuple)> {
         let wants = self.inner.wants(&mut self.engine.get().lock().edge);
         wants.iter().map(|(index, want)| (*index, want_tuple(want))).collect()

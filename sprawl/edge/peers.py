@@ -10,6 +10,9 @@ from sprawl.cluster.load import Load, Reports
 class Peers(Protocol):
     """Queries and administrative operations that involve other nodes."""
 
+    async def confirm_leadership(self, since_s: float) -> bool:
+        """Apply all failovers before monotonic time ``since_s``. Return False without a quorum."""
+
     @property
     def missing_quorum(self) -> str | None:
         """The reason this node lacks a write quorum, or None if it has one."""

@@ -1,6 +1,7 @@
 """Do the waiting and the tier reads for a Fetch request, which native code parses and encodes."""
 
 import asyncio
+import time
 from contextlib import suppress
 
 from sprawl._native import KafkaFetch
@@ -23,6 +24,10 @@ async def complete_fetch(services: Services, pages: ReadAhead, fetch: KafkaFetch
 
     if not fetch.is_ready():
         await _wait(services, fetch)
+    if fetch.is_past_end():
+        peers = services.context.peers
+        if peers is None or await peers.confirm_leadership(time.monotonic()):
+            fetch.confirm_leadership()
     # Disk reads run one at a time, because concurrent ones mostly contend for the GIL. Bucket reads
     # mostly wait, so they overlap.
     wants = iter(fetch.wants())

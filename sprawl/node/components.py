@@ -586,6 +586,10 @@ class _LazyCluster:
         """The keys for browser tickets that all members share."""
         return () if self._cluster is None else self._cluster.shared_keys(b"tickets")
 
+    async def confirm_leadership(self, since_s: float) -> bool:
+        """Apply all failovers before monotonic time ``since_s``. Return False without a quorum."""
+        return self._cluster is None or await self._cluster.read_barrier.confirm(since_s)
+
     @property
     def missing_quorum(self) -> str | None:
         """Why publishes are rejected for lack of a quorum, or None."""

@@ -35,6 +35,7 @@ from sprawl.cluster.membership.peers import Peers
 from sprawl.cluster.membership.quorum import missing_voters
 from sprawl.cluster.membership.quorum_gate import QuorumGate
 from sprawl.cluster.membership.raft_group import RaftGroup, no_cluster_error
+from sprawl.cluster.membership.read_barrier import ReadBarrier
 from sprawl.cluster.membership.readiness import wait_for_replicas
 from sprawl.cluster.membership.registration import Registration
 from sprawl.cluster.membership.resync import Resync
@@ -132,6 +133,7 @@ class Cluster:
         self._peers: Final = peers
         self._raft: Final = raft
         self._router: Final = Router(engine, forwarding, links, raft, peers)
+        self.read_barrier: Final = ReadBarrier(raft)
         self._quorum: Final = QuorumGate(
             engine, links, raft, self._router, log, is_registered=self._is_registered
         )

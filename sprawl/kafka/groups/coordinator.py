@@ -7,6 +7,7 @@ nor hand out an assignment.
 
 import asyncio
 import logging
+import time
 import uuid
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
@@ -21,7 +22,7 @@ from sprawl.errors import SprawlError
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.groups.state_machine import ClassicGroup, Identity, Join, Reply
 from sprawl.kafka.rejection import Rejected
-from sprawl.limits import GROUP_IDLE_S, GROUPS_STATE_BYTES_MAX
+from sprawl.limits import GROUP_IDLE_S, GROUPS_STATE_BYTES_MAX, KAFKA_HEARTBEAT_LEASE_S
 
 _log: Final = logging.getLogger("sprawl.kafka")
 
@@ -61,6 +62,16 @@ class GroupCoordinator:
             raise Rejected(ErrorCode.not_coordinator)
         if node.peers is not None and (reason := node.peers.missing_quorum):
             raise Rejected(ErrorCode.not_coordinator, reason)
+
+    async def require_current(self, name: str, since_s: float) -> None:
+        """Like ``require_serving``, but also detect any failover before monotonic ``since_s``.
+
+        Requests that write nothing need this, because no failed commit would reveal the failover.
+        """
+        self.require_serving(name)
+        if (peers := self._node.peers) is not None and not await peers.confirm_leadership(since_s):
+            raise Rejected(ErrorCode.not_coordinator)
+        self.require_serving(name)
 
     async def wait_durable(self) -> None:
         """Wait until everything appended so far is synced on a majority. Raises Timeout."""
@@ -183,6 +194,8 @@ class GroupCoordinator:
             # If the slot was lost before this task resumed, the wait would not cover its records.
             self.require_serving(name)
             await self.wait_durable()
+            # A repeated request gets the stored assignment and writes nothing.
+            await self.require_current(name, time.monotonic() - KAFKA_HEARTBEAT_LEASE_S)
         return reply
 
 

@@ -1,5 +1,6 @@
 """Handle JoinGroup, SyncGroup, Heartbeat and LeaveGroup."""
 
+import time
 from contextlib import suppress
 from typing import Any, Final
 
@@ -13,7 +14,7 @@ from sprawl.kafka.groups.access import group_outcome, prepare_write, require_usa
 from sprawl.kafka.groups.coordinator import GroupCoordinator
 from sprawl.kafka.groups.state_machine import Identity, Join, Reply
 from sprawl.kafka.rejection import Rejected
-from sprawl.limits import GROUP_MEMBER_BYTES_MAX, GROUP_NAME_LENGTH_MAX
+from sprawl.limits import GROUP_MEMBER_BYTES_MAX, GROUP_NAME_LENGTH_MAX, KAFKA_HEARTBEAT_LEASE_S
 from sprawl.security import rights
 
 _REQUIRES_ID_VERSION: Final = 4
@@ -62,7 +63,12 @@ async def heartbeat(coordinator: GroupCoordinator, call: Call) -> Fields:
 
     async def renew() -> None:
         require_usable(coordinator, call, request.group_id)
-        coordinator.heartbeat(request.group_id, identity_of(request, request.generation_id))
+        since_s = time.monotonic() - KAFKA_HEARTBEAT_LEASE_S
+        try:
+            # Renew first, so that a slow confirmation does not expire the session.
+            coordinator.heartbeat(request.group_id, identity_of(request, request.generation_id))
+        finally:
+            await coordinator.require_current(request.group_id, since_s)
 
     return await group_outcome(call, renew())
 

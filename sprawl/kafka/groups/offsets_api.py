@@ -1,6 +1,8 @@
 """Handle OffsetCommit, OffsetFetch and OffsetDelete."""
 
+import time
 from collections.abc import Iterable, Mapping
+from functools import partial
 from typing import Any
 
 from sprawl.broker.group_offsets import reset_offset
@@ -56,10 +58,11 @@ async def offset_commit(coordinator: GroupCoordinator, call: Call) -> Fields:
 
 async def offset_fetch(coordinator: GroupCoordinator, call: Call) -> Fields:
     """Return the durable offsets of one group or, from version 8, of several."""
+    fetch = partial(_fetch_group, coordinator, call, time.monotonic())
     if hasattr(call.request, "groups"):
         wanted = {one.group_id: one for one in call.request.groups}
-        return {"groups": [await _fetch_group(coordinator, call, one) for one in wanted.values()]}
-    return await _fetch_group(coordinator, call, call.request)
+        return {"groups": [await fetch(one) for one in wanted.values()]}
+    return await fetch(call.request)
 
 
 async def offset_delete(coordinator: GroupCoordinator, call: Call) -> Fields:
@@ -154,10 +157,13 @@ def _partition_results(topics: Iterable[Any], errors: _Errors, default: ErrorCod
     ]
 
 
-async def _fetch_group(coordinator: GroupCoordinator, call: Call, request: Any) -> Fields:
+async def _fetch_group(
+    coordinator: GroupCoordinator, call: Call, received_s: float, request: Any
+) -> Fields:
     stored: dict[str, dict[int, Committed]] = {}
 
     async def read() -> None:
+        await coordinator.require_current(request.group_id, received_s)
         require_visible(coordinator, call, request.group_id)
         found = call.node.groups.offsets_of(request.group_id)
         # A commit that is still in flight could be lost in a failover.

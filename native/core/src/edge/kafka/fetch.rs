@@ -27,12 +27,20 @@ struct Partition {
     bytes_max: usize,
     error: Option<ErrorCode>,
     page: Option<Arc<Page>>,
+    is_leader_confirmed: bool,
 }
 
 impl Partition {
+    fn is_past_end(&self, edge: &Edge, place: Place) -> bool {
+        self.offset > edge.log.part(place.part).end as i64
+    }
+
     fn locate(&self, edge: &mut Edge, topic: &str) -> Result<Place, ErrorCode> {
         self.error.map_or(Ok(()), Err)?;
         let place = led_partition(edge, topic, self.number)?;
+        if self.is_past_end(edge, place) && !self.is_leader_confirmed {
+            return Err(ErrorCode::NotLeaderOrFollower);
+        }
         let range = edge.log.resolve(place.part, Start::Earliest)..=edge.log.part(place.part).end;
         let next = u64::try_from(self.offset).ok().filter(|offset| range.contains(offset));
         Ok(Place { next: next.ok_or(ErrorCode::OffsetOutOfRange)?, ..place })
@@ -112,7 +120,14 @@ impl Fetch {
             fields.take(since(9, 4))?; // leader epoch
             let offset = fields.i64()?;
             fields.take(since(5, 8))?; // a follower's log start offset
-            Ok(Partition { number, offset, bytes_max: fields.size()?, error: None, page: None })
+            Ok(Partition {
+                number,
+                offset,
+                bytes_max: fields.size()?,
+                error: None,
+                page: None,
+                is_leader_confirmed: false,
+            })
         })?;
         for (name, partitions) in &mut topics {
             if !caller.grant.as_ref().is_some_and(|grant| grant.may_read(name)) {
@@ -165,6 +180,21 @@ impl Fetch {
             }
         }
         self.bytes_min == 0 || self.wait_ms == 0
+    }
+
+    /// Returns true if an offset is beyond the local log. A newer leader may have assigned it, so
+    /// it is reported as out of range only after [`Fetch::confirm_leadership`].
+    pub fn is_past_end(&self, edge: &mut Edge) -> bool {
+        self.partitions().filter(|(_, one)| one.error.is_none()).any(|(name, one)| {
+            led_partition(edge, name, one.number).is_ok_and(|place| one.is_past_end(edge, place))
+        })
+    }
+
+    /// Records that this node has applied all failovers that preceded the request.
+    pub fn confirm_leadership(&mut self) {
+        for partition in self.topics.iter_mut().flat_map(|(_, all)| all) {
+            partition.is_leader_confirmed = true;
+        }
     }
 
     /// Lists the reads from lower tiers that the response needs, each with an index for [`Fetch::feed`].
