@@ -4,7 +4,7 @@
 //! [`Fetch::wants`] lists, and calls [`Fetch::respond`]. Each step checks leadership again.
 
 use super::error::ErrorCode;
-use super::partition::{batch_reader, led_partition};
+use super::partition::{batch_reader, led_partition, take_corruption};
 use super::produce::Caller;
 use super::records::{batches, write_batch, write_gap};
 use super::wire::{Decoder, Encode, Malformed, Topic};
@@ -47,7 +47,7 @@ impl Partition {
     }
 
     /// Appends the batches that fit in `room` bytes. The first batch of a response always fits.
-    /// Advances `offset` past them.
+    /// Advances `offset` past them. Stops before corrupt data, and fails if it starts there.
     fn read(
         &mut self,
         edge: &mut Edge,
@@ -56,7 +56,7 @@ impl Partition {
         is_first: bool,
         now_ns: i64,
         out: &mut Vec<u8>,
-    ) {
+    ) -> Result<(), ErrorCode> {
         let mut reader = batch_reader(place);
         if let Some(page) = &self.page {
             reader.feed(&edge.log, Arc::clone(page));
@@ -66,12 +66,17 @@ impl Partition {
         while *scanned < KAFKA_TURN_BYTES_MAX {
             scratch.clear();
             let pulled = reader.pull(log, clock, room.clamp(1, SLICE_BYTES), u64::MAX, now_ns, scratch);
-            for (header, bytes) in batches(scratch) {
+            let corrupt = take_corruption(&mut reader).unwrap_or(u64::MAX);
+            if corrupt == place.next {
+                *scanned += pulled.scanned;
+                return Err(ErrorCode::CorruptMessage);
+            }
+            for (header, bytes) in batches(scratch).take_while(|(it, _)| (it.base_offset as u64) < corrupt) {
                 let written = out.len() - start;
                 let fits = written + bytes.len() <= room && *scanned < KAFKA_TURN_BYTES_MAX;
                 if !(fits || is_first && written == 0) {
                     *scanned += pulled.scanned;
-                    return;
+                    return Ok(());
                 }
                 write_batch(&header, bytes, inflated, out);
                 self.offset = header.base_offset + i64::from(header.last_offset_delta) + 1;
@@ -79,8 +84,8 @@ impl Partition {
                 stats.delivered_messages += u64::from(header.records_count.unsigned_abs());
             }
             *scanned += pulled.scanned;
-            let before = std::mem::replace(&mut next, reader.places()[0].next);
-            if !pulled.more || next == before {
+            let before = std::mem::replace(&mut next, reader.places()[0].next.min(corrupt));
+            if !pulled.more || next == before || next == corrupt {
                 break;
             }
         }
@@ -88,6 +93,7 @@ impl Partition {
             write_gap(next, out);
             self.offset = next as i64;
         }
+        Ok(())
     }
 }
 
@@ -234,12 +240,16 @@ impl Fetch {
             for partition in partitions {
                 let place = partition.locate(edge, name);
                 out.put_i32(partition.number);
+                let status = out.len();
                 Self::write_status(self.version, edge, place, out);
                 let records = out.begin_sized();
                 let room = partition.bytes_max.min(bytes_max.saturating_sub(written));
                 if let Some(place) = place.ok().filter(|it| it.next < edge.log.part(it.part).visible) {
                     let start = out.len();
-                    partition.read(edge, place, room, written == 0, now_ns, out);
+                    if let Err(code) = partition.read(edge, place, room, written == 0, now_ns, out) {
+                        out[status..status + 2].copy_from_slice(&(code as i16).to_be_bytes());
+                        partition.error = Some(code);
+                    }
                     written += out.len() - start;
                 }
                 out.end_sized(records);

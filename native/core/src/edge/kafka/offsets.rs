@@ -4,7 +4,7 @@
 //! before it is appended, so the search seeks by append time and then scans forward.
 
 use super::error::ErrorCode;
-use super::partition::{batch_reader, led_partition};
+use super::partition::{batch_reader, led_partition, take_corruption};
 use super::records::{batches, records};
 use crate::edge::fetch::begin_at;
 use crate::edge::position::Place;
@@ -55,11 +55,12 @@ impl OffsetSearch {
         let Edge { log, clock, scratch, inflated, .. } = edge;
         scratch.clear();
         let pulled = self.reader.pull(log, clock, READ_SCAN_BYTES_MAX, u64::MAX, now_ns, scratch);
+        let corrupt = take_corruption(&mut self.reader).map(|offset| offset as i64);
         // Some producers leave the largest timestamp unset.
         let candidates =
             batches(scratch).filter(|(it, _)| !(0..self.timestamp_ms).contains(&it.max_timestamp_ms));
         let mut inflated_bytes = 0;
-        for (header, bytes) in candidates {
+        for (header, bytes) in candidates.take_while(|(it, _)| corrupt.is_none_or(|at| it.base_offset < at)) {
             // The reader limits only the compressed size.
             if inflated_bytes >= KAFKA_TURN_BYTES_MAX {
                 let next = header.base_offset as u64;
@@ -71,6 +72,7 @@ impl OffsetSearch {
             }
             inflated_bytes += inflated.len();
         }
-        (!pulled.more).then_some((-1, -1))
+        // An unreadable record may be the match, so the consumer must not start after it.
+        corrupt.map(|offset| (offset, self.timestamp_ms)).or((!pulled.more).then_some((-1, -1)))
     }
 }

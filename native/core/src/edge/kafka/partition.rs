@@ -30,5 +30,12 @@ pub(super) fn led_partition(edge: &mut Edge, name: &str, number: i32) -> Result<
 
 /// Creates a reader of the record batches from `place` on.
 pub(super) fn batch_reader(place: Place) -> Reader {
-    Reader::new(vec![place], Form::Binary, false, Filter::default(), None)
+    let mut reader = Reader::new(vec![place], Form::Binary, false, Filter::default(), None);
+    reader.reports_gaps = true;
+    reader
+}
+
+/// Returns the first corrupt offset that the reader has passed since the last call.
+pub(super) fn take_corruption(reader: &mut Reader) -> Option<u64> {
+    reader.take_gaps().iter().find(|gap| gap.reason == "damaged").map(|gap| gap.from)
 }
