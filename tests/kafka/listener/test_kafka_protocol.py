@@ -126,6 +126,17 @@ def test_sequences_are_deduplicated_ordered_and_fenced(wire, topic):
     assert outcomes == [0, 1, 0, "out_of_order_sequence_number", 2, "invalid_producer_epoch"]
 
 
+@pytest.mark.parametrize("retried", [(0, 1, 2), (1, 2)], ids=["leader changed", "state expired"])
+def test_an_unknown_producer_starts_with_its_oldest_pending_batch(wire, topic, retried):
+    def produce(sequence):
+        return wire.produce(topic, batch(bytes([sequence]), producer=(7, 0, sequence))).error_code
+
+    assert produce(1).retriable
+    assert produce(2) == ErrorCode.out_of_order_sequence_number
+    assert not any(map(produce, retried))
+    assert b"".join(values(wire.fetch(topic))) == bytes(retried)
+
+
 def test_a_batch_cannot_overtake_a_rejected_first_batch(wire, name):
     first, second = (batch(b"x", producer=(7, 0, sequence)) for sequence in (0, 1))
     assert wire.produce(name, first).error_code.retriable

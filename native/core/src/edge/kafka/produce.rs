@@ -176,10 +176,29 @@ impl Producer {
         }
     }
 
+    fn rejected_sequence(&self, name: &str, number: i32, header: &Header) -> Option<i32> {
+        let &(id, epoch, sequence) = self.rejected.get(&(xxh3_64(name.as_bytes()), number))?;
+        ((id, epoch) == (header.producer_id, header.producer_epoch)).then_some(sequence)
+    }
+
     fn overtakes(&self, name: &str, number: i32, header: &Header) -> bool {
-        self.rejected.get(&(xxh3_64(name.as_bytes()), number)).is_some_and(|&(id, epoch, sequence)| {
-            (id, epoch) == (header.producer_id, header.producer_epoch) && sequence < header.base_sequence
-        })
+        self.rejected_sequence(name, number, header).is_some_and(|sequence| sequence < header.base_sequence)
+    }
+
+    /// Checks a batch from an unknown producer that does not start at sequence 0.
+    ///
+    /// Either the producer's state has expired, or its earlier batches are pending at a previous
+    /// leader. Clients retry their oldest pending batch first, so only a retry is accepted.
+    fn require_oldest_pending(&self, name: &str, number: i32, header: &Header) -> Result<(), Rejection> {
+        match self.rejected_sequence(name, number, header) {
+            Some(sequence) if header.base_sequence <= sequence => Ok(()),
+            Some(_) => Err(ErrorCode::OutOfOrderSequenceNumber.into()),
+            // Some clients treat the more specific codes as fatal.
+            None => Err(Rejection {
+                message: Some("the producer is unknown; retry from its oldest pending batch".into()),
+                ..ErrorCode::NotEnoughReplicas.into()
+            }),
+        }
     }
 
     fn append_batch(
@@ -194,13 +213,14 @@ impl Producer {
         let place = led_partition(edge, name, number)?;
         edge.admit(Some(address), name, now_ns)?;
         let verified = verify(edge, bytes)?;
+        let header = &verified.header;
+        if header.producer_id >= 0
+            && header.base_sequence > 0
+            && !edge.log.knows_producer(place.part, header.producer_id)
+        {
+            self.require_oldest_pending(name, number, header)?;
+        }
         if !self.rejected.is_empty() {
-            let header = &verified.header;
-            if self.overtakes(name, number, header)
-                && !edge.log.knows_producer(place.part, header.producer_id)
-            {
-                return Err(ErrorCode::OutOfOrderSequenceNumber.into());
-            }
             self.rejected.remove(&(xxh3_64(name.as_bytes()), number));
         }
         let options = Options { partition: Some(place.number.into()), ..Options::default() };
