@@ -1,5 +1,6 @@
 //! A topic's cleanup settings, and the rules that they impose on publishes.
 
+use super::topics::Config;
 use super::Log;
 use crate::batch::{self, Verified, HEADER_LEN};
 use crate::limits::INFLATED_RATIO_MAX;
@@ -42,6 +43,26 @@ impl Log {
     #[inline]
     pub(super) fn compacts(&self, topic: u32) -> bool {
         self.topics.get(topic).config.as_deref().is_some_and(|config| config.cleanup_policy.compacts())
+    }
+
+    /// Checks that `config` may enable compaction on an existing topic. If a key's latest record
+    /// expired before an older one, the older value would reappear.
+    pub(super) fn admit_compaction(
+        &mut self,
+        topic: u32,
+        config: &Config,
+        now_ns: i64,
+    ) -> Result<(), Problem> {
+        self.seal(now_ns);
+        self.expire(now_ns);
+        let handles = self.topics.get(topic).parts.as_slice();
+        if config.ttl_s == 0 && !self.lifetimes.has_pending(&handles.iter().copied().collect()) {
+            return Ok(());
+        }
+        let detail = "cannot enable compaction while the topic or its messages have a TTL, because replaced \
+                      and deleted values could reappear; set ttl_s to 0 and wait for those messages to \
+                      expire, or use a new topic";
+        Err(Problem::new(Code::TopicConflict, detail).at("/cleanup_policy"))
     }
 
     /// Rejects a batch that breaks the rules of a compacted topic, or that an older node cannot read.

@@ -120,6 +120,11 @@ impl Lifetimes {
         }
     }
 
+    /// Returns whether any of the partitions has records that will expire, in any tier.
+    pub(super) fn has_pending(&self, handles: &HashSet<u32>) -> bool {
+        self.due.iter().chain(self.evicted_schedule.keys()).any(|(_, handle, _)| handles.contains(handle))
+    }
+
     /// Removes the state of purged topics and their partitions.
     pub(super) fn forget(&mut self, topics: &[u32], handles: &HashSet<u32>) {
         for topic in topics {

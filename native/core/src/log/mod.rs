@@ -607,6 +607,9 @@ impl Log {
                 format!("topic has {} partitions and cannot shrink to {}", old.partitions, config.partitions);
             return Err(Problem::new(Code::TopicConflict, detail).at("/partitions"));
         }
+        if config.cleanup_policy.compacts() && !old.cleanup_policy.compacts() {
+            self.admit_compaction(index, config, now_ns)?;
+        }
         if old.ttl_s != config.ttl_s {
             self.admit_ttl(index)?;
         }
