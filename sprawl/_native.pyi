@@ -41,8 +41,13 @@ def encode_batch(
     ``too_large``, ``unsupported_media_type``).
     """
 
-def decode_batches(data: bytes) -> list[_Record]:
+def decode_batches(
+    data: bytes, null_headers: dict[int, tuple[int, ...]] | None = None
+) -> list[_Record]:
     """Decode concatenated batches, checking checksums and decompression limits.
+
+    A null header value is returned as empty. ``null_headers`` receives the indexes of such headers,
+    by record offset.
 
     Raises SprawlError (``invalid_batch``, ``bad_checksum``, ``too_large``,
     ``unsupported_media_type``).

@@ -2,7 +2,7 @@
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
-use pyo3::types::{PyBytes, PyList, PyString, PyTuple};
+use pyo3::types::{PyBytes, PyDict, PyList, PyString, PyTuple};
 use sprawl_core::batch::{self, is_reserved, BatchError, Builder, Codec, Header, Record, Reserved};
 use sprawl_core::cursor::{self, Entry};
 use sprawl_core::envelope::{Envelope, ENVELOPE_LEN, KIND_BATCH};
@@ -100,11 +100,23 @@ fn encode_batch<'py>(
     Ok(PyBytes::new(py, &out))
 }
 
-fn record_tuple<'py>(py: Python<'py>, record: &batch::RecordRef<'_>) -> PyResult<Bound<'py, PyTuple>> {
+fn record_tuple<'py>(
+    py: Python<'py>,
+    record: &batch::RecordRef<'_>,
+    null_headers: Option<&Bound<'py, PyDict>>,
+) -> PyResult<Bound<'py, PyTuple>> {
     let bytes = |value: &[u8]| PyBytes::new(py, value);
     let headers = PyList::empty(py);
-    for (name, value) in record.headers.filter(|(name, _)| !sprawl_core::delay::is_delay_header(name)) {
-        headers.append((bytes(name), bytes(value)))?;
+    let (mut stored, mut nulls) = (record.headers, Vec::new());
+    let stored = std::iter::from_fn(|| stored.next_nullable());
+    for (name, value) in stored.filter(|(name, _)| !sprawl_core::delay::is_delay_header(name)) {
+        if value.is_none() {
+            nulls.push(headers.len());
+        }
+        headers.append((bytes(name), bytes(value.unwrap_or_default())))?;
+    }
+    if let Some(by_offset) = null_headers.filter(|_| !nulls.is_empty()) {
+        by_offset.set_item(record.offset, PyTuple::new(py, nulls)?)?;
     }
     let key = record.idempotency_key.map(|key| PyString::from_bytes(py, key)).transpose()?;
     (
@@ -121,7 +133,12 @@ fn record_tuple<'py>(py: Python<'py>, record: &batch::RecordRef<'_>) -> PyResult
 }
 
 #[pyfunction]
-fn decode_batches<'py>(py: Python<'py>, data: &[u8]) -> PyResult<Bound<'py, PyList>> {
+#[pyo3(signature = (data, null_headers=None))]
+fn decode_batches<'py>(
+    py: Python<'py>,
+    data: &[u8],
+    null_headers: Option<&Bound<'py, PyDict>>,
+) -> PyResult<Bound<'py, PyList>> {
     let out = PyList::empty(py);
     let (mut at, mut scratch) = (0, Vec::new());
     while at < data.len() {
@@ -130,7 +147,8 @@ fn decode_batches<'py>(py: Python<'py>, data: &[u8]) -> PyResult<Bound<'py, PyLi
             released(py, rest.len(), || checked_records(rest, at, &mut scratch)).map_err(batch_error)?;
         let length = found.header().length;
         for record in found {
-            out.append(record_tuple(py, &record.map_err(|error| moved(error, at)).map_err(batch_error)?)?)?;
+            let record = record.map_err(|error| moved(error, at)).map_err(batch_error)?;
+            out.append(record_tuple(py, &record, null_headers)?)?;
         }
         at += length;
     }

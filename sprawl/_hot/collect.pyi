@@ -71,5 +71,6 @@ class Collector(Generic[_B]):
         delay_s: float | None = None,
         at: datetime | str | None = None,
         idempotency_key: str | None = None,
+        tombstone: bool = False,
     ) -> Delivery:
         """Buffer one message without waiting. See ``Producer.publish`` for the arguments."""

@@ -111,6 +111,7 @@ cdef class Collector:
         delay_s=None,
         at=None,
         idempotency_key=None,
+        bint tombstone=False,
     ):
         """Buffer one message without waiting and return its ``Delivery``.
 
@@ -122,8 +123,8 @@ cdef class Collector:
         cdef Py_ssize_t index
         cdef Delivery delivery
         cdef object extra = None
-        if json is not UNSET:
-            data, content_type = self.encode_payload(data, json, content_type)
+        if json is not UNSET or tombstone:
+            data, content_type = self.encode_payload(data, json, content_type, tombstone)
         elif type(data) is not bytes:
             data = self.as_bytes(data)
         if key is not None and type(key) is not bytes:
@@ -137,7 +138,7 @@ cdef class Collector:
         batch = self.open.get(topic)
         if batch is None:
             batch = self.begin(topic)
-        size = len(<bytes>data) + self.record_overhead_bytes
+        size = (0 if tombstone else len(<bytes>data)) + self.record_overhead_bytes
         if key is not None or extra is not None:
             size += self.checked_bytes(key, extra)
         index = len(batch.records)

@@ -165,10 +165,7 @@ class Client:
             PreconditionFailed: ``if_match`` did not match.
             SprawlError: Any other failure. Its ``outcome`` says whether the message may be stored.
         """
-        if not tombstone:
-            data, content_type = encode_payload(data, json, content_type)
-        elif data is not None or json is not UNSET:
-            raise TypeError("a tombstone has no data or json")
+        data, content_type = encode_payload(data, json, content_type, tombstone)
         outgoing = Outgoing(
             data=data,
             key=None if key is None else to_bytes(key, "key"),
@@ -252,6 +249,7 @@ class Client:
                     delay_s=message.delay_s,
                     at=message.at,
                     idempotency_key=message.idempotency_key,
+                    tombstone=message.tombstone,
                 )
             except SprawlError as error:
                 deliveries.append(error)

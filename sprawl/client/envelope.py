@@ -66,14 +66,16 @@ class Encryptor:
         self._created_s = 0.0
 
     def encrypt_records(self, records: Sequence[Record]) -> list[Record]:
-        """Return ``records`` with each value replaced by its envelope."""
+        """Return ``records`` with each value replaced by its envelope. Tombstones stay null."""
         header, cipher = self._reserve(len(records))
         encrypt = cipher.encrypt
         nonces = _NONCE.iter_unpack(os.urandom(_NONCE.size * len(records)))
         return [
             (
                 key,
-                header + nonce + encrypt(nonce, value or b"", header + key if key else header),
+                None
+                if value is None
+                else header + nonce + encrypt(nonce, value, header + key if key else header),
                 headers,
                 timestamp_ms,
             )

@@ -5,7 +5,7 @@ Timestamps are integer milliseconds since the Unix epoch.
 
 import base64
 import json
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any, Final
 
@@ -54,6 +54,7 @@ class Outgoing(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     idempotency_key: str | None = None
     delay_s: float | None = None
     at: datetime | str | None = None
+    tombstone: bool = False
 
 
 class Message(msgspec.Struct, frozen=True, gc=False):
@@ -72,6 +73,7 @@ class Message(msgspec.Struct, frozen=True, gc=False):
         idempotency_key: Its deduplication key. Set only when reading a single partition.
         content_type: Media type of the payload, if any.
         is_tombstone: The value is null, which deletes the key. ``data`` is then empty.
+        null_headers: Indexes of the ``raw_headers`` whose value is null. See ``header_list``.
     """
 
     topic: str
@@ -86,6 +88,7 @@ class Message(msgspec.Struct, frozen=True, gc=False):
     idempotency_key: str | None = None
     content_type: str | None = None
     is_tombstone: bool = False
+    null_headers: tuple[int, ...] = ()
 
     @property
     def id(self) -> str:
@@ -99,6 +102,14 @@ class Message(msgspec.Struct, frozen=True, gc=False):
             name.decode(errors="surrogateescape"): value.decode(errors="surrogateescape")
             for name, value in reversed(self.raw_headers)
         }
+
+    @property
+    def header_list(self) -> list[tuple[bytes, bytes | None]]:
+        """All headers in order, with None for a null value."""
+        return [
+            (name, None if at in self.null_headers else value)
+            for at, (name, value) in enumerate(self.raw_headers)
+        ]
 
     @property
     def timestamp(self) -> datetime:
@@ -180,6 +191,10 @@ def _decode_header(value: str | _Binary) -> bytes:
     return value.encode() if isinstance(value, str) else base64.b64decode(value.base64)
 
 
+def _null_indexes(headers: Sequence[tuple[str, object]]) -> tuple[int, ...]:
+    return tuple(at for at, (_, value) in enumerate(headers) if value is None)
+
+
 def members_of(wire: Wire, topic: str = "") -> dict[str, Any]:
     """Return the arguments for ``Message``, using ``topic`` if the response omits the name."""
     return {
@@ -196,6 +211,7 @@ def members_of(wire: Wire, topic: str = "") -> dict[str, Any]:
         ],
         "content_type": wire.content_type,
         "is_tombstone": wire.tombstone,
+        "null_headers": _null_indexes(wire.header_list) if wire.header_list else (),
     }
 
 

@@ -19,7 +19,7 @@ from msgspec import UNSET
 from sprawl import limits
 from sprawl.client import bounds, forking
 from sprawl.client.backend import IS_NATIVE, Collector, Delivery
-from sprawl.client.batch import Batch
+from sprawl.client.batch import Batch, Record
 from sprawl.client.caller import Caller
 from sprawl.client.codec import CODECS, headers_of
 from sprawl.client.delay import with_delay
@@ -141,6 +141,7 @@ class Producer(Collector[Batch]):
         delay_s: float | None = None,
         at: datetime | str | None = None,
         idempotency_key: str | None = None,
+        tombstone: bool = False,
     ) -> Delivery:
         """Buffer one message, first waiting for capacity if ``on_full`` is ``"block"``.
 
@@ -155,6 +156,7 @@ class Producer(Collector[Batch]):
             delay_s: Time until subscriptions get the message, which then ignores key order.
             at: When they get it instead: a datetime with a time zone, or RFC 3339 text.
             idempotency_key: Deduplicates the message within the topic's deduplication window.
+            tombstone: Send a null value, which deletes ``key`` from a compacted topic.
 
         Returns:
             A delivery that can be awaited for the receipt.
@@ -179,6 +181,7 @@ class Producer(Collector[Batch]):
             delay_s=delay_s,
             at=at,
             idempotency_key=idempotency_key,
+            tombstone=tombstone,
         )
 
     async def ready(self) -> int:
@@ -333,7 +336,7 @@ class Producer(Collector[Batch]):
         self,
         topic: str,
         batch: Batch,
-        record: tuple[bytes | None, bytes, list[tuple[bytes, bytes]] | None, int],
+        record: Record,
         size: int,
     ) -> Delivery:
         """Add a record that fills ``batch``, or start the next batch if it does not fit."""

@@ -170,7 +170,9 @@ def _prepare(message: Outgoing) -> Outgoing:
         headers = with_delay(message.headers, message.delay_s, message.at)
         headers_of(headers, message.content_type, message.ttl_s, message.idempotency_key)
     key = None if message.key is None else to_bytes(message.key, "key")
-    data, content_type = encode_payload(message.data, message.json, message.content_type)
+    data, content_type = encode_payload(
+        message.data, message.json, message.content_type, message.tombstone
+    )
     return msgspec.structs.replace(
         message, data=data, json=msgspec.UNSET, key=key, content_type=content_type
     )

@@ -370,6 +370,7 @@ class Reader:
         entry = cursor_decode(cursor)[0]
         topic, topic_id, partition = self._topic, topic_id_text(entry[0]), entry[1]
         start = _start_offset(from_)
+        null_headers: dict[int, tuple[int, ...]] = {}
         messages = [
             Message(
                 topic,
@@ -384,9 +385,10 @@ class Reader:
                 name,
                 kind,
                 value is None,
+                null_headers.get(offset, ()) if null_headers else (),
             )
             for offset, time_ms, key, value, headers, ttl, name, kind in decode_batches(
-                response.body
+                response.body, null_headers
             )
             if offset >= start
         ]

@@ -85,7 +85,7 @@ class Delivery:
         self._future.set_exception(error)
 
 
-_Buffered = tuple[str, bytes, dict[str, Any], Delivery]
+_Buffered = tuple[str, bytes | None, dict[str, Any], Delivery]
 
 
 class Producer:
@@ -138,6 +138,7 @@ class Producer:
         delay_s: float | None = None,
         at: datetime | str | None = None,
         idempotency_key: str | None = None,
+        tombstone: bool = False,
     ) -> Delivery:
         """Buffer one message. Blocks only at ``max_in_flight`` with ``on_full="block"``.
 
@@ -152,6 +153,7 @@ class Producer:
             delay_s: Time until subscriptions get the message, which then ignores key order.
             at: When they get it instead: a datetime with a time zone, or RFC 3339 text.
             idempotency_key: Deduplicates the message within the topic's deduplication window.
+            tombstone: Send a null value, which deletes ``key`` from a compacted topic.
 
         Returns:
             A delivery whose ``result`` method waits for the receipt.
@@ -165,10 +167,10 @@ class Producer:
         """
         if type(topic) is not str:
             raise TypeError(f"topic must be str, not {type(topic).__name__}")
-        if type(data) is not bytes or json is not UNSET:
-            data, content_type = encode_payload(data, json, content_type)
+        if type(data) is not bytes or json is not UNSET or tombstone:
+            data, content_type = encode_payload(data, json, content_type, tombstone)
         check_payload(data)
-        extra: dict[str, Any] = {}
+        extra: dict[str, Any] = {"tombstone": True} if tombstone else {}
         if key is not None:
             extra["key"] = to_bytes(key, "key")
             metadata_size(extra["key"], None)

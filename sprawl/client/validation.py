@@ -26,9 +26,13 @@ def to_bytes(data: object, name: str = "data") -> bytes:
 
 
 def encode_payload(
-    data: object, json: object, content_type: str | None
-) -> tuple[bytes, str | None]:
-    """Return the payload and content type of a message with either ``data`` or ``json``."""
+    data: object, json: object, content_type: str | None, tombstone: bool = False
+) -> tuple[bytes | None, str | None]:
+    """Return the payload and content type of a message. A tombstone's payload is None."""
+    if tombstone:
+        if data is not None or json is not msgspec.UNSET:
+            raise TypeError("a tombstone has no data or json")
+        return None, content_type
     if json is msgspec.UNSET:
         return to_bytes(data), content_type
     if data is not None:
@@ -36,9 +40,9 @@ def encode_payload(
     return msgspec.json.encode(json), content_type or "application/json"
 
 
-def check_payload(data: bytes) -> None:
+def check_payload(data: bytes | None) -> None:
     """Raise ``TooLarge`` for a payload that no topic accepts."""
-    if len(data) > limits.PAYLOAD_BYTES_MAX:
+    if data is not None and len(data) > limits.PAYLOAD_BYTES_MAX:
         raise TooLarge(
             f"payload of {len(data)} bytes exceeds the limit of {limits.PAYLOAD_BYTES_MAX} bytes"
         )

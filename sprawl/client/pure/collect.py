@@ -78,7 +78,7 @@ class Collector(Generic[_B]):
 
     # Hooks that the subclass implements.
     as_bytes: Callable[..., bytes]
-    encode_payload: Callable[..., tuple[bytes, str | None]]
+    encode_payload: Callable[..., tuple[bytes | None, str | None]]
     with_delay: Callable[..., Mapping[str, str | bytes] | None]
     extra_of: Callable[..., _Headers]
     checked_bytes: Callable[..., int]
@@ -108,12 +108,13 @@ class Collector(Generic[_B]):
         delay_s: float | None = None,
         at: datetime | str | None = None,
         idempotency_key: str | None = None,
+        tombstone: bool = False,
     ) -> Delivery:
         """Buffer one message without waiting. See ``Producer.publish`` for the arguments."""
         if type(topic) is not str:
             raise TypeError(f"topic must be str, not {type(topic).__name__}")
-        if type(data) is not bytes or json is not UNSET:
-            data, content_type = self.encode_payload(data, json, content_type)
+        if type(data) is not bytes or json is not UNSET or tombstone:
+            data, content_type = self.encode_payload(data, json, content_type, tombstone)
         raw_key = None if key is None else self.as_bytes(key, "key")
         extra = None
         if delay_s is not None or at is not None:
@@ -123,7 +124,7 @@ class Collector(Generic[_B]):
         if self.room <= 0:
             return self.refuse(topic)
         batch = self.open.get(topic) or self.begin(topic)
-        size = len(data) + self.record_overhead_bytes + self.checked_bytes(raw_key, extra)
+        size = len(data or b"") + self.record_overhead_bytes + self.checked_bytes(raw_key, extra)
         record, index = (raw_key, data, extra, batch.timestamp_ms), len(batch.records)
         if batch.bytes_count + size >= self.batch_bytes_max or index >= self.batch_records_max - 1:
             return self.add_last(topic, batch, record, size)

@@ -24,6 +24,7 @@ from sprawl.errors import TooLarge, error_for
 
 _Header = tuple[bytes, bytes]
 _Record = tuple[bytes | None, bytes | None, Sequence[_Header] | None, int]
+_NullHeaders = dict[int, tuple[int, ...]]
 _Decoded = tuple[
     int, int, bytes | None, bytes | None, list[_Header], int | None, str | None, str | None
 ]
@@ -84,8 +85,11 @@ def _encode_records(records: list[_Record], first_ms: int) -> bytes:
     return bytes(body)
 
 
-def decode_batches(data: bytes) -> list[_Decoded]:
+def decode_batches(data: bytes, null_headers: _NullHeaders | None = None) -> list[_Decoded]:
     """Decode concatenated batches, checking checksums and decompression limits.
+
+    A null header value is returned as empty. ``null_headers`` receives the indexes of such headers,
+    by record offset.
 
     Returns:
         Each record's offset, timestamp, key, value, headers, TTL, idempotency key and content type.
@@ -95,13 +99,13 @@ def decode_batches(data: bytes) -> list[_Decoded]:
     while not scanner.is_at_end:
         start = scanner.position
         try:
-            records += _decode_batch(scanner)
+            records += _decode_batch(scanner, {} if null_headers is None else null_headers)
         except (ValueError, struct.error) as error:
             raise error_for("invalid_batch", f"batch at byte {start}: {error}") from error
     return records
 
 
-def _decode_batch(source: Scanner) -> Iterator[_Decoded]:
+def _decode_batch(source: Scanner, nulls: _NullHeaders) -> Iterator[_Decoded]:
     base_offset, length, _, magic, checksum = _PREFIX.unpack(source.take(_PREFIX.size))
     if magic != _MAGIC:
         raise ValueError(f"message format (magic) {magic} is not {_MAGIC}")
@@ -121,23 +125,29 @@ def _decode_batch(source: Scanner) -> Iterator[_Decoded]:
             raise ValueError(f"offset delta {delta} after {previous_delta} is out of order")
         previous_delta = delta
         key, value = scanner.nullable(), scanner.nullable()
-        yield (base_offset + delta, timestamp_ms, key, value, *_decode_headers(scanner))
+        offset = base_offset + delta
+        yield (offset, timestamp_ms, key, value, *_decode_headers(scanner, offset, nulls))
         if scanner.position != end:
             raise ValueError("record length does not match its fields")
     if not scanner.is_at_end:
         raise ValueError("unexpected bytes after the last record")
 
 
-def _decode_headers(scanner: Scanner) -> tuple[list[_Header], int | None, str | None, str | None]:
-    headers = []
+def _decode_headers(
+    scanner: Scanner, offset: int, nulls: _NullHeaders
+) -> tuple[list[_Header], int | None, str | None, str | None]:
+    headers: list[_Header] = []
     ttl_s = idempotency_key = content_type = None
     if (count := scanner.signed()) < 0:
         raise ValueError(f"invalid header count {count}")
     for _ in range(count):
-        name, value = scanner.take(scanner.signed()), scanner.nullable() or b""
+        name, stored = scanner.take(scanner.signed()), scanner.nullable()
+        value = stored or b""
         if not name:  # A delay, which only the node uses.
             continue
         if len(name) != 1 or not 0 < name[0] <= RESERVED_MAX:
+            if stored is None:
+                nulls[offset] = (*nulls.get(offset, ()), len(headers))
             headers.append((name, value))
         elif name == TTL:
             ttl_s = int.from_bytes(value, "big")
