@@ -35,9 +35,9 @@ async def complete_fetch(services: Services, pages: ReadAhead, fetch: KafkaFetch
         if not await load(*want):
             await asyncio.gather(*(load(*other) for other in wants))
     response = fetch.respond(services.context.view.now_ns())
-    for index, want in fetch.wants() if on_disk else ():
+    for index, following in fetch.wants() if on_disk else ():
         if index in on_disk:
-            pages.prefetch(want)
+            pages.prefetch(following)
     return response
 
 
