@@ -722,9 +722,6 @@ class Replicas:
     ) -> None:
         """Append subscription records without replicating them. Metadata keys are skipped."""
 
-    def knows_committed(self) -> bool:
-        """Return whether every slot has a leader and this node has its committed data."""
-
     def await_retention_holds(self) -> None:
         """Suspend retention until the retention holds are reloaded, as ``replay`` does."""
 
@@ -1339,6 +1336,9 @@ class Engine:
 
     leads_all: bool
     """Whether this node leads every slot."""
+
+    has_all_metadata: bool
+    """Whether this node knows the committed topics and subscriptions of every slot."""
 
     has_all: bool
     """Whether the log is unreplicated or ``is_in_sync``."""

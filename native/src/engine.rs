@@ -791,6 +791,11 @@ impl Engine {
         self.lock().edge.log.has_all()
     }
 
+    #[getter]
+    fn has_all_metadata(&self) -> bool {
+        self.lock().edge.log.has_all_metadata()
+    }
+
     fn led_slots(&self) -> Vec<u16> {
         let log = &self.lock().edge.log;
         let slots = (0_u16..).take(sprawl_core::limits::SLOTS_COUNT);

@@ -296,10 +296,6 @@ impl Replicas {
         self.engine.get().lock().edge.log.append_local_records(slot, &records).map_err(to_py)
     }
 
-    fn knows_committed(&self) -> bool {
-        self.engine.get().lock().edge.log.knows_committed()
-    }
-
     fn await_retention_holds(&self) {
         self.engine.get().lock().edge.log.await_retention_holds(true);
     }

@@ -106,7 +106,7 @@ class Committed(Struct, frozen=True):
 class Topics(Protocol):
     """The topic lookups that groups need from the engine."""
 
-    has_all: bool
+    has_all_metadata: bool
 
     def topic_get(self, name: str) -> Mapping[str, Any] | None:
         """Return a topic's description, or None if it does not exist."""
@@ -348,7 +348,7 @@ class Groups:
         for topic, numbers in sorted(self._partitions.get(name, {}).items()):
             topic_id = self._topic_id(topic)
             # A node that is catching up cannot tell a deleted topic from one that it lacks.
-            is_unsure = not topic_id and not self._topics.has_all
+            is_unsure = not topic_id and not self._topics.has_all_metadata
             for number in sorted(numbers):
                 committed = self._offsets[name, topic, number]
                 if is_unsure or committed.topic_id in (0, topic_id):
@@ -418,7 +418,7 @@ class Groups:
 
     def _check_offset_limits(self, commits: Mapping[Place, Committed]) -> None:
         if new_count := sum(place not in self._offsets for place in commits):
-            for _ in range(new_count if self._topics.has_all else 0):
+            for _ in range(new_count if self._topics.has_all_metadata else 0):
                 self._tidy()
             if len(self._offsets) + new_count > GROUP_OFFSETS_MAX:
                 raise RateLimited(

@@ -76,7 +76,7 @@ class Scheduler:
             live.expire()
             self._schedule_deadline(live)
             self._advance_hold(live)
-        if now_ns >= self._topics_deadline_ns and self._engine.has_all:
+        if now_ns >= self._topics_deadline_ns and self._engine.has_all_metadata:
             self._topics_deadline_ns = NEVER_NS
             for live in self.active:
                 live.native.drop_pending_progress()

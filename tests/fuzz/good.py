@@ -154,6 +154,8 @@ def _parts() -> dict[str, Mapping[str, bytes]]:
         shard_rpc.Resolve(last, "work", ("jobs.>",), "work.dead", [("jobs.eu", 3, 9)]),
         shard_rpc.ReadStarts([1, last]),
         shard_rpc.ListHolds(),
+        shard_rpc.ClampOffsets([("jobs.eu", 3, 9)]),
+        shard_rpc.CheckCursor([(last, 3, 0, 9)]),
     )
     gap = {"topic_id": "t", "partition": 3, "from": 0, "to": 9, "reason": "retention"}
     shown = PartitionSummary("jobs", last, 3, 9, 12, 3, 1, 0, 0, 0, None)

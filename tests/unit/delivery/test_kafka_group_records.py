@@ -17,7 +17,7 @@ from sprawl.metrics.labeled import OTHER
 class Log:
     """An engine with one partition per topic, which keeps the latest record of each key."""
 
-    has_all = False
+    has_all_metadata = False
 
     def __init__(self):
         self.records = {}

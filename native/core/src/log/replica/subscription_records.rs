@@ -134,14 +134,6 @@ impl Log {
         (replicas.subscription_records, replicas.reported_shard_slots) = (told, parted);
     }
 
-    /// Returns whether this node has the committed state of every stored slot.
-    #[must_use]
-    pub fn knows_committed(&self) -> bool {
-        let Some(replicas) = self.replicas.as_deref() else { return false };
-        let knows = |stream: &Stream| !stream.is_stored || stream.has_committed_state();
-        replicas.streams.iter().all(|stream| stream.as_deref().is_some_and(knows))
-    }
-
     /// Returns whether this node has the committed state of one slot. True without replication.
     pub(in crate::log) fn knows_committed_in(&self, slot: u16) -> bool {
         self.stream_of(slot).is_none_or(Stream::has_committed_state)
