@@ -19,8 +19,10 @@ from sprawl.broker.find_message import parse_message_id
 from sprawl.broker.message_state import inspect_message
 from sprawl.broker.redrive.headers import LETTER
 from sprawl.broker.redrive.manager import Redrives
+from sprawl.broker.topic_stats import current_topic
 from sprawl.client.message import milliseconds
 from sprawl.clock import SECOND_NS
+from sprawl.cluster.reads.partitions import Partitions
 from sprawl.delivery.live import NEVER_NS, LiveSubscription
 from sprawl.delivery.records import Positioned
 from sprawl.delivery.redrive_topics import redrive_topics
@@ -80,6 +82,7 @@ class DeliveryExplainer(Struct, frozen=True):
     disk: DiskWaits
     api: ClusterApi
     redrives: Redrives
+    partitions: Partitions | None
 
     async def explain(self, message_id: str) -> Delivery:
         """Explain the message with this broker id. Raises NotFound, Expired or Unavailable."""
@@ -150,11 +153,9 @@ class DeliveryExplainer(Struct, frozen=True):
         return replace(found, reason=reason, dead_letter=letter["id"], redriven=True)
 
     async def _has_all_letters(self) -> bool:
-        try:
-            topic = await self.api.get(f"/v1/topics/{self.live.config.dead_letter}")
-        except NotFound:
-            return False
-        return all(one["records"] >= one["high_offset"] for one in topic["partitions"])
+        topic = await current_topic(self.engine, self.partitions, self.live.config.dead_letter)
+        partitions = topic["partitions"] if topic else []
+        return bool(partitions) and all(one["records"] >= one["high_offset"] for one in partitions)
 
     async def _find_last(
         self, topic: str, since_ns: int, headers: dict[str, str]

@@ -49,7 +49,9 @@ async def delivery(call: Call) -> Response:
     context = call.context
     call.view.cluster.require_upgraded("explain")
     live = context.delivery.table.get(call.path["name"])
-    explainer = DeliveryExplainer(live, call.engine, context.disk, context.api, context.redrives)
+    explainer = DeliveryExplainer(
+        live, call.engine, context.disk, context.api, context.redrives, context.partitions
+    )
     return json_response(_describe(live.name, await explainer.explain(call.path["id"])))
 
 
