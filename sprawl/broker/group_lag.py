@@ -5,9 +5,9 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from sprawl.broker.cluster_api import ClusterApi
 from sprawl.broker.engine import Engine
 from sprawl.broker.group_report import GroupReport, fetch_bounds, report_group
+from sprawl.cluster.reads.partitions import Partitions
 from sprawl.delivery.groups import Groups
 from sprawl.limits import SUBSCRIPTION_SERIES_MAX
 from sprawl.metrics.labeled import OTHER, GroupValues
@@ -22,10 +22,10 @@ _GROUPS_AT_ONCE: Final = 100
 class GroupLag:
     """The metrics of this node's groups. Those with the most lag get a label of their own."""
 
-    def __init__(self, engine: Engine, groups: Groups, api: ClusterApi) -> None:
+    def __init__(self, engine: Engine, groups: Groups, partitions: Partitions | None) -> None:
         self._engine: Final = engine
         self._groups: Final = groups
-        self._api: Final = api
+        self._partitions: Final = partitions
         self._named: dict[str, GroupValues] = {}
         self._other = GroupValues(0, 0)
 
@@ -60,7 +60,7 @@ class GroupLag:
         self._other = GroupValues(sum(one.lag for one in rest), sum(one.members for one in rest))
 
     async def _measure(self, reports: Sequence[GroupReport]) -> dict[str, GroupValues]:
-        bounds = await fetch_bounds(self._engine, self._api, reports)
+        bounds = await fetch_bounds(self._engine, self._partitions, reports)
         found = {}
         for report in reports:
             if all(one.topic in bounds for one in report.partitions):

@@ -7,12 +7,13 @@ from typing import Final, Literal
 
 from msgspec import Struct
 
-from sprawl.broker.cluster_api import ClusterApi
-from sprawl.broker.engine import Engine
+from sprawl.broker.engine import Engine, TopicInfo
+from sprawl.broker.topic_stats import current_topic
+from sprawl.cluster.reads.partitions import Partitions
 from sprawl.delivery.consumer_protocol import CONSUMER, assigned_partitions
 from sprawl.delivery.groups import Committed, Groups
 from sprawl.delivery.memberships import Membership
-from sprawl.errors import NotFound, SprawlError
+from sprawl.errors import SprawlError
 from sprawl.security import rights
 from sprawl.security.principal import Principal
 
@@ -88,7 +89,9 @@ def report_group(engine: Engine, groups: Groups, name: str) -> GroupReport:
     members, generation = _kafka_members(membership), membership.generation
     if legacy is not None and not members:
         generation = legacy.generation
-        assigned = legacy.partitions_by_member(lambda topic: len(_local_bounds(engine, topic)) or 1)
+        assigned = legacy.partitions_by_member(
+            lambda topic: len(_bounds_of(engine.topic_get(topic))) or 1
+        )
         members = [MemberReport(*item) for item in assigned.items()]
     owners = {place: one.member_id for one in members for place in one.partitions}
     by_topic = groups.offsets_of(name)
@@ -108,7 +111,9 @@ def report_group(engine: Engine, groups: Groups, name: str) -> GroupReport:
     )
 
 
-async def fetch_bounds(engine: Engine, api: ClusterApi, reports: Iterable[GroupReport]) -> Bounds:
+async def fetch_bounds(
+    engine: Engine, partitions: Partitions | None, reports: Iterable[GroupReport]
+) -> Bounds:
     """Ask the partition leaders for the offsets of the groups' topics."""
     topics = iter({one.topic for report in reports for one in report.partitions})
     bounds: dict[str, Sequence[tuple[int, int]]] = {}
@@ -116,7 +121,7 @@ async def fetch_bounds(engine: Engine, api: ClusterApi, reports: Iterable[GroupR
     async def look_up() -> None:
         for topic in topics:
             with suppress(SprawlError):
-                bounds[topic] = await _bounds_of(engine, api, topic)
+                bounds[topic] = _bounds_of(await current_topic(engine, partitions, topic))
             await asyncio.sleep(0)
 
     with suppress(TimeoutError):
@@ -125,18 +130,8 @@ async def fetch_bounds(engine: Engine, api: ClusterApi, reports: Iterable[GroupR
     return bounds
 
 
-async def _bounds_of(engine: Engine, api: ClusterApi, topic: str) -> list[tuple[int, int]]:
-    if engine.leads_topic(topic):
-        return _local_bounds(engine, topic)
-    try:
-        return [(one.low_offset, one.high_offset) for one in (await api.offsets(topic)).partitions]
-    except NotFound:
-        return []
-
-
-def _local_bounds(engine: Engine, topic: str) -> list[tuple[int, int]]:
-    found = engine.topic_get(topic)
-    return [(one["low_offset"], one["high_offset"]) for one in found["partitions"]] if found else []
+def _bounds_of(topic: TopicInfo | None) -> list[tuple[int, int]]:
+    return [(one["low_offset"], one["high_offset"]) for one in topic["partitions"]] if topic else []
 
 
 def _kafka_members(membership: Membership) -> list[MemberReport]:

@@ -160,6 +160,12 @@ class Call(Struct, frozen=True, kw_only=True):
         """Wait until all writes so far are durable. Raises Timeout if the outcome is unknown."""
         await self.context.disk.synced(self.engine.mark())
 
+    async def wait_propagated(self) -> None:
+        """Wait until a metadata change is durable and has reached the other nodes."""
+        await self.wait_durable()
+        if self.context.peers is not None:
+            await self.context.peers.propagate_metadata()
+
 
 Handler = Callable[[Call], Response | Awaitable[Response]]
 """A function or coroutine that returns the response to a call or raises ``SprawlError``."""

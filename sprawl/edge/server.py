@@ -134,7 +134,7 @@ class EdgeServer:
         self._pulls = Pulls(delivery, self._disk, engine.mark)
         self._acks = Acks(delivery, self._disk, engine.mark)
         self._api = ClusterApi(partial(self._connect, NO_CLIENT if authenticator else LOCAL_CLIENT))
-        self._group_lag = GroupLag(engine, groups, self._api)
+        self._group_lag = GroupLag(engine, groups, partitions)
         self._redrives = Redrives(delivery, engine, self._disk, self._api, spawn)
         self._subscriptions = Subscriptions(
             engine, now_ns=view.now_ns, new_id=new_id, on_delivery=self._on_delivery

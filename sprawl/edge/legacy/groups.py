@@ -50,7 +50,7 @@ async def put(call: Call) -> Response:
     outcome = _groups(call, name).put(name, topics, consumers, metadata, registered_count=count)
     # Build the response first: the group may change, move or be deleted during the wait.
     shown = _describe(call, _groups(call, name).get(name))
-    await call.wait_durable()
+    await call.wait_propagated()
     return json_response(shown, 201 if outcome == "created" else 200)
 
 
@@ -77,7 +77,7 @@ async def delete(call: Call) -> Response:
     """Delete a consumer group."""
     name = call.path["group"]
     delete_group(call.principal, _groups(call, name), name)
-    await call.wait_durable()
+    await call.wait_propagated()
     return json_response({"group_id": name, "id": name, "status": "deleted"})
 
 

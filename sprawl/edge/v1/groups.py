@@ -63,7 +63,7 @@ async def get(call: Call) -> Response:
     if not groups.exists(name):
         raise group_not_found(name)
     report = report_group(call.engine, groups, name)
-    bounds = await fetch_bounds(call.engine, call.context.api, [report])
+    bounds = await fetch_bounds(call.engine, call.context.partitions, [report])
     details: ConsumerGroup = {
         **_summary(call, report, bounds),
         "generation": report.generation,
@@ -90,7 +90,7 @@ async def _local_page(call: Call, limit: int) -> GroupPage:
     visible = filter(partial(may_describe_group, call.principal, groups), ordered)
     names = list(islice(visible, limit + 1))
     reports = [report_group(call.engine, groups, name) for name in names[:limit]]
-    bounds = await fetch_bounds(call.engine, call.context.api, reports)
+    bounds = await fetch_bounds(call.engine, call.context.partitions, reports)
     found = [_summary(call, report, bounds) for report in reports]
     return _page(call, found, has_more=len(names) > limit)
 

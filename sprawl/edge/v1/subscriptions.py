@@ -106,7 +106,7 @@ def page(call: Call) -> Response:
 async def delete(call: Call) -> Response:
     """Delete a subscription."""
     delete_subscription(call.context.delivery, call.context.pushing, call.path["name"])
-    await call.wait_durable()
+    await call.wait_propagated()
     return Response(status_code=204)
 
 
@@ -218,7 +218,7 @@ async def _pause(call: Call, *, is_paused: bool) -> Response:
 
 
 async def _describe_when_durable(call: Call, status: int = 200) -> Response:
-    await call.wait_durable()
+    await call.wait_propagated()
     try:
         return await _describe(call, status)
     except (NotFound, Unavailable) as error:

@@ -44,7 +44,7 @@ async def put(call: Call) -> Response:
         reason = "every topic has three replicas (one per storage node in a smaller cluster)"
         call.warnings.append(ignored("field", "replicas", reason))
     found = find_topic(call.engine, name)
-    await _commit(call)
+    await call.wait_propagated()
     if outcome == "created":
         return json_response(_details(found, call.view.cluster), 201)
     return json_response(await _current_details(call, found))
@@ -74,7 +74,7 @@ async def page(call: Call) -> Response:
 async def delete(call: Call) -> Response:
     """Delete a topic."""
     delete_topic(call.engine, call.path["topic"], call.view.now_ns())
-    await _commit(call)
+    await call.wait_propagated()
     return Response(status_code=204)
 
 
@@ -85,7 +85,7 @@ async def purge(call: Call) -> Response:
     call.view.cluster.require_upgraded("a purge")
     below = None if request.below is UNSET else request.below
     offsets = await purge_topic(call.engine, api, name, below, request.topic_id or None)
-    await _commit(call)
+    await call.wait_propagated()
     status = 200 if await await_removal(call.engine, api, name, offsets) else 202
     return json_response(await _current_details(call, find_topic(call.engine, name)), status)
 
@@ -95,15 +95,8 @@ async def undelete(call: Call) -> Response:
     topic_id, rename = call.query.get("topic_id"), flag(call.query, "rename")
     name = undelete_topic(call.engine, call.path["topic"], topic_id, rename=rename)
     found = find_topic(call.engine, name)
-    await _commit(call)
+    await call.wait_propagated()
     return json_response(await _current_details(call, found))
-
-
-async def _commit(call: Call) -> None:
-    """Wait until a change is durable and has reached the nodes that may serve the next request."""
-    await call.wait_durable()
-    if call.context.peers is not None:
-        await call.context.peers.propagate_metadata()
 
 
 async def _current_details(call: Call, topic: TopicInfo) -> dict[str, object]:
