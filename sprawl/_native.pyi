@@ -1522,6 +1522,10 @@ class Reader:
     def remote_wants(self) -> list[_Want]:
         """The pages or time lookups to request from other nodes. Empty if ``want`` is local."""
 
+    @property
+    def wait_until_ns(self) -> int:
+        """The deadline of a long poll, in node time."""
+
     def feed_remote(self, pages: Sequence[Page]) -> None:
         """Supply the pages that other nodes returned."""
 
@@ -1979,6 +1983,9 @@ class RemoteReads:
 
     def take_requests(self) -> tuple[int, list[_PartitionKey], list[_PartitionKey]] | None:
         """Return a round number, the partitions to refresh in it, and those to start watching."""
+
+    def knows_topics(self) -> bool:
+        """Return whether this node has the topic records of every slot that has a leader."""
 
     def renew_watches(self) -> list[_PartitionKey]:
         """Drop unused offsets, and return the remote partitions that have waiting readers."""

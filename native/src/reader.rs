@@ -215,6 +215,11 @@ impl Reader {
         waiting.reader.remote_wants(&inner.edge.log, messages_max).iter().map(want_tuple).collect()
     }
 
+    #[getter]
+    fn wait_until_ns(&self) -> i64 {
+        self.lock().waiting.wait_until_ns
+    }
+
     fn feed_remote(&self, pages: Vec<Bound<'_, Page>>) {
         self.lock().waiting.reader.feed_remote(pages.iter().map(|page| Arc::clone(&page.get().inner)));
     }

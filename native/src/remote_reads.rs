@@ -52,6 +52,10 @@ impl RemoteReads {
         self.with_log(|log| log.enable_remote_reads(now_ns));
     }
 
+    fn knows_topics(&self) -> bool {
+        self.with_log(|log| log.knows_topics())
+    }
+
     fn take_requests(&self) -> Option<(u64, Vec<Key>, Vec<Key>)> {
         self.with_log(|log| {
             let (round, refreshed, watched) =

@@ -645,7 +645,10 @@ cdef class Protocol(ConnectionCallbacks):
         out = self.reader.answer(self.port.now(), False)
         if out is not None:
             self.send_page(out)
-        elif self.reader.more and not self.fetch():
+        elif not self.reader.more:
+            # The deadline was extended for reading pages, and that is done.
+            self.due_ns = min(self.due_ns, read_clock(CLOCK_MONOTONIC) + self.reader.wait_until_ns - self.port.now())
+        elif not self.fetch():
             self.scan_soon()
 
     cdef bint fetch(self):

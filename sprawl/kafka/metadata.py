@@ -65,12 +65,17 @@ def _placement(slot: SlotView, live: set[str]) -> Fields:
     }
 
 
+def _knows_topics(call: Call) -> bool:
+    partitions = call.node.partitions
+    return partitions is None or partitions.native.knows_topics()
+
+
 async def _list_topics(call: Call) -> dict[str, int]:
     """Return the partition count of each topic that the caller may see."""
     node, counts = call.node, {}
     token: str | None = ""
     while token is not None:
-        if node.engine.leads_all:
+        if _knows_topics(call):
             page, token = topics_page(node.engine, "", TOPICS_PAGE_MAX, token)
             await asyncio.sleep(0)
         else:
@@ -90,7 +95,7 @@ async def _find_or_create(call: Call, name: str) -> int:
         call.deny(error.detail)
         raise error
     path = f"/v1/topics/{check_topic_name(name)}"
-    if node.engine.has_all and (topic := node.engine.topic_get(name)) is not None:
+    if _knows_topics(call) and (topic := node.engine.topic_get(name)) is not None:
         return len(topic["partitions"])
     try:
         return len((await node.api.get(path))["partitions"])

@@ -172,6 +172,13 @@ def test_long_poll_wakes_for_a_remote_partition(cluster):
             assert texts_of(page) == [node.name]
 
 
+def test_long_poll_without_a_match_ends_after_its_wait(cluster):
+    put(cluster[0], "filtered", "x", create(cluster[0], "filtered")["partition"])
+    # Fetching a page extends the deadline to 30 s.
+    url = f"{cluster[0].url}/v1/topics/filtered/messages?key=other&wait=2"
+    assert retry_unavailable(lambda: httpx.get(url, timeout=25)).json()["messages"] == []
+
+
 def test_pattern_streams_include_topics_created_later(cluster):
     create(cluster[0], "live.old")
     fill(cluster[0], "live.old", "before")

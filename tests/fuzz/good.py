@@ -44,6 +44,7 @@ from sprawl.cluster.links.hello import encode_rejection as link_refusal
 from sprawl.cluster.links.seal import Sealer as RecordSealer
 from sprawl.cluster.membership import join_protocol
 from sprawl.cluster.rates import Rates, encode_rates
+from sprawl.cluster.reads import messages as read_messages
 from sprawl.cluster.replication.messages import LogPosition, encode_positions, encode_transfer
 from sprawl.delivery import shard_rpc
 from sprawl.delivery.stats import PartitionSummary, SubscriptionStats
@@ -176,6 +177,12 @@ def _parts() -> dict[str, Mapping[str, bytes]]:
         ),
     }
     return {
+        "read_request": {
+            "read": read_messages.encode(
+                read_messages.Read([read_messages.Target((77, 1), 9, 0, 5, 10)])
+            ),
+            "search": read_messages.encode(read_messages.Search("key", frozenset({"orders"}))),
+        },
         "shard_request": _named(questions, (shard_rpc.encode((address, one)) for one in questions)),
         "shard_response": {name: shard_rpc.encode(one) for name, one in answers.items()},
     }

@@ -44,6 +44,7 @@ from sprawl.cluster.links.seal import Sealer as RecordSealer
 from sprawl.cluster.load import decode_load
 from sprawl.cluster.membership import join_protocol
 from sprawl.cluster.rates import decode_rates
+from sprawl.cluster.reads import messages as read_messages
 from sprawl.cluster.replication.messages import decode_positions, decode_transfer
 from sprawl.cluster.slot_copies import SlotCopies
 from sprawl.cluster.tiering_rpc import TieringRpc
@@ -458,6 +459,9 @@ TARGETS: Final[Mapping[str, Callable[[bytes], bool]]] = {
     "shares": shares,
     "remote_fetch": remote_batches,
     "forward": forward,
+    "read_request": lambda data: _is_read(
+        lambda body: read_messages.decode(read_messages.REQUEST, body), LinkBroken, data
+    ),
     "shard_request": lambda data: _is_read(shard_rpc.decode_request, LinkBroken, data),
     "shard_response": lambda data: _is_read(shard_rpc.decode_response, LinkBroken, data),
 }

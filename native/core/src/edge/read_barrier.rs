@@ -62,20 +62,22 @@ impl Edge {
             return Ok(false);
         };
         let parts = unconfirmed(log, &topic, fetch::partition_of(head.query));
-        if parts.is_empty() {
+        let lacks_topics = is_pattern(&topic) && !log.knows_topics();
+        if parts.is_empty() && !lacks_topics {
             return Ok(false);
         }
         let Ok(fetch) = Fetch::parse(head.query, head.get_str(Known::LastEventId), now_ns) else {
             return Ok(false);
         };
         // A consumer that waits at its cursor gets the remaining messages when they are replicated.
-        let is_tailing = fetch.has_cursor() && retry::leader_wait_ns(head, &[]) > 0;
+        let is_tailing =
+            fetch.has_cursor() && retry::leader_wait_ns(head, &[]) > 0 && !fetch.is_ahead(log, None);
         let (round, since_ns) = *connection.read_barrier.get_or_insert((log.next_refresh_round(), now_ns));
         let accepts_replica = is_tailing
             || is_follower_read(head)
             || self.no_quorum.is_some()
             || now_ns >= since_ns + LEADER_WAIT_NS;
-        let mut waits = false;
+        let mut waits = lacks_topics && now_ns < since_ns + LEADER_WAIT_NS;
         for part in parts {
             if accepts_replica && !log.is_remote(part) {
                 continue;

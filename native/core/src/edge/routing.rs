@@ -66,7 +66,7 @@ impl Edge {
             _ => return None,
         };
         let is_read = matches!(head.method, Method::Get | Method::Head);
-        slot.or_else(|| if is_read { self.slot_of_wide_read() } else { Some(COORDINATOR_SLOT) })
+        slot.or_else(|| if is_read { self.slot_of_wide_read(head) } else { Some(COORDINATOR_SLOT) })
     }
 
     /// Returns the slot of a message's partition or, if that is unknown here, of its topic's record.
@@ -75,19 +75,25 @@ impl Edge {
         part.map_or_else(|| self.log.slot_of_id(id.topic_id), |part| self.log.part(part).slot)
     }
 
-    /// Routes a pattern read, list or search. The coordinator serves it while it has a leader's
-    /// view of the topics; `None` lets this node serve it while that slot has no leader.
-    fn slot_of_wide_read(&self) -> Option<u16> {
+    /// Routes a pattern read, list or search to the coordinator, or with `None` to this node.
+    ///
+    /// In a sharded cluster the coordinator has no more data than others, except for the subscriber
+    /// counts of the legacy API.
+    fn slot_of_wide_read(&self, head: &Head<'_>) -> Option<u16> {
         let log = &self.log;
-        let is_leader = || (0..).take(SLOTS_COUNT).any(|slot| log.place(slot) == Place::Here);
-        let is_leaderless = log.place(COORDINATOR_SLOT) == Place::NoLeader;
-        let is_local = is_leaderless && log.has_remote_reads() && self.no_quorum.is_none() && is_leader();
+        let is_sharded = || !(0..).take(SLOTS_COUNT).all(|slot| log.is_assigned(slot));
+        let is_local = log.has_remote_reads()
+            && self.no_quorum.is_none()
+            && match log.place(COORDINATOR_SLOT) {
+                Place::NoLeader => log.is_storage_node(),
+                _ => head.path.starts_with("/v1/") && is_sharded() && log.knows_topics(),
+            };
         (!is_local).then_some(COORDINATOR_SLOT)
     }
 
     /// Returns the slot of the one partition that a read names, or else of the topic's record.
     fn slot_of_read(&mut self, head: &Head<'_>, topic: &str) -> Option<u16> {
-        let Some(first) = slot_of_name(topic) else { return self.slot_of_wide_read() };
+        let Some(first) = slot_of_name(topic) else { return self.slot_of_wide_read(head) };
         let known = self.log.topic(topic.as_bytes());
         let named = partition_of(head.query).and_then(|number| self.parts_of(known).get(number as usize));
         Some(named.map_or(first, |part| self.log.part(*part).slot))

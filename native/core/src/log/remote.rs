@@ -105,7 +105,7 @@ impl Log {
 
     fn is_local_follower(&self, handle: u32) -> bool {
         let slot = self.part(handle).slot;
-        let is_complete = || self.slots.replicas(slot).contains(&self.here) && !self.is_behind(handle);
+        let is_complete = || self.is_assigned(slot) && !self.is_behind(handle);
         self.stores(slot) && !self.is_installing(slot) && (!self.has_remote_reads() || is_complete())
     }
 
@@ -113,9 +113,11 @@ impl Log {
     #[inline]
     #[must_use]
     pub fn is_remote(&self, handle: u32) -> bool {
-        let is_ahead = |offsets: Offsets| offsets.visible > self.part(handle).visible;
+        let is_ahead = |entry: &Entry| {
+            !entry.is_unreachable && entry.offsets.is_some_and(|it| it.visible > self.part(handle).visible)
+        };
         !self.leads(handle)
-            && (!self.is_local_follower(handle) || self.reported(handle).is_some_and(is_ahead))
+            && (!self.is_local_follower(handle) || self.remote_entry(handle).is_some_and(is_ahead))
     }
 
     /// Returns the readable offsets of a local or remote partition.

@@ -138,14 +138,6 @@ impl Log {
         Ok(heard)
     }
 
-    /// Returns whether all of a topic's slots have caught up to their last reported high watermark.
-    #[must_use]
-    pub fn has_all_of(&self, topic: u32) -> bool {
-        let Some(replicas) = self.replicas.as_deref() else { return true };
-        let slots = self.topics.get(topic).parts.as_slice().iter().map(|handle| self.part(*handle).slot);
-        slots.filter_map(|slot| replicas.streams[usize::from(slot)].as_deref()).all(Stream::is_in_sync)
-    }
-
     /// Returns whether a topic's configuration is current. A replica of the record's slot also
     /// trusts its copy while that slot has no leader.
     pub(in crate::log) fn knows_config(&self, topic: u32) -> bool {
@@ -193,18 +185,6 @@ impl Log {
         let slot = self.part(handle).slot;
         let stream = self.replicas.as_deref().and_then(|it| it.streams[usize::from(slot)].as_deref());
         stream.is_some_and(|stream| stream.is_behind) && self.slots().leader(slot) != NO_LEADER
-    }
-
-    /// Returns whether any stored slot is still in its initial catch-up.
-    #[must_use]
-    pub fn may_be_behind(&self) -> bool {
-        let replicas = self.replicas.as_deref();
-        replicas.is_some_and(|replicas| replicas.stored().any(|stream| stream.is_behind))
-    }
-
-    /// Returns whether this node can serve reads of a topic as an in-sync replica.
-    pub fn follows(&mut self, name: &[u8]) -> bool {
-        self.replicas.is_some() && self.topic(name).is_some_and(|topic| self.has_all_of(topic))
     }
 
     /// Returns the follower state of a slot if this node follows `peer` in `epoch`.
