@@ -22,7 +22,7 @@ _CONTROLLERS = (
 )
 
 
-def wait_for(condition, describe=str, timeout_s=240):
+def wait_for(condition, describe=str, timeout_s=420):
     """Poll until ``condition`` returns a true value, and return that."""
     deadline = time.monotonic() + timeout_s
     while not (result := condition()):

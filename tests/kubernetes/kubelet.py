@@ -260,7 +260,7 @@ class _Pod:
                 env=environment,
                 stdout=log,
                 stderr=log,
-                process_group=0,
+                start_new_session=True,
             )
 
     def _is_ready(self, container):

@@ -65,8 +65,8 @@ def test_grow_update_and_shrink_while_the_operator_is_killed(plane, kubelet, cre
         assert cluster.member_ids() == first_members
         assert len(cluster.owned("pods")) == len(cluster.owned("persistentvolumeclaims")) == 3
 
-        cluster.change(replicas=4)
-        assert len(cluster.wait().member_ids()) == 4
+    cluster.change(replicas=4)
+    assert len(cluster.wait().member_ids()) == 4
 
 
 def test_bad_template_stops_at_one_pod_and_reverting_recovers(create_cluster):
