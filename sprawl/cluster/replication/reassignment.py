@@ -34,7 +34,9 @@ def plan_with_replica(
         kept.remove(max(surplus, key=dead.__contains__))
     known = {*current.in_sync, current.leader, incoming}
     replicas = (*kept, incoming)
-    in_sync = [name for name in replicas if name in known]
+    # Only a pair relies on these bits, and nothing would set a third replica's bit later.
+    is_full = len(replicas) == REPLICAS_WANTED_COUNT
+    in_sync = [name for name in replicas if is_full or name in known]
     return SlotPlan(current.slot, current.epoch, current.leader, replicas, in_sync)
 
 

@@ -138,6 +138,15 @@ def test_removed_replica_is_replaced_only_after_catch_up(
     world.check_kept(successor)
 
 
+def test_replacement_leaves_no_replica_marked_out_of_sync(world: Changing) -> None:
+    world.end("c")
+    assert world.remove("c") == "ok"
+    world.admit("d")
+    world.pump("abd", 15, {"ab"})
+    world.pump("abd", 5)
+    assert {in_sync for *_, in_sync in world._machine.state.slots} == {0b111}
+
+
 def test_lagging_follower_cannot_become_the_only_replica(world: Changing) -> None:
     assert world.remove("c") == "ok"
     world.pump("ab", 10, {"ab"})
