@@ -1199,25 +1199,35 @@ fn lagging_replica() -> (Edge, String, u16) {
 #[test]
 fn a_replica_rejects_reads_of_a_partition_until_it_catches_up() {
     let (mut edge, name, slot) = lagging_replica();
+    edge.log.enable_remote_reads(NOW);
     let topic = edge.log.topic(name.as_bytes()).unwrap();
     let topic_id = edge.log.topics().get(topic).id;
     let id = |partition| MessageId { topic_id, partition, position: Position::Offset(0) }.to_string();
     let messages = format!("/v1/topics/{name}/messages");
     let reads = [
-        (messages.clone() + "?limit=1", false),
-        (messages.clone() + "?partition=1", false),
-        (messages.clone() + "?partition=0", true),
-        ("/v1/topics/*/messages".into(), false),
-        (format!("/v1/messages/{}", id(0)), true),
-        (format!("/messages/{}", id(1)), false),
+        (messages.clone() + "?limit=1", "503"),
+        (messages.clone() + "?partition=1", "forwarded"),
+        (messages.clone() + "?partition=0", "200"),
+        ("/v1/topics/*/messages".into(), "503"),
+        (format!("/v1/messages/{}", id(0)), "200"),
+        (format!("/messages/{}", id(1)), "forwarded"),
     ];
     let mut now_ns = NOW;
     let mut call = |edge: &mut Edge, path: &str| {
         let (mut connection, mut out) = (Connection::new(1, true), Vec::new());
         let mut step = edge.receive(&mut connection, get(path).as_bytes(), now_ns, &mut out);
-        now_ns += LEADER_WAIT_NS;
-        if connection.awaits_leader() {
+        while connection.awaits_leader() {
+            assert!(now_ns < NOW + 100 * LEADER_WAIT_NS, "{path} is never answered");
+            // Every request for the leader's offsets fails.
+            let (round, refreshed, _) = edge.log.take_remote_requests();
+            for part in refreshed {
+                edge.log.apply_report(part, None, round);
+            }
+            now_ns += LEADER_WAIT_NS;
             step = edge.release(&mut connection, now_ns, &mut out);
+        }
+        if connection.take_forwarded().is_some() {
+            return "forwarded".to_owned();
         }
         // A slow-path step means that the request is served locally.
         if matches!(step, Step::Cold(_)) {
@@ -1226,8 +1236,8 @@ fn a_replica_rejects_reads_of_a_partition_until_it_catches_up() {
             status(&text(out)).to_owned()
         }
     };
-    for (path, is_served) in &reads {
-        assert_eq!(call(&mut edge, path), if *is_served { "200" } else { "503" }, "{path}");
+    for (path, expected) in &reads {
+        assert_eq!(call(&mut edge, path), *expected, "{path}");
     }
     let mut leader = self::edge("b", 2, &table(None));
     leader.log.replicate(&[(slot, 1)], &Duty::Lead(&[(0, true)]), NOW);
@@ -1235,11 +1245,12 @@ fn a_replica_rejects_reads_of_a_partition_until_it_catches_up() {
     leader.log.handle_message(0, &have, NOW).unwrap();
     let run = leader.log.feed(0, 1 << 16).unwrap();
     edge.log.handle_message(1, &run, NOW).unwrap();
-    for (path, _) in &reads {
-        assert_eq!(call(&mut edge, path), "200", "{path}");
+    for (path, before) in &reads {
+        assert_eq!(call(&mut edge, path), before.replace("503", "200"), "{path}");
     }
     // Once caught up, the replica knows that this offset does not exist.
-    assert_eq!(call(&mut edge, &(messages + "?partition=1&from=offset:9")), "416");
+    let ahead = cursor::encode(&[Entry { topic_id, partition: 1, epoch: 0, next: 9 }]);
+    assert_eq!(call(&mut edge, &format!("{messages}?from=cursor:{ahead}")), "416");
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Reads of a topic whose partition 1 is stored only on another node.
 
 use sprawl_core::edge::page::Page;
-use sprawl_core::edge::{Connection, Edge, PendingRead, Progress, PublishOptions, Step};
+use sprawl_core::edge::{Connection, Edge, PendingRead, Progress, Step};
 use sprawl_core::ids::slot_of;
 use sprawl_core::limits::SLOTS_COUNT;
 use sprawl_core::log::topics::Config;
@@ -32,9 +32,10 @@ fn node() -> Edge {
 }
 
 fn publish(edge: &mut Edge, partition: u32, payload: &str) {
-    let line = format!(r#"{{"partition":{partition},"payload":"{payload}"}}"#);
+    let length = payload.len();
+    let request = format!("POST /v1/topics/t/messages?partition={partition} HTTP/1.1\r\nHost: n\r\nContent-Length: {length}\r\n\r\n{payload}");
     let mut out = Vec::new();
-    edge.publish_line("t", line.as_bytes(), &PublishOptions::default(), None, NOW, &mut out);
+    edge.receive(&mut Connection::new(2, true), request.as_bytes(), NOW, &mut out);
     assert!(edge.log.part(partition).end > 0, "{}", String::from_utf8_lossy(&out));
     edge.log.end_tick(NOW);
 }
