@@ -87,6 +87,7 @@ class CopyStatus(msgspec.Struct, array_like=True):
     intact: _Bitmap
     pruned: _Bitmap
     ends: dict[SlotNumber, int]
+    is_installing: bool = False
 
     @property
     def complete(self) -> Slots:
@@ -275,7 +276,8 @@ class SlotCopies:
 
         statuses = await staying()
         ends = _pruned_ends(statuses)
-        if not ends and all(slots == ALL_SLOTS for slots in layout.assigned.values()):
+        is_partial = ends or any(status.is_installing for status in statuses)
+        if not is_partial and all(slots == ALL_SLOTS for slots in layout.assigned.values()):
             # Every storage node has every slot, so the quorum rules protect the data.
             return 0
         # A refill may need a node that is not assigned to the slot.
@@ -360,7 +362,9 @@ class SlotCopies:
         if layout is not None and self._is_sound():
             intact = layout.assigned.get(self._me, 0) & ~self.incomplete()
         ends = {slot: end for slot, end in self._log.kept_ends().items() if end}
-        return CopyStatus(slot_bits(intact), slot_bits(self._log.pruned_slots), ends)
+        return CopyStatus(
+            slot_bits(intact), slot_bits(self._log.pruned_slots), ends, bool(self.incomplete())
+        )
 
     async def fetch_statuses(self, node_ids: Iterable[str]) -> dict[str, CopyStatus]:
         """Fetch the copy status of the given nodes, omitting those that do not respond."""

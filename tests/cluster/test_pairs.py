@@ -329,7 +329,7 @@ def test_the_peer_of_a_node_with_a_corrupt_log_continues_alone(pair: Pair, damag
     node.kill()
     start_damaged(node)
     until(lambda: publish(sound, "t", "1").status_code == 201)
-    until(lambda: "Installed a snapshot" in node.log.read_text())
+    until(lambda: "Restored the corrupt log" in node.log.read_text())
     until_both_replicate(pair)
     assert payloads(node, "t") == ["here it is damaged", "1"]
 

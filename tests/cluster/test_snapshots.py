@@ -88,3 +88,22 @@ def test_a_leader_repairs_only_its_corrupt_slot(nodes):
     until_settled(cluster)
     assert payloads(leader, "t") == ["here it is damaged"]
     assert ask(leader, "/v1/tiers")["tiers"][1]["damaged_count"] == 0
+
+
+@pytest.mark.long
+def test_the_source_of_a_repair_cannot_be_removed(nodes):
+    first = nodes.start("one")
+    second = nodes.start("two", first, SPRAWL_SNAPSHOT_RATE="100KiB")
+    until_both_replicate((first, second))
+    store(first, "t", "here it is damaged".ljust(900_000))
+    evict(first, "t")
+    second.kill()
+    damage(second)
+    second.program = "scrub-at-start"
+    second.start()
+    until(lambda: "Fetching a snapshot" in second.log.read_text())
+    assert httpx.post(f"{first.url}/v1/cluster/members/one:remove", timeout=60).status_code == 409
+    until(lambda: "Installed a snapshot" in second.log.read_text())
+    store(first, "t", "after")
+    assert first.stop() == 0
+    assert [payload.strip() for payload in payloads(second, "t")] == ["here it is damaged", "after"]

@@ -251,7 +251,9 @@ def corrupt_slots(world: "World") -> None:
     """Make a node replace its slots with snapshots, as if they were corrupt."""
     if world.hosts and world.bucket is None and len(world.names) > 2:
         replicator = world.rng.choice(list(world.hosts.values())).replicator
-        replicator.snapshots.sources.corrupt |= replicator.context.assignments.stored
+        # Simulated removals skip the check that another node has complete copies.
+        if replicator.context.assignments.is_fully_replicated:
+            replicator.snapshots.sources.corrupt |= replicator.context.assignments.stored
 
 
 def _lose_log(world: "World") -> None:

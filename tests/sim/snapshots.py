@@ -40,7 +40,7 @@ def _run(host: "Host", step: Step) -> Iterator[None]:
     match step:
         case Fetch(name, request):
             source, link = host.world.hosts.get(name), host.links.get(name)
-            if source is not None and link is not None:
+            if source and link and source.replicator.context.is_participating:
                 page = source.replicator.snapshots.admit(host.name, request) or _read(
                     source, request
                 )

@@ -210,6 +210,10 @@ class Admin:
             reason = (
                 f"this node's log was corrupt, and only {lost_id} has all data: start that node"
             )
+        elif self._copies.incomplete():
+            reason = (
+                f"this node awaits a snapshot, and only {lost_id} has all data: start that node"
+            )
         elif self._log is not None and self._log.has_lost_log:
             reason = f"this node lost its memory, and only {lost_id} has all data: start that node"
         else:

@@ -32,6 +32,7 @@ from sprawl.cluster.replication.snapshot_state import (
     Step,
     Transfer,
 )
+from sprawl.errors import Unavailable
 from sprawl.log.snapshot.pages import Page, Request
 from sprawl.model import short_id
 
@@ -108,6 +109,9 @@ class SnapshotReceiver:
     def admit(self, node_id: str, request: Request) -> Page | None:
         """On the source, prepare to serve a request, or return a page that rejects it."""
         context = self._context
+        if not context.is_participating:
+            # A rejection would end a transfer that can resume.
+            raise Unavailable("the source is rejoining its cluster", retry_after_s=1)
         complete = context.assignments.stored.difference(context.witnessed)
         if lacking := sorted(set(request.slots) - complete):
             return Page(unavailable=lacking)

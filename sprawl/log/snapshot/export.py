@@ -16,6 +16,7 @@ from sprawl.limits import SNAPSHOT_FINAL_HOLD_S, SNAPSHOT_HOLD_S, SNAPSHOT_PAGE_
 from sprawl.log.checkpoint import INTERNAL_ID_MAX
 from sprawl.log.floors.state import load_floors
 from sprawl.log.locator import PartitionLocator
+from sprawl.log.publisher_ids import saved_publisher_ids
 from sprawl.log.snapshot import states
 from sprawl.log.snapshot.batches import BatchReader
 from sprawl.log.snapshot.pages import Content, Number, Page, Request, decode
@@ -31,7 +32,8 @@ class _Phase(IntEnum):
     DEDUP = 3
     RECORDS = 4
     METADATA = 5
-    DONE = 6
+    PUBLISHER_IDS = 6
+    DONE = 7
 
 
 class _Cursor(Struct, array_like=True):
@@ -113,7 +115,7 @@ class SnapshotExporter:
         content = Content(downtime=[] if request.cursor else list(self._engine.lapses()))
         is_backlog = cursor.lsn < cursor.head_lsn
         if cursor.phase != _Phase.ENTRIES:
-            cursor.advance(await self._read_states(slots, cursor, content))
+            await self._read_states(slots, cursor, content)
         elif rejection := await self._read_entries(request, cursor, content):
             return rejection
         cursor.cleaned_bytes = self._cleaned_bytes(cursor.lsn)
@@ -187,7 +189,14 @@ class SnapshotExporter:
             cursor.advance(None)
         return None
 
-    async def _read_states(
+    async def _read_states(self, slots: list[int], cursor: _Cursor, content: Content) -> None:
+        """Fill a page with checkpointed state, until one of the phases has more than fits."""
+        rest = None
+        while rest is None and cursor.phase not in (_Phase.ENTRIES, _Phase.DONE):
+            rest = await self._read_phase(slots, cursor, content)
+            cursor.advance(rest)
+
+    async def _read_phase(
         self, slots: list[int], cursor: _Cursor, content: Content
     ) -> states.Position | None:
         """Fill a page with the items of the cursor's phase, and return the next position."""
@@ -224,6 +233,17 @@ class SnapshotExporter:
                 exported = ((slot, self._replicas.export_metadata(slot)) for slot in remaining)
                 sized = (((slot, b""), len(data), data) for slot, data in exported)
                 content.metadata, rest = states.take_page(sized, first)
+            case _Phase.PUBLISHER_IDS:
+                saved = (
+                    ((0, name), len(value), (at_ns, value))
+                    for name, at_ns, value in saved_publisher_ids(store, first[1])
+                )
+                dated, rest = await run(lambda: states.take_page(saved, first))
+                content.publisher_ids = [
+                    (at_ns, kept)
+                    for at_ns, value in dated
+                    if (kept := self._log.filter_dedup(value, bits))
+                ]
         return rest
 
     def _describe(self, partitions: list[tuple[int, int]], content: Content) -> None:

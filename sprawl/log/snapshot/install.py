@@ -13,6 +13,7 @@ from sprawl._native import Engine, Replicas
 from sprawl.errors import InvalidRequest, Unavailable
 from sprawl.log.checkpoint import imported_dedup_states
 from sprawl.log.cloud_index import cloud_index_states, load_cloud_index
+from sprawl.log.publisher_ids import imported_publisher_id_states
 from sprawl.log.snapshot.base import end_states, resume_state
 from sprawl.log.snapshot.pages import Content, Page, Record, decode
 from sprawl.log.tier import DiskTier
@@ -47,7 +48,8 @@ class SnapshotInstaller:
         if content.cloud:
             await self._install_cloud_index(content.cloud)
         await self._append(partial(self._log.install_entries, content.entries))
-        if states := await self._install_positions(content) | self._install_dedup(content.dedup):
+        states = await self._install_positions(content) | self._install_dedup(content.dedup)
+        if states := states | imported_publisher_id_states(content.publisher_ids):
             await disk.maintenance.put_states(states)
         for slot, records in _by_slot(content.records):
             self._replicas.append_local_records(slot, records)

@@ -60,6 +60,7 @@ class Content(Struct, omit_defaults=True):
     are_offsets_final: bool = False
     """Whether the partitions in ``starts`` have received all their batches."""
     dedup: list[bytes] = []
+    publisher_ids: list[tuple[Number, bytes]] = []
     records: list[tuple[Slot, Record]] = []
     metadata: list[bytes] = []
 

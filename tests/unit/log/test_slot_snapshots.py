@@ -205,3 +205,17 @@ async def test_corrupt_source_is_only_salvaged(nodes):
         assert await copy(source, receiver, mode=mode) == Page(corrupt=[SLOT])
     assert await copy(source, receiver, mode="salvage") is None
     assert await receiver.messages("t") == {"t": [(0, "1"), (2, "3")]}
+
+
+async def test_key_index_of_uploaded_windows(nodes):
+    source, receiver = nodes
+    for topic, key in (("t", "a"), ("t", "b"), ("t", "c"), ("elsewhere", "d")):
+        await put(source, topic, key)
+    await source.tier.evict_memory()
+    await source.tier.maintenance.release_to_cloud(source.tier.windows.all[0])
+    assert await copy(source, receiver) is None
+    for offset, key in enumerate("abc"):
+        [place], below_lsn = await receiver.tier.lookups.find_key(key, 1 << 62)
+        assert place[1:] == (0, offset)
+        assert await receiver.tier.lookups.find_key(key, below_lsn) is None
+    assert await receiver.tier.lookups.find_key("d", 1 << 62) is None
