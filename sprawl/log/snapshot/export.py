@@ -163,7 +163,7 @@ class SnapshotExporter:
                 return slots
             if cursor.cleaned_bytes != self._cleaned_bytes(cursor.lsn):
                 # Compaction may have removed the tombstone of a record that was sent.
-                lacking |= disk.compactor.slots()
+                lacking |= slots_of(one.slots[0] for one in disk.compactor.partitions())
         return [
             slot
             for slot in slots

@@ -89,6 +89,8 @@ async def test_request_is_retried_after_a_non_utf8_response(
     replication = replication_of(coordinator, is_replica=False)
     table = SlotTable(["a", "b", "c"], [(0, 1, [0], 1)] * SLOTS_COUNT, 1)
     replication.learn(state_of(table), ())
+    for node in others:
+        replication.up(node.node_id)
     running = spawn("replication", replication.run())
     try:
         await until(lambda: len(asked) > 4 or running.done())
@@ -128,6 +130,8 @@ async def test_unassigned_node_is_invited_to_replace_a_removed_replica(
     # The third replica was removed, and another node has joined.
     table = SlotTable(["a", "b", "d"], [(0, 1, [0, 1], 0b11)] * SLOTS_COUNT, 1)
     replication.learn(state_of(table), ())
+    for node in others:
+        replication.up(node.node_id)
     running = spawn("replication", replication.run())
     try:
         await until(lambda: driver._REPLICATE in asked["d"] or running.done())
