@@ -24,7 +24,7 @@ def is_metadata_message(message: bytes) -> bool:
 
 
 class MetadataBroadcast:
-    """Subscribes to the slots of which this node is not a replica, and serves its subscribers."""
+    """Subscribes to the slots without a complete local replica, and serves subscribers."""
 
     def __init__(
         self,
@@ -45,12 +45,14 @@ class MetadataBroadcast:
     def roles_changed(self) -> None:
         """Subscribe to the current leaders. A node that stores every slot needs no broadcast."""
         context = self._context
-        groups = [group for group in context.assignments.groups if context.me not in group.replicas]
         self._wanted = {}
-        if not all(self._log.stores(slot) for group in groups for slot in group.slots):
+        groups, stored = context.assignments.groups, context.assignments.stored
+        if context.installing or not all(group.slots <= stored for group in groups):
             for group in groups:
+                is_replica = context.me in group.replicas
+                slots = group.slots & context.installing if is_replica else group.slots
                 if group.leader is not None:
-                    self._wanted.setdefault(group.leader, []).extend(sorted(group.slots))
+                    self._wanted.setdefault(group.leader, []).extend(sorted(slots))
         for node_id in context.connected:
             self.subscribe(node_id)
 

@@ -346,6 +346,7 @@ class Replicator:
 
     def _apply_roles(self) -> None:
         self.roles.apply()
+        self._metadata.roles_changed()
         for node_id in self.context.connected:
             self.streams.request_entries(node_id)
 
