@@ -2021,6 +2021,9 @@ class RemoteReads:
     ) -> tuple[bytes, int] | _Want | None:
         """Return envelopes and their end offset, a page to load, or None if out of range."""
 
+    def have_ttls(self, keys: Sequence[_PartitionKey]) -> list[bool]:
+        """Return whether each local partition has messages that will expire."""
+
     def describe(self, keys: Sequence[_PartitionKey]) -> list[dict[str, object] | None]:
         """Describe each readable local partition as ``Engine.topic_get`` does."""
 

@@ -164,6 +164,13 @@ impl RemoteReads {
         })
     }
 
+    fn have_ttls(&self, keys: Vec<Key>) -> Vec<bool> {
+        self.with_log(|log| {
+            let handles = log.partitions_with_ttls();
+            keys.into_iter().map(|key| local(log, key).is_some_and(|it| handles.contains(&it))).collect()
+        })
+    }
+
     fn describe<'py>(&self, py: Python<'py>, keys: Vec<Key>) -> PyResult<Vec<Option<Bound<'py, PyDict>>>> {
         self.with_log(|log| {
             log.expire(log.now_ns());

@@ -47,7 +47,7 @@ async def refresh_topic(
     """
     if partitions is None or engine.leads_topic(topic["name"]):
         return topic
-    keys = _keys(topic["topic_id"], len(topic["partitions"]))
+    keys = partition_keys(topic["topic_id"], len(topic["partitions"]))
     found = await _describe(partitions, keys)
     if missing := [key[1] for key in keys if key not in found]:
         detail = f"partition {missing[0]} of topic {topic['name']} has no reachable replica"
@@ -74,7 +74,7 @@ async def refresh_summaries(
         step: list[tuple[TopicSummary, list[Key]]] = []
         wanted: list[Key] = []
         for topic in topics[len(current) :]:
-            step.append((topic, _keys(topic["topic_id"], topic["partitions"])))
+            step.append((topic, partition_keys(topic["topic_id"], topic["partitions"])))
             wanted += step[-1][1]
             if len(wanted) >= TARGETS_MAX:
                 break
@@ -108,7 +108,8 @@ def _sum(entries: Sequence[TierUsage]) -> TierUsage:
     }
 
 
-def _keys(topic_id: str, count: int) -> list[Key]:
+def partition_keys(topic_id: str, count: int) -> list[Key]:
+    """Return the keys of a topic's partitions."""
     number = topic_id_parse(topic_id)
     assert number is not None, "the engine formats valid ids"
     return [(number, partition) for partition in range(count)]

@@ -101,3 +101,16 @@ def test_publish_right_after_a_deletion_goes_to_a_new_topic(cluster):
             assert client.delete(url).status_code == 204
             assert client.post(f"{url}/messages", content="x").status_code == 201
             assert offsets(node, f"reused{at}", 1) == [(0, 1)]
+
+
+def test_ttl_in_an_unstored_partition_prevents_compaction(cluster):
+    node, rows = cluster[0], slot_rows(cluster[0])
+    leader = rows[slot_of("prices", 0)]["leader"]
+    number = next(n for n in range(32) if leader not in rows[slot_of("prices", n)]["replicas"])
+    call(node, "PUT", "prices", 201, partitions=32, ttl_s=3_600)
+    store(node, "prices", "x", params={"partition": number})
+    error = call(node, "PUT", "prices", 409, ttl_s=0, cleanup_policy="compact")
+    assert f"partition {number} have a TTL" in error["detail"]
+    call(node, "PUT", "rates", 201, partitions=32)
+    store(node, "rates", "x")
+    assert call(node, "PUT", "rates", cleanup_policy="compact")["config"]["compaction"]

@@ -25,9 +25,15 @@ class LocalPartitions:
         found = self._native.offsets(target.key, target.slot)
         return None if found is None else Offsets(*found)
 
-    def describe(self, targets: Sequence[Target]) -> list[dict[str, object] | None]:
+    def describe(
+        self, targets: Sequence[Target], *, with_ttls: bool = False
+    ) -> list[dict[str, object] | None]:
         """Return each partition's counts; an empty dict if its leader does not know it yet."""
-        found = self._native.describe([target.key for target in targets])
+        keys = [target.key for target in targets]
+        found = self._native.describe(keys)
+        if with_ttls:
+            pairs = zip(found, self._native.have_ttls(keys), strict=True)
+            found = [info and {**info, "has_ttls": has_ttls} for info, has_ttls in pairs]
         return [
             info or ({} if self.offsets(target) else None)
             for target, info in zip(targets, found, strict=True)

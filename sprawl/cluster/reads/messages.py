@@ -62,6 +62,7 @@ class Describe(Struct, frozen=True, array_like=True, tag=2):
     """Requests each target's counts and usage. An empty map stands for an unknown partition."""
 
     targets: _Targets
+    with_ttls: bool = False
 
 
 class Search(Struct, frozen=True, array_like=True, tag=3):

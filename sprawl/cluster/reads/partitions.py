@@ -94,20 +94,26 @@ class Partitions:
         detail = f"partition {missing[0].key[1]} has no reachable leader at the moment"
         raise Unavailable(detail, code="no_leader", retry_after_s=1)
 
-    async def describe(self, keys: Iterable[Key]) -> dict[Key, dict[str, object]]:
+    async def describe(
+        self, keys: Iterable[Key], *, with_ttls: bool = False
+    ) -> dict[Key, dict[str, object]]:
         """Return each partition's ``PartitionInfo`` from its leader, or else from a follower.
 
         The dict is empty if the partition is too new to have records. A partition without a
-        reachable replica is omitted.
+        reachable replica is omitted. ``with_ttls`` adds ``has_ttls``, which is costly to compute.
         """
         found: dict[Key, dict[str, object]] = {}
 
         async def ask(node_id: str | None, targets: list[Target]) -> None:
             if node_id == self.node_id:
-                infos = self.local.describe(targets)
+                infos = self.local.describe(targets, with_ttls=with_ttls)
             else:
                 infos = await self._request(
-                    node_id, targets, Describe, DESCRIPTIONS, _DESCRIBE_TIMEOUT_S
+                    node_id,
+                    targets,
+                    lambda some: Describe(some, with_ttls),
+                    DESCRIPTIONS,
+                    _DESCRIBE_TIMEOUT_S,
                 )
             for target, info in zip(targets, infos, strict=True):
                 if info is not None:

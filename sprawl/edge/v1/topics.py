@@ -4,6 +4,7 @@ from msgspec import UNSET
 from starlette.responses import Response
 
 from sprawl.broker.delete_topic import delete_topic, undelete_topic
+from sprawl.broker.enable_compaction import check_remote_ttls, requests_compaction
 from sprawl.broker.engine import PartitionInfo, TierUsage, TopicInfo, TopicSummary, UsageByTier
 from sprawl.broker.find_topic import find_topic, visible_topics_page
 from sprawl.broker.purge_topic import await_removal, purge_topic
@@ -32,12 +33,14 @@ async def put(call: Call) -> Response:
     for setting in settings_needing_upgrade(config):
         call.view.cluster.require_upgraded(f"the topic setting {setting}")
     mode = choice(call.query, "mode", "any", ("any", "create", "update"))
+    is_compacted = requests_compaction(config)
+    if is_compacted and mode != "create":
+        await check_remote_ttls(call.engine, call.context.partitions, name)
     if mode == "update":
         find_topic(call.engine, name)
     elif mode == "create" and call.engine.topic_get(name) is not None:
         raise PreconditionFailed(f"topic {name!r} already exists")
     outcome = put_topic(call.engine, name, config)
-    is_compacted = config.get("compaction") or config.get("cleanup_policy", "delete") != "delete"
     if is_compacted and tuple(call.engine.levels) == ("memory",):
         call.warnings.append("compaction needs the disk tier: this node keeps replaced messages")
     if "replicas" in config:

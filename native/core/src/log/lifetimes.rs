@@ -249,6 +249,13 @@ impl Log {
         self.unexpired(handle, &envelope, &bytes[ENVELOPE_LEN..total], &(self.part(handle).low..u64::MAX))
     }
 
+    /// Returns the partitions that have records which will expire. It visits every such batch.
+    #[must_use]
+    pub fn partitions_with_ttls(&self) -> HashSet<u32> {
+        let pending = self.lifetimes.due.iter().chain(self.lifetimes.evicted_schedule.keys());
+        pending.map(|(_, handle, _)| *handle).collect()
+    }
+
     /// Records of a partition that can be read, those of the open tick included.
     #[must_use]
     pub fn readable(&self, handle: u32) -> u64 {
