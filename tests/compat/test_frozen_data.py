@@ -8,7 +8,7 @@ from contextlib import closing
 import pytest
 
 from tests.cluster.conftest import Nodes, until
-from tests.cluster.sharded import SETTLE_S, until_settled
+from tests.cluster.sharded import SETTLE_S, make_node, until_settled
 from tests.compat.cases import CASES, call, is_formed, local_messages, pull, read
 from tests.contract.test_tier_restore import ctl, restored
 from tests.faults.bucket import settings_of
@@ -33,7 +33,7 @@ def expected(case, tmp_path):
 def nodes(case, tmp_path):
     with closing(Nodes(tmp_path)) as cluster:
         for number in range(case.nodes):
-            cluster.make(f"n{number}", **case.settings(tmp_path)).program = "isolated"
+            make_node(cluster, f"n{number}", **case.settings(tmp_path)).program = "isolated"
         yield cluster.all
 
 
