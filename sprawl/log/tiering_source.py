@@ -59,7 +59,9 @@ class TieringSource:
             yield ()
             return
         async with tier.refiller.whole(window, slots_of(slots)):
-            yield await tier.pool.run(partial(dead_ranges, tier.store, tier.windows, window))
+            async with tier.windows.rewriting:
+                dead = await tier.pool.run(partial(dead_ranges, tier.store, tier.windows, window))
+            yield dead
 
     async def has_corruption(self) -> bool:
         """Return True if corruption was ever found, so missing data may be lost, not expired."""
