@@ -1,7 +1,7 @@
 """Create a self-contained backup from a running node.
 
-The log is copied and checked as it is for a new replica. Batches that the node has pruned are then
-written back into the copy, and the cloud objects that the copy refers to are downloaded.
+A single node's log is copied, and a cluster's is assembled from its slot leaders. The cloud objects
+that the result refers to are then downloaded.
 """
 
 import time
@@ -10,30 +10,21 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final
 
-import msgspec
-
 from sprawl.backup import archive
 from sprawl.backup.archive import LOG_FILE, OBJECTS_PREFIX, Manifest
+from sprawl.backup.cluster import ClusterCopy
 from sprawl.backup.progress import Progress
 from sprawl.backup.session import BackupSession
 from sprawl.clock import Clock, rfc3339
 from sprawl.errors import LogDamaged, NotFound, SprawlError, Unavailable
-from sprawl.log.backup_protocol import PrunedRange, Started
+from sprawl.log.backup_protocol import Started
 from sprawl.log.catalogue import Catalogue
-from sprawl.log.checkpoint import low_states
 from sprawl.log.cloud.layout import build_name, locate_objects, object_name, segment_name
-from sprawl.log.journal import JOURNAL_NAME
-from sprawl.log.pruning.state import (
-    PrunedWindows,
-    PruneState,
-    prune_state_key,
-    prune_state_record,
-)
-from sprawl.log.recovery import Found, damaged_bytes, find_log, unapplied_manifest_states
+from sprawl.log.journal import JOURNAL_NAME, make_journal
+from sprawl.log.recovery import damaged_bytes, find_log, unapplied_manifest_states
 from sprawl.log.snapshot.receive import LogCopy, install_copy
-from sprawl.log.sparse import plan_step
-from sprawl.log.starts import Starts
-from sprawl.log.store import Database, LogStore, counter_of
+from sprawl.log.starts import Starts, start_state
+from sprawl.log.store import Database, LogStore
 
 _ATTEMPTS: Final = 5
 _RETRY_DELAY_S: Final = 2
@@ -77,12 +68,16 @@ class _Backup:
         self._clock = clock
         self._skip_damaged = skip_damaged
         self._skipped: list[str] = []
-        self._pruned_files: dict[int, list[Path]] = {}
+        self._url = url
 
     def run(self) -> Manifest:
         try:
             started = self._session.begin()
-            self._copy_log(started)
+            self._progress.start("Copying the log", started.estimated_bytes)
+            if started.leaders:
+                self._copy_cluster(started.leaders)
+            else:
+                self._copy_log(started)
         except BaseException:
             with suppress(SprawlError):
                 self._session.abort()
@@ -92,7 +87,6 @@ class _Backup:
             catalogue = Catalogue(store)
             if started.has_cloud:
                 store.state_put(unapplied_manifest_states(store, log, catalogue))
-            self._fill_pruned(store, log, catalogue)
             for damage in damaged_bytes(store, store.cut_lsn(), log.end_lsn):
                 self._report_damage(f"log positions {damage.lsn} to {damage.end_lsn} are corrupt")
             segments = {
@@ -115,16 +109,17 @@ class _Backup:
             skipped=self._skipped,
         )
 
+    def _copy_cluster(self, leaders: list[str]) -> None:
+        sessions = [BackupSession(self._url, node_id) for node_id in leaders]
+        with LogStore(self._folder, disk_bytes_max=0, is_new=True, clock=self._clock) as store:
+            end_lsn = ClusterCopy(sessions, store, self._progress, self._report_damage).run()
+            make_journal(store.path / JOURNAL_NAME, _START)
+            store.state_put(start_state(_START, end_lsn))
+
     def _copy_log(self, started: Started) -> None:
-        self._progress.start("Copying the log", started.estimated_bytes)
         with closing(LogCopy(self._folder, _START, self._clock)) as copy:
             self._copy_database(copy, "state")
             end_lsn = self._session.seal()
-            # Peers do not pause retention or tiering, so their batches are fetched first.
-            for pruned in self._session.pruned_ranges():
-                file = self._folder / f"pruned-{pruned.positions[0]}"
-                self._progress.advance(file.write_bytes(msgspec.msgpack.encode(pruned)))
-                self._pruned_files.setdefault(pruned.window_lsn, []).append(file)
             self._copy_database(copy, "index")
             self._copy_database(copy, "log")
             self._copy_database(copy, "state")
@@ -138,57 +133,10 @@ class _Backup:
             copy.put(database, page)
             self._progress.advance(sum(len(value) for _, value in page))
 
-    def _fill_pruned(self, store: LogStore, log: Found, catalogue: Catalogue) -> None:
-        """Write the batches that the source node had pruned back into the backup's copy of the log.
-
-        They were fetched from peers earlier and return to their original log positions.
-        """
-        lacks = PrunedWindows(store)
-        for window in log.windows:
-            if window.first_lsn not in self._pruned_files:
-                continue
-            absent_bytes = lacks.of(window).shed_bytes
-            for file in self._pruned_files[window.first_lsn]:
-                pruned = msgspec.msgpack.decode(file.read_bytes(), type=PrunedRange)
-                file.unlink()
-                self._account_for_absent(store, catalogue, pruned)
-                if pruned.found and (plan := plan_step(store, pruned.positions, (), pruned.found)):
-                    store.grow_map_if_needed()
-                    store.rewrite(plan[0])
-                    absent_bytes += plan[1]
-            if absent_bytes:
-                store.state_put(prune_state_record(window, PruneState(shed_bytes=absent_bytes)))
-            else:
-                store.put_commit((), state_deletes=[prune_state_key(window.first_lsn)])
-
-    def _account_for_absent(
-        self, store: LogStore, catalogue: Catalogue, pruned: PrunedRange
-    ) -> None:
-        """Handle the batches that the source node pruned and no peer returned.
-
-        Reports lost batches as corruption and advances log start offsets past expired ones. Raises
-        Unavailable if a batch moved to the cloud tier after the snapshot.
-        """
-        for batch in pruned.lost:
-            self._report_damage(
-                f"no node has offset {batch.base} of topic id {batch.topic_id:x}, "
-                f"partition {batch.partition}"
-            )
-        for batch in pruned.moved:
-            if catalogue.last(batch.slot, batch.topic_id, batch.partition) < batch.base:
-                raise Unavailable("pruned messages moved to the cloud tier during the backup")
-        starts = low_states((b.topic_id, b.partition, b.base + b.records) for b in pruned.expired)
-        for name, start in list(starts.items()):
-            current = store.state_get(name)
-            if current is not None and counter_of(name, current) >= counter_of(name, start):
-                del starts[name]
-        store.state_put(starts)
-
     def _copy_objects(self, segments: dict[str, archive.Digest], open_build: str) -> list[str]:
         """Download cloud segments and their metadata, and return their paths within the backup.
 
-        ``open_build`` is the name prefix of an upload that the log has only partly recorded, or
-        empty. All objects of that upload are copied too.
+        ``open_build`` names the uploads that the log has only partly recorded, which are copied too.
         """
         if not (segments or open_build):
             return []
@@ -199,7 +147,7 @@ class _Backup:
         # Compaction may have moved segments to the trash since the log was copied.
         for key, source in locate_objects(self._session.object_keys()).items():
             name = object_name(key)
-            if name in wanted or (open_build and key == source and name.startswith(open_build)):
+            if name in wanted or (key == source and name.startswith(tuple(open_build.split()))):
                 files.append(OBJECTS_PREFIX + key)
                 archive.write_file(self._folder / files[-1], self._download(source))
         return files

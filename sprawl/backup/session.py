@@ -13,7 +13,14 @@ from sprawl.client.http import Request
 from sprawl.client.retry import Retry
 from sprawl.errors import BadAnswer
 from sprawl.limits import SNAPSHOT_HOLD_S
-from sprawl.log.backup_protocol import BACKUP_PATH, BackupRequest, PrunedRange, Started, Step
+from sprawl.log.backup_protocol import (
+    BACKUP_PATH,
+    BackupRequest,
+    BatchPage,
+    LedSlots,
+    Started,
+    Step,
+)
 from sprawl.log.store import Database
 
 _NO_RETRY: Final = Retry(tries_max=1, timeout_s=SNAPSHOT_HOLD_S)
@@ -27,7 +34,9 @@ _RETRIES: Final[dict[Step, Retry]] = {
 class BackupSession:
     """One attempt to back up a node. All methods block, and raise SprawlError on failure."""
 
-    def __init__(self, url: str) -> None:
+    def __init__(self, url: str, node_id: str = "") -> None:
+        self.node_id: Final = node_id
+        """The slot leader to which the node at ``url`` relays the steps, if any."""
         self._url = url
         self._id = secrets.token_hex(16)
 
@@ -57,12 +66,28 @@ class BackupSession:
             yield page
             after = page[-1][0]
 
-    def pruned_ranges(self) -> Iterator[PrunedRange]:
-        """Yield the log ranges that the node has pruned and must fetch from peers, oldest first."""
-        position = 0
-        while pruned := self._call(PrunedRange | None, "pruned", position=position):
-            yield pruned
-            position = pruned.positions[1]
+    def begin_export(self) -> LedSlots:
+        """Start a leader's session, which captures its consumer progress."""
+        led: LedSlots = self._call(LedSlots, "begin")
+        return led
+
+    def seal_export(self) -> dict[int, int]:
+        """Fix the end of a leader's slots and return their upload watermarks."""
+        covers: dict[int, int] = self._call(dict[int, int], "seal")
+        return covers
+
+    def keep_alive(self) -> None:
+        """Extend a leader's session."""
+        self._call(None, "keep_alive")
+
+    def batches(self) -> Iterator[BatchPage]:
+        """Yield the client batches of a leader's slots, page by page."""
+        while (page := self._call(BatchPage, "entries", database="log")).entries or page.missing:
+            yield page
+
+    def end_export(self) -> None:
+        """Confirm that a leader still stores its slots, and end its session."""
+        self._call(None, "end")
 
     def object_keys(self) -> Iterator[str]:
         """Yield the keys of the cluster's cloud objects."""
@@ -79,7 +104,7 @@ class BackupSession:
             position += len(chunk)
 
     def _call(self, response_type: Any, step: Step, **fields: Any) -> Any:
-        body = msgspec.json.encode(BackupRequest(step, self._id, **fields))
+        body = msgspec.json.encode(BackupRequest(step, self._id, node=self.node_id, **fields))
         request = Request("POST", BACKUP_PATH, (("Content-Type", "application/json"),), body)
         responses: list[bytes] = []
 

@@ -22,7 +22,6 @@ from sprawl.limits import (
     REMOTE_FETCH_TIMEOUT_S,
     REPLICAS_WANTED_COUNT,
     SLOTS_COUNT,
-    SNAPSHOT_TIMEOUT_S,
 )
 from sprawl.log.pruning.remote_fetch import Asked, Envelopes
 from sprawl.model import ALL_SLOTS, Absence, Slots, slot_bits, slots_of
@@ -230,36 +229,6 @@ class SlotCopies:
             else:
                 self._unpruned_peers.add(name)
         return slots
-
-    async def catch_up(self) -> None:
-        """Wait until this node has synced everything that the slot leaders have committed so far.
-
-        Raise Unavailable if it is not a storage node, a leader is missing, or it stays behind.
-        """
-        state, log = self._state(), self._log
-        if not state.others:
-            return
-        if log is None or not self.stored():
-            raise Unavailable("this node is not a storage node of its cluster", retry_after_s=1)
-        peers = {name for name in state.leaders if name is not None and name != self._me}
-        reports = await self.fetch_statuses(peers)
-        if state.leader_id is None or None in state.leaders or peers - reports.keys():
-            raise Unavailable("some slots have no reachable leader", retry_after_s=1)
-        stored = self.stored()
-        targets = [
-            (slot, end)
-            for report in reports.values()
-            for slot, end in report.ends.items()
-            if stored >> slot & 1
-        ]
-        deadline_s = asyncio.get_running_loop().time() + SNAPSHOT_TIMEOUT_S
-        while targets:
-            ends = log.kept_ends()
-            if all(ends.get(slot, 0) >= end for slot, end in targets):
-                return
-            if asyncio.get_running_loop().time() >= deadline_s:
-                raise Unavailable("this node is still behind the slot leaders", retry_after_s=1)
-            await asyncio.sleep(REMOTE_FETCH_RETRY_S)
 
     async def count_sole_copies(self, node_id: str) -> int:
         """Count the slots whose full history no responding node would have without ``node_id``.

@@ -1,7 +1,12 @@
 """Define the messages of ``POST /v1/node/backup``: JSON requests and MessagePack responses.
 
-A backup runs these steps in order: ``begin``, ``entries`` of the states, ``seal``, ``pruned``,
+A backup of a single node copies its raw log: ``begin``, ``entries`` of the states, ``seal``,
 ``entries`` of the index, the log and the states again, and ``end``. ``abort`` ends a session early.
+
+In a cluster, ``begin`` only names the slot leaders. Each of these steps is then relayed to all of
+them before the next: ``begin``, ``seal``, ``keep_alive`` (repeated), ``entries`` of the states and of
+the log, and ``end``. Commits to the bucket pause from ``begin`` until the first ``keep_alive``.
+
 ``list_objects`` and ``read_object`` need no session because cloud objects are immutable.
 """
 
@@ -15,14 +20,16 @@ from sprawl.log.store import Database
 BACKUP_PATH: Final = "/v1/node/backup"
 MEDIA_TYPE: Final = "application/vnd.msgpack"
 
-Step = Literal["begin", "entries", "seal", "pruned", "end", "abort", "list_objects", "read_object"]
+Step = Literal[
+    "begin", "entries", "seal", "keep_alive", "end", "abort", "list_objects", "read_object"
+]
 
 
 class BackupRequest(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """One step of a backup. The caller chooses the session id.
 
     ``after`` is the last database key received. ``key`` is the last object listed, or the object to
-    read. ``position`` is a log position for ``pruned`` and a byte offset for ``read_object``.
+    read. ``position`` is a byte offset in that object. ``node`` is the leader to relay the step to.
     """
 
     step: Step
@@ -31,6 +38,7 @@ class BackupRequest(Struct, frozen=True, forbid_unknown_fields=True, omit_defaul
     after: Annotated[bytes, Meta(max_length=510)] = b""
     key: Annotated[str, Meta(max_length=256)] = ""
     position: Annotated[int, Meta(ge=0, le=2**62)] = 0
+    node: Annotated[str, Meta(max_length=255)] = ""
 
 
 class Origin(Struct, frozen=True):
@@ -50,18 +58,18 @@ class Started(Struct, frozen=True):
     has_cloud: bool
     subscriptions_lsn: int
     estimated_bytes: int
+    leaders: list[str] = []
 
 
-class PrunedRange(Struct, frozen=True):
-    """The batches that the node has pruned from one range of a log window.
+class LedSlots(Struct, frozen=True):
+    """A leader's response to ``begin``: its slots, and its node time as a state record."""
 
-    ``found`` holds those that peers returned, by log position. The others were removed by retention
-    (``expired``), moved to the cloud tier (``moved``), or exist on no node (``lost``).
-    """
+    slots: list[int]
+    clock: dict[bytes, bytes]
 
-    window_lsn: int
-    positions: tuple[int, int]
-    found: list[tuple[int, bytes]]
-    expired: list[Batch]
-    moved: list[Batch]
-    lost: list[Batch]
+
+class BatchPage(Struct, frozen=True):
+    """A leader's next log entries, and the batches among them that no replica could read."""
+
+    entries: list[bytes]
+    missing: list[Batch]

@@ -350,10 +350,7 @@ class DiskTier:
         )
         self.backups: Final = BackupSource(
             store,
-            engine,
             snapshots=sender,
-            pruned=self.pruned,
-            peers=self.remote_fetcher,
             run=run,
             now_ns=now_ns,
         )

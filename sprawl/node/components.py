@@ -536,6 +536,8 @@ class _LazyCluster:
                 self._partitions, self._cluster.links, self._listener, view.now_ns()
             )
             self._tasks.start("cluster.reads", reads.run(lambda: self._engine.slots_changes))
+        if self._storage is not None:
+            self._storage.serve_backups(self._cluster.backup_rpc, view.now_ns)
         return self._cluster
 
     def _report(self, rates: Rates) -> None:
@@ -774,6 +776,7 @@ def _cloud_tier(
     from sprawl._native import Replicas
     from sprawl.log.cloud.remote import RemoteStore
     from sprawl.log.cloud.tier import CloudTier
+    from sprawl.log.final_compaction import run_final_pass
     from sprawl.log.tiering_source import TieringSource
 
     assert disk.catalogue is not None, "the disk tier must have a cloud catalogue"
@@ -799,6 +802,10 @@ def _cloud_tier(
         locate=disk.reader.read_unverified,
         positions=Replicas(engine).positions,
         peers=others,
+        prepare_log=partial(
+            run_final_pass, disk, lambda: engine.has_all and Replicas(engine).has_all_metadata()
+        ),
+        has_metadata=Replicas(engine).has_all_metadata,
         # An empty node that may join a cluster must not claim a prefix; it adopts the cluster's.
         may_claim=lambda: not may_join or engine.head_lsn() > 0,
     )

@@ -6,7 +6,7 @@ docs/design/replication.md.
 
 import asyncio
 import re
-from collections.abc import Callable, Collection
+from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
@@ -15,6 +15,8 @@ from sprawl.delivery.ownership import Ownership
 from sprawl.edge.interfaces import Listener
 from sprawl.errors import InvalidRequest, Unavailable
 from sprawl.limits import SLOTS_COUNT, SURPLUS_CHECK_S
+from sprawl.log.backup_leader import LeaderBackup
+from sprawl.log.backup_source import Relay
 from sprawl.log.pruning.remote_fetch import Envelopes
 from sprawl.log.snapshot.storage import DiskSnapshots
 from sprawl.log.tier import DiskTier
@@ -81,6 +83,18 @@ class ReplicaStorage:
         self._disk.floors.use(self.replicas, lambda: listener.on_replicated([]))
         self.ownership.attach(listener, lambda: listener.on_replicated([]))
 
+    def serve_backups(
+        self,
+        connect: Callable[[Callable[[bytes], Awaitable[bytes]]], Relay],
+        now_ns: Callable[[], int],
+    ) -> None:
+        """Export the led slots to cluster backups. ``connect`` registers the request handler."""
+        leader = LeaderBackup(self._disk, self._engine, now_ns)
+        if self._cloud is not None:
+            leader.pause_commits = self._cloud.pause_commits
+        self._disk.backups.relay = connect(leader.handle)
+        self._disk.backups.is_exporting = lambda: leader.is_active
+
     @property
     def is_replica(self) -> bool:
         """Whether the log is replicated with other nodes."""
@@ -140,7 +154,6 @@ class ReplicaStorage:
         """Reclaim the space of dropped slots and refill pruned ones, until cancelled."""
         self._disk.remote_fetcher.peer_slots = copies
         self._disk.refiller.stored_slots = copies.stored
-        self._disk.backups.catch_up = copies.catch_up
         self._disk.window_rewriter.unpruned_slots = copies.unpruned_slots
         while True:
             await asyncio.sleep(SURPLUS_CHECK_S)

@@ -22,14 +22,7 @@ from tests.cluster.conftest import (
     until,
     until_all_vote,
 )
-from tests.cluster.test_pruning import (
-    _are_three,
-    _check,
-    _disk,
-    _publish,
-    _storage_nodes,
-    _until_held_by,
-)
+from tests.cluster.sharded import make_node, start_sharded, until_settled
 from tests.faults.bucket import BUCKET, settings_of
 from tests.nginx import nginx_proxy
 from tests.unit.log.cloud import servers
@@ -243,23 +236,31 @@ def test_a_missing_cloud_object_fails_the_backup_unless_skipped(nodes, tmp_path)
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("has_cloud", [False, True])
-def test_a_cluster_is_backed_up_under_load_and_restored_to_three_nodes(nodes, tmp_path, has_cloud):
+@pytest.mark.parametrize(("size", "has_cloud"), [(5, False), (3, True)])
+@pytest.mark.timeout(600)
+def test_a_cluster_is_backed_up_under_load_and_restored_to_three_nodes(
+    nodes, tmp_path, size, has_cloud
+):
     objects, backup = tmp_path / "objects", tmp_path / "backup"
     settings = settings_of(objects) if has_cloud else {}
-    cluster = _storage_nodes(nodes, 3, "spread", **settings)
-    until(lambda: all(member["leads"] for member in ask(cluster[0], "/v1/cluster")["members"]))
+    cluster = start_sharded(nodes, size, **settings)
     fill(cluster[0])
     if has_cloud:
         sprawlctl("tier", "move", "jobs", "--to", "cloud", "-n", cluster[0].url)
         until(lambda: ask(cluster[0], "/v1/tiers")["tiers"][2]["segments"])
-    sent, stop = {}, threading.Event()
+    sent, stop = {topic: [] for topic in "abcdef"}, threading.Event()
+
+    def publish_round():
+        for topic, texts in sent.items():
+            text = f"{topic}-{len(texts)}"
+            store(cluster[0], topic, text, headers={"Idempotency-Key": text})
+            texts.append(text)
 
     def keep_publishing():
         while not stop.is_set():
-            _publish(cluster[0], sent, "abcdef")
+            publish_round()
 
-    _publish(cluster[0], sent, "abcdef")
+    publish_round()
     with ThreadPoolExecutor() as pool:
         publisher = pool.submit(keep_publishing)
         acknowledged = {topic: len(texts) for topic, texts in sent.items()}
@@ -271,9 +272,11 @@ def test_a_cluster_is_backed_up_under_load_and_restored_to_three_nodes(nodes, tm
     nodes.close()
     shutil.rmtree(objects, ignore_errors=True)
 
-    first = restore_and_start(nodes.make("r0", **settings), backup, *bucket_options(objects))
-    others = [nodes.start(name, first, **settings) for name in ("r1", "r2")]
-    _until_held_by([first, *others])
+    first = restore_and_start(make_node(nodes, "r0", **settings), backup, *bucket_options(objects))
+    others = [make_node(nodes, name, first, **settings) for name in ("r1", "r2")]
+    for node in others:
+        node.start()
+    until_settled([first, *others])
     until_all_vote([first, *others])
     first.kill()
     for topic, texts in sent.items():
@@ -282,30 +285,6 @@ def test_a_cluster_is_backed_up_under_load_and_restored_to_three_nodes(nodes, tm
     assert_filled(others[0])
     if has_cloud:
         assert ask(others[0], "/v1/tiers")["tiers"][2]["state"] == "ok"
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("has_cloud", [False, True])
-def test_a_backup_includes_messages_that_the_node_has_pruned(nodes, tmp_path, has_cloud):
-    objects = tmp_path / "objects"
-    settings = settings_of(objects) if has_cloud else {}
-    cluster, sent = _storage_nodes(nodes, 4, **settings), {}
-    _publish(cluster[0], sent)
-    until(_are_three(cluster, sent))
-    assert _disk(cluster[3])["shed_bytes"] > 0
-    if has_cloud:
-        # The backup overlaps with the upload of the pruned messages.
-        sprawlctl("tier", "move", "t0", "--to", "cloud", "-n", cluster[0].url)
-    create_backup(cluster[3], tmp_path / "backup")
-    nodes.close()
-    restored = nodes.make("restored", **settings)
-    restore_and_start(restored, tmp_path / "backup", *bucket_options(objects))
-    _check(restored, sent)
-    assert _disk(restored)["damaged_count"] == 0
-    if has_cloud:
-        until(lambda: ask(restored, "/v1/tiers")["tiers"][2]["state"] == "ok")
-    else:
-        assert _disk(restored)["shed_bytes"] == 0
 
 
 @pytest.mark.long

@@ -7,7 +7,10 @@ from typing import Any
 import httpx
 import pytest
 
+from tests.cluster.changelog import start
 from tests.cluster.conftest import Nodes, ask, payloads, publish, until, until_both_replicate
+from tests.cluster.test_bucket_restore import call
+from tests.cluster.test_key_compaction import write
 from tests.faults.bucket import BUCKET, rows_of, settings_of
 from tests.faults.node import NodeProcess, StartFailed
 
@@ -129,3 +132,18 @@ def test_two_nodes_enable_the_cloud_tier_after_only_the_leader_dropped_data(
     nodes.close()
     ((messages, places),) = rows_of(objects, _COUNTS)
     assert messages == places
+
+
+@pytest.mark.long
+def test_values_that_a_peer_may_have_compacted_away_are_not_uploaded(nodes, tmp_path):
+    first = start(nodes, "a")
+    pair = first, start(nodes, "b", first)
+    until_both_replicate(pair)
+    call(first, "PUT", "topics/t", cleanup_policy="compact", tombstone_retention_s=0)
+    for change in ("deleted=1", "deleted", "kept=1"):
+        write(first, "t", change)
+    for node in pair:
+        restart(node, settings_of(tmp_path / "objects"))
+        until_both_replicate(pair)
+    move_all(pair)
+    assert rows_of(tmp_path / "objects", 'select "offset" from messages order by 1') == [(1,), (2,)]

@@ -1,5 +1,6 @@
 """Key compaction of the bucket, against MinIO."""
 
+import shutil
 from dataclasses import replace
 
 import pytest
@@ -8,6 +9,7 @@ from sprawl.clock import SystemClock
 from sprawl.log.cloud.bucket import Bucket, choose_cluster
 from sprawl.log.cloud.verify import verify
 from sprawl.log.cloud.work import open_store
+from sprawl.log.revision_keys import next_revision_key
 from tests.cluster.backups import create_backup
 from tests.cluster.changelog import Changelog, compact, crash_during_compaction, start
 from tests.cluster.conftest import ask, until, until_all_vote
@@ -16,6 +18,7 @@ from tests.cluster.test_key_compaction import offsets_after_compaction, write
 from tests.contract.test_cloud_tier import minio_place, settings_of
 from tests.contract.test_tier_restore import restored
 from tests.contract.tier_calls import post, tiers
+from tests.faults.bucket import settings_of as folder_settings
 from tests.unit.log.cloud.servers import new_bucket
 
 __all__ = ["minio_place"]  # fixture
@@ -136,3 +139,22 @@ def test_an_emptied_segment_is_deleted_without_harming_an_offline_replica(nodes,
     assert tiers(offline)["cloud"]["messages"] == 2
     first.kill()
     assert offsets_after_compaction(offline, "state") == [0, 2]
+
+
+def test_a_revision_without_a_manifest_is_removed(nodes, tmp_path):
+    objects = tmp_path / "objects"
+    node = start(nodes, "a", **folder_settings(objects))
+    call(node, "PUT", "topics/state", cleanup_policy="compact")
+    write(node, "state", "key=1")
+    upload(node)
+    node.kill()
+    (segment,) = objects.rglob("*.parquet")
+    shutil.copy(segment, next_revision_key(str(segment), 1))
+    node.start()
+
+    def is_removed():
+        compact(node)
+        return len(list(objects.rglob("*.parquet"))) == 1
+
+    until(is_removed)
+    assert offsets_after_compaction(node, "state") == [0]

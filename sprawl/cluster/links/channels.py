@@ -24,6 +24,7 @@ class Channel(IntEnum):
     """The only channel open to non-members."""
     CLOUD = 8
     READS = 9
+    BACKUP = 10
 
 
 URGENT: Final = frozenset({Channel.RAFT, Channel.PUSH_PULL, Channel.ACKS})

@@ -6,7 +6,7 @@ The engine routes only by committed slot tables, and has no routes until the nod
 import asyncio
 import os
 import socket
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
 from random import Random
 from typing import Final
@@ -14,6 +14,7 @@ from typing import Final
 from sprawl.clock import Clock
 from sprawl.cluster.addresses import format_address
 from sprawl.cluster.alone import mark_alone
+from sprawl.cluster.backup_rpc import BackupRpc
 from sprawl.cluster.balance import Balancing
 from sprawl.cluster.control import ClusterState
 from sprawl.cluster.control.commands import Member
@@ -362,6 +363,10 @@ class Cluster:
         rejections = self._links.rejections if missing else {}
         causes = [f"no link to node {short_id(name)}: {why}" for name, why in rejections.items()]
         return missing and "; ".join((f"missing: {missing}", *causes))
+
+    def backup_rpc(self, serve: Callable[[bytes], Awaitable[bytes]]) -> BackupRpc:
+        """Pass the backup steps of peers to ``serve``, and return the relay for this node's."""
+        return BackupRpc(self._links, lambda: self._raft.state, serve)
 
     @property
     def tiering(self) -> TieringRpc:

@@ -23,7 +23,7 @@ async def _result(call: Call, request: BackupRequest) -> object:
     tier, cloud, view = call.context.tier, call.context.cloud, call.view
     if tier is None:
         raise NotAvailable("a backup needs the disk tier, which is off on this node")
-    if request.step == "begin":
+    if request.step == "begin" and not request.node:
         if view.state != "ready":
             raise Unavailable(f"cannot back up a node that is {view.state}", retry_after_s=1)
         origin = Origin(view.cluster.cluster_id, view.node_id, view.version)

@@ -1,7 +1,7 @@
 """Serve the coordinator's requests for the slots that this node leads."""
 
 import asyncio
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping
 from typing import Final
 
 import msgspec
@@ -29,6 +29,7 @@ class SlotService:
         self,
         log: ManifestLog,
         *,
+        has_metadata: Callable[[], bool],
         engine: Engine,
         disk: Disk,
         store: LogStore,
@@ -37,6 +38,7 @@ class SlotService:
         now_ns: Callable[[], int],
     ) -> None:
         self.log: Final = log
+        self._has_metadata: Final = has_metadata
         self._engine: Final = engine
         self._disk: Final = disk
         self._store: Final = store
@@ -51,6 +53,9 @@ class SlotService:
 
     async def serve(self, request: SlotRequest) -> SlotReport:
         """Serve a request. Raises Unavailable if it times out; it may still take effect then."""
+        if isinstance(request.operation, requests.Expire) and not self._has_metadata():
+            # The data of an unknown topic counts as unreadable.
+            raise Unavailable("a leader's topic metadata is not current", retry_after_s=1)
         if not self._disk.is_replica:
             return await self._serve_locked(request)
         # Cancellation could separate the stored catalogue from its cache.
@@ -127,7 +132,7 @@ class SlotService:
         if changed:
             await self.log.commit(changed, states)
 
-    async def _expire(self, slots: Sequence[int], release: Collection[str]) -> SlotReport:
+    async def _expire(self, slots: list[int], release: Collection[str]) -> SlotReport:
         slots, pieces = await asyncio.to_thread(scans.scan_pieces, self._catalogue, slots)
         found = await asyncio.to_thread(
             scans.find_expired, self._engine, list(pieces.values()), self._now_ns()

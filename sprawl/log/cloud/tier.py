@@ -13,7 +13,8 @@ See docs/design/cloud.md.
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import Final
 
 from sprawl._native import SegmentManifest
@@ -66,6 +67,8 @@ class CloudTier:
     task. Reads work immediately, because everything read from the bucket is verified.
 
     ``peers`` returns None on a standalone node and raises Unavailable while membership is unknown.
+    ``has_metadata`` returns whether this node knows the current topics of all slots. If the tier
+    was enabled on an existing cluster, uploads wait until ``prepare_log`` has succeeded.
     """
 
     def __init__(
@@ -87,6 +90,8 @@ class CloudTier:
         positions: ReplicaPositions,
         peers: Callable[[], Peers | None] = lambda: None,
         may_claim: Callable[[], bool] = lambda: True,
+        has_metadata: Callable[[], bool] = lambda: True,
+        prepare_log: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
         self.place: Final[StorePlace] = remote.place
         self.catalogue: Final = catalogue
@@ -96,6 +101,8 @@ class CloudTier:
         self._windows: Final = windows
         self._now_ns: Final = now_ns
         self._peers: Final = peers
+        self._prepare_log: Final = prepare_log
+        self._has_metadata: Final = has_metadata
         cluster_id = catalogue.owner().for_history(catalogue.history()).fork_id or cluster_id
         indexes = Indexes(store, windows, catalogue, disk)
         self._mover: Final = Mover(
@@ -113,6 +120,7 @@ class CloudTier:
         )
         self.slots: Final = SlotService(
             manifests,
+            has_metadata=has_metadata,
             engine=engine,
             disk=disk,
             store=store,
@@ -318,6 +326,11 @@ class CloudTier:
         # The other leaders have checkpointed their subscriptions now.
         self._metadata.request()
 
+    def pause_commits(self) -> AbstractAsyncContextManager[None]:
+        """On the coordinator, return a context in which each build is in all of its slots or none."""
+        epoch = self.recorder.epoch
+        return nullcontext() if epoch is None else self.recorder.exclusive(epoch)
+
     async def watermarks(self) -> dict[int, int]:
         """Return the upload watermarks in the local catalogue."""
         return dict(await asyncio.to_thread(self.catalogue.covers))
@@ -383,6 +396,13 @@ class CloudTier:
 
     async def _run_once_bound(self) -> None:
         await self.session.wait_for_binding()
+        while self.binding.claim and self._prepare_log is not None:
+            try:
+                await self._prepare_log()
+                break
+            except SprawlError as error:
+                self._health.fail(error.detail)
+                await asyncio.sleep(POLL_INTERVAL_S)
         await asyncio.gather(
             self._uploader.run(),
             self._resolve_permits(),
@@ -425,7 +445,9 @@ class CloudTier:
 
     def _metadata_epoch(self) -> int | None:
         """Return the coordinator epoch if this node has caught up and owns the bucket."""
-        return self.recorder.epoch if self._owns_bucket() and self._mover.has_cleaned_up else None
+        # A topic that is not known yet would be treated as purged.
+        is_ready = self._owns_bucket() and self._mover.has_cleaned_up and self._has_metadata()
+        return self.recorder.epoch if is_ready else None
 
     async def _upload_metadata(self, data: bytes, epoch: int) -> None:
         await self._ownership.acquire()

@@ -117,6 +117,14 @@ class Compactor:
             if horizons != stored:
                 await self._put_states(*horizon_changes(stored, horizons))
 
+    async def remove_superseded(self, rewriter: Rewriter) -> None:
+        """Run a full pass over the tier of ``rewriter`` that keeps each key's last tombstone."""
+        async with self._lock:
+            partitions = await rewriter.prepare(self.partitions(), is_requested=True)
+            due = [one for one in partitions if one.low < one.end]
+            await self._run_pass(rewriter, due, {}, is_full=True)
+            self._scanned.clear()
+
     def _needs_full_pass(self, partition: Partition, horizon: Horizon | None) -> bool:
         last = self._scanned.get(partition.id)
         if last is None or last.needs_horizon or _expired_offset(partition, horizon):

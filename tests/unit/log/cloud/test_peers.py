@@ -238,3 +238,27 @@ async def test_build_fetches_corrupt_batches_from_peers(
         await other.node.links.stop()
         with pytest.raises(Unavailable, match="did not return it"):
             await one.cloud._builder.build(local_window(window))
+
+
+async def test_an_open_build_blocks_only_its_unavailable_slots(
+    worker, place, tmp_path, monkeypatch
+):
+    monkeypatch.setattr(slot_leaders, "LEADER_WAIT_S", 0.2)
+    async with two(worker, place, tmp_path) as (one, other), replicating(one, other):
+        ours, theirs = slot_of(TOPICS[-1], 0), slot_of(THEIRS[0], 0)
+        recorder = one.cloud.recorder
+        one.cloud.lead(1)
+        await recorder.catch_up()
+        other.house.engine.set_slots(slot_table(ONE).without_leaders([theirs]))
+        records = slot_records([(ours, 0, 0, 0), (theirs, 0, 0, 0)], [])
+        await recorder.commit_build("a" * 32, records, 1)
+        await recorder.finish_builds(1, [ours])
+        assert (one.cloud.catalogue.cover(ours), other.cloud.catalogue.cover(theirs)) == (0, -1)
+        with pytest.raises(Unavailable, match=f"such as {theirs}"):
+            await recorder.finish_builds(1, [theirs])
+        assert (await one.cloud.janitor.clean_up()).is_postponed
+
+        other.house.engine.set_slots(slot_table(ONE))
+        assert not (await one.cloud.janitor.clean_up()).is_postponed
+        assert other.cloud.catalogue.cover(theirs) == 0
+        assert not recorder.has_open_builds

@@ -1,0 +1,91 @@
+"""Copy every slot from its leader into the log of a backup."""
+
+import heapq
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from typing import Final
+
+from sprawl.backup.merged_log import MergedLog, append_time
+from sprawl.backup.progress import Progress
+from sprawl.backup.session import BackupSession
+from sprawl.errors import SprawlError, Unavailable
+from sprawl.limits import SLOTS_COUNT, SNAPSHOT_HOLD_S
+from sprawl.log.catalogue import Catalogue
+from sprawl.log.checkpoint import low_states
+from sprawl.log.pruning.state import Batch
+from sprawl.log.store import LogStore, counter_of
+
+
+class ClusterCopy:
+    """One attempt. ``report_damage`` is called for each batch that no node can read."""
+
+    def __init__(
+        self,
+        leaders: Sequence[BackupSession],
+        store: LogStore,
+        progress: Progress,
+        report_damage: Callable[[str], None],
+    ) -> None:
+        self._leaders: Final = leaders
+        self._store: Final = store
+        self._catalogue: Final = Catalogue(store)
+        self._progress: Final = progress
+        self._report_damage: Final = report_damage
+        self._keep_alive_s = 0.0
+
+    def run(self) -> int:
+        """Fill the empty store and return the end of its log. Raises Unavailable to start over."""
+        try:
+            return self._copy()
+        except BaseException:
+            for leader in self._leaders:
+                with suppress(SprawlError):
+                    leader.abort()
+            raise
+
+    def _copy(self) -> int:
+        # All progress is captured before any log ends, so it is never ahead of the messages.
+        parts = [leader.begin_export() for leader in self._leaders]
+        if sorted(slot for part in parts for slot in part.slots) != list(range(SLOTS_COUNT)):
+            raise Unavailable("some slots are changing leaders", retry_after_s=1)
+        covers: dict[int, int] = {}
+        for leader in self._leaders:
+            covers |= leader.seal_export()
+        self._advance(0)
+        log = MergedLog(self._store, covers)
+        self._store.state_put(next(part.clock for part in parts if 0 in part.slots))
+        for leader in self._leaders:
+            for page in leader.entries("state"):
+                log.put_states(leader.node_id, page)
+                self._advance(sum(len(value) for _, value in page))
+        for entry in heapq.merge(*map(self._entries, self._leaders), key=append_time):
+            log.append(entry)
+        for leader in self._leaders:
+            leader.end_export()
+        return log.finish()
+
+    def _entries(self, leader: BackupSession) -> Iterator[bytes]:
+        for page in leader.batches():
+            for batch in filter(self._is_needed, page.missing):
+                self._report_damage(
+                    f"no node has offset {batch.base} of topic id {batch.topic_id:x}, "
+                    f"partition {batch.partition}"
+                )
+            self._advance(sum(map(len, page.entries)))
+            yield from page.entries
+
+    def _is_needed(self, batch: Batch) -> bool:
+        """Return False if a batch is below the log start offset or in the bucket."""
+        (name,) = low_states([(batch.topic_id, batch.partition, 0)])
+        low = self._store.state_get(name)
+        if low is not None and counter_of(name, low) >= batch.base + batch.records:
+            return False
+        return self._catalogue.last(batch.slot, batch.topic_id, batch.partition) < batch.base
+
+    def _advance(self, size_bytes: int) -> None:
+        self._progress.advance(size_bytes)
+        if time.monotonic() >= self._keep_alive_s:
+            self._keep_alive_s = time.monotonic() + SNAPSHOT_HOLD_S / 4
+            for leader in self._leaders:
+                leader.keep_alive()

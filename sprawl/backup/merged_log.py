@@ -1,0 +1,94 @@
+"""Write the slots of all leaders into one log, which a single node can open."""
+
+import struct
+from collections.abc import Iterable, Mapping
+from typing import Final
+
+import xxhash
+
+from sprawl._native import build_window, cut_log
+from sprawl.errors import LogDamaged
+from sprawl.limits import SLOTS_COUNT, WINDOW_BYTES
+from sprawl.log.checkpoint import DEDUP_STATE, sequence_states, subscriptions_state
+from sprawl.log.publisher_ids import IMPORTED_WINDOW, PUBLISHER_ID_STATE
+from sprawl.log.store import CUT_STATE, FORMAT, LogStore, counter
+
+# The positions below this one number the key indexes of the leaders' windows.
+_FIRST_LSN: Final = 1 << 32
+_WINDOW: Final = struct.Struct(">Qq")
+_U64: Final = struct.Struct("<Q")
+# An envelope's slot, sequence and append time (docs/design/formats.md).
+_ENVELOPE: Final = struct.Struct("<6xH16xQ8xq")
+_CHECKSUM_AT, _CHECKED_FROM, _SEQUENCE_AT = 8, 16, 24
+
+
+def append_time(entry: bytes) -> int:
+    """Return the append time of a log entry."""
+    return int(_ENVELOPE.unpack_from(entry)[2])
+
+
+class MergedLog:
+    """Fills an empty store. ``covers`` has the upload watermarks; older entries are skipped.
+
+    Entries are renumbered, because those of internal topics are replaced by state records. No slot
+    starts at sequence 0, so a new replica gets a snapshot, which includes those records.
+    """
+
+    def __init__(self, store: LogStore, covers: Mapping[int, int]) -> None:
+        self._store: Final = store
+        self._covers: Final = covers
+        self._lasts: Final = [covers.get(slot, 0) for slot in range(SLOTS_COUNT)]
+        self._windows: Final[dict[tuple[str, bytes, int], int]] = {}
+        self._pending = bytearray()
+        self._end_lsn = _FIRST_LSN
+        sequences = sequence_states((slot, last, 0) for slot, last in enumerate(self._lasts))
+        store.state_put(sequences | store.raised_format(FORMAT) | {CUT_STATE: counter(_FIRST_LSN)})
+
+    def put_states(self, node_id: str, states: Iterable[tuple[bytes, bytes]]) -> None:
+        """Store a page of a leader's state records."""
+        self._store.grow_map_if_needed()
+        self._store.state_put({self._unique_key(node_id, name): value for name, value in states})
+
+    def _unique_key(self, node_id: str, name: bytes) -> bytes:
+        for prefix in (DEDUP_STATE, PUBLISHER_ID_STATE):
+            if name.startswith(prefix):
+                window, newest_ns = _WINDOW.unpack_from(name, len(prefix))
+                number = self._windows.setdefault((node_id, prefix, window), len(self._windows))
+                # Lookups recognize imported indexes by their window, so their time is varied.
+                is_imported = prefix == PUBLISHER_ID_STATE and window == IMPORTED_WINDOW
+                unique = (window, newest_ns + number) if is_imported else (number, newest_ns)
+                return prefix + _WINDOW.pack(*unique) + name[len(prefix) + _WINDOW.size :]
+        return name
+
+    def append(self, entry: bytes) -> None:
+        """Add the next entry of a slot. Raises LogDamaged if it is corrupt."""
+        slot, sequence, _ = _ENVELOPE.unpack_from(entry)
+        if _checksum(entry) != _U64.unpack_from(entry, _CHECKSUM_AT)[0]:
+            raise LogDamaged(f"entry {sequence} of slot {slot} was corrupted in transit")
+        if sequence <= self._covers.get(slot, -1):
+            return
+        self._lasts[slot] += 1
+        renumbered = bytearray(entry)
+        _U64.pack_into(renumbered, _SEQUENCE_AT, self._lasts[slot])
+        _U64.pack_into(renumbered, _CHECKSUM_AT, _checksum(renumbered))
+        self._pending += renumbered
+        if len(self._pending) >= WINDOW_BYTES:
+            self._seal()
+
+    def finish(self) -> int:
+        """Write the last window, and return the end of the log."""
+        if self._pending:
+            self._seal()
+        self._store.state_put(subscriptions_state(self._end_lsn))
+        return self._end_lsn
+
+    def _seal(self) -> None:
+        data, self._pending = bytes(self._pending), bytearray()
+        _, index = build_window(self._end_lsn, [data], True)
+        self._store.grow_map_if_needed()
+        self._store.put_commit(cut_log(self._end_lsn, [data]), index)
+        self._end_lsn += len(data)
+
+
+def _checksum(entry: bytes | bytearray) -> int:
+    return xxhash.xxh3_64_intdigest(entry[_CHECKED_FROM:], seed=_U64.unpack_from(entry)[0])
