@@ -49,10 +49,12 @@ class Sharded:
         return dict(counts).get(topic, 0)
 
     def upload(self, topic):
-        """Move everything to the bucket with one request to the coordinator."""
+        """Move everything to the bucket with one request to the coordinator. Return new segments."""
+        before = set(self.objects.rglob("*.parquet"))
         call(self.coordinator, "POST", "/store/tiers", {"topic": topic, "tier": "cloud"})
         for node in self.cluster:
             until(lambda node=node: not local_messages(node), 120)
+        return set(self.objects.rglob("*.parquet")) - before
 
 
 def local_messages(node):
@@ -73,11 +75,11 @@ def test_cleanup_deletes_only_segments_that_no_slot_needs(sharded):
     node, kept, purged = sharded.coordinator, *map(sharded.remote_topic, ("kept", "purged"))
     for topic in (kept, purged):
         store(node, topic, "x")
-        sharded.upload(topic)
+        segments = sharded.upload(topic)
         assert sharded.rows(topic) == 1
-    before = set(sharded.objects.rglob("*.parquet"))
+    (segment,) = segments
     call(node, "POST", f"/v1/topics/{purged}:purge", {})
-    until(lambda: before - set(sharded.objects.rglob("*.parquet")))
+    until(lambda: not segment.exists())
     assert (sharded.rows(kept), sharded.rows(purged)) == (1, 0)
     assert payloads(node, kept) == ["x"]
     sprawlctl("tier", "verify", *bucket_options(sharded.objects))
@@ -137,13 +139,15 @@ def test_a_new_coordinator_uploads_but_deletes_nothing_while_slots_lack_a_quorum
     survivor = next(node for node in sharded.cluster if node not in victims)
     stranded = sharded.topic("stranded", lambda row: down <= set(row["replicas"]))
     healthy, purged = (
-        sharded.topic(stem, lambda row: down.isdisjoint(row["replicas"]))
+        sharded.topic(
+            stem, lambda row: row["leader"] == survivor.name and down.isdisjoint(row["replicas"])
+        )
         for stem in ("healthy", "unwanted")
     )
     for topic in (stranded, purged):
         store(survivor, topic, "x")
-        sharded.upload(topic)
-    before = set(sharded.objects.rglob("*.parquet"))
+        segments = sharded.upload(topic)
+    (segment,) = segments
     for node in victims:
         node.kill()
     call(survivor, "POST", f"/v1/topics/{purged}:purge", {})
@@ -159,7 +163,7 @@ def test_a_new_coordinator_uploads_but_deletes_nothing_while_slots_lack_a_quorum
     for node in victims:
         node.start()
     until_settled(sharded.cluster)
-    until(lambda: before - set(sharded.objects.rglob("*.parquet")), 120)
+    until(lambda: not segment.exists(), 120)
     assert [sharded.rows(topic) for topic in (stranded, healthy, purged)] == [1, 1, 0]
     assert payloads(survivor, stranded) == ["x"]
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from sprawl._native import SegmentManifest, slot_of
-from sprawl.limits import MIB
+from sprawl.limits import MIB, SLOTS_COUNT
 from sprawl.log.catalogue import COLD_STATE, Catalogue
 from sprawl.log.checkpoint import load_subscriptions
 from sprawl.log.cloud.interfaces import Engine
@@ -42,14 +42,20 @@ def slot_of_piece(name: bytes) -> int:
 
 
 def scan_pieces(
-    catalogue: Catalogue, slots: Sequence[int]
+    store: LogStore, catalogue: Catalogue, slots: Sequence[int]
 ) -> tuple[list[int], dict[bytes, SegmentManifest]]:
     """Return the slots that were scanned, and their manifest pieces by state key."""
     scanned: list[int] = []
     pieces: dict[bytes, SegmentManifest] = {}
+    next_used = -1
     for slot in slots:
         scanned.append(slot)
-        pieces.update(catalogue.pieces(slot))
+        if slot > next_used:
+            with store.state_view() as states:
+                found = states.seek_ge(COLD_STATE + slot.to_bytes(2, "big"), COLD_STATE)
+                next_used = SLOTS_COUNT if found is None else slot_of_piece(found[0])
+        if slot == next_used:
+            pieces.update(catalogue.pieces(slot))
         if len(pieces) >= _PAGE_PIECES:
             break
     return scanned, pieces

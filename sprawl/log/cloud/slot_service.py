@@ -100,7 +100,9 @@ class SlotService:
             case requests.GetCovers():
                 report.covers = await asyncio.to_thread(scans.read_covers, catalogue, slots)
             case requests.ListSegments():
-                report.slots, pieces = await asyncio.to_thread(scans.scan_pieces, catalogue, slots)
+                report.slots, pieces = await asyncio.to_thread(
+                    scans.scan_pieces, self._store, catalogue, slots
+                )
                 report.segments = sorted({piece.key for piece in pieces.values()})
             case requests.Expire(release):
                 report = await self._expire(slots, set(release))
@@ -133,7 +135,9 @@ class SlotService:
             await self.log.commit(changed, states)
 
     async def _expire(self, slots: list[int], release: Collection[str]) -> SlotReport:
-        slots, pieces = await asyncio.to_thread(scans.scan_pieces, self._catalogue, slots)
+        slots, pieces = await asyncio.to_thread(
+            scans.scan_pieces, self._store, self._catalogue, slots
+        )
         found = await asyncio.to_thread(
             scans.find_expired, self._engine, list(pieces.values()), self._now_ns()
         )
