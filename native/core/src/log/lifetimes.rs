@@ -381,7 +381,7 @@ impl Log {
             if is_compacted(envelope, batch) {
                 live = 0;
                 self.each_expiry(handle, envelope, batch, |offset, _| {
-                    live += u64::from(offsets.contains(&offset))
+                    live += u64::from(offsets.contains(&offset));
                 });
             }
             return Unexpired { live, next_ns: envelope.expiry_ns };
