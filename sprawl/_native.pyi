@@ -466,7 +466,7 @@ class SlotTable:
     def __eq__(self, other: object, /) -> bool: ...
     __hash__: ClassVar[None]  # type: ignore[assignment]
 
-_SlotEnd: TypeAlias = tuple[int, int, Sequence[tuple[int, int]], Sequence[int]]
+_SlotEnd: TypeAlias = tuple[int, int, list[tuple[int, int]], list[int]]
 _PartitionOffsets: TypeAlias = tuple[int, int, int, int]
 
 @final

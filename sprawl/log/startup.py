@@ -32,7 +32,6 @@ from sprawl.log.recovery import (
 )
 from sprawl.log.recovery import Engine as RecoveryEngine
 from sprawl.log.recovery import Found as FoundLog
-from sprawl.log.snapshot.base import reserve_sequences, restore_skipped_offsets, restore_slot_ends
 from sprawl.log.snapshot.receive import (
     delete_quarantined_log,
     has_quarantined_log,
@@ -40,6 +39,7 @@ from sprawl.log.snapshot.receive import (
     keep_quarantined_log,
     quarantine_log,
 )
+from sprawl.log.snapshot_base import reserve_sequences, restore_skipped_offsets, restore_slot_ends
 from sprawl.log.starts import Starts
 from sprawl.log.store import REPLICA_STATE, LogBytes, LogStore
 from sprawl.log.tier import DiskTier, Engine

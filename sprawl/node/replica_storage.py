@@ -18,7 +18,7 @@ from sprawl.limits import SLOTS_COUNT, SURPLUS_CHECK_S
 from sprawl.log.backup_leader import LeaderBackup
 from sprawl.log.backup_source import Relay
 from sprawl.log.pruning.remote_fetch import Envelopes
-from sprawl.log.snapshot.storage import DiskSnapshots
+from sprawl.log.slot_snapshots.storage import DiskSnapshots
 from sprawl.log.tier import DiskTier
 from sprawl.model import Absence, Slots
 

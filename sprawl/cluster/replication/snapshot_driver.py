@@ -19,7 +19,7 @@ from sprawl.cluster.replication.snapshot_state import (
 )
 from sprawl.errors import SprawlError
 from sprawl.limits import SNAPSHOT_REPAIR_S, SNAPSHOT_TIMEOUT_S
-from sprawl.log.snapshot.pages import Page, Request, decode
+from sprawl.log.snapshot_pages import Page, Request, decode
 from sprawl.model import Slots
 
 _log: Final = logging.getLogger("sprawl.cluster")

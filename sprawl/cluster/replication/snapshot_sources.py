@@ -7,7 +7,7 @@ from sprawl._native import Replicas
 from sprawl.cluster.replication.context import Context
 from sprawl.cluster.replication.local_assignments import SlotGroup
 from sprawl.cluster.replication.snapshot_state import Transfer
-from sprawl.log.snapshot.pages import Mode
+from sprawl.log.snapshot_pages import Mode
 
 
 class SnapshotSources:

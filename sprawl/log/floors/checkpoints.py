@@ -14,7 +14,7 @@ from sprawl.log.checkpoint import (
     subscription_states,
 )
 from sprawl.log.compaction.horizons import horizon_changes, load_horizons
-from sprawl.log.snapshot.base import BASE_STATE
+from sprawl.log.snapshot_base import BASE_STATE
 from sprawl.log.store import LogStore
 
 # The types of subscription records that only a slot's replicas have: progress, leases, group

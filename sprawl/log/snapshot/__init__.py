@@ -1,1 +1,1 @@
-"""Slot snapshots for replicas, and copies of a whole log for backups."""
+"""Copy a whole log, for backups."""

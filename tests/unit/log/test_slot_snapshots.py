@@ -7,8 +7,8 @@ import pytest
 from sprawl._native import slot_of
 from sprawl.errors import InvalidRequest
 from sprawl.log.checkpoint import load_subscriptions
-from sprawl.log.snapshot.pages import Page, Request
-from sprawl.log.snapshot.storage import DiskSnapshots
+from sprawl.log.slot_snapshots.storage import DiskSnapshots
+from sprawl.log.snapshot_pages import Page, Request
 from tests.unit.log.test_copies import TOPICS, lived
 from tests.unit.log.test_dedup import put
 from tests.unit.log.test_floors import ALL, Replica
@@ -34,10 +34,10 @@ class Node(Replica):
 
 @pytest.fixture
 async def nodes(tmp_path, monkeypatch):
-    monkeypatch.setattr("sprawl.log.snapshot.batches.SNAPSHOT_PAGE_BYTES", 40_000)
-    monkeypatch.setattr("sprawl.log.snapshot.states.SNAPSHOT_PAGE_ENTRIES_MAX", 3)
-    monkeypatch.setattr("sprawl.log.snapshot.export.SNAPSHOT_PAGE_ENTRIES_MAX", 3)
-    monkeypatch.setattr("sprawl.log.snapshot.export.SNAPSHOT_HOLD_S", 0)
+    monkeypatch.setattr("sprawl.log.slot_snapshots.batches.SNAPSHOT_PAGE_BYTES", 40_000)
+    monkeypatch.setattr("sprawl.log.slot_snapshots.states.SNAPSHOT_PAGE_ENTRIES_MAX", 3)
+    monkeypatch.setattr("sprawl.log.slot_snapshots.export.SNAPSHOT_PAGE_ENTRIES_MAX", 3)
+    monkeypatch.setattr("sprawl.log.slot_snapshots.export.SNAPSHOT_HOLD_S", 0)
     source, receiver = made = Node(tmp_path / "source", 1), Node(tmp_path / "receiver", 1)
     for node in made:
         node.directory.mkdir()
@@ -143,7 +143,7 @@ async def test_retention_overtakes_the_transfer(nodes):
 
 
 async def test_snapshot_larger_than_memory(nodes, monkeypatch):
-    monkeypatch.setattr("sprawl.log.snapshot.batches.SNAPSHOT_PAGE_BYTES", 2 << 20)
+    monkeypatch.setattr("sprawl.log.slot_snapshots.batches.SNAPSHOT_PAGE_BYTES", 2 << 20)
     source, receiver = nodes
     for _ in range(24):
         await source.publish("t", 4, 100_000)

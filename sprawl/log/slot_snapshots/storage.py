@@ -6,8 +6,8 @@ from typing import Final
 
 from sprawl._native import Engine
 from sprawl.log.recovery import INSTALL_STATE
-from sprawl.log.snapshot.export import SnapshotExporter
-from sprawl.log.snapshot.install import SnapshotInstaller
+from sprawl.log.slot_snapshots.export import SnapshotExporter
+from sprawl.log.slot_snapshots.install import SnapshotInstaller
 from sprawl.log.snapshot.receive import delete_quarantined_log
 from sprawl.log.tier import DiskTier
 

@@ -14,8 +14,8 @@ from sprawl.errors import InvalidRequest, Unavailable
 from sprawl.log.checkpoint import imported_dedup_states
 from sprawl.log.cloud_index import cloud_index_states, load_cloud_index
 from sprawl.log.publisher_ids import imported_publisher_id_states
-from sprawl.log.snapshot.base import end_states, resume_state
-from sprawl.log.snapshot.pages import Content, Page, Record, decode
+from sprawl.log.snapshot_base import end_states, resume_state
+from sprawl.log.snapshot_pages import Content, Page, Record, decode
 from sprawl.log.tier import DiskTier
 
 _KEYS_SECTION: Final = b"\6"
@@ -36,7 +36,7 @@ class SnapshotInstaller:
         content, disk = decode(page.content, Content), self._disk
         if disk.maintenance.state == "refusing" and not disk.store.is_volatile:
             raise Unavailable("the disk tier is at its size limit", retry_after_s=1)
-        for slot, *_ in (*content.cloud, *content.ends, *content.records):
+        for slot in {item[0] for item in (*content.cloud, *content.ends, *content.records)}:
             if not self._log.is_installing(slot):
                 raise InvalidRequest(f"invalid snapshot page: slot {slot} was not requested")
         self._log.install_downtime(content.downtime)

@@ -13,9 +13,10 @@ SlotList = Annotated[list[Slot], Meta(max_length=SLOTS_COUNT)]
 Number = Annotated[int, Meta(ge=0, le=1 << 62)]
 _Epoch = Annotated[int, Meta(ge=0, lt=1 << 32)]
 _Partition = Annotated[int, Meta(ge=0, lt=1 << 16)]
+_InternalOffsets = Annotated[list[Number], Meta(min_length=3, max_length=3)]
 
 Record = tuple[bytes, bytes]
-SlotEnd = tuple[Slot, Number, list[tuple[_Epoch, Number]], tuple[Number, Number, Number]]
+SlotEnd = tuple[Slot, Number, list[tuple[_Epoch, Number]], _InternalOffsets]
 """Slot, next sequence, each epoch with its first sequence, and the internal topics' offsets."""
 PartitionOffsets = tuple[Annotated[int, Meta(ge=0)], _Partition, Number, Number]
 """Topic id, partition, log start offset, and the offset at which it resumed after recovery."""

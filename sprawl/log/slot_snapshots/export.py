@@ -17,9 +17,9 @@ from sprawl.log.checkpoint import INTERNAL_ID_MAX
 from sprawl.log.floors.state import load_floors
 from sprawl.log.locator import PartitionLocator
 from sprawl.log.publisher_ids import saved_publisher_ids
-from sprawl.log.snapshot import states
-from sprawl.log.snapshot.batches import BatchReader
-from sprawl.log.snapshot.pages import Content, Number, Page, Request, decode
+from sprawl.log.slot_snapshots import states
+from sprawl.log.slot_snapshots.batches import BatchReader
+from sprawl.log.snapshot_pages import Content, Number, Page, Request, decode
 from sprawl.log.tier import DiskTier
 from sprawl.log.windows import IndexDamaged
 from sprawl.model import ALL_SLOTS, Slots, slot_bits, slots_of

@@ -10,7 +10,7 @@ from sprawl.limits import SNAPSHOT_PAGE_BYTES, SNAPSHOT_PAGE_ENTRIES_MAX
 from sprawl.log.catalogue import PIECE_KEY, Catalogue
 from sprawl.log.checkpoint import dedup_state_names, load_subscriptions
 from sprawl.log.cloud_index import export_cloud_index
-from sprawl.log.snapshot.pages import Record
+from sprawl.log.snapshot_pages import Record
 from sprawl.log.store import LogStore
 from sprawl.log.windows import Window
 

@@ -15,7 +15,7 @@ from msgspec import msgpack
 from sprawl._native import SlotSnapshots
 from sprawl.limits import SLOTS_COUNT
 from sprawl.log.checkpoint import sequence_states
-from sprawl.log.snapshot.pages import SlotEnd
+from sprawl.log.snapshot_pages import SlotEnd
 from sprawl.log.store import LogStore, counter, counter_of
 
 BASE_STATE: Final = b"base:"

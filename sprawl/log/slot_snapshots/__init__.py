@@ -1,0 +1,1 @@
+"""Export and install snapshots of single slots, for replicas."""
