@@ -56,10 +56,10 @@ from sprawl.limits import (
     MEMBERS_COUNT_MAX,
     REMOTE_FETCH_BATCHES_MAX,
 )
+from sprawl.log import snapshot_pages
 from sprawl.log.cloud.permits import Permits
 from sprawl.log.cloud.slot_requests import SlotRequest, decode_message
 from sprawl.log.pruning.remote_fetch import Asked, Envelopes
-from sprawl.log.snapshot import pages
 from sprawl.model import Absence
 from sprawl.security import KeyRing
 from tests.unit.cluster.control.test_golden import COMMANDS, MEMBER
@@ -332,7 +332,9 @@ def _ends(work: Coroutine[Any, Any, T]) -> T:
 
 def copy(data: bytes) -> bool:
     """Fuzz a snapshot transfer request."""
-    return _is_read(lambda body: pages.decode(body, pages.Request), InvalidRequest, data)
+    return _is_read(
+        lambda body: snapshot_pages.decode(body, snapshot_pages.Request), InvalidRequest, data
+    )
 
 
 def cloud(data: bytes) -> bool:
