@@ -24,7 +24,7 @@ from sprawl.log.cloud.slot_scans import iter_topics, slot_of_subscription_key
 from sprawl.log.floors.state import load_floors
 from sprawl.log.pruning.state import Batch, batches_of
 from sprawl.log.publisher_ids import PUBLISHER_ID_STATE, publisher_id_states
-from sprawl.log.snapshot.base import resume_state
+from sprawl.log.snapshot_base import resume_state
 from sprawl.log.store import LogStore, Pruned
 from sprawl.log.windows import Window, Windows
 from sprawl.model import slot_bits, slots_of
