@@ -42,12 +42,17 @@ async def get(call: Call) -> Response:
     found = find_topic(call.engine, call.path["topic"])
     found = await refresh_topic(call.engine, call.context.partitions, found, call.warnings)
     entries = found["partitions"]
+    total = totals(entries)
     summary: TopicSummary = {
         "name": found["name"],
         "topic_id": found["topic_id"],
         "partitions": len(entries),
         "created_ns": found["created_ns"],
-        **totals(entries),
+        "records": total["records"],
+        "bytes": total["bytes"],
+        "oldest_ns": total["oldest_ns"],
+        "newest_ns": total["newest_ns"],
+        "tiers": total["tiers"],
     }
     return json_response(_describe(call, [summary])[0])
 
