@@ -24,24 +24,22 @@ def until_three_copies(cluster):
 
 
 def grow_from_three_to_five(nodes, **settings):
-    settings["SPRAWL_STORAGE_MEMORY_TO_DISK_AGE"] = "2"
     cluster = start_sharded(nodes, 3, **settings)
     for texts in zip(*SENT.values(), strict=True):
         for topic, text in zip(SENT, texts, strict=True):
             headers = {"Idempotency-Key": text[0]}
             call(cluster[0], "POST", f"/v1/topics/{topic}/messages", content=text, headers=headers)
     full_bytes = 3 * COUNT * 20_000
-    until(lambda: used_bytes(cluster) > full_bytes)
     for name in ("n3", "n4"):
         cluster.append(make_node(nodes, name, cluster[0], **settings))
         cluster[-1].spawn()
     until_three_copies(cluster)
-    until(lambda: used_bytes(cluster[:3]) < 0.85 * full_bytes)
+    until(lambda: 0.4 * full_bytes < used_bytes(cluster[:3]) < 0.85 * full_bytes)
     return cluster
 
 
 def test_slots_leave_and_return(nodes):
-    cluster = grow_from_three_to_five(nodes)
+    cluster = grow_from_three_to_five(nodes, SPRAWL_STORAGE_MEMORY_TO_DISK_AGE="2")
     cluster[1].kill()
     cluster[1].start()
     until_three_copies(cluster)
