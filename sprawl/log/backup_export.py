@@ -21,7 +21,7 @@ from sprawl.log.checkpoint import (
     topic_states,
 )
 from sprawl.log.cloud.slot_scans import iter_topics, slot_of_subscription_key
-from sprawl.log.floors.state import load_floors
+from sprawl.log.floor_state import load_floors
 from sprawl.log.pruning.state import Batch, batches_of
 from sprawl.log.publisher_ids import PUBLISHER_ID_STATE, publisher_id_states
 from sprawl.log.snapshot_base import resume_state

@@ -12,7 +12,7 @@ from msgspec import Struct
 from sprawl._native import build_window, check_index_value, index_without_slots, window_header
 from sprawl.errors import LogDamaged
 from sprawl.limits import WINDOW_BYTES_MAX
-from sprawl.log.floors.state import dead_slots, load_floors
+from sprawl.log.floor_state import dead_slots, load_floors
 from sprawl.log.store import Cleaned, Item, LogBytes, LogStore, Pruned
 from sprawl.model import slot_bits
 

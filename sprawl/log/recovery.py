@@ -45,8 +45,8 @@ from sprawl.log.checkpoint import (
     subscriptions_end,
 )
 from sprawl.log.corruption import Claim
-from sprawl.log.floors.indexes import finish_drop
-from sprawl.log.floors.state import dead_bytes_key, dead_slots, load_floors
+from sprawl.log.floor_indexes import finish_drop
+from sprawl.log.floor_state import dead_bytes_key, dead_slots, load_floors
 from sprawl.log.starts import Starts, start_state, was_clean_shutdown
 from sprawl.log.store import (
     FORMAT_IN_SLOTS,

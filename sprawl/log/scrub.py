@@ -19,7 +19,7 @@ from sprawl.limits import SCRUB_BYTES_PER_S, SCRUB_PAUSE_S, SCRUB_START_S
 from sprawl.log.block import build_block
 from sprawl.log.committer import Committer
 from sprawl.log.corruption import Claim, CorruptionRegistry
-from sprawl.log.floors.state import dead_slots, load_floors
+from sprawl.log.floor_state import dead_slots, load_floors
 from sprawl.log.pool import Run
 from sprawl.log.recovery import damaged_state, known_damage
 from sprawl.log.stats import DamagedRange

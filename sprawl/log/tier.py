@@ -348,7 +348,7 @@ class DiskTier:
             time_state=self._time_state,
             clock=clock,
         )
-        self.backups: Final = BackupSource(
+        self.backups: Final[BackupSource] = BackupSource(
             store,
             snapshots=sender,
             run=run,

@@ -9,21 +9,19 @@ import asyncio
 import logging
 from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
 
 from sprawl._native import Replicas
 from sprawl.errors import SprawlError, Unavailable
 from sprawl.limits import DISK_FULL_RETRY_S, STATES_PUT_MAX
 from sprawl.log.checkpoint import topic_states
+from sprawl.log.floor_indexes import filter_index
+from sprawl.log.floor_state import DROPPING_STATE, dead_bytes_key, floor_states, load_floors
 from sprawl.log.floors.checkpoints import checkpoint_changes
-from sprawl.log.floors.indexes import filter_index
-from sprawl.log.floors.state import DROPPING_STATE, dead_bytes_key, floor_states, load_floors
+from sprawl.log.floors.interfaces import Disk
 from sprawl.log.store import FORMAT
 from sprawl.log.windows import IndexDamaged
 from sprawl.model import Slots, slots_of
-
-if TYPE_CHECKING:
-    from sprawl.log.tier import DiskTier
 
 _log: Final = logging.getLogger("sprawl.log")
 
@@ -39,7 +37,7 @@ class SlotFloors:
     """Drops slots from a disk tier, one call at a time. Call ``use`` first."""
 
     def __init__(
-        self, disk: "DiskTier", engine: Engine, on_failed: Callable[[SprawlError], None]
+        self, disk: Disk, engine: Engine, on_failed: Callable[[SprawlError], None]
     ) -> None:
         self._disk: Final = disk
         self._engine: Final = engine

@@ -10,21 +10,19 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
 from functools import partial
 from operator import itemgetter
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from sprawl.errors import LogDamaged, Unavailable
-from sprawl.log.floors.state import (
+from sprawl.log.floor_state import (
     dead_bytes_key,
     load_reclaimed,
     reclaimed_key,
     windows_with_dead_bytes,
 )
+from sprawl.log.floors.interfaces import Disk
 from sprawl.log.sparse import Range, plan_step, steps_of, write_step
 from sprawl.log.store import LogStore, counter
 from sprawl.log.windows import Window, Windows
-
-if TYPE_CHECKING:
-    from sprawl.log.tier import DiskTier
 
 _log: Final = logging.getLogger("sprawl.log")
 
@@ -44,7 +42,7 @@ def dead_ranges(store: LogStore, windows: Windows, window: Window) -> list[Range
 class SpaceReclaimer:
     """Rewrites the windows that a drop has marked, oldest first."""
 
-    def __init__(self, disk: "DiskTier") -> None:
+    def __init__(self, disk: Disk) -> None:
         self._disk: Final = disk
         self._corrupt: Final[set[Window]] = set()
         self._reclaimed: Final = load_reclaimed(disk.store)

@@ -14,7 +14,7 @@ from msgspec import Struct, msgpack
 from sprawl._native import Engine, Replicas
 from sprawl.limits import SNAPSHOT_FINAL_HOLD_S, SNAPSHOT_HOLD_S, SNAPSHOT_PAGE_ENTRIES_MAX
 from sprawl.log.checkpoint import INTERNAL_ID_MAX
-from sprawl.log.floors.state import load_floors
+from sprawl.log.floor_state import load_floors
 from sprawl.log.locator import PartitionLocator
 from sprawl.log.publisher_ids import saved_publisher_ids
 from sprawl.log.slot_snapshots import states

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from sprawl._native import index_without_slots
 from sprawl.log.block import verify_index
-from sprawl.log.floors.state import DROPPING_STATE, dead_bytes_key, dead_slots, load_floors
+from sprawl.log.floor_state import DROPPING_STATE, dead_bytes_key, dead_slots, load_floors
 from sprawl.log.store import Item, LogStore
 from sprawl.log.windows import IndexDamaged, Window, window_of
 from sprawl.model import Slots, slot_bits

@@ -1,0 +1,73 @@
+"""The parts of the disk tier that drops and space reclamation use."""
+
+from typing import Protocol
+
+from sprawl.log.backup_source import BackupSource
+from sprawl.log.catalogue import Catalogue
+from sprawl.log.committer import Committer
+from sprawl.log.compaction.compactor import Compactor
+from sprawl.log.corruption import CorruptionRegistry
+from sprawl.log.index_repair import IndexRepair
+from sprawl.log.maintenance import LogMaintenance
+from sprawl.log.pool import DiskPool
+from sprawl.log.pruning.refill import Refiller
+from sprawl.log.pruning.state import PrunedWindows
+from sprawl.log.sealer import WindowSealer
+from sprawl.log.store import LogStore
+from sprawl.log.windows import Windows
+
+
+class Disk(Protocol):
+    """The components of a running disk tier."""
+
+    @property
+    def store(self) -> LogStore:
+        """The stored log."""
+
+    @property
+    def windows(self) -> Windows:
+        """The sealed windows."""
+
+    @property
+    def pool(self) -> DiskPool:
+        """The threads for blocking reads."""
+
+    @property
+    def committer(self) -> Committer:
+        """The only writer of the store."""
+
+    @property
+    def sealer(self) -> WindowSealer:
+        """Seals the log below a new floor."""
+
+    @property
+    def maintenance(self) -> LogMaintenance:
+        """Retention and cleaning, which a drop suspends."""
+
+    @property
+    def compactor(self) -> Compactor:
+        """Key compaction, which a drop suspends."""
+
+    @property
+    def refiller(self) -> Refiller:
+        """Refills, whose lock also excludes uploads."""
+
+    @property
+    def pruned(self) -> PrunedWindows:
+        """The slots that each window lacks."""
+
+    @property
+    def catalogue(self) -> Catalogue | None:
+        """The cloud index, or None without a cloud tier."""
+
+    @property
+    def index_repair(self) -> IndexRepair:
+        """Rebuilds corrupt indexes."""
+
+    @property
+    def corruption(self) -> CorruptionRegistry:
+        """The known corrupt ranges."""
+
+    @property
+    def backups(self) -> BackupSource:
+        """The running backup, during which windows must not change."""
