@@ -2,10 +2,20 @@
 
 import pytest
 
-from sprawl import limits
-from sprawl.limits import SLOTS_COUNT
+from sprawl._native import slot_of
 from tests.unit.cluster.replication import nodes
 from tests.unit.cluster.replication.nodes import Node, World
+
+
+def check_replicas(world: World) -> None:
+    """Assert that every live replica of a topic has all its acknowledged messages."""
+    for topic in nodes.TOPICS:
+        acked = {(value, at) for (name, value), at in world.acked.items() if name == topic}
+        (table,) = (
+            world.nodes[name].table for name in world.living() if world.nodes[name].leads(topic)
+        )
+        for name in {table.members[at] for at in table.replicas(slot_of(topic, 0))} - world.dead:
+            assert acked <= world.nodes[name].read_all(topic).items(), f"{topic} on {name}"
 
 
 @pytest.mark.parametrize("seed", range(24))
@@ -15,24 +25,23 @@ def test_acked_messages_survive_the_loss_of_the_leader(
     if seed % 3 == 2:
         monkeypatch.setattr(nodes, "NAMES", ("a", "b", "c", "d"))
         monkeypatch.setattr(nodes, "STORAGE_COUNT", 4)
-        monkeypatch.setattr(limits, "REPLICA_STEP_SLOTS", SLOTS_COUNT)
     world = World(seed)
     for _ in range(600):
         world.step()
     coordinator = world.heal()
-    world.check_kept(coordinator)
+    check_replicas(world)
     world.kill(coordinator)
     for _ in range(400):
         world.step()
     successor = world.heal()
     assert successor != coordinator
-    world.check_kept(successor)
+    check_replicas(world)
     before = len(world.acked)
     (leader,) = (name for name in world.living() if world.nodes[name].leads("one"))
     world.nodes[leader].publish("one", "after")
     world.heal()
     assert len(world.acked) == before + 1
-    world.check_kept(successor)
+    check_replicas(world)
 
 
 def test_replica_knows_whether_its_log_is_redundant() -> None:
