@@ -90,7 +90,7 @@ def main() -> int:
     parser.add_argument("--first", type=int, default=0, help="first seed")
     parser.add_argument("--seconds", type=float, default=1e9, help="time limit for starting seeds")
     parser.add_argument("--processes", type=int, default=0, help="workers; 0: one per CPU")
-    parser.add_argument("--nodes", type=int, default=0, help="cluster size; 0: three to five")
+    parser.add_argument("--nodes", type=int, default=0, help="cluster size; 0: three to seven")
     parser.add_argument("--bug", default="", choices=["", *BUGS], help="a bug to inject")
     parser.add_argument("--bugs", action="store_true", help="check that every bug is detected")
     parser.add_argument("--results", type=Path, help="directory for result files")

@@ -1,4 +1,4 @@
-"""Request/response calls between simulated nodes on the ``forward`` channel.
+"""Request/response calls between simulated nodes on one channel.
 
 A response travels only on the connection of its request. If that connection is lost, the handler
 still runs to completion.
@@ -38,8 +38,8 @@ class Calls:
         self._pending: Final[dict[int, tuple[str, asyncio.Future[bytes]]]] = {}
         self._handler: Callable[[str, bytes], Awaitable[bytes]]
 
-    def on_request(self, _: Channel, handler: Callable[[str, bytes], Awaitable[bytes]]) -> None:
-        self._handler = handler
+    def on_request(self, channel: Channel, handler: Callable[[str, bytes], Awaitable[bytes]]) -> None:
+        self._channel, self._handler = channel, handler
 
     def call(self, peer: str, channel: Channel, body: bytes, timeout_s: float) -> Awaitable[bytes]:
         number = next(self._numbers)
@@ -73,7 +73,7 @@ class Calls:
         except (Unavailable, Timeout) as error:
             kind, body = _REJECTION if error.outcome == "none" else _UNKNOWN, error.code.encode()
         if self._host.links.get(peer) is link:
-            self._host.send(peer, Channel.FORWARD, _HEAD.pack(kind, number) + body)
+            self._host.send(peer, self._channel, _HEAD.pack(kind, number) + body)
 
     def _time_out(self, number: int) -> None:
         if number in self._pending:

@@ -16,6 +16,7 @@ _PACKAGE: Final = Path(__file__).parents[2] / "sprawl"
 # The modules without I/O. Their drivers, links and bootstrap are replaced or not simulated, and
 # Rust code runs but is not measured.
 CORES: Final = {
+    "cluster": ("placement", "surplus"),
     "cluster/balance": ("balancer", "planning"),
     "cluster/control": (
         "commands",
@@ -46,16 +47,21 @@ CORES: Final = {
         "elections",
         "failover",
         "health",
+        "isolation",
         "lag",
         "leadership",
         "local_assignments",
         "messages",
+        "metadata",
+        "preferred_leaders",
         "proposals",
         "reassignment",
         "replica_placement",
         "replicator",
         "roles",
         "serving",
+        "snapshot_sources",
+        "snapshots",
         "streams",
         "transfers",
     ),

@@ -15,6 +15,7 @@ from sprawl.cluster.control.commands import (
     Boot,
     Command,
     CreateCluster,
+    Decommission,
     Leave,
     Mark,
     PutKey,
@@ -26,7 +27,6 @@ from sprawl.cluster.control.commands import (
     change_slots,
 )
 from sprawl.cluster.control.state_machine import Outcome
-from tests.sim.host import member_of
 from tests.unit.cluster.gossip.network import MS
 
 if TYPE_CHECKING:
@@ -234,12 +234,57 @@ def _force_removal(world: "World", left: str, gone: str) -> None:
 def _remove(world: "World") -> None:
     """N4: remove a node, which may be down, so that its replicas are reassigned."""
     name = _victim(world)
-    is_spare = len(world.names) - len(world.removed) > 3
-    if is_spare and name not in world.removed and len(world.hosts) > 1:
+    if _is_spare(world, name) and len(world.hosts) > 1:
         if world.rng.random() < 0.5:
             world.crash(name, has_power=True)
             world.later(world.rng.uniform(0.5, 8), world.restart, name)
         world.remove(name)
+
+
+def _is_spare(world: "World", name: str) -> bool:
+    """Return whether the cluster keeps three nodes and its replication factor without a node."""
+    without = {name, *world.leaving}
+    return len(world.names) - len(without) >= 3 and world.copies(without) == world.copies()
+
+
+def _decommission(world: "World") -> None:
+    """N4: move all slots off a node. Half of the time this is cancelled, and the slots return."""
+    name, codes = _victim(world), ("ok", "last_replica", "unknown_member")
+    if _is_spare(world, name):
+        world.leaving.add(name)
+        _request(world, Decommission(name), codes)
+        if world.rng.random() < 0.5:
+            world.later(world.rng.uniform(0.1, 8), _request, world, Decommission(name, True), codes)
+
+
+def _replace(world: "World") -> None:
+    """Keep a node down for long enough to be replaced, in the runs with a short delay for that."""
+    name = _victim(world)
+    world.crash(name, has_power=True)
+    world.later(world.rng.uniform(5, 10), world.restart, name)
+
+
+def _relabel(world: "World") -> None:
+    """Restart a node in another zone."""
+    name = _victim(world)
+    if not world.labels[name].process_group:
+        world.labels[name] = world.labels[name]._replace(zone=f"zone{world.rng.randrange(3)}")
+        world.crash(name, has_power=True)
+        world.later(world.rng.random(), world.restart, name)
+
+
+def _cut_domain_power(world: "World") -> None:
+    """P2: cut the power of a zone or a process group, or of two nodes without labels."""
+    domain = world.labels[_victim(world)][1:]
+    names = [name for name, node in world.labels.items() if node[1:] == domain]
+    for name in names if any(domain) else world.rng.sample(names, min(2, len(names))):
+        world.crash(name, has_power=False)
+        world.later(world.rng.uniform(2, 8), world.restart, name)
+
+
+def _hold_proposals(world: "World") -> None:
+    """Delay promotions and elections on their way to Raft, so that other commands overtake them."""
+    world.proposals_held_until_ns = world.now_ns + world.rng.randrange(4_000 * MS)
 
 
 def _delete_entries(world: "World") -> None:
@@ -288,8 +333,8 @@ def _requests(world: "World") -> list[tuple[Command, tuple[str, ...]]]:
         (Mark(name, "active"), ("ok", gone)),
         (SetFeatureLevel(1), ("ok", "conflict")),
         (SetFeatureLevel(FEATURE_SHARDING + 1), ("unsupported",)),
-        (CreateCluster("d", member_of(name, 1), key), ("already_founded",)),
-        (Boot(member_of(name, 0)), ("stale_boot", gone)),
+        (CreateCluster("d", world.member(name, 1), key), ("already_founded",)),
+        (Boot(world.member(name, 0)), ("stale_boot", gone)),
         (Leave("z"), (gone,)),
         (BeginFailover("z"), (gone,)),
         (TakeLeadership(name, ((1, 0),)), ("stale_epoch", gone)),
@@ -314,8 +359,16 @@ FAULTS: Final = SEVERE | {
     "stuck": _stall,
     "slow net": _slow_net,
     "step down": _step_down,
-    "remove": _remove,
 }
+# Operations that move slots between the nodes of a larger cluster.
+MOVES: Final = {
+    "remove": _remove,
+    "decommission": _decommission,
+    "replace": _replace,
+    "relabel": _relabel,
+}
+# One of these strikes shortly after each such operation.
+DURING_MOVES: Final = SEVERE | {"domain power": _cut_domain_power, "hold": _hold_proposals}
 # Additional faults for two-node clusters, which cannot fail over automatically.
 TWO_NODE: Final = {
     "graceful stop": _stop_gracefully,
@@ -331,12 +384,23 @@ MILD: Final = {
 }
 
 
+def _schedule_moves(world: "World") -> None:
+    rng = world.rng
+    if rng.random() < 0.5:
+        _delete_entries(world)
+    for move in rng.choices(list(MOVES), weights=(2, 3, 2, 1), k=rng.randint(1, 2)):
+        seconds, fault = rng.uniform(0, FAULTS_S - 3), rng.choice(list(DURING_MOVES))
+        world.later(seconds, MOVES[move], world)
+        world.later(seconds + rng.choice((1, 3)) * rng.random(), DURING_MOVES[fault], world)
+        world.faults += [move, fault]
+
+
 def schedule_faults(world: "World") -> None:
     """Schedule the random faults of one run."""
     rng = world.rng
     names = [rng.choice(list(SEVERE)), *rng.choices(list(FAULTS), k=rng.choice((1, 1, 2, 3)))]
-    if len(world.names) > 3 and "remove" not in names:
-        names.append("remove")
+    if len(world.names) > 3:
+        _schedule_moves(world)
     if len(world.names) == 2:
         names += rng.choices(list(TWO_NODE), weights=(3, 1, 1), k=rng.randint(1, 3))
     if rng.random() < 0.5:

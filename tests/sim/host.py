@@ -16,12 +16,10 @@ from sprawl.clock import SECOND_NS
 from sprawl.cluster.balance import Balancer
 from sprawl.cluster.control.commands import (
     FEATURE_QUORUM,
-    FEATURE_SHARDING,
     KEY_BYTES,
     Boot,
     Command,
     Mark,
-    Member,
     encode_request,
 )
 from sprawl.cluster.control.consensus import FOLDER_NAME, Consensus
@@ -40,6 +38,7 @@ from tests.sim.disk import Disk
 from tests.sim.net import Link
 from tests.sim.slots import FewReplicas, FewSlots
 from tests.sim.snapshots import run_step
+from tests.sim.surplus import Copies
 from tests.unit.cluster.gossip.network import MS
 from tests.unit.cluster.replication.nodes import ReplicaNode
 
@@ -59,11 +58,6 @@ SEAL_NS: Final = 2 * SECOND_NS
 MEMORY_NS: Final = 4 * SECOND_NS
 CREDIT_BYTES: Final = 4 << 20
 COMMIT_BYTES: Final = 4 << 20
-
-
-def member_of(name: str, boot_count: int) -> Member:
-    """Return the membership record that a node proposes at startup."""
-    return Member(name, "127.0.0.1", 7000 + ord(name), 8000, boot_count, FEATURE_SHARDING)
 
 
 class Waiting(NamedTuple):
@@ -133,6 +127,7 @@ class Host(ReplicaNode):
             self.cloud = Cloud(self, world.bucket, disk.shelf)
         self.delivery: Final = None if world.consumers is None else Delivery(self)
         self.replicator.snapshots.restore(disk.install_state, is_lost=disk.is_lost)
+        self.copies: Final = Copies(self)
         world.oracle.watch(self)
 
     def new_log(self) -> Replicas:
@@ -250,7 +245,7 @@ class Host(ReplicaNode):
                 self.replicator.metadata_caught_up()
                 self.turn()
 
-        self.agree(Boot(member_of(self.name, self.disk.boot_count)), done)
+        self.agree(Boot(self.world.member(self.name, self.disk.boot_count)), done)
 
     def leave(self, ended: Callable[[], None]) -> None:
         """Withdraw from a two-node cluster, and call ``ended`` on success or timeout."""
@@ -319,6 +314,7 @@ class Host(ReplicaNode):
             self.learn()
 
     def down(self, peer: str) -> None:
+        self.copies.calls.lose(peer)
         if self.cloud is not None:
             self.cloud.lose(peer)
         if self.delivery is not None:
@@ -339,6 +335,8 @@ class Host(ReplicaNode):
         elif channel == Channel.CLOUD:
             if self.cloud is not None:
                 self.cloud.handle_message(peer, body)
+        elif channel == Channel.TABLE:
+            self.copies.calls.handle_message(peer, body)
         elif channel == Channel.FORWARD:
             assert self.delivery is not None, "all nodes of a run have subscriptions, or none"
             self.delivery.calls.handle_message(peer, body)
@@ -357,7 +355,9 @@ class Host(ReplicaNode):
         return link is not None
 
     def propose(self, command: Command) -> None:
-        self.agree(command, lambda _: self.replicator.proposals.finished())
+        delay_ns = max(0, self.world.proposals_held_until_ns - self.world.now_ns)
+        finished = self.replicator.proposals.finished
+        self.world.at(self, delay_ns, self.agree, command, lambda _: finished())
 
     def transfer_raft_leadership(self, node_id: str) -> None:
         self.consensus.request_transfer(node_id)

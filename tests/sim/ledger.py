@@ -410,22 +410,24 @@ class Ledger:
 
     def check_end(self) -> None:
         """Check that no delivered message was truncated, and that progress is in the right slot."""
-        host = self._world.storage_nodes()[0]
-        stored = host.disk.messages().values()
+        hosts = self._world.storage_nodes()
+        stored = [of_topic for host in hosts for of_topic in host.disk.messages().values()]
         offsets = {value: offset for of_topic in stored for value, offset in of_topic.items()}
         for lease in self.leases.values():
             assert offsets.get(lease.message.value) == lease.offset, (
                 f"{lease.node} delivered {lease.message} at the wrong offset {lease.offset}"
             )
-        assert host.delivery is not None
-        own, _ = by_slot(host.delivery.records())
         stored_in = {
-            (one.number, slot) for slot, of in own.items() for one in progress_in_slot(slot, of)
+            (host, one.number, slot)
+            for host in hosts
+            for slot, records in by_slot(host.delivery.records())[0].items()
+            for one in progress_in_slot(slot, records)
         }
         for account in self.accounts.values():
             for (number, topic, *_), run in account.runs.items():
                 for message, term in run.settled.items():
                     is_shard = number == account.number and term.stage == SHARDED
-                    assert not is_shard or (number, message.slot) in stored_in, (
+                    wanted = {(at, number, message.slot) for at in self._world.replicas(message.slot)}
+                    assert not is_shard or wanted <= stored_in, (
                         f"{account.name} has no progress in the slot of {topic}"
                     )

@@ -7,10 +7,13 @@ from collections import defaultdict
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final
 
+from msgspec import structs
+
 from sprawl.clock import SECOND_NS
 from sprawl.cluster.control.commands import TakeLeadership
 from sprawl.cluster.replication.failover import Vacancy
 from tests.sim.disk import epoch_of, offsets_of, values_of
+from tests.sim.move_checks import MoveChecks
 
 if TYPE_CHECKING:
     from tests.sim.host import Host, Waiting
@@ -33,6 +36,7 @@ class Oracle:
         """The node that accepted writes for each slot and epoch."""
         self.committed: list[list[bytes]] = [[] for _ in range(slots_count)]
         """Each slot's entries that were below the high watermark on any node."""
+        self.moves: Final = MoveChecks(world, self.committed)
         # The committed entry that contains each payload.
         self._values: dict[bytes, bytes] = {}
         self.newest: dict[int, int] = defaultdict(int)
@@ -57,8 +61,11 @@ class Oracle:
 
         def checked(command: bytes) -> None:
             index = consensus._engine.applied_index + 1
+            is_new = index not in self.commands
             assert self.commands.setdefault(index, command) == command, f"entry {index} differs"
             apply(command)
+            if is_new:
+                self.moves.check_state(structs.replace(consensus._machine.state))
 
         consensus.apply = checked  # type: ignore[method-assign]
 
@@ -119,12 +126,22 @@ class Oracle:
                 first = served.get((slot, epoch))
                 if first is None:
                     served[slot, epoch] = name
+                    self._check_complete(host, slot, epoch)
                     if self._quorum_acks[slot]:
                         self._check_quorum_acks(host, slot, epoch)
                 elif first != name:
                     raise AssertionError(
                         f"{first} and {name} both lead slot {slot} at epoch {epoch}"
                     )
+
+    def _check_complete(self, host: "Host", slot: int, epoch: int) -> None:
+        """Check that a new leader has the entries that earlier leaders committed."""
+        committed = self.committed[slot]
+        if committed and epoch_of(committed[-1]) < epoch:
+            for _, _, _, end, *_ in host.log.positions([slot]):
+                assert end >= len(committed), (
+                    f"{host.name} leads slot {slot} with {end} of {len(committed)} committed entries"
+                )
 
     # --- Logs. ---
 

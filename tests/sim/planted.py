@@ -23,7 +23,6 @@ from sprawl.cluster.control.wire import Frame, PreVoteRequest, VoteRequest
 from sprawl.cluster.replication.elections import Elections
 from sprawl.cluster.replication.failover import Failover
 from sprawl.cluster.replication.leadership import Leadership
-from sprawl.cluster.replication.local_assignments import SlotGroup
 from sprawl.cluster.replication.messages import LogPosition
 from sprawl.cluster.replication.replicator import Replicator
 from sprawl.cluster.replication.roles import SlotRoles
@@ -41,6 +40,8 @@ from sprawl.log.cloud.janitor import Janitor
 from sprawl.log.cloud.mover import Listed, Mover
 from sprawl.log.cloud.permits import Permits
 from sprawl.log.cloud.segment_work import SegmentWork
+from sprawl.log.cloud.slot_leaders import SlotLeaders
+from sprawl.log.cloud.slot_requests import ListSegments
 from sprawl.model import slots_of
 from sprawl.worker.work import Response
 from tests.sim import cloud, consumers, world
@@ -49,7 +50,7 @@ from tests.unit.cluster.replication import nodes
 _TOOK: Final = struct.Struct("<HHIQQ")
 
 
-class _LogProxy:
+class LogProxy:
     """A proxy for the native log. Subclasses override methods to inject a bug."""
 
     def __init__(self, log: Any) -> None:
@@ -62,7 +63,7 @@ class _LogProxy:
         setattr(self._log, name, value)
 
 
-def _wrap_logs(proxy: type[_LogProxy]) -> None:
+def wrap_logs(proxy: type[LogProxy]) -> None:
     """Wrap the log of every replicator in the given proxy class."""
     made = Replicator.__init__
 
@@ -74,44 +75,33 @@ def _wrap_logs(proxy: type[_LogProxy]) -> None:
 
 def _count_followers(all_count: bool) -> None:
     """Count the acks of all followers toward the quorum, or of none."""
-    role_in = SlotRoles._role_in
+    leader_role = SlotRoles._leader_role
 
     def counting(self: SlotRoles, *args: Any) -> Any:
-        found = role_in(self, *args)
-        if found is None or found.kind != "lead":
-            return found
-        followers = tuple((peer, all_count) for peer, _ in found.followers)
-        return found._replace(followers=followers)
+        found = leader_role(self, *args)
+        return found._replace(followers=tuple((peer, all_count) for peer, _ in found.followers))
 
-    SlotRoles._role_in = counting  # type: ignore[method-assign]
+    SlotRoles._leader_role = counting  # type: ignore[method-assign]
 
 
 def _newcomer_behind() -> None:
     """A node becomes a replica without catching up."""
     world.clusters = ["abcd", "abcde"]
 
-    class BuggyLog(_LogProxy):
+    class BuggyLog(LogProxy):
         def lacks(self, *_: Any) -> bool:
             return False
 
-    _wrap_logs(BuggyLog)
+        def caught_up(self, _peer: int, slots: list[int], _entries_max: int) -> list[int]:
+            return slots
 
-
-def _replicas_alone_follow() -> None:
-    """A storage node follows only its assigned slots."""
-    world.clusters = ["abcd", "abcde"]
-    role_in = SlotRoles._role_in
-
-    def counted(self: SlotRoles, group: SlotGroup, incoming: str) -> Any:
-        return role_in(self, group, incoming) if self._context.me in group.replicas else None
-
-    SlotRoles._role_in = counted  # type: ignore[method-assign]
+    wrap_logs(BuggyLog)
 
 
 def _confirm_before_sync() -> None:
     """A follower reports entries as synced while they are only in memory."""
 
-    class BuggyLog(_LogProxy):
+    class BuggyLog(LogProxy):
         def build_ack(self, peer: int) -> bytes | None:
             body = self._log.build_ack(peer)
             if body is None:
@@ -121,13 +111,13 @@ def _confirm_before_sync() -> None:
                 _TOOK.pack(slot, 0, epoch, end, end) for slot, _, epoch, end, _ in entries
             )
 
-    _wrap_logs(BuggyLog)
+    wrap_logs(BuggyLog)
 
 
 def _quorum_of_one() -> None:
     """A leader treats sent entries as received."""
 
-    class BuggyLog(_LogProxy):
+    class BuggyLog(LogProxy):
         def feed(self, peer: int, bytes_max: int) -> bytes | None:
             runs: bytes | None = self._log.feed(peer, bytes_max)
             if runs is not None:
@@ -138,17 +128,17 @@ def _quorum_of_one() -> None:
                 self._log.handle_message(peer, b"\1\3\0\0" + b"".join(body), 0)
             return runs
 
-    _wrap_logs(BuggyLog)
+    wrap_logs(BuggyLog)
 
 
 def _crash_forgotten() -> None:
     """A crashed replica does not report that it may have lost entries."""
 
-    class BuggyLog(_LogProxy):
+    class BuggyLog(LogProxy):
         def doubtful(self) -> list[int]:
             return []
 
-    _wrap_logs(BuggyLog)
+    wrap_logs(BuggyLog)
 
 
 def _unlinked_forgotten() -> None:
@@ -167,13 +157,13 @@ def _unlinked_forgotten() -> None:
 def _truncated_acked() -> None:
     """Publishes whose entries were truncated are acknowledged instead of failed."""
 
-    class BuggyLog(_LogProxy):
+    class BuggyLog(LogProxy):
         def handle_message(self, *args: Any) -> Any:
             heard = self._log.handle_message(*args)
             self._log.clear_void_mark()
             return heard
 
-    _wrap_logs(BuggyLog)
+    wrap_logs(BuggyLog)
 
 
 def _fencing_off() -> None:
@@ -338,6 +328,8 @@ def _removed_without_epoch() -> None:
         return leader, entry[1], replicas, in_sync
 
     state_machine._without = unfenced
+    # The placement change would start one too.
+    Machine._advance_epochs = lambda self: self._set_table(self.state.slots) or 0  # type: ignore[method-assign]
 
 
 def _moved_unverified() -> None:
@@ -381,6 +373,19 @@ def _uploads_cleared() -> None:
     """The coordinator deletes the objects of uploads in progress."""
     cloud.share = 1
     Permits.names = property(lambda _: set())  # type: ignore[assignment,method-assign]
+
+
+def _cleanup_from_local_slots() -> None:
+    """The coordinator deletes the objects that none of its own slots references."""
+    cloud.share, world.clusters = 1, ["abcde"]
+    require = SlotLeaders.require
+
+    async def buggy(self: SlotLeaders, operation: Any, epoch: int | None, *slots: Any) -> Any:
+        if isinstance(operation, ListSegments):
+            slots = (self._local.log.led_epochs(),)
+        return await require(self, operation, epoch, *slots)
+
+    SlotLeaders.require = buggy  # type: ignore[assignment,method-assign]
 
 
 def _ack_before_commit() -> None:
@@ -552,7 +557,6 @@ BUGS: Final[dict[str, Callable[[], None]]] = {
     "answer-before-quorum": partial(_count_followers, False),
     "followers-count": partial(_count_followers, True),
     "newcomer-behind": _newcomer_behind,
-    "replicas-alone-follow": _replicas_alone_follow,
     "confirm-before-sync": _confirm_before_sync,
     "quorum-of-one": _quorum_of_one,
     "crash-forgotten": _crash_forgotten,
@@ -576,6 +580,7 @@ BUGS: Final[dict[str, Callable[[], None]]] = {
     "grant-outlives": _grant_outlives,
     "windows-passed": _windows_passed,
     "uploads-cleared": _uploads_cleared,
+    "cleanup-from-local-slots": _cleanup_from_local_slots,
     "ack-before-commit": _ack_before_commit,
     "ack-unwritten": _ack_unwritten,
     "progress-not-restored": _progress_not_restored,

@@ -15,7 +15,7 @@ import time
 import traceback
 import warnings
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -63,6 +63,7 @@ class Report:
     """Seeds with subscriptions."""
     deliveries: int = 0
     settled: int = 0
+    dropped: int = 0
     virtual_s: float = 0
     cpu_s: float = 0
     twice: int = 0
@@ -168,7 +169,7 @@ class _Library:
         return self._copies[self._used_count - 1][0]
 
 
-def run_scenario(seed: int, scenario: Callable[["World"], Result], names: str = "") -> Result:
+def run_scenario(seed: int, scenario: Callable[["World"], Result], names: Sequence[str] = "") -> Result:
     """Run a scenario on a new ``World`` and clean up. Call ``begin`` first."""
     from sprawl.log.readers import ReaderTable
     from tests.sim.world import World
@@ -202,6 +203,7 @@ def run_seed(seed: int) -> tuple[Report, str]:
         int(result.deliveries > 0),
         result.deliveries,
         result.settled,
+        result.dropped,
         result.virtual_s,
         faults=Counter(result.faults),
     )

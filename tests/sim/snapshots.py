@@ -54,14 +54,19 @@ def _run(host: "Host", step: Step) -> Iterator[None]:
             host.disk.remember(slots)
             host.world.oracle.forget_slots(host, slots)
             host.log.prepare_drop(slots)
-            yield from _seal(host)
-            ids = [topic for topic, number in host.log.drop_slots(slots) if number == 0]
-            host.disk.drop(slots, host.engine.topic_states(ids))
-            host.world.oracle.forget_slots(host, slots)
+            yield from seal_log(host)
+            drop_sealed(host, slots)
         case Install(received):
             yield from _install(host, *pickle.loads(received.content))
     yield
     host.replicator.snapshots.step_finished(page)
+
+
+def drop_sealed(host: "Host", slots: list[int]) -> None:
+    """Remove slots whose entries are all sealed from the log and the disk."""
+    ids = [topic for topic, number in host.log.drop_slots(slots) if number == 0]
+    host.disk.drop(slots, host.engine.topic_states(ids))
+    host.world.oracle.forget_slots(host, slots)
 
 
 def _read(source: "Host", request: Request) -> Page:
@@ -85,13 +90,13 @@ def _install(host, topics, logs, ends, records, metadata) -> Iterator[None]:
     for slot, entries in logs.items():
         disk.install(slot, entries)
         while not log.install_entries(b"".join(filter(topic_of, entries))):
-            yield from _seal(host)
+            yield from seal_log(host)
     if not ends:
         end_lsn = host.engine.head_lsn()
         while len(disk.log) < end_lsn:
             yield
         return
-    yield from _seal(host)
+    yield from seal_log(host)
     for end in ends:
         log.install_end(end)
         disk.snapshot_ends[end[0]] = end
@@ -99,12 +104,12 @@ def _install(host, topics, logs, ends, records, metadata) -> Iterator[None]:
         host.log.append_local_records(end[0], [r for r in records.items() if r[0][:3] == prefix])
     for data in metadata:
         while not host.log.import_metadata(data):
-            yield from _seal(host)
-    yield from _seal(host)
+            yield from seal_log(host)
+    yield from seal_log(host)
     host.world.snapshots_count += 1
 
 
-def _seal(host: "Host") -> Iterator[None]:
+def seal_log(host: "Host") -> Iterator[None]:
     end_lsn, is_unblocked = host.engine.head_lsn(), False
     yield
     while host.disk.sealed_lsn < end_lsn:

@@ -8,9 +8,10 @@ from typing import TYPE_CHECKING, Final
 import pytest
 
 from tests.sim.runner import begin, run_scenario
+from tests.sim.topology import labels
 
 if TYPE_CHECKING:
-    from tests.sim.world import Message, World
+    from tests.sim.world import World
 
 SEEDS_COUNT: Final = 12
 # Simulated timers are slower than real ones. Publishes start after detection, because simulated
@@ -35,26 +36,18 @@ def last_link(names: list[str]) -> list[tuple[str, str]]:
     return list(product(names[:1], names[2:]))
 
 
-def _coordinator_has(five: "World", acked: list["Message"]) -> bool:
-    """Return whether the coordinator has all of these messages that were acknowledged."""
-    coordinator = five.coordinator()
-    if coordinator is None:
-        return False
-    known = {value for messages in coordinator.disk.messages().values() for value in messages}
-    return {one.value for one in acked if one.offset is not None} <= known
-
-
 def _leaders_are_connected(five: "World", cuts: list[tuple[str, str]]) -> bool:
-    """Return whether all slot leaders are connected, so that they can follow each other."""
+    """Return whether every slot that has a fully connected replica is led by one."""
     coordinator = five.coordinator()
     if coordinator is None:
         return False
-    leaders = {group.leader for group in coordinator.replicator.context.assignments.groups}
-    return not any(leaders.issuperset(cut) for cut in cuts)
+    connected = set(five.names).difference(*cuts)
+    groups = coordinator.replicator.context.assignments.groups
+    return all(one.leader in connected or connected.isdisjoint(one.replicas) for one in groups)
 
 
-def _coordinator_epoch(five: "World") -> int:
-    return max(host.table.epoch(0) for host in five.hosts.values() if host.table is not None)
+def _table_epoch(five: "World") -> int:
+    return five.oracle.moves.state.table_epoch
 
 
 SHAPES: Final = {"bridge": bridge, "pair": pair, "last link": last_link}
@@ -67,8 +60,9 @@ def _run_partition(seed: int, shape: str, has_stuck: bool, node_ids: str = "abcd
 
     def scenario(five: world.World) -> None:
         five.awaited.clear()
+        five.labels = labels(five.names)
         five.form()
-        assert five.play_until(five._is_formed, 30)
+        five.heal_all()
         # Make a random node the Raft leader.
         chosen = five.rng.choice(list(five.hosts.values()))
         for host in five.hosts.values():
@@ -103,18 +97,14 @@ def _run_partition(seed: int, shape: str, has_stuck: bool, node_ids: str = "abcd
         assert five.play_until(
             lambda: all(one.offset is not None or five._is_left(one) for one in asked), _SERVED_S
         ), f"{cuts}: {five._open()}"
-        if has_stuck:
-            five.play(_TOGETHER_S)
-            epoch = _coordinator_epoch(five)
-            five.play(_SERVED_S)
-            assert _coordinator_epoch(five) == epoch, f"{cuts}: the coordinator keeps changing"
+        five.play(_TOGETHER_S)
+        epoch = _table_epoch(five)
+        five.play(_SERVED_S)
+        assert _table_epoch(five) == epoch, f"{cuts}: leaders keep changing"
         # With five nodes, the only fully connected one may be stalled and unable to lead.
         if not (has_stuck and is_five):
-            assert five.play_until(lambda: _coordinator_has(five, asked), _SERVED_S), (
-                f"{cuts}: the coordinator is missing acked messages"
-            )
             assert five.play_until(lambda: _leaders_are_connected(five, cuts), _TOGETHER_S), (
-                f"{cuts}: two leaders are disconnected"
+                f"{cuts}: a partitioned node keeps leading"
             )
         five.heal_all()
         five.check_end()
@@ -141,6 +131,7 @@ def _run_learner_partition(seed: int) -> None:
 
     def scenario(four: world.World) -> None:
         four.awaited.clear()
+        four.labels = labels(four.names)
         four.form()
         assert four.play_until(four._is_formed, 30)
         four.play(_NOTICED_S)

@@ -7,7 +7,7 @@ must complete. The same seed always gives the same trace hash. See docs/testing.
 
 import heapq
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from functools import cache, partial
 from itertools import count
@@ -21,24 +21,28 @@ from sprawl.clock import SECOND_NS
 from sprawl.cluster.control import consensus
 from sprawl.cluster.control.commands import (
     FEATURE_QUORUM,
+    FEATURE_SHARDING,
     SECRET_BYTES,
     CreateCluster,
     Join,
-    Leave,
+    Member,
     SetFeatureLevel,
     SigningKey,
 )
 from sprawl.cluster.control.engine import Timing
 from sprawl.cluster.control.state_machine import Outcome
 from sprawl.cluster.gossip import GossipTiming
+from sprawl.cluster.placement import placement_of, replication_factor
+from sprawl.cluster.replication import transfers
 from sprawl.log.cloud import mover
 from tests.sim import cloud, consumers, load, slots
 from tests.sim.cloud import Bucket, Shelf
 from tests.sim.consumers import Consumers
 from tests.sim.disk import Disk
-from tests.sim.host import Host, Waiting, member_of
+from tests.sim.host import Host, Waiting
 from tests.sim.net import Net
 from tests.sim.oracle import Oracle
+from tests.sim.topology import draw_labels
 from tests.unit.cluster.gossip.network import MS
 
 TOPICS_COUNT: Final = 6
@@ -52,6 +56,8 @@ END_S: Final = 30
 HEALED_S: Final = 40
 # The deadline for uploading everything to the bucket.
 MOVED_S: Final = 60
+# A healed cluster must keep one slot table for this long.
+_STABLE_S: Final = 4
 _DEDUP_WINDOW_S: Final = 600
 _EPOCH_NS: Final = 1_700_000_000 * SECOND_NS
 # Slower timers than in production exercise the same logic at a third of the cost.
@@ -63,9 +69,8 @@ PACE: Final = GossipTiming(
 TIMING: Final = Timing(election_min_s=1.8, election_max_s=2.8, heartbeat_s=0.59, fallback_s=2.8)
 
 
-# Each run picks one of these node sets. Four nodes cost 1.75 times as much as three, and five nodes
-# three times as much.
-clusters = [*27 * ["abc"], *4 * ["abcd"], "abcde"]
+# Each run picks one of these node sets. The cost grows with the square of the size.
+clusters = [*8 * ["abc"], *3 * ["abcd"], *3 * ["abcde"], "abcdef", "abcdefg"]
 PAIR: Final = "ab"
 
 
@@ -113,6 +118,8 @@ class Result(NamedTuple):
     deliveries: int
     settled: int
     """Messages with a confirmed consumer ack."""
+    dropped: int
+    """Surplus copies of slots that were dropped."""
     faults: tuple[str, ...]
     virtual_s: float
 
@@ -123,20 +130,26 @@ def _topics() -> tuple[tuple[str, int], ...]:
 
 
 class World(Net):
-    """A cluster of ``names``, or of three to five nodes. Nodes after the third may join late."""
+    """A cluster of ``names``, or of three to seven nodes. Nodes after the third may join late."""
 
-    def __init__(self, seed: int, folder: Path, names: str = "") -> None:
+    def __init__(self, seed: int, folder: Path, names: Sequence[str] = "") -> None:
         super().__init__(Random(seed), folder, PACE)
         self.now_ns = _EPOCH_NS
         self.shelves: Final[list[Shelf]] = []
         """Every store created during the run, for cleanup."""
         names = names or self.rng.choice(clusters)
         self.names: Final = tuple(names)
-        self.awaited = set(names[3:]) if self.rng.random() < 0.5 else set()
+        self.labels = draw_labels(self.rng, names)
+        first_late = self.rng.randint(3, max(3, len(names) - 1))
+        self.awaited = set(names[first_late:]) if self.rng.random() < 0.5 else set()
         """Nodes that will join later."""
+        self.leaving: set[str] = set()
+        """Nodes whose removal or decommissioning was requested."""
+        self.proposals_held_until_ns = 0
+        """The time before which no command of a replicator reaches Raft."""
         self.removed: set[str] = set()
         self.gone: set[str] = set()
-        """Removed nodes that have been stopped permanently."""
+        """Nodes that have been stopped permanently."""
         self.left_alone = ""
         """The node of a pair on which a forced removal was requested."""
         self.stuck: set[str] = set()
@@ -146,6 +159,8 @@ class World(Net):
             Bucket(self.rng, lambda: self.now_ns) if self.rng.random() < cloud.share else None
         )
         """The object store, in runs with a cloud tier."""
+        self.drops_surplus: Final = len(names) > 3 and self.bucket is None
+        """Whether nodes drop the slots that left them. The cloud tier's store has no floors here."""
         self.moved_count = 0
         """The number of log segments deleted locally after upload."""
         self.deletes_entries = False
@@ -171,7 +186,7 @@ class World(Net):
         self._drifts: Final = Random(f"drift {seed}")
         self._drift_max: Final = self._drifts.choice((*6 * (0,), 0.001, 0.05))
         # In an eighth of the runs, the log does not fit in memory.
-        self.memory_bytes: Final = self.rng.choice((*7 * (16 << 20,), 16 << 10))
+        self.memory_bytes = self.rng.choice((*7 * (16 << 20,), 16 << 10))
         # Shorten these delays to fit in a run.
         mover.JANITOR_LATE_S, mover.CLOUD_RETRY_S_MAX = 5, 4  # type: ignore[attr-defined]
         # In a fifth of the runs, Raft compacts its log and sends snapshots to lagging nodes.
@@ -181,6 +196,9 @@ class World(Net):
         limits.REPLICA_STEP_TICKS = 3  # type: ignore[misc]
         # The same duration as in production, given the longer simulated tick.
         limits.REPLICA_ELECTION_WAIT_TICKS = 7  # type: ignore[misc]
+        transfers._PAUSE_TICKS_PER_PEER = 0.15  # type: ignore[misc,assignment]
+        limits.REPLICA_STALLED_TICKS = 5  # type: ignore[misc]
+        limits.REPLICA_BACKOFF_TICKS_MAX = 12  # type: ignore[misc]
         # Suppresses crashes during uploads while a graceful shutdown is being checked.
         self._is_spared = False
         self.kills_count = 0
@@ -217,13 +235,13 @@ class World(Net):
         """Pick a new process's clock drift as a fraction. Negative values run slow."""
         return self._drifts.uniform(-1, 1) * self._drift_max
 
-    def play_until(self, is_met: Callable[[], bool], seconds: float) -> bool:
-        """Run until the condition holds, checking every 0.1 s. Return False on timeout."""
+    def play_until(self, is_met: Callable[[], bool], seconds: float, step_s: float = 0.1) -> bool:
+        """Run until the condition holds, checking after each step. Return False on timeout."""
         end_ns = self.now_ns + round(seconds * SECOND_NS)
         while not is_met():
             if self.now_ns >= end_ns:
                 return False
-            self.play(0.1)
+            self.play(step_s)
         return True
 
     def play(self, seconds: float) -> None:
@@ -241,6 +259,15 @@ class World(Net):
         self._at(self.now_ns + round(seconds * SECOND_NS), partial(call, *given))
 
     # --- Nodes. ---
+
+    def member(self, name: str, boot_count: int) -> Member:
+        """Return the membership record that a node proposes at startup."""
+        address = "127.0.0.1", 7000 + self.names.index(name), 8000
+        return Member(name, *address, boot_count, FEATURE_SHARDING, "active", *self.labels[name][1:])
+
+    def copies(self, without: Iterable[str] = ()) -> int:
+        """Return the replication factor that the nodes can provide."""
+        return replication_factor(self.labels[name] for name in {*self.names}.difference(without))
 
     def start(self, name: str, voters: tuple[str, ...] = ()) -> Host:  # type: ignore[override]
         """Start a process on a node's existing disk."""
@@ -307,13 +334,14 @@ class World(Net):
             return
         if self.hosts:
             asked = self.rng.choice(list(self.hosts.values()))
-            asked.agree(Join(member_of(name, 1)), acked)
+            asked.agree(Join(self.member(name, 1)), acked)
         self.later(1, self.arrive, name)
 
     def remove(self, name: str) -> None:
         """Propose a node's removal through another node."""
         asked = self.rng.choice([host for host in self.hosts.values() if host.name != name])
-        asked.agree(Leave(name), lambda _: None)
+        self.leaving.add(name)
+        asked.copies.remove(name)
 
     def lose(self, name: str) -> None:
         """Record that a node was removed, and schedule its shutdown."""
@@ -330,24 +358,28 @@ class World(Net):
             self.gone.add(name)
             self.crash(name, has_power=True)
 
-    def form(self) -> None:
-        """Bootstrap the cluster on the first node and join the others."""
+    def bootstrap(self) -> None:
+        """Bootstrap the cluster on the first node and join those that are not awaited."""
         first, *others = self.names
         first_host = self.start(first, (first,))
         assert self.play_until(lambda: first_host.state.is_leader, 5), "no Raft leader"
         self._agree(
-            first_host, CreateCluster("c", member_of(first, 1), SigningKey(1, bytes(SECRET_BYTES)))
+            first_host, CreateCluster("c", self.member(first, 1), SigningKey(1, bytes(SECRET_BYTES)))
         )
         if len(self.names) > 3 or self.rng.random() < 0.8:
             self._agree(first_host, SetFeatureLevel(FEATURE_QUORUM))
         self.burst(3)
         if self.consumers is not None:
             self.consumers.begin()
+        for name in sorted(set(others) - self.awaited):
+            self._agree(first_host, Join(self.member(name, 1)))
+            self.start(name, tuple(sorted(first_host.state.voters)))
+
+    def form(self) -> None:
+        """Bootstrap the cluster and schedule the late joins."""
+        self.bootstrap()
         for name in sorted(self.awaited):
             self.later(self.rng.uniform(2, 15), self.arrive, name)
-        for name in sorted(set(others) - self.awaited):
-            self._agree(first_host, Join(member_of(name, 1)))
-            self.start(name, tuple(sorted(first_host.state.voters)))
         if self.rng.random() < 0.5:
             # In the other runs, faults may strike while replicas are still being added.
             assert self.play_until(self._is_formed, 15), "the cluster does not form"
@@ -380,9 +412,9 @@ class World(Net):
 
     def _is_formed(self) -> bool:
         tables = [host.table for host in self.hosts.values()]
-        count = min(3, len(self.names))
+        count = self.copies()
         return all(
-            table is not None and all(len(entry[2]) == count for entry in table.entries())
+            table is not None and all(len(entry[2]) >= count for entry in table.entries())
             for table in tables
         )
 
@@ -540,6 +572,7 @@ class World(Net):
         if self.consumers is not None:
             self.consumers.drain()
             self.heal_all()
+        self.check_stable()
         if self.bucket is not None and any(disk.is_replica for disk in self.disks.values()):
             # If one of two nodes is removed before replication starts, no cloud tier ever runs.
             self.move_all(self.bucket)
@@ -562,6 +595,7 @@ class World(Net):
             changes,
             self.outcomes["given"],
             self.outcomes["settled"],
+            self.outcomes["dropped"],
             tuple(self.faults),
             (self.now_ns - begin_ns) / SECOND_NS,
         )
@@ -579,7 +613,7 @@ class World(Net):
             self.restart(name)
         for host in self.hosts.values():
             host.disk_ns = (MS // 10, 3 * MS)
-        assert self.play_until(self._is_quiet, HEALED_S), f"not healed: {self._open()}"
+        assert self.play_until(self._is_quiet, HEALED_S + len(self.names)), f"not healed: {self._open()}"
 
     def move_all(self, bucket: Bucket) -> None:
         """Wait until the bucket has every message exactly once."""
@@ -596,20 +630,44 @@ class World(Net):
 
         assert self.play_until(is_moved, MOVED_S), "not every message is in the bucket once"
 
+    def unfinished_move(self) -> str:
+        """Describe a way in which the slots are not yet placed as they should be, or return ""."""
+        state = self.oracle.moves.state
+        placement = placement_of(state.placement)
+        wanted = {*self.names} - self.removed - self.gone - self.awaited - {*state.decommissioned}
+        if (placement.node_ids or {*self.oracle.moves.replicas(0)}) != wanted:
+            return f"the placement has {sorted(placement.node_ids)} instead of {sorted(wanted)}"
+        for slot, target in enumerate(placement.targets):
+            replicas = self.oracle.moves.replicas(slot)
+            if state.slots[slot][0] is None or (target and {*replicas} != {*target}):
+                return f"slot {slot} is on {replicas} as {state.slots[slot]}, with target {target}"
+        for name in sorted(state.members.keys() - self.gone):
+            host = self.hosts.get(name)
+            if host is None or host.state.table_epoch != state.table_epoch:
+                return f"{name} does not have the slot table"
+            context = host.replicator.context
+            if context.witnessed:
+                return f"{name} has not caught up in slots {sorted(context.witnessed)}"
+            written = {slot for slot, entries in enumerate(host.disk.slots) if entries}
+            if self.drops_surplus and (surplus := written - context.assignments.stored):
+                return f"{name} has not dropped slots {sorted(surplus)}"
+        return ""
+
+    def check_stable(self) -> None:
+        """Check that leadership stops moving in a healed cluster."""
+        for _ in range(HEALED_S // _STABLE_S):
+            table_epoch = self.oracle.moves.state.table_epoch
+            self.play(_STABLE_S)
+            if self.oracle.moves.state.table_epoch == table_epoch and self._is_quiet():
+                return
+        raise AssertionError(f"the slot table keeps changing: {self._open()}")
+
     def _is_quiet(self) -> bool:
         """Return whether all logs match, are committed and replicated, and no client waits."""
         storage_nodes = self.storage_nodes()
-        if len(storage_nodes) < len(self.names) - len(self.removed):
-            return False
-        count = min(3, len(self.names) - len(self.removed))
-        table = storage_nodes[0].table
-        # A node that has just started may have no table.
-        if table is None or any(len(entry[2]) != count for entry in table.entries()):
+        if not storage_nodes or self.unfinished_move():
             return False
         if any(message.offset is None and not self._is_left(message) for message in self.messages):
-            return False
-        views = [host.replicator.context for host in storage_nodes]
-        if any(view.assignments.learning or view.witnessed or view.placed != views[0].placed for view in views):
             return False
         logs = ([host.disk.slots[at] for host in self.replicas(at)] for at in range(slots.COUNT))
         return all(same.count(same[0]) == len(same) for same in logs) and all(
@@ -631,7 +689,7 @@ class World(Net):
             name: (host.serves, host.state.leader_id, len(host.waiting), sorted(host.links))
             for name, host in self.hosts.items()
         }
-        return f"{len(waiting)} pending, such as {waiting[:3]}; {hosts}"
+        return f"{len(waiting)} pending, such as {waiting[:3]}; {self.unfinished_move()}; {hosts}"
 
     def check_end(self) -> None:
         """Check that acked messages are stored once on all replicas, and rejected ones nowhere."""

@@ -6,6 +6,7 @@ propose the next epoch. A leadership transfer also pauses writes while it waits.
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
+from typing import Final
 
 from sprawl import limits
 from sprawl._native import Replicas
@@ -16,6 +17,10 @@ from sprawl.cluster.replication.proposals import Proposals
 from sprawl.cluster.replication.reassignment import copy_plan, plan_with_replica
 from sprawl.cluster.replication.roles import SlotRoles
 from sprawl.cluster.replication.serving import ServedSlots
+
+# Each leader pauses this long between steps, so that the cluster's rate of slot table changes is
+# independent of its size.
+_PAUSE_TICKS_PER_PEER: Final = 1
 
 
 @dataclass(slots=True)
@@ -100,8 +105,8 @@ class Transfers:
         close = {name: own for name, own in plans.items() if own and self._is_close(name)}
         if not close:
             return False
-        # This keeps the cluster's rate of table changes independent of its size.
-        self._next_step_tick = context.ticks + len(context.assignments.storage_nodes) - 1
+        peers_count = len(context.assignments.storage_nodes) - 1
+        self._next_step_tick = context.ticks + peers_count * _PAUSE_TICKS_PER_PEER
         transfer = _Transfer(close)
         self._set_current(transfer)
         self._roles.apply()
