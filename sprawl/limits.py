@@ -892,6 +892,8 @@ REPLICA_REPLACE_TICKS: Final = 3_000
 REPLICA_PARTITIONED_TICKS: Final = 5
 # Ticks without a connection to a live peer after which other nodes take over its work.
 REPLICA_FAILOVER_TICKS: Final = 15
+# Ticks after which a storage node that was never seen since startup counts as dead.
+REPLICA_ABSENT_TICKS: Final = 100
 # Time without fsync progress after which a leader gives up its slots. Publishing must resume within
 # 5 s.
 DISK_STUCK_S: Final = 2.5

@@ -38,7 +38,9 @@ class Calls:
         self._pending: Final[dict[int, tuple[str, asyncio.Future[bytes]]]] = {}
         self._handler: Callable[[str, bytes], Awaitable[bytes]]
 
-    def on_request(self, channel: Channel, handler: Callable[[str, bytes], Awaitable[bytes]]) -> None:
+    def on_request(
+        self, channel: Channel, handler: Callable[[str, bytes], Awaitable[bytes]]
+    ) -> None:
         self._channel, self._handler = channel, handler
 
     def call(self, peer: str, channel: Channel, body: bytes, timeout_s: float) -> Awaitable[bytes]:

@@ -427,7 +427,9 @@ class Ledger:
             for (number, topic, *_), run in account.runs.items():
                 for message, term in run.settled.items():
                     is_shard = number == account.number and term.stage == SHARDED
-                    wanted = {(at, number, message.slot) for at in self._world.replicas(message.slot)}
+                    wanted = {
+                        (at, number, message.slot) for at in self._world.replicas(message.slot)
+                    }
                     assert not is_shard or wanted <= stored_in, (
                         f"{account.name} has no progress in the slot of {topic}"
                     )

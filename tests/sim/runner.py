@@ -169,7 +169,9 @@ class _Library:
         return self._copies[self._used_count - 1][0]
 
 
-def run_scenario(seed: int, scenario: Callable[["World"], Result], names: Sequence[str] = "") -> Result:
+def run_scenario(
+    seed: int, scenario: Callable[["World"], Result], names: Sequence[str] = ""
+) -> Result:
     """Run a scenario on a new ``World`` and clean up. Call ``begin`` first."""
     from sprawl.log.readers import ReaderTable
     from tests.sim.world import World

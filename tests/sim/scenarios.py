@@ -47,7 +47,9 @@ def _colocate(world: World) -> tuple[Host, tuple[str, int], tuple[str, int]]:
     """Make a node lead the slots of two topics with different replicas. Return all three."""
     replicas = {topic: {*world.oracle.moves.replicas(topic[1])} for topic in _topics()}
     one, other = next(
-        pair for pair in permutations(replicas, 2) if len(replicas[pair[0]] & replicas[pair[1]]) == 1
+        pair
+        for pair in permutations(replicas, 2)
+        if len(replicas[pair[0]] & replicas[pair[1]]) == 1
     )
     (name,) = replicas[one] & replicas[other]
     world.coordinator().replicator.leadership.move([one[1], other[1]], name)
@@ -141,6 +143,20 @@ def election_during_snapshot(world: World) -> None:
     for host in (installing, behind):
         world.restart(host.name)
     world.play(20)
+    _settle(world)
+
+
+def restart_without_one_host(world: World) -> None:
+    """All hosts lose power and one stays off. The others take over its slots."""
+    _form(world)
+    topic, slot = _topics()[0]
+    absent = _leader(world, slot).name
+    for name in world.names:
+        world.crash(name, has_power=False)
+    for name in sorted({*world.names} - {absent}):
+        world.restart(name)
+    message = _publish(world, topic, slot)
+    assert world.play_until(lambda: message.offset is not None, 25), "the slot does not fail over"
     _settle(world)
 
 

@@ -15,6 +15,7 @@ NODES = {
     "late_promotion": "abcd",
     "lagging_replica": "abcd",
     "election_during_snapshot": "abc",
+    "restart_without_one_host": "abc",
     "stale_metadata": "abcde",
     "shrinking_process_group": "ab",
     "removal_during_decommission": "abcd",

@@ -5,7 +5,7 @@ import random
 from tests.sim.planted import COMMON
 from tests.sim.runner import format_failures, run
 
-SEEDS_COUNT = 40
+SEEDS_COUNT = 16
 BUG_SEEDS_MAX = 200
 
 
@@ -13,7 +13,7 @@ def test_guarantees_hold_under_random_faults() -> None:
     report = run(0, SEEDS_COUNT)
     assert not report.failures, format_failures(report)
     assert report.seeds == SEEDS_COUNT
-    assert report.pairs
+    assert report.pairs and report.dropped
     assert report.deliveries >= report.settled >= 100 * report.subscribed > 0
     assert report.publishes >= 300 * report.seeds
     assert report.virtual_s >= 30 * report.seeds

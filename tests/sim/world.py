@@ -199,6 +199,7 @@ class World(Net):
         transfers._PAUSE_TICKS_PER_PEER = 0.15  # type: ignore[misc,assignment]
         limits.REPLICA_STALLED_TICKS = 5  # type: ignore[misc]
         limits.REPLICA_BACKOFF_TICKS_MAX = 12  # type: ignore[misc]
+        limits.REPLICA_ABSENT_TICKS = 10  # type: ignore[misc]
         # Suppresses crashes during uploads while a graceful shutdown is being checked.
         self._is_spared = False
         self.kills_count = 0
@@ -263,7 +264,9 @@ class World(Net):
     def member(self, name: str, boot_count: int) -> Member:
         """Return the membership record that a node proposes at startup."""
         address = "127.0.0.1", 7000 + self.names.index(name), 8000
-        return Member(name, *address, boot_count, FEATURE_SHARDING, "active", *self.labels[name][1:])
+        return Member(
+            name, *address, boot_count, FEATURE_SHARDING, "active", *self.labels[name][1:]
+        )
 
     def copies(self, without: Iterable[str] = ()) -> int:
         """Return the replication factor that the nodes can provide."""
@@ -364,7 +367,8 @@ class World(Net):
         first_host = self.start(first, (first,))
         assert self.play_until(lambda: first_host.state.is_leader, 5), "no Raft leader"
         self._agree(
-            first_host, CreateCluster("c", self.member(first, 1), SigningKey(1, bytes(SECRET_BYTES)))
+            first_host,
+            CreateCluster("c", self.member(first, 1), SigningKey(1, bytes(SECRET_BYTES))),
         )
         if len(self.names) > 3 or self.rng.random() < 0.8:
             self._agree(first_host, SetFeatureLevel(FEATURE_QUORUM))
@@ -613,7 +617,9 @@ class World(Net):
             self.restart(name)
         for host in self.hosts.values():
             host.disk_ns = (MS // 10, 3 * MS)
-        assert self.play_until(self._is_quiet, HEALED_S + len(self.names)), f"not healed: {self._open()}"
+        assert self.play_until(self._is_quiet, HEALED_S + len(self.names)), (
+            f"not healed: {self._open()}"
+        )
 
     def move_all(self, bucket: Bucket) -> None:
         """Wait until the bucket has every message exactly once."""

@@ -67,6 +67,35 @@ def relays(
     return routes
 
 
+class AbsentNodes:
+    """Finds the storage nodes that this process has never seen.
+
+    After a full restart, gossip does not know a node whose host stays down, and so never declares
+    it dead.
+    """
+
+    def __init__(self) -> None:
+        self._seen: set[str] = set()
+        self._unseen_ticks: dict[str, int] = {}
+
+    def tick(self, expected: frozenset[str]) -> None:
+        """Advance the timeout of each ``expected`` node that has not been seen."""
+        ticks = self._unseen_ticks
+        self._unseen_ticks = {name: ticks.get(name, 0) + 1 for name in expected - self._seen}
+
+    def mark_seen(self, node_ids: Collection[str]) -> None:
+        """Record nodes that are connected or alive in gossip."""
+        self._seen.update(node_ids)
+
+    @property
+    def overdue(self) -> set[str]:
+        """The nodes that should be treated as dead."""
+        waiting = self._unseen_ticks.items()
+        return {
+            name for name, ticks in waiting if ticks >= limits.REPLICA_ABSENT_TICKS
+        } - self._seen
+
+
 class LinkMonitor:
     """Counts the ticks for which this node has had no connection to each live peer."""
 

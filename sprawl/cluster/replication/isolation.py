@@ -20,7 +20,7 @@ class SlotIsolation:
         self._served = served
         self._isolated: set[int] = set()
         self._offline_ticks: dict[str, int] = {}
-        # (slot, high watermark) of the slots that waited for followers at the last check.
+        # (slot, high watermark) of the slots that waited for a commit at the last check.
         self._waiting: set[tuple[int, int]] = set()
 
     def tick(self) -> None:
@@ -28,9 +28,13 @@ class SlotIsolation:
         assignments, before = self._context.assignments, self._isolated
         positions = self._log.positions([slot for slot in before if slot in assignments.led])
         self._isolated = {slot for slot, _, _, end, _, committed in positions if committed < end}
+        stalled = self._stalled()
+        if lost := stalled.difference(assignments.led):
+            # No successor may ever report the outcome of what this node appended as their leader.
+            self._log.abandon_responses(list(lost))
         # In a smaller cluster, all slots have the same replicas and fail together.
         if len(assignments.storage_nodes) > assignments.copies:
-            self._isolated |= self._without_quorum() | self._stalled()
+            self._isolated |= self._without_quorum() | (stalled - lost)
         if self._isolated != before:
             self._served.set_isolated(self._isolated)
         if self._isolated or before:
@@ -52,7 +56,7 @@ class SlotIsolation:
         """Return the slots that have committed none of their synced entries since the last check."""
         if self._context.ticks % limits.REPLICA_STALLED_TICKS:
             return set()
-        positions = self._log.positions(list(self._context.assignments.led))
+        positions = self._log.positions(list(self._context.assignments.stored))
         before = self._waiting
         self._waiting = {(slot, end) for slot, *_, synced, end in positions if end < synced}
         return {slot for slot, _ in before & self._waiting}

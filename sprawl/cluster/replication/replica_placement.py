@@ -65,7 +65,10 @@ class ReplicaPlacement:
         are all in every quorum, and at least one of them has each committed entry.
         """
         me, assignments = self._context.me, self._context.assignments
-        has_few = assignments.placement.copies < REPLICAS_WANTED_COUNT
+        # Without process groups, a small placement has only lost nodes, and extra copies must stay.
+        has_few = assignments.placement.copies < REPLICAS_WANTED_COUNT and any(
+            node.process_group for node in self._context.placed
+        )
         if not (has_few and assignments.is_placed and self._transfers.is_step_due):
             return
         plans: dict[int, SlotPlan] = {}

@@ -22,7 +22,7 @@ from sprawl import limits
 from sprawl._native import Replicas, SlotTable
 from sprawl.cluster.placement import PlacedNode
 from sprawl.cluster.replication.barrier import Barrier, is_barrier_message
-from sprawl.cluster.replication.connectivity import LinkMonitor
+from sprawl.cluster.replication.connectivity import AbsentNodes, LinkMonitor
 from sprawl.cluster.replication.context import Context
 from sprawl.cluster.replication.effects import Effects
 from sprawl.cluster.replication.elections import Elections
@@ -103,6 +103,7 @@ class Replicator:
             preferred=self.preferred,
         )
         self.snapshots: Final = SnapshotReceiver(context, log, effects, self._apply_roles)
+        self._absent = AbsentNodes()
         self._warned_peers: set[str] = set()
 
     @property
@@ -174,7 +175,8 @@ class Replicator:
         """
         context = self.context
         context.raft_leader, context.voters = raft_leader, frozenset(voters)
-        context.dead, context.draining = frozenset(dead), frozenset(draining)
+        self._absent.mark_seen(link_reports or ())
+        context.dead, context.draining = frozenset(dead) | self._absent.overdue, frozenset(draining)
         context.link_reports, context.stalled = link_reports or {}, frozenset(stalled)
         if context.table is None or table.table_epoch != context.table.table_epoch:
             context.table, context.placed = table, placed
@@ -206,6 +208,8 @@ class Replicator:
         if node_id not in context.connected:
             context.connected[node_id] = context.peer_number(node_id)
             context.quiet_ticks = 0
+            context.dead -= self._absent.overdue & {node_id}
+            self._absent.mark_seen([node_id])
             self._metadata.subscribe(node_id)
             self.streams.request_entries(node_id)
 
@@ -284,15 +288,12 @@ class Replicator:
         retry = is_recent or context.quiet_ticks % limits.REPLICA_REPORT_TICKS == 0
         self.streams.tick(retry=retry)
         self._metadata.tick()
+        self._absent.tick(self.storage_nodes - {context.me})
+        context.dead |= self._absent.overdue
         self.leadership.check_connectivity()
         self.leadership.check_partition()
         self._elections.advance()
         self.lag.tick()
-        vacancies = context.assignments.vacancies
-        if vacancies and context.table_age_ticks % limits.REPLICA_CATCH_UP_TICKS == 0:
-            # These slots may stay leaderless for long, and their acks block all later acks.
-            self._log.abandon_responses(list(vacancies))
-            self._fail_abandoned_requests()
         self._transfers.tick()
         if context.is_participating:
             self._isolation.tick()

@@ -42,6 +42,12 @@ def test_replicas_are_balanced_and_span_failure_domains(size, zones, hosts):
     assert max(Counter(target[0] for target in targets).values()) <= 1.1 * SLOTS_COUNT / size + 1
 
 
+def test_the_first_node_with_a_zone_stores_only_its_share():
+    unlabelled = (node._replace(zone="") for node in placed(11, hosts=11))
+    placement = Placement((*unlabelled, PlacedNode("first", "z0", "other")))
+    assert len(placement.slots_of("first")) < 0.3 * len(placement.targets)
+
+
 def test_the_only_node_of_a_third_zone_stores_every_slot():
     placement = Placement((*placed(6, zones=2), PlacedNode("lone", "z2")))
     assert len(placement.slots_of("lone")) == SLOTS_COUNT
