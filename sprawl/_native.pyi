@@ -478,6 +478,8 @@ class SlotSnapshots:
         """Return (slot, next sequence, epoch history, internal offsets) as of the sealed log."""
     def partition_offsets(self, partitions: Sequence[tuple[int, int]]) -> list[_PartitionOffsets]:
         """Return (topic id, partition, start offset, offset after recovery) of known partitions."""
+    def committed_end(self, topic_id: int, partition: int) -> int:
+        """Return a partition's committed end offset, or 0 if its topic is unknown."""
     def written_partitions(self, slots: bytes) -> tuple[list[tuple[int, int]], int]:
         """Return the sorted partitions that were ever written, and their local size in bytes."""
     def filter_dedup(self, value: bytes, slots: bytes) -> bytes | None:
@@ -1084,6 +1086,9 @@ class Engine:
 
     def exempt_from_restore_jump(self, created_ns: int) -> None:
         """Keep a bucket restore's offset jump from applying to topics created after this time."""
+
+    def restore_floors(self, floors: Sequence[tuple[int, int]]) -> None:
+        """Skip no offsets for the crashes and corruption below each (slot, floor)."""
 
     def finish_restore(
         self, unclean: Sequence[tuple[int, int]], damaged_lsns: Sequence[int]

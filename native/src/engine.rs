@@ -493,6 +493,10 @@ impl Engine {
         self.lock().edge.log.exempt_from_restore_jump(created_ns);
     }
 
+    fn restore_floors(&self, floors: Vec<(u16, u64)>) {
+        self.lock().edge.log.restore_floors(&floors.into_iter().collect());
+    }
+
     fn finish_restore(&self, unclean: Vec<(u64, u64)>, damaged_lsns: Vec<u64>) -> Option<u64> {
         self.lock().edge.log.finish_restore(&unclean, &damaged_lsns)
     }

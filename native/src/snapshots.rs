@@ -31,6 +31,10 @@ impl SlotSnapshots {
         partitions.into_iter().filter_map(|(id, number)| log.partition_offsets(id, number)).collect()
     }
 
+    fn committed_end(&self, topic_id: u64, partition: u16) -> u64 {
+        self.engine.get().lock().edge.log.committed_end(topic_id, partition)
+    }
+
     fn written_partitions(&self, slots: SlotBits) -> (Vec<(u64, u16)>, u64) {
         self.engine.get().lock().edge.log.written_partitions(&slots)
     }

@@ -224,8 +224,7 @@ class LogMaintenance:
         """
         async with self._round_lock:
             dropped = self.dropped_windows
-            await self.save_start_offsets()
-            await self._delete_purged_topics()
+            await self.delete_purged_topics()
             await self._expire_dedup_states()
             await self._apply_retention()
             async with self._repairing_index():
@@ -306,7 +305,9 @@ class LogMaintenance:
             if states := low_states(lows):
                 await self.put_states(states)
 
-    async def _delete_purged_topics(self) -> None:
+    async def delete_purged_topics(self) -> None:
+        """Persist the log start offsets, then delete the checkpoints of purged topics."""
+        await self.save_start_offsets()
         forgotten, self._forgotten = self._forgotten, []
         for topic_id in forgotten:
             names = await self._run(lambda: states_of_topic(self._store, topic_id))  # noqa: B023

@@ -136,6 +136,9 @@ class Engine(CheckpointEngine, Protocol):
         Restored topics skip ahead so that they do not reuse the offsets of lost messages.
         """
 
+    def restore_floors(self, floors: Sequence[tuple[int, int]]) -> None:
+        """Skip no offsets for the crashes and corruption below each (slot, floor)."""
+
     def finish_restore(
         self, unclean: Sequence[tuple[int, int]], damaged_lsns: Sequence[int]
     ) -> int | None:
@@ -303,6 +306,8 @@ def restore(
             engine.restore_sequences(value)
     if (restored := store.state_get(RESTORED_STATE)) is not None:
         engine.exempt_from_restore_jump(counter_of(RESTORED_STATE, restored))
+    floors = load_floors(store)
+    engine.restore_floors(list(floors.items()))
     nameless = engine.finish_restore(found.unclean, found.damaged_lsns)
     if nameless is not None and found.is_damaged:
         raise LogDamaged(
@@ -327,7 +332,6 @@ def restore(
     for window in found.windows:
         if window.first_lsn in found.built and window.cleaned_bytes:
             state |= cleaned_state(window.first_lsn, window.cleaned_bytes)
-    floors = load_floors(store)
     state |= {dead_bytes_key(lsn): b"1" for lsn in found.built if dead_slots(floors, lsn)}
     items = [item for block in found.built.values() for item in block]
     store.put_commit((), items, deletes=found.stale, state=state, state_deletes=forgotten)

@@ -33,6 +33,12 @@ def resume_state(slot: int, topic_id: int, partition: int, offset: int) -> dict[
     return {_PARTITION.pack(BASE_STATE, slot, topic_id, partition): counter(offset)}
 
 
+def snapshot_end(store: LogStore, slot: int) -> int:
+    """Return the sequence at which a slot continued after its snapshot, or 0 if it had none."""
+    value = store.state_get(_SLOT.pack(BASE_STATE, slot))
+    return 0 if value is None else msgpack.decode(value, type=SlotEnd)[1]
+
+
 def restore_slot_ends(log: SlotSnapshots, store: LogStore) -> None:
     """Load the ends of installed snapshots. Call before the log tail is replayed."""
     for name, value in store.state_iter(BASE_STATE):

@@ -17,6 +17,7 @@ from sprawl.log.catalogue import (
 from sprawl.log.checkpoint import cut_sequence
 from sprawl.log.cloud.interfaces import Disk
 from sprawl.log.cloud.permits import Epochs, Sequences
+from sprawl.log.snapshot_base import snapshot_end
 from sprawl.log.store import LogStore
 from sprawl.log.windows import IndexDamaged, Window, Windows, newest_sequences
 
@@ -69,8 +70,13 @@ class Indexes:
             for slot, last in lasts.items()
             if last > max(self._catalogue.cover(slot), cut_sequence(self._store, slot))
         ]
-        ends = self.window_ends(places).values()
-        return max(ends, default=0) if all(ends) else None
+        ends = self.window_ends(places)
+        absent = [place for place, end_lsn in ends.items() if not end_lsn]
+        if any(last >= snapshot_end(self._store, slot) for slot, last in absent):
+            return None
+        # A snapshot omits entries such as acks. The batches before them can be in any window.
+        windows = self._windows.all
+        return windows[-1].end_lsn if absent and windows else max(ends.values(), default=0)
 
     def first_partly_uploaded(self) -> Window | None:
         """Return the oldest window in which some slots are uploaded and others are not."""

@@ -130,6 +130,8 @@ class SlotFloors:
         for at in range(0, len(ids), STATES_PUT_MAX):
             records = self._engine.topic_states(ids[at : at + STATES_PUT_MAX])
             await self._put(topic_states(dict(records)))
+        # The drop removes deletion records, so an older checkpoint would revive a purged topic.
+        await disk.maintenance.delete_purged_topics()
         states, deletes = await run(partial(checkpoint_changes, disk.store, slots, partitions))
         pruned, complete = disk.pruned.remove_slots(slots_of(slots))
         deletes = [name for name in (*deletes, *complete) if name not in floors]

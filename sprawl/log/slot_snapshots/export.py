@@ -118,6 +118,12 @@ class SnapshotExporter:
             await self._read_states(slots, cursor, content)
         elif rejection := await self._read_entries(request, cursor, content):
             return rejection
+        if request.mode == "salvage" and content.are_offsets_final:
+            # The last batch may have been omitted, and its offsets must not be assigned again.
+            content.starts = [
+                (topic_id, partition, start, self._log.committed_end(topic_id, partition))
+                for topic_id, partition, start, _ in content.starts
+            ]
         cursor.cleaned_bytes = self._cleaned_bytes(cursor.lsn)
         # A slot may have left this node during the read.
         if unavailable := self._unavailable(slots, cursor):

@@ -9,6 +9,7 @@ from sprawl._native import Replicas, slot_of, topic_id_parse
 from sprawl.errors import Unavailable
 from sprawl.limits import SLOTS_COUNT
 from sprawl.log.checkpoint import load_subscriptions, subscription_states
+from sprawl.log.recovery import damaged_state
 from tests.unit.log.storage_nodes import feed
 from tests.unit.log.test_cleaning import NOW, SECOND, House
 from tests.unit.log.test_dedup import put
@@ -234,3 +235,27 @@ async def test_time_seek_finds_old_entries_in_a_new_window(pair):
     )
     assert actual == expected and 0 < actual[0] < 60
     assert follower.tier.stats().oldest_ns == leader.tier.stats().oldest_ns
+
+
+async def test_corruption_below_the_floor_causes_no_offset_jump(pair):
+    _, follower = pair
+    # A restore from a bucket stores the same record.
+    await follower.tier.maintenance.put_states(damaged_state([1]))
+    await follower.drop()
+    await follower.restart()
+    await assert_dropped(*pair)
+
+
+async def test_drop_does_not_revive_a_purged_topic(pair):
+    leader, _ = pair
+    await leader.tier.maintenance._drop(leader.tier.windows.all[0], leader.engine.discard_value)
+    topic_id = topic_id_parse(leader.held("gone")["id"])
+    leader.engine.topic_delete("gone", leader.now_ns)
+    await leader.publish("kept", 1)
+    leader.now_ns += 30 * 86_400 * SECOND
+    while leader.engine.sweep(leader.now_ns):
+        pass
+    assert not leader.engine.is_known(topic_id)
+    await leader.drop()
+    await leader.restart()
+    assert not leader.engine.is_known(topic_id)

@@ -6,7 +6,9 @@ import pytest
 
 from sprawl._native import slot_of
 from sprawl.errors import InvalidRequest
+from sprawl.log.catalogue import Catalogue
 from sprawl.log.checkpoint import load_subscriptions
+from sprawl.log.cloud.indexes import Indexes
 from sprawl.log.slot_snapshots.storage import DiskSnapshots
 from sprawl.log.snapshot_pages import Page, Request
 from tests.unit.log.test_copies import TOPICS, lived
@@ -191,9 +193,8 @@ async def test_cursor_survives_a_restart_of_the_source_but_not_a_drop(nodes):
         await source.snapshots.read("b", Request([SLOT], "copy", b"\xc1"))
 
 
-async def test_corrupt_source_is_only_salvaged(nodes):
-    source, receiver = nodes
-    await source.publish("t", 3)
+async def publish_with_corrupt_second_message(source, count):
+    await source.publish("t", count)
     await source.tier.evict_memory()
     await source.tier.stop()
     data = source.directory / "log/data.mdb"
@@ -201,6 +202,39 @@ async def test_corrupt_source_is_only_salvaged(nodes):
     source.number += 1
     source.open()
     source.lead()
+
+
+@pytest.mark.parametrize("unsealed", [0, 2])
+async def test_salvage_does_not_reuse_the_offsets_of_a_corrupt_last_batch(nodes, unsealed):
+    source, receiver = nodes
+    await publish_with_corrupt_second_message(source, 2)
+    for _ in range(unsealed):
+        await source.publish("t", 1)
+    assert await copy(source, receiver, mode="salvage") is None
+    await receiver.restart()
+    await receiver.catch_up(source)
+    receiver.lead()
+    assert receiver.totals("t")[2] == 1 + unsealed
+    assert (await put(receiver, "t", "new"))["offset"] == 2 + unsealed
+
+
+async def test_upload_that_ends_in_an_omitted_entry_is_not_ahead_of_the_log(nodes):
+    source, receiver = nodes
+    await source.publish("t", 1)
+    key = b"/" + SLOT.to_bytes(2) + b"o" + bytes(16)
+    source.engine.record_subscriptions(SLOT, [(key, b"1")], source.now_ns)
+    source.end_tick()
+    await source.tier.evict_memory()
+    assert await copy(source, receiver) is None
+    tier, end = receiver.tier, source.replicas.positions([SLOT])[0][3]
+    indexes = Indexes(tier.store, tier.windows, Catalogue(tier.store), receiver.tiering)
+    assert indexes.sealed_until({SLOT: end - 1}) == tier.sealer.sealed_lsn
+    assert indexes.sealed_until({SLOT: end}) is None
+
+
+async def test_corrupt_source_is_only_salvaged(nodes):
+    source, receiver = nodes
+    await publish_with_corrupt_second_message(source, 3)
     for mode in ("verify", "copy"):
         assert await copy(source, receiver, mode=mode) == Page(corrupt=[SLOT])
     assert await copy(source, receiver, mode="salvage") is None

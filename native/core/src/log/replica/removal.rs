@@ -9,7 +9,7 @@ use super::super::Log;
 use super::Role;
 use crate::problem::{Code, Problem};
 use hashbrown::HashSet;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 impl Log {
     /// Sets the slots whose drop is in progress. They stay empty even if they are followed again.
@@ -84,6 +84,18 @@ impl Log {
         self.keys.forget(&handles);
         self.oldest.forget(&handles);
         Ok(partitions)
+    }
+
+    /// Keeps the crashes and corruption below each slot's floor from causing an offset jump, which
+    /// the other replicas would not make. Call it before [`Log::finish_restore`].
+    pub fn restore_floors(&mut self, floors: &BTreeMap<u16, u64>) {
+        let Some(disk) = &mut self.disk else { return };
+        for (handle, part) in (0_u32..).zip(&self.parts) {
+            if let Some(floor) = floors.get(&part.slot) {
+                // A crash at the floor itself also preceded the drop.
+                disk.note_newest(handle, floor.saturating_add(1));
+            }
+        }
     }
 
     fn reset_stream(&mut self, slot: u16) {

@@ -62,6 +62,12 @@ impl Log {
         Some((topic_id, number, self.part(handle).low, resumed.min(self.part(handle).end)))
     }
 
+    /// Returns a partition's committed end offset, or 0 if its topic is unknown.
+    #[must_use]
+    pub fn committed_end(&self, topic_id: u64, number: u16) -> u64 {
+        self.known_part(topic_id, number).map_or(0, |handle| self.part(handle).visible)
+    }
+
     /// Lists the partitions of `slots` that were ever written, as (topic id, partition), and returns
     /// their size outside the cloud tier.
     #[must_use]
