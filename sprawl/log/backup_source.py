@@ -21,9 +21,6 @@ if TYPE_CHECKING:
     from sprawl.log.cloud.remote import RemoteStore
 
 
-_READER: Final = "backup"
-
-
 class Relay(Protocol):
     """Sends backup steps to the slot leaders."""
 
@@ -90,7 +87,7 @@ class BackupSource:
             time_ns=time_ns,
             is_replica=is_replica,
             has_cloud=has_cloud,
-            subscriptions_lsn=await self._snapshots.begin(_READER),
+            subscriptions_lsn=await self._snapshots.begin(),
             estimated_bytes=size_bytes,
         )
 
@@ -104,12 +101,12 @@ class BackupSource:
         if not self.is_active or request.session != self._session:
             raise NotFound("the backup session has expired or does not exist")
         if request.step == "entries":
-            return await self._snapshots.entries(_READER, request.database, request.after)
+            return await self._snapshots.entries(request.database, request.after)
         if request.step == "seal":
-            return await self._snapshots.seal(_READER, lambda: False)
+            return await self._snapshots.seal()
         if request.step not in ("end", "abort"):
             raise InvalidRequest(f"step {request.step} needs a cluster", code="invalid_member")
-        time = await self._snapshots.end(_READER) if request.step == "end" else None
+        time = await self._snapshots.end() if request.step == "end" else None
         self._session = None
         return time
 

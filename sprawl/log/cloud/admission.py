@@ -1,4 +1,4 @@
-"""Ensure that a new replica and the node it copies the log from use the same bucket."""
+"""Ensure that a new replica and its cluster use the same bucket."""
 
 import asyncio
 from typing import Final

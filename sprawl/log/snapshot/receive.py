@@ -127,12 +127,6 @@ class LogCopy:
         with self._lock:
             self._store.close()
 
-    def remove(self) -> None:
-        """Close the store and delete the copy if it is unfinished."""
-        with self._lock:
-            self._store.close()
-            shutil.rmtree(self._folder, ignore_errors=True)
-
 
 def quarantine_log(
     directory: Path, start: int, clock: Clock, states: Mapping[bytes, bytes]

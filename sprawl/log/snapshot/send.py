@@ -14,7 +14,7 @@ from functools import partial
 
 from sprawl.clock import SECOND_NS, Clock
 from sprawl.errors import SprawlError, Unavailable
-from sprawl.limits import SNAPSHOT_FINAL_HOLD_S, SNAPSHOT_HOLD_S, SNAPSHOT_PAGE_BYTES
+from sprawl.limits import SNAPSHOT_HOLD_S, SNAPSHOT_PAGE_BYTES
 from sprawl.log.catalogue import COVER_STATE
 from sprawl.log.checkpoint import TOPIC_STATE, is_subscription_state, subscriptions_end
 from sprawl.log.pool import Run
@@ -45,10 +45,9 @@ class _Transfer:
 
 
 class SnapshotSender:
-    """Tracks outgoing snapshot transfers by receiver.
+    """Serves one transfer at a time.
 
-    ``seal`` seals everything appended so far and returns the end position. Its argument may
-    re-append uncommitted entries, which are then left out.
+    ``seal`` seals everything appended so far and returns the end position.
     """
 
     def __init__(
@@ -57,7 +56,7 @@ class SnapshotSender:
         windows: Windows,
         *,
         run: Run,
-        seal: Callable[[Callable[[], bool]], Awaitable[int]],
+        seal: Callable[[], Awaitable[int]],
         time_state: Callable[[], Mapping[bytes, bytes]],
         clock: Clock,
     ) -> None:
@@ -67,7 +66,7 @@ class SnapshotSender:
         self._seal = seal
         self._time_state = time_state
         self._clock = clock
-        self._transfers: dict[str, _Transfer] = {}
+        self._current: _Transfer | None = None
         self._until_ns = 0
 
     @property
@@ -75,53 +74,33 @@ class SnapshotSender:
         """Whether a transfer currently suspends the deletion and cleaning of windows."""
         return self._clock.monotonic_ns() < self._until_ns
 
-    async def begin(self, receiver: str) -> int:
-        """Start or restart a transfer to ``receiver``. Return the subscription checkpoint position.
-
-        Raises Unavailable during a transfer to another node, because each receiver goes offline to
-        install its copy.
-        """
-        if not self.is_pinned:
-            self._transfers.clear()
-        if self._transfers.keys() - {receiver}:
-            raise Unavailable("another node is already copying the log", retry_after_s=1)
+    async def begin(self) -> int:
+        """Start or restart the transfer. Return the subscription checkpoint position."""
         self._extend_pin()
         # Wait for any cleaning or deletion in progress.
         async with self._windows.rewriting:
-            transfer = self._transfers[receiver] = _Transfer(self._windows.all)
+            transfer = self._current = _Transfer(self._windows.all)
             transfer.cut_lsn = await self._run(self._store.cut_lsn)
         transfer.fixed = await self._run(partial(self._states_with_prefix, COVER_STATE))
         transfer.topics = frozenset(await self._run(partial(self._store.state_names, TOPIC_STATE)))
         transfer.settled_lsn = await self._run(partial(subscriptions_end, self._store))
         return transfer.settled_lsn
 
-    async def seal(self, receiver: str, reappend: Callable[[], bool]) -> int:
-        """Seal everything appended so far, and return the position at which the snapshot ends.
-
-        If sealing stalls, ``reappend`` is called to move uncommitted entries to the end of the log.
-        """
-        with self._transfer(receiver) as transfer:
-            end_lsn = await self._seal(reappend)
+    async def seal(self) -> int:
+        """Seal everything appended so far, and return the position at which the snapshot ends."""
+        with self._transfer() as transfer:
+            end_lsn = await self._seal()
             self._require_unchanged(transfer)
             transfer.end_lsn, transfer.windows = end_lsn, self._windows.all
             return end_lsn
 
-    def windows_of(self, receiver: str) -> Sequence[Window]:
-        """Return the sealed log windows of the snapshot for ``receiver`` that still exist.
-
-        This also resets the transfer's idle timeout. Raises Unavailable if it must restart.
-        """
-        with self._transfer(receiver) as transfer:
-            self._require_unchanged(transfer)
-            return [window for window in self._windows.all if window.end_lsn <= transfer.end_lsn]
-
-    async def entries(self, receiver: str, database: Database, after: bytes) -> Sequence[Entry]:
+    async def entries(self, database: Database, after: bytes) -> Sequence[Entry]:
         """Return the next page of ``database`` after key ``after``, or [] at the end.
 
         The receiver requests the state records again after the other databases, to get the
         checkpoints of windows deleted meanwhile. Raises Unavailable if the copied data has changed.
         """
-        with self._transfer(receiver) as transfer:
+        with self._transfer() as transfer:
             is_last = database == "state" and transfer.end_lsn > 0
             if is_last and not after and not await self._freeze_log_start(transfer):
                 return []
@@ -144,9 +123,9 @@ class SnapshotSender:
             pieces = (cut_piece(key, value, transfer.end_lsn) for key, value in found)
             return [piece for piece in pieces if piece is not None]
 
-    async def end(self, receiver: str) -> Mapping[bytes, bytes]:
+    async def end(self) -> Mapping[bytes, bytes]:
         """Finish a transfer and return the current node time as a state record."""
-        with self._transfer(receiver) as transfer:
+        with self._transfer() as transfer:
             async with self._windows.rewriting:
                 self._require_unchanged(transfer)
                 if (
@@ -154,8 +133,7 @@ class SnapshotSender:
                     and await self._run(self._store.cut_lsn) != transfer.cut_lsn
                 ):
                     raise _changed()
-        self._transfers.pop(receiver, None)
-        self._extend_pin(SNAPSHOT_FINAL_HOLD_S)
+        self._current = None
         return self._time_state()
 
     async def _freeze_log_start(self, transfer: _Transfer) -> bool:
@@ -210,23 +188,23 @@ class SnapshotSender:
                 return kept
         return []
 
-    def _extend_pin(self, seconds: int = SNAPSHOT_HOLD_S) -> None:
-        self._until_ns = self._clock.monotonic_ns() + seconds * SECOND_NS
+    def _extend_pin(self) -> None:
+        self._until_ns = self._clock.monotonic_ns() + SNAPSHOT_HOLD_S * SECOND_NS
 
     @contextmanager
-    def _transfer(self, receiver: str) -> Iterator[_Transfer]:
-        """Yield the transfer to ``receiver``. An error aborts it, so that another node can start one."""
+    def _transfer(self) -> Iterator[_Transfer]:
+        """Yield the current transfer. An error aborts it."""
         is_pinned = self.is_pinned
         self._extend_pin()
-        if receiver not in self._transfers or not is_pinned:
-            raise Unavailable(f"no snapshot transfer to {receiver} is in progress", retry_after_s=1)
-        transfer = self._transfers[receiver]
+        if self._current is None or not is_pinned:
+            raise Unavailable("no snapshot transfer is in progress", retry_after_s=1)
+        transfer = self._current
         try:
             yield transfer
         except SprawlError:
             # The receiver may have restarted the transfer meanwhile.
-            if self._transfers.get(receiver) is transfer:
-                del self._transfers[receiver]
+            if self._current is transfer:
+                self._current = None
             raise
 
     def _require_unchanged(self, transfer: _Transfer) -> None:

@@ -84,15 +84,13 @@ async def copied(
     directory: Path,
     between: Callable[[], Awaitable[None]],
     start: int = 1,
-    *,
-    who: str = "b",
 ) -> None:
     """Copy a log, calling ``between`` before each response."""
     copy, sender = LogCopy(directory, start, house.tier._clock), house.tier.backups._snapshots
 
     async def ask(step, *arguments):
         await between()
-        return await step(who, *arguments)
+        return await step(*arguments)
 
     async def download(database):
         after = b""
@@ -101,10 +99,10 @@ async def copied(
             after = page[-1][0]
 
     try:
-        house.tier.backups._session = who
+        house.tier.backups._session = "b"
         settled_lsn = await ask(sender.begin)
         await download("state")
-        end_lsn = await ask(sender.seal, lambda: False)
+        end_lsn = await ask(sender.seal)
         for database in ("index", "log", "state"):
             await download(database)
         copy.finish(settled_lsn, end_lsn, await ask(sender.end))
@@ -245,13 +243,10 @@ def test_transfer_fails_if_copied_data_changes(tmp_path: Path) -> None:
             await copied(house, second, between)
         install_copy(second)
         assert list(second.iterdir()) == []
-        # A failed transfer does not block the next receiver.
-        await copied(house, second, nothing, who="c")
+        # A failed transfer does not block the next one.
+        await copied(house, second, nothing)
         with pytest.raises(Unavailable, match="no snapshot transfer"):
-            await house.tier.backups._snapshots.entries("c", "log", b"")
-        await house.tier.backups._snapshots.begin("b")
-        with pytest.raises(Unavailable, match="another node"):
-            await house.tier.backups._snapshots.begin("c")
+            await house.tier.backups._snapshots.entries("log", b"")
         await house.tier.stop()
 
     asyncio.run(live())
@@ -264,15 +259,15 @@ def test_transfer_fails_if_the_receiver_misses_deleted_windows(tmp_path: Path) -
         house = await with_windows(tmp_path, 3)
         sender, maintenance = house.tier.backups._snapshots, house.tier.maintenance
         for is_told in (True, False):
-            await sender.begin("b")
-            await sender.seal("b", lambda: False)
+            await sender.begin()
+            await sender.seal()
             await maintenance._drop(house.tier.windows.all[0], house.engine.discard_value)
             if is_told:
-                assert await sender.entries("b", "state", b"")
-                await sender.end("b")
+                assert await sender.entries("state", b"")
+                await sender.end()
             else:
                 with pytest.raises(Unavailable, match="cleaned or truncated"):
-                    await sender.end("b")
+                    await sender.end()
         await house.tier.stop()
 
     asyncio.run(live())
@@ -287,19 +282,19 @@ def test_copy_start_is_frozen_at_the_final_state_pass(
     async def live() -> None:
         house = await with_windows(tmp_path, 4)
         sender, maintenance = house.tier.backups._snapshots, house.tier.maintenance
-        await sender.begin("b")
-        await sender.seal("b", lambda: False)
+        await sender.begin()
+        await sender.seal()
         await maintenance._drop(house.tier.windows.all[0], house.engine.discard_value)
         (cut,) = house.tier.store.entries("state", b"cu", 1)
         told, after = dict[bytes, bytes](), b""
-        while found := await sender.entries("b", "state", after):
+        while found := await sender.entries("state", after):
             if not told:
                 await maintenance._drop(house.tier.windows.all[0], house.engine.discard_value)
             told.update(found)
             after = found[-1][0]
         assert (cut[0], told[b"cut"]) == (b"cut", cut[1])
         assert house.tier.store.entries("state", b"cu", 1) != [cut]
-        await sender.end("b")
+        await sender.end()
         await house.tier.stop()
 
     asyncio.run(live())
@@ -313,12 +308,12 @@ def test_topic_purged_during_a_transfer_is_not_resurrected(tmp_path: Path) -> No
         sender, maintenance = house.tier.backups._snapshots, house.tier.maintenance
         await maintenance._drop(house.tier.windows.all[0], house.engine.discard_value)
         (name,) = house.tier.store.state_names(TOPIC_STATE)
-        await sender.begin("b")
-        await sender.seal("b", lambda: False)
+        await sender.begin()
+        await sender.seal()
         await maintenance.put_states({}, [name])
         await maintenance._drop(house.tier.windows.all[0], house.engine.discard_value)
         with pytest.raises(Unavailable, match="cleaned or truncated"):
-            await sender.entries("b", "state", b"")
+            await sender.entries("state", b"")
         await house.tier.stop()
 
     asyncio.run(live())
@@ -356,13 +351,6 @@ def test_corrupt_log_is_quarantined_even_after_a_crash(
     assert (tmp_path / "log.damaged/old").exists()
     assert (tmp_path / "log/data.mdb").exists()
     assert sorted(path.name for path in tmp_path.iterdir()) == ["log", "log.damaged"]
-
-
-def test_abandoned_copy_leaves_no_files(tmp_path: Path) -> None:
-    copy = LogCopy(tmp_path, 1, SystemClock())
-    copy.put("state", [(b"key", b"value")])
-    copy.remove()
-    assert list(tmp_path.iterdir()) == []
 
 
 def test_corrupt_replica_stays_empty_until_a_snapshot_arrives(tmp_path: Path) -> None:
@@ -433,4 +421,4 @@ def test_copy_grows_its_memory_map(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     copy = LogCopy(tmp_path, 1, SystemClock())
     for number in range(60):
         copy.put("log", [(number.to_bytes(8, "big"), bytes(100_000))])
-    copy.remove()
+    copy.close()

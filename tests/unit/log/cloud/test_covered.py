@@ -115,14 +115,12 @@ async def test_snapshot_includes_manifests_committed_during_the_transfer(
         for topic in others:
             await house.publish(topic, EACH)
 
-        async def watched(
-            lending: SnapshotSender, who: str, database: Database, after: bytes
-        ) -> list[Entry]:
+        async def watched(lending: SnapshotSender, database: Database, after: bytes) -> list[Entry]:
             if after.startswith(b"cold:"):
                 await upload_until(
                     house, cloud, lambda: all(is_uploaded(house, topic) for topic in others)
                 )
-            return list(await entries(lending, who, database, after))
+            return list(await entries(lending, database, after))
 
         monkeypatch.setattr(SnapshotSender, "entries", watched)
         await copied(house, directory, nothing)
