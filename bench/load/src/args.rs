@@ -13,6 +13,7 @@ const KNOWN: &[&str] = &[
     "--warmup",
     "--size",
     "--path",
+    "--numbers",
     "--body",
     "--file",
     "--pipeline",
@@ -78,6 +79,17 @@ impl Args {
                 .parse()
                 .map_err(|_| format!("{name}: {text} is not a number")),
         }
+    }
+
+    /// Parses a comma-separated list. It is empty if the option is absent.
+    pub fn numbers(&self, name: &str) -> Result<Vec<u64>, String> {
+        self.text(name, "")
+            .split_terminator(',')
+            .map(|text| {
+                text.parse()
+                    .map_err(|_| format!("{name}: {text} is not a number"))
+            })
+            .collect()
     }
 
     pub fn addr(&self) -> Result<SocketAddr, String> {

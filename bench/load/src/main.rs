@@ -37,6 +37,7 @@ Publish, closed loop (repeats a prepared request, with an in-flight window per c
                 [--nap US: with --rate, sleep between polls instead of spinning]
                 [--token T: send it as a bearer token]
                 [--messages N: stop after N] (`{n}` in --path is a running number)
+                [--numbers A,B,C: `{n}` cycles through these instead]
   nats-pub      --batch 100 --window 1000        one PING per batch ends it
   jetstream-pub --batch 100 --window 1000        acks counted on an inbox per connection
   redis-publish, redis-xadd  --batch 100 --window 1000

@@ -14,6 +14,8 @@ pub struct Unit {
     bytes: Vec<u8>,
     /// The offset of the path's `{n}` placeholder, if any.
     number_at: Option<usize>,
+    /// The values that `{n}` cycles through. Without any, it is a running number.
+    numbers: Vec<u64>,
     /// The offset of the payload, for loads that timestamp it.
     payload_at: Option<usize>,
     pub messages: u64,
@@ -64,6 +66,7 @@ impl Unit {
             hello: Vec::new(),
             bytes: Vec::new(),
             number_at: None,
+            numbers: Vec::new(),
             payload_at: None,
             messages: batch as u64,
             acks: batch as u64,
@@ -191,6 +194,7 @@ impl Unit {
             hello: Vec::new(),
             bytes,
             number_at,
+            numbers: args.numbers("--numbers")?,
             payload_at,
             messages,
             acks: 1,
@@ -214,6 +218,8 @@ impl Unit {
         match self.number_at {
             None => out.extend_from_slice(&self.bytes),
             Some(at) => {
+                let index = (number as usize).checked_rem(self.numbers.len());
+                let number = index.map_or(number, |index| self.numbers[index]);
                 out.extend_from_slice(&self.bytes[..at]);
                 out.extend_from_slice(number.to_string().as_bytes());
                 out.extend_from_slice(&self.bytes[at..]);
