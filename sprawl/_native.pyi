@@ -635,6 +635,15 @@ class Replicas:
     def count_doubts(self, count: int) -> None:
         """Count slots whose new leader may lack records acknowledged at ``quorum``."""
 
+    def pending(self) -> list[tuple[int, bool, bool, bool]]:
+        """Return (peer, has acks, has entries, has commits) for each peer with pending messages."""
+
+    def leaders_not_streaming(self) -> set[int]:
+        """Return the peers for which ``build_position_report`` may return a message."""
+
+    def follower_lag(self) -> dict[int, int]:
+        """Return ``behind`` for each peer for which it is not 0."""
+
     def behind(self, peer: int) -> int:
         """Return the number of envelopes that ``peer`` has not synced in the slots led here."""
 
@@ -697,6 +706,9 @@ class Replicas:
 
     def build_topic_request(self, peer: int) -> bytes | None:
         """Ask a leader for the topics that already blocked its batches at the previous call."""
+
+    def take_metadata_requests_due(self) -> bool:
+        """Return whether a topic is missing, or a subscription was cancelled since the last call."""
 
     def poll_metadata(self) -> tuple[list[int], list[int]]:
         """Return the peers with queued updates, and the leaders to fetch rejected batches from."""

@@ -7,6 +7,7 @@ use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use sprawl_core::log::replica::{Duty, State, Want};
 use sprawl_core::problem::Code;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Slot, current epoch, last envelope's epoch, end sequence, synced sequence and high watermark.
 type PyPosition = (u16, u32, u32, u64, u64, u64);
@@ -157,6 +158,19 @@ impl Replicas {
         self.engine.get().lock().edge.log.count_doubts(count);
     }
 
+    fn pending(&self) -> Vec<(u16, bool, bool, bool)> {
+        let log = &self.engine.get().lock().edge.log;
+        log.pending().map(|it| (it.peer, it.acks, it.entries, it.commits)).collect()
+    }
+
+    fn leaders_not_streaming(&self) -> BTreeSet<u16> {
+        self.engine.get().lock().edge.log.leaders_not_streaming()
+    }
+
+    fn follower_lag(&self) -> BTreeMap<u16, u64> {
+        self.engine.get().lock().edge.log.follower_lag()
+    }
+
     fn behind(&self, peer: u16) -> u64 {
         self.engine.get().lock().edge.log.behind(peer)
     }
@@ -256,6 +270,10 @@ impl Replicas {
 
     fn build_topic_request<'py>(&self, py: Python<'py>, peer: u16) -> Option<Bound<'py, PyBytes>> {
         to_bytes(py, self.engine.get().lock().edge.log.build_topic_request(peer))
+    }
+
+    fn take_metadata_requests_due(&self) -> bool {
+        self.engine.get().lock().edge.log.take_metadata_requests_due()
     }
 
     fn poll_metadata(&self) -> (Vec<u16>, Vec<u16>) {

@@ -56,8 +56,10 @@ impl Log {
         let memory_lsn = self.ring.memory_tail();
         let replicas = self.replicas.as_deref_mut()?;
         let hurry = if replicas.has_quorum_waiters() { FLAG_ACK_EARLY } else { 0 };
+        let state = replicas.peers.get_mut(&peer).filter(|state| !state.send_queue.is_empty())?;
         let mut out = wire::begin(Kind::Runs);
-        let state = replicas.peers.get_mut(&peer)?;
+        // Consecutive messages have similar sizes, and growing the buffer would copy it repeatedly.
+        out.reserve(state.last_message_bytes.min(bytes_max.saturating_mul(2)));
         while out.len() < bytes_max {
             let Some(slot) = state.send_queue.pop_front() else { break };
             let Some(stream) = replicas.streams[usize::from(slot)].as_deref_mut() else { continue };
@@ -104,6 +106,7 @@ impl Log {
                 state.send_queue.push_back(slot);
             }
         }
+        state.last_message_bytes = out.len();
         (!wire::is_empty(&out)).then_some(out)
     }
 

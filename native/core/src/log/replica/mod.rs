@@ -13,6 +13,7 @@ mod follower;
 mod freshness;
 mod leader;
 mod metadata;
+mod peers;
 mod removal;
 mod snapshot;
 mod subscription_records;
@@ -23,6 +24,7 @@ pub use follower::MessageOutcome;
 pub use leader::Want;
 pub use metadata::is_metadata_key;
 pub(super) use metadata::Metadata;
+pub use peers::Pending;
 pub use snapshot::{PartitionOffsets, SlotEnd};
 pub use subscription_records::{key_in_slot, State, Written, LEASES, PART, PROGRESS};
 
@@ -202,10 +204,9 @@ impl Stream {
     /// each follower.
     fn majority_of(&self, own: u64, end: impl Fn(&Follower) -> u64) -> Option<u64> {
         let Role::Leading(followers) = &self.role else { return None };
-        let counted = followers.iter().filter(|follower| follower.counts).map(end);
-        let mut ends: Vec<u64> = std::iter::once(own).chain(counted).collect();
-        ends.sort_unstable_by(|a, b| b.cmp(a));
-        Some(ends[ends.len() / 2])
+        let ends = || followers.iter().filter(|follower| follower.counts).map(&end).chain([own]);
+        let half = ends().count() / 2;
+        ends().filter(|candidate| ends().filter(|end| end >= candidate).count() > half).max()
     }
 
     /// Returns the uncommitted bytes, or 0 if the slot has no leader.
@@ -229,6 +230,8 @@ struct Peer {
     ack_queue: Vec<u16>,
     /// LSN up to which acks have been queued before fsync, for `quorum` publishes.
     early_ack_lsn: u64,
+    /// Size of the last message that [`Log::feed`] built.
+    last_message_bytes: usize,
 }
 
 struct Unsynced {
@@ -241,6 +244,8 @@ struct Unsynced {
 pub(super) struct Replicas {
     streams: Box<[Option<Box<Stream>>]>,
     peers: BTreeMap<u16, Peer>,
+    /// The slots whose last duty was to lead.
+    led: std::collections::BTreeSet<u16>,
     unsynced: VecDeque<Unsynced>,
     /// Uncommitted bytes in slots that have a leader.
     awaited_bytes: u64,
@@ -279,6 +284,7 @@ impl Replicas {
         Self {
             streams,
             peers: BTreeMap::new(),
+            led: std::collections::BTreeSet::new(),
             unsynced: VecDeque::new(),
             awaited_bytes: 0,
             isolated_bytes: 0,
@@ -326,7 +332,7 @@ impl Replicas {
         self.awaiting_majority.add(tick);
     }
 
-    /// Releases a tick's wait for one committed or truncated envelope. `was_spread` means that its
+    /// Releases a tick's wait for one aborted envelope. `was_spread` means that its
     /// in-memory wait was already released.
     fn settle(&mut self, tick: u64, was_spread: bool) {
         self.uncommitted.remove(tick);
@@ -471,7 +477,6 @@ impl Replicas {
             return;
         }
         stream.committed = to;
-        let mut ticks = Vec::new();
         while stream.uncommitted.front().is_some_and(|open| open.sequence < to) {
             let Some(&held) = stream.uncommitted_locations().next() else { break };
             let Some(open) = stream.uncommitted.pop_front() else { break };
@@ -482,7 +487,10 @@ impl Replicas {
                 self.unread.push(held);
             }
             shown.extend(open.shows);
-            ticks.push((open.tick, open.is_on_majority));
+            self.uncommitted.remove(open.tick);
+            if !open.is_on_majority {
+                self.awaiting_majority.remove(open.tick);
+            }
             finish_creation(&mut self.pending_creations, open.creates_topic);
         }
         if let Role::Leading(followers) = &mut stream.role {
@@ -490,9 +498,6 @@ impl Replicas {
                 follower.is_watermark_queued = true;
                 self.peers.entry(follower.peer).or_default().watermark_queue.push_back(slot);
             }
-        }
-        for (tick, was_spread) in ticks {
-            self.settle(tick, was_spread);
         }
     }
 }
@@ -602,6 +607,11 @@ impl Log {
             replicas.awaited_bytes -= stream.awaited_bytes();
             stream.epoch = epoch;
             stream.is_stored = !matches!(duty, Duty::Unassigned);
+            if matches!(duty, Duty::Lead(_)) {
+                replicas.led.insert(slot);
+            } else {
+                replicas.led.remove(&slot);
+            }
             let mut waits = 0;
             match (duty, &mut stream.role) {
                 (Duty::Lead(peers), Role::Leading(followers)) if is_same => {
@@ -731,23 +741,6 @@ impl Log {
     /// Counts slots that elected a leader which may lack records acknowledged at `quorum`.
     pub fn count_doubts(&mut self, count: u64) {
         self.counters.doubtful_slots += count;
-    }
-
-    /// Returns the number of envelopes that `peer` has not fsynced, over the led slots in which
-    /// it counts toward the quorum.
-    #[must_use]
-    pub fn behind(&self, peer: u16) -> u64 {
-        let Some(replicas) = &self.replicas else { return 0 };
-        let streams =
-            (0_u16..).zip(&replicas.streams).filter_map(|(slot, stream)| Some((slot, stream.as_deref()?)));
-        let missing = |(slot, stream): (u16, &Stream)| match &stream.role {
-            Role::Leading(followers) => followers
-                .iter()
-                .find(|follower| follower.peer == peer && follower.counts)
-                .map_or(0, |follower| self.ends.next(slot) - follower.synced),
-            _ => 0,
-        };
-        streams.map(missing).sum()
     }
 
     /// Returns `true` unless this node leads all of `slots` and `peer` has fsynced them completely.

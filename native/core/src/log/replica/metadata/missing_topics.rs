@@ -28,6 +28,10 @@ pub(super) struct MissingTopics {
 }
 
 impl MissingTopics {
+    pub fn is_empty(&self) -> bool {
+        self.blocked.is_empty()
+    }
+
     fn is_purged(&self, request: &TopicRequest) -> bool {
         let purged = self.purged.get(&request.slot);
         purged.is_some_and(|(epoch, ids)| *epoch == request.epoch && ids.contains(&request.topic_id))

@@ -125,6 +125,11 @@ impl Log {
         Ok(None)
     }
 
+    /// Returns whether a topic is missing, or a subscription was cancelled since the last call.
+    pub fn take_metadata_requests_due(&mut self) -> bool {
+        std::mem::take(&mut self.metadata.subscriber.has_cancelled) || !self.metadata.missing.is_empty()
+    }
+
     /// Ends the metadata subscriptions to and from a peer whose link was lost.
     pub fn lose_metadata_peer(&mut self, peer: u16) {
         self.metadata.publisher.remove_peer(peer);

@@ -28,6 +28,8 @@ pub(super) struct Subscriber {
     /// The fragments received so far from each peer.
     partial: HashMap<u16, Vec<u8>>,
     request_id: u32,
+    /// Whether a subscription was cancelled since [`Log::take_metadata_requests_due`].
+    pub has_cancelled: bool,
 }
 
 impl Subscriber {
@@ -37,7 +39,7 @@ impl Subscriber {
 
     /// Ends a subscription, so that updates in flight are ignored.
     pub fn cancel(&mut self, slot: u16) {
-        self.slots.remove(&slot);
+        self.has_cancelled |= self.slots.remove(&slot).is_some();
     }
 
     pub fn remove_peer(&mut self, peer: u16) {
