@@ -14,7 +14,7 @@ requests has a dedicated core, and the other shares core 1 with the load generat
  - ``cpu_us``, ``forwarded_cpu_us``: CPU time per message of both nodes and the generator.
  - ``cpu_ratio``, ``core_ratio``: the ratio implied by total CPU time, or by the busiest core.
 
-See ``bench.scale_out``, ``bench.storage_nodes`` and ``bench.remote_shard`` for
+See ``bench.scale_out`` and ``bench.remote_shard`` for
 the other benchmarks. Results go to ``perf/results/<date>-<name>.json``.
 """
 
@@ -31,7 +31,7 @@ from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
-from bench import failover, remote_shard, scale_out, storage_nodes
+from bench import failover, remote_shard, scale_out
 from bench.disk import MIB, Benchmark, launch_at, run_benchmarks
 from bench.peers.measure import LOAD_CORE, SERVER_CORE, check, load_command, run_load
 from bench.peers.process import Launch, Server, memory_bytes
@@ -177,7 +177,6 @@ def subscribe(folder: Path) -> dict[str, float]:
     """Measure worst-case subscription propagation over all permutations of three nodes."""
     known_s, given_s = [], []
     with failover.three(folder) as nodes:
-        failover.until(partial(remote_shard.is_spread, nodes["one"]))
         for topic, three in zip(scale_out.TOPICS, cycle(permutations(nodes.values()))):
             found = time_propagation(topic, *(node.port for node in three))
             known_s.append(found[0])
@@ -304,19 +303,9 @@ FIGURES: dict[str, Benchmark] = {
     ),
     "fourth-node-join": ("p99 of publishes while a fourth node joins", "× before", scale_out.join),
     "fourth-node-copy": (
-        "p99 of publishes while a fourth node copies 256 MiB",
+        "p99 of publishes while a fourth node copies its share of 256 MiB",
         "× before",
         scale_out.copy,
-    ),
-    "fourth-node-balance": (
-        "load on the busiest of four nodes after rebalancing 30,000 messages/s",
-        "above the mean",
-        scale_out.balance,
-    ),
-    "ten-node-holders": (
-        "leader CPU time per message with ten storage nodes",
-        "× with three",
-        storage_nodes.cost,
     ),
     "subscription-part": (
         "pulls of 100 with their acks, where another node leads the partition",

@@ -17,6 +17,7 @@ import signal
 import sys
 import threading
 import time
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
@@ -29,6 +30,7 @@ from typing import Any
 from bench.disk import MIB, Benchmark, launch_at, run_benchmarks
 from bench.peers.process import CpuTime, Server
 from sprawl._native import slot_of
+from sprawl.cluster.placement import PlacedNode, placement_of
 from tests.ports import free_port
 
 KILLS = 30
@@ -50,14 +52,15 @@ READY_S = 60
 class Node:
     """One node, which may be killed and started again."""
 
-    def __init__(self, folder: Path, name: str, seeds: str) -> None:
+    def __init__(self, folder: Path, name: str, seeds: str, binary: str | None = None) -> None:
         self.name = name
         self.port = free_port()
         self._folder = folder / name
-        self._folder.mkdir()
+        self._folder.mkdir(parents=True)
         launch = launch_at(self._folder, self.port, 64 * MIB)
         settings = {"SPRAWL_NODE_ID": name, "SPRAWL_CLUSTER_SEEDS": seeds}
-        self._launch = replace(launch, env={**launch.env, **settings})
+        command = [binary or launch.command[0], *launch.command[1:]]
+        self._launch = replace(launch, command=command, env={**launch.env, **settings})
         self._server: Server | None = None
 
     @property
@@ -111,12 +114,12 @@ def send_request(
         connection.close()
 
 
-def until(condition: Callable[[], object]) -> None:
-    """Poll until the condition is true. Exit after ``READY_S``."""
-    end_s = time.monotonic() + READY_S
+def until(condition: Callable[[], object], seconds: float = READY_S) -> None:
+    """Poll until the condition is true. Exit after ``seconds``."""
+    end_s = time.monotonic() + seconds
     while not condition():
         if time.monotonic() > end_s:
-            raise SystemExit(f"bench: the cluster was not ready within {READY_S} s")
+            raise SystemExit(f"bench: the cluster was not ready within {seconds} s")
         time.sleep(0.01)
 
 
@@ -140,17 +143,33 @@ def is_in_sync(node: Node) -> bool:
     return bool(rows) and all(row["leader"] and set(row["isr"]) == set(NAMES) for row in rows)
 
 
+def is_spread(port: int, nodes: int) -> bool:
+    """Return whether ``nodes`` nodes store slots, and every slot has its preferred leader."""
+    status, data = send_request(port, "GET", "/v1/cluster", timeout_s=FAILOVER_TIMEOUT_S)
+    members = json.loads(data)["members"] if status == 200 else []
+    if len(members) != nodes or any(m["incoming"] or m["outgoing"] for m in members):
+        return False
+    placement = placement_of(tuple(PlacedNode(m["node_id"]) for m in members))
+    # The coordinator keeps slot 0.
+    preferred = Counter(target[0] for target in placement.targets[1:])
+    return all(m["leads"] >= preferred[m["node_id"]] for m in members)
+
+
 @contextmanager
-def three(folder: Path) -> Iterator[dict[str, Node]]:
-    """Start three nodes and yield them by name once they are in sync."""
+def three(folder: Path, binary: str | None = None) -> Iterator[dict[str, Node]]:
+    """Start three nodes and yield them by name once they have settled.
+
+    ``binary`` selects another build, which need not spread its leaders.
+    """
     with ExitStack() as stack:
         nodes: dict[str, Node] = {}
         for name in NAMES:
             seeds = ",".join(f"127.0.0.1:{node.cluster_port}" for node in nodes.values())
-            nodes[name] = Node(folder, name, seeds)
+            nodes[name] = Node(folder, name, seeds, binary)
             stack.callback(nodes[name].stop)
             nodes[name].start()
         until(lambda: all(is_in_sync(node) for node in nodes.values()))
+        until(lambda: binary or all(is_spread(node.port, len(NAMES)) for node in nodes.values()))
         yield nodes
 
 
@@ -190,9 +209,11 @@ class Client:
 
 
 @contextmanager
-def loaded(folder: Path) -> Iterator[tuple[dict[str, Node], dict[str, tuple[float, int]]]]:
+def loaded(
+    folder: Path, binary: str | None = None
+) -> Iterator[tuple[dict[str, Node], dict[str, tuple[float, int]]]]:
     """Run three nodes under load, then check that acknowledged messages exist exactly once."""
-    with three(folder) as nodes, ThreadPoolExecutor(CLIENTS) as threads:
+    with three(folder, binary) as nodes, ThreadPoolExecutor(CLIENTS) as threads:
         clients = [Client(list(nodes.values()), name) for name in range(CLIENTS)]
         running = [threads.submit(client.run) for client in clients]
         taken: dict[str, tuple[float, int]] = {}
@@ -210,16 +231,18 @@ def loaded(folder: Path) -> Iterator[tuple[dict[str, Node], dict[str, tuple[floa
         raise SystemExit(f"bench: {missing} of {len(taken)} acknowledged are missing")
 
 
-def failover(folder: Path) -> dict[str, float]:
-    """Kill the leader ``KILLS`` times and measure publish downtime."""
+def failover(folder: Path, kills: int = KILLS, binary: str | None = None) -> dict[str, float]:
+    """Kill the leader ``kills`` times and measure publish downtime."""
     gaps = []
-    with loaded(folder) as (nodes, taken):
-        for number in range(KILLS):
-            before = topic_row(nodes["one"])
-            leader = nodes[before["leader"]]
-            others = [node for node in nodes.values() if node is not leader]
+    with loaded(folder, binary) as (nodes, taken):
+        for number in range(kills):
             # Let the clients publish between kills.
             time.sleep(BETWEEN_S)
+            # The slot has no leader for a moment when it returns to its preferred one.
+            while not (before := topic_row(nodes["one"]))["leader"]:
+                time.sleep(0.01)
+            leader = nodes[before["leader"]]
+            others = [node for node in nodes.values() if node is not leader]
             killed_s = time.monotonic()
             leader.kill()
             for node in cycle(others):

@@ -11,13 +11,11 @@ import http.client
 import json
 import time
 from contextlib import closing
-from functools import partial
 from itertools import count
 from pathlib import Path
 from statistics import median
 
-from bench import scale_out
-from bench.failover import FAILOVER_TIMEOUT_S, Node, send_request, slots, three, until
+from bench.failover import FAILOVER_TIMEOUT_S, send_request, slots, three
 from sprawl._native import slot_of
 
 TOPIC = "jobs"
@@ -31,7 +29,6 @@ LINE = json.dumps({"payload": "x" * 100}) + "\n"
 def cost(folder: Path) -> dict[str, float]:
     """Compare pull throughput from a remote and from a local shard."""
     with three(folder) as nodes:
-        until(partial(is_spread, nodes["one"]))
         fill(nodes["one"].port, ROUNDS * PULLS * (PAGE + 1))
         table = slots(nodes["one"])
         leaders = [row["leader"] for row in table for _ in range(row["start"], row["end"])]
@@ -59,14 +56,6 @@ def cost(folder: Path) -> dict[str, float]:
         "own_ms": pull_s[TOPIC, 1] * 1e3,
         "asked_ms": pull_s[remote_name, 1] * 1e3,
     }
-
-
-def is_spread(node: Node) -> bool:
-    """Generate load, request a rebalance and return True if all three nodes lead slots."""
-    for topic in scale_out.TOPICS:
-        scale_out.put(node.port, topic, b"work", "")
-    send_request(node.port, "POST", "/v1/cluster:rebalance")
-    return len({row["leader"] for row in slots(node)} - {None}) == 3
 
 
 def fill(port: int, messages: int) -> None:

@@ -21,7 +21,7 @@ from pathlib import Path
 from statistics import median
 
 from bench.disk import Benchmark, run_benchmarks
-from bench.failover import NAMES, send_request, slots, three, until
+from bench.failover import NAMES, send_request, three, topic_row, until
 from bench.peers.measure import LOAD_CORE, SERVER_CORE, binary_of, check, load_command, run_load
 from bench.peers.process import Launch, Server, returns_200
 from bench.peers.systems import SYSTEMS, create_stream
@@ -79,7 +79,7 @@ def compare(folder: Path, level: str, options: str) -> dict[str, float]:
     costs: list[float] = []
     kernel_costs: list[float] = []
     with three(folder) as nodes, jetstream_cluster(folder, options) as peer:
-        node = nodes[slots(nodes["one"])[0]["leader"]].port
+        node = nodes[topic_row(nodes["one"])["leader"]].port
         # `quorum` requests use a stronger level until the cluster has enabled `quorum`.
         reached = b'"reached":"%s"' % level.encode()
         until(lambda: reached in send_request(node, "POST", path, "first")[1])
@@ -114,7 +114,7 @@ def levels(folder: Path) -> dict[str, float]:
     """Alternate between the durability levels and return the median rates and their ratio."""
     rates: dict[str, list[float]] = {"quorum": [], "quorum-disk": []}
     with three(folder) as nodes:
-        port = nodes[slots(nodes["one"])[0]["leader"]].port
+        port = nodes[topic_row(nodes["one"])["leader"]].port
         until(
             lambda: b'"reached":"quorum"' in send_request(port, "POST", f"{PATH}quorum", "first")[1]
         )

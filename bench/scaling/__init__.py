@@ -1,0 +1,1 @@
+"""Benchmarks of throughput against cluster size. Run ``python -m bench.scaling --help``."""
