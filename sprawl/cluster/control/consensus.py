@@ -124,6 +124,11 @@ class Consensus:
         """Whether this node is the leader and only member, so that it needs no regular ticks."""
         return self._engine.is_leader and len(self._engine.voters | self._wanted()[1]) == 1
 
+    @property
+    def idle_s(self) -> float:
+        """The time for which this node needs no tick, unless it receives a frame or a proposal."""
+        return 0.0 if self._pending else self._engine.idle_s
+
     def receive(self, node_id: str, body: bytes, now_ns: int) -> None:
         """Handle a peer's frame. Malformed frames are counted and dropped."""
         self._now_ns = now_ns

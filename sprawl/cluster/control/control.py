@@ -334,9 +334,9 @@ class Control:
             consensus.close()
 
     def _take_work(self, consensus: Consensus) -> bool:
-        """Wait up to one tick for work, then drain the inbox. Return False if asked to stop."""
+        """Wait for work or the next timer, then drain the inbox. Return False if asked to stop."""
         try:
-            wait_s = _IDLE_TICK_S if consensus.is_alone else CONTROL_TICK_S
+            wait_s = _IDLE_TICK_S if consensus.is_alone else max(CONTROL_TICK_S, consensus.idle_s)
             work = self._inbox.get(timeout=wait_s)
             while work is not None:
                 work(consensus)

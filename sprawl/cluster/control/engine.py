@@ -202,6 +202,15 @@ class Engine:
             # Proposals stay queued until there is a leader.
             self._has_proposals = self._raft._getLeader() is None  # noqa: SLF001
 
+    @property
+    def idle_s(self) -> float:
+        """The time until the next heartbeat or election timeout, or 0 if there is work now."""
+        if self._is_due():
+            return 0.0
+        if self._leads():
+            return float(self._raft._SyncObj__newAppendEntriesTime - self._now_s)  # noqa: SLF001
+        return float(self._raft._SyncObj__raftElectionDeadline - self._now_s)  # noqa: SLF001
+
     def _is_due(self) -> bool:
         """Return whether a PySyncObj tick has work to do. Idle ticks are expensive and skipped."""
         raft, now_s = self._raft, self._now_s

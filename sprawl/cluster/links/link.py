@@ -29,6 +29,8 @@ _CREDIT_MAX: Final = 1 << 40
 _CONTROL: Final = 1
 """The placeholder channel of pings and pongs."""
 
+_Pieces = list[bytes | memoryview]
+
 
 class Link:
     """Turns messages and requests into encrypted records, and received bytes into frames.
@@ -144,8 +146,12 @@ class Link:
 
         Without ``allow_bulk``, only control traffic is returned, such as Raft, acks and pings.
         """
-        queue = self._urgent if self._urgent.bytes or not allow_bulk else self._bulk
-        return self._sealer.seal(queue.take()) if queue.bytes else b""
+        urgent, bulk = self._urgent, self._bulk
+        pieces = urgent.take() if urgent.bytes else []
+        if allow_bulk and bulk.bytes and not urgent.bytes:
+            # Sharing a record saves both nodes a system call.
+            pieces += bulk.take()
+        return self._sealer.seal(b"".join(pieces)) if pieces else b""
 
     def heartbeat(self, *, is_leaderless: bool) -> bool:
         """Queue a ping, and return False if the peer has been silent for too long.
@@ -235,8 +241,8 @@ class _Queue:
 
     def __init__(self) -> None:
         self.bytes = 0
-        self._full: deque[tuple[list[bytes | memoryview], int]] = deque()
-        self._pieces: list[bytes | memoryview] = []
+        self._full: deque[tuple[_Pieces, int]] = deque()
+        self._pieces: _Pieces = []
         self._size = 0
 
     def add(self, head: bytes, body: bytes | memoryview) -> None:
@@ -248,14 +254,14 @@ class _Queue:
         self._size += size
         self.bytes += size
 
-    def take(self) -> bytes:
+    def take(self) -> _Pieces:
         if self._full:
             pieces, size = self._full.popleft()
         else:
             pieces, size = self._pieces, self._size
             self._pieces, self._size = [], 0
         self.bytes -= size
-        return b"".join(pieces)
+        return pieces
 
 
 class _Parts:

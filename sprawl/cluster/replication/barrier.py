@@ -43,6 +43,11 @@ class Barrier:
         self._sent: dict[str, int] = {}
         self._confirmed: dict[str, int] = {}
 
+    @property
+    def is_waiting(self) -> bool:
+        """Whether a barrier is unconfirmed, so that commit positions must not be deferred."""
+        return bool(self._waiters)
+
     def start(self, done: Callable[[], None]) -> None:
         """Call ``done`` once the other storage nodes have responded, or after a second."""
         context = self._context

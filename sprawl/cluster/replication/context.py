@@ -44,6 +44,8 @@ class Context:
         """Ticks since the last new table, new connection, or append rejected by a full log."""
         self.table_age_ticks = 0
         """Ticks since the slot table was last applied."""
+        self.peer_names: list[str] = []
+        """The node id for each peer number."""
         self._peer_numbers: dict[str, int] = {}
 
     @property
@@ -59,4 +61,7 @@ class Context:
 
     def peer_number(self, node_id: str) -> int:
         """Return the number by which the native log knows a node, assigning one on first use."""
-        return self._peer_numbers.setdefault(node_id, len(self._peer_numbers))
+        if node_id not in self._peer_numbers:
+            self._peer_numbers[node_id] = len(self.peer_names)
+            self.peer_names.append(node_id)
+        return self._peer_numbers[node_id]

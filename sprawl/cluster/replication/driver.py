@@ -51,6 +51,8 @@ _INVITE_S: Final = 1.0
 # message from memory is followed by the maximum pause.
 _PAUSE_FACTOR: Final = 4
 _PAUSE_S_MAX: Final = 0.01
+# The longest that a commit position waits for another message to the same follower.
+_COMMIT_DELAY_S: Final = 0.01
 
 
 class OwnershipManager(Protocol):
@@ -243,6 +245,7 @@ class Replication:
         )
         self._loop: Final = asyncio.get_running_loop()
         self._is_flushing = False
+        self._is_commit_timer_set = False
         self._leaders: Final = SubscriptionRpc(node_id, links, spawn)
         self._ownership_task: asyncio.Task[None] | None = None
         self._snapshots: Final = SnapshotDriver(self._replicator, log.snapshots, links)
@@ -501,6 +504,14 @@ class Replication:
         self._is_flushing = False
         # Replicas must learn of a retention hold before the messages that follow it.
         if self._replicator.flush(send_commits=self._held.ownership.holds_retention):
+            self._changed()
+        if self._replicator.streams.has_deferred_commits and not self._is_commit_timer_set:
+            self._is_commit_timer_set = True
+            self._loop.call_later(_COMMIT_DELAY_S, self._flush_commits)
+
+    def _flush_commits(self) -> None:
+        self._is_commit_timer_set = False
+        if self._replicator.flush(send_commits=True):
             self._changed()
 
     def _receive(self, node_id: str, body: bytes) -> None:

@@ -53,8 +53,8 @@ class FollowerLag:
 
     def entries_behind(self) -> dict[str, int]:
         """Return the number of entries that each connected follower has not synced."""
-        peers = self._context.connected.items()
-        return {name: self._log.behind(peer) for name, peer in peers if name in self._lagging_ticks}
+        peers, lag = self._context.connected.items(), self._log.follower_lag()
+        return {name: lag.get(peer, 0) for name, peer in peers if name in self._lagging_ticks}
 
     def far_behind(self) -> tuple[str, ...]:
         """Return the connected followers that are far behind and have lagged for several seconds."""
@@ -68,9 +68,10 @@ class FollowerLag:
     def tick(self) -> None:
         """Update each follower's count of consecutive ticks spent lagging."""
         context, lagging_ticks = self._context, dict[str, int]()
+        lag = self._log.follower_lag()
         for name in context.assignments.storage_nodes - {context.me}:
             peer = context.connected.get(name)
-            behind = REPLICA_BEHIND_MAX + 1 if peer is None else self._log.behind(peer)
+            behind = REPLICA_BEHIND_MAX + 1 if peer is None else lag.get(peer, 0)
             keeps_up = behind <= REPLICA_BEHIND_MAX and (not behind or name in self._acked)
             lagging_ticks[name] = 0 if keeps_up else self._lagging_ticks.get(name, 0) + 1
         self._lagging_ticks, self._acked = lagging_ticks, set()

@@ -41,6 +41,8 @@ class MetadataBroadcast:
         self._now_ns = now_ns
         # The slots to subscribe to, by leader.
         self._wanted: dict[str, list[int]] = {}
+        # Whether a request lacked credit, or may have covered only some of its slots.
+        self._may_have_unsent = False
 
     def roles_changed(self) -> None:
         """Subscribe to the current leaders. A node that stores every slot needs no broadcast."""
@@ -58,10 +60,14 @@ class MetadataBroadcast:
 
     def subscribe(self, node_id: str, *, retry: bool = False) -> None:
         """Request the metadata of a connected peer's slots, unless it was requested before."""
-        if (slots := self._wanted.get(node_id)) and self._may_request(node_id):
-            peer = self._context.connected[node_id]
-            if request := self._log.build_metadata_request(peer, slots, retry):
-                self._effects.send(node_id, Channel.ACKS, request)
+        if not (slots := self._wanted.get(node_id)):
+            return
+        peer = self._context.connected[node_id]
+        if not self._may_request(node_id):
+            self._may_have_unsent = True
+        elif request := self._log.build_metadata_request(peer, slots, retry):
+            self._effects.send(node_id, Channel.ACKS, request)
+            self._may_have_unsent = True
 
     def receive(self, node_id: str, body: bytes) -> None:
         """Handle a peer's message. Raise InvalidRequest if it is malformed."""
@@ -86,8 +92,12 @@ class MetadataBroadcast:
 
     def tick(self) -> None:
         """Renew subscriptions that have ended, and request topics whose records are overdue."""
+        retry = self._context.ticks % _RETRY_TICKS == 0
+        if not (self._log.take_metadata_requests_due() or self._may_have_unsent or retry):
+            return
+        self._may_have_unsent = False
         for node_id, peer in self._context.connected.items():
-            self.subscribe(node_id, retry=self._context.ticks % _RETRY_TICKS == 0)
+            self.subscribe(node_id, retry=retry)
             if self._may_request(node_id) and (request := self._log.build_topic_request(peer)):
                 self._effects.send(node_id, Channel.ACKS, request)
 

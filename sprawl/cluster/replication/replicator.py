@@ -271,7 +271,7 @@ class Replicator:
         """
         # Send topic records before the batches that need them.
         has_more = self._metadata.flush()
-        has_more |= self.streams.flush(send_commits=send_commits)
+        has_more |= self.streams.flush(send_commits=send_commits or self.barrier.is_waiting)
         self._served.check_recovery()
         self._transfers.try_finish()
         self.barrier.flush(has_backlog=has_more)
@@ -342,14 +342,12 @@ class Replicator:
         served.check_recovery()
         served.serve_ready_slots()
         self._effects.notify_progress([])
-        for node_id in context.connected:
-            self.streams.request_entries(node_id)
+        self.streams.request_all_entries()
 
     def _apply_roles(self) -> None:
         self.roles.apply()
         self._metadata.roles_changed()
-        for node_id in self.context.connected:
-            self.streams.request_entries(node_id)
+        self.streams.request_all_entries()
 
     def _fail_abandoned_requests(self) -> None:
         """Fail the pending requests if the log has truncated or abandoned any of their entries."""

@@ -151,9 +151,10 @@ def test_every_budget_names_a_row_and_a_system_that_are_measured(
     from bench.peers.rows import ROWS
     from bench.predictor import FIGURES as PREDICTOR_FIGURES
     from bench.replicas import FIGURES as REPLICAS_FIGURES
+    from bench.scaling.__main__ import FIGURES as SCALING_FIGURES
 
     figures = DISK_FIGURES | CLOUD_FIGURES | OVERLOAD_FIGURES | CLUSTER_FIGURES | FAILOVER_FIGURES
-    figures |= PREDICTOR_FIGURES | REPLICAS_FIGURES | {ROW: (TITLE, UNIT, None)}
+    figures |= PREDICTOR_FIGURES | REPLICAS_FIGURES | SCALING_FIGURES | {ROW: (TITLE, UNIT, None)}
     budgets, _ = compare.read_budgets((ROOT / "perf" / "budgets.toml").read_text())
     for budget in budgets:
         if budget.row in figures:
