@@ -45,6 +45,8 @@ LEADERS_CALLS_MIN: Final = 16
 # Leader refresh interval, normally and after a leader has failed.
 LEADERS_AGE_S_MAX: Final = 30.0
 LEADERS_LOST_S: Final = 2.0
+# Pause between background lookups of partition counts.
+ROUTING_HINT_INTERVAL_S: Final = 0.05
 # Time to wait for a discovered leader before falling back to a configured URL.
 LEADER_TIMEOUT_S: Final = 5.0
 # Size of one page of a read.

@@ -97,6 +97,11 @@ class Leaders:
         self._refresh_at_s = 0.0
         self._refresh_task: asyncio.Task[None] | None = None
 
+    @property
+    def are_known(self) -> bool:
+        """Whether publishes are being routed by the slot table."""
+        return bool(self._by_slot)
+
     def pool(self, topic: str, partition: int) -> Pool | None:
         """Return the pool of the partition's leader, or None if the leader is unknown."""
         self._calls_count += 1

@@ -9,6 +9,7 @@ from weakref import WeakSet
 
 from sprawl.client.leaders import Leaders
 from sprawl.client.pool import Pool
+from sprawl.client.routing_hints import HintFetcher
 
 
 class LoopResource(Protocol):
@@ -26,6 +27,7 @@ class LoopState:
     ) -> None:
         self.pools: Final = pools
         self.leaders: Final = leaders
+        self.hints: Final = HintFetcher()
         self.resources: Final[WeakSet[LoopResource]] = WeakSet()
         self._on_closed = on_closed
         self._key_prefix = secrets.token_urlsafe(12)
@@ -55,6 +57,7 @@ class LoopState:
 
     def _close_connections(self) -> None:
         self.leaders.close()
+        self.hints.close()
         for pool in self.pools:
             pool.close()
         self._on_closed()

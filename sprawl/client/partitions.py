@@ -47,8 +47,16 @@ class Partitions:
         return entry[0]
 
     def last_known(self, topic: str) -> int:
-        """Return the cached count even if it has expired, or 1. Use it only as a routing hint."""
-        return self._cache.get(topic, (1, 0.0))[0]
+        """Return the cached count even if it has expired, or 1. Use it only as a routing hint.
+
+        In a cluster, a missing or old count is fetched in the background.
+        """
+        entry, state = self._cache.get(topic), self._caller.state
+        if state.leaders.are_known and (
+            entry is None or time.monotonic() > entry[1] + bounds.LEADERS_AGE_S_MAX
+        ):
+            state.hints.request(self.count, topic)
+        return 1 if entry is None else entry[0]
 
     def partitioner(self, topic: str) -> str:
         """Return the name of the key hash that was cached with the count."""
