@@ -1,5 +1,6 @@
 """Call the HTTP API from inside a node, to reach topics and subscriptions on any leader."""
 
+import asyncio
 from collections.abc import Callable
 from http import HTTPStatus
 from typing import Any, Final, NamedTuple
@@ -76,9 +77,9 @@ class ClusterApi:
         """Ask each partition's leader for its offsets, because other replicas may lag."""
         first = await self._offsets_at(topic, 0)
         by_leader = {first.partitions[0].leader: first}
-        for one in first.partitions:
-            if one.leader not in by_leader:
-                by_leader[one.leader] = await self._offsets_at(topic, one.partition)
+        others = {it.leader: it.partition for it in first.partitions if it.leader not in by_leader}
+        found = await asyncio.gather(*(self._offsets_at(topic, at) for at in others.values()))
+        by_leader.update(zip(others, found, strict=True))
         if any(_layout(other) != _layout(first) for other in by_leader.values()):
             detail = f"topic {topic} or its leaders are changing; retry the request"
             raise Unavailable(detail, retry_after_s=1)

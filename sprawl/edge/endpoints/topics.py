@@ -213,7 +213,7 @@ def endpoints() -> Iterator[Endpoint]:
             Parameter(
                 "leader_of",
                 integer(0, PARTITIONS_MAX - 1),
-                "Ask this partition's leader. Offsets of partitions with other leaders may lag.",
+                "Ask only this partition's leader. Other leaders' offsets may be stale or 0.",
             ),
         ),
         responses={200: responses.Topic},

@@ -58,6 +58,11 @@ async def get(call: Call) -> Response:
     # The engine has already routed the request by this parameter.
     integer(call.query, "leader_of", 0, 0, PARTITIONS_MAX - 1)
     found = find_topic(call.engine, call.path["topic"])
+    if "leader_of" in call.query and not call.engine.leads_topic(found["name"]):
+        call.warnings.append(
+            "offsets and counts of partitions with other leaders may be stale or 0"
+        )
+        return json_response(_details(found, call.view.cluster))
     return json_response(await _current_details(call, found))
 
 
