@@ -5,6 +5,7 @@ from aiokafka.record.default_records import DefaultRecordBatchBuilder
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
 from sprawl import _native
+from sprawl.cli.ctl.sub import message_row
 from sprawl.client import Client, Outgoing, sync
 from sprawl.client.encryption import Encryption
 from sprawl.client.keys import to_pem
@@ -44,6 +45,8 @@ async def test_binary_and_json_reads_report_null_headers(node):
             messages = [one async for one in client.read(name, partition=partition, follow=False)]
             assert [one.header_list for one in messages] == [[], HEADERS]
             assert messages[1].headers == {"null": "", "empty": ""}
+            printed = [message_row(one).get("header_list") for one in messages]
+            assert printed == [None, [["null", None], ["empty", ""], ["null", None]]]
 
 
 @pytest.mark.parametrize("codec", [_native, record_batch])

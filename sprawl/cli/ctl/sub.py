@@ -123,6 +123,11 @@ def message_row(message: Message) -> dict[str, object]:
             name.decode(errors="backslashreplace"): _header_value(value)
             for name, value in reversed(message.raw_headers)
         }
+    if message.null_headers or len(dict(message.raw_headers)) < len(message.raw_headers):
+        fields["header_list"] = [
+            [name.decode(errors="backslashreplace"), None if data is None else _header_value(data)]
+            for name, data in message.header_list
+        ]
     if message.content_type is not None:
         fields["content_type"] = message.content_type
     if isinstance(message, LeasedMessage):
