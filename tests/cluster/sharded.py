@@ -28,12 +28,13 @@ def start_sharded(
     return cluster
 
 
-def until_settled(cluster: Sequence[NodeProcess]) -> None:
+def until_settled(cluster: Sequence[NodeProcess], headers: dict | None = None) -> None:
     """Wait until exactly these nodes store slots, and all see the preferred leaders."""
     names = {node.name for node in cluster}
 
     def is_settled(node: NodeProcess) -> bool:
-        members = [m for m in ask(node, "/v1/cluster")["members"] if m["replicas"] or m["incoming"]]
+        listed = ask(node, "/v1/cluster", headers=headers)["members"]
+        members = [m for m in listed if m["replicas"] or m["incoming"]]
         if {m["node_id"] for m in members} != names or any(m["incoming"] for m in members):
             return False
         placed = tuple(PlacedNode(m["node_id"], m["zone"], m["host_label"]) for m in members)
