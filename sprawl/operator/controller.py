@@ -12,10 +12,11 @@ from typing import Any, Final
 
 import aiohttp
 import kopf
-from lightkube import ApiError, AsyncClient, KubeConfig
+from lightkube import ApiError, AsyncClient
 
 from sprawl.operator import clusters, entities
 from sprawl.operator.kube import Kube
+from sprawl.operator.login import api_client, watch_credentials
 from sprawl.operator.model import GROUP, VERSION, ReconcileError
 from sprawl.operator.status import Condition, report
 
@@ -97,7 +98,6 @@ async def run(
     kubeconfig: str | None, namespaces: Sequence[str], resync_s: float, liveness_url: str | None
 ) -> None:
     """Run until SIGTERM. Without ``kubeconfig``, use the pod's service account."""
-    config = KubeConfig.from_file(kubeconfig) if kubeconfig else KubeConfig.from_service_account()
     registry, settings = kopf.OperatorRegistry(), kopf.OperatorSettings()
     settings.posting.enabled = False
     # Scanning would need the right to watch all CRDs and namespaces.
@@ -105,9 +105,12 @@ async def run(
     # Load balancers drop idle watches silently.
     settings.watching.server_timeout = 200
     settings.watching.client_timeout = 220
-    login = kopf.login_with_kubeconfig if kubeconfig else kopf.login_with_service_account
-    kopf.on.login(registry=registry)(login)
-    async with aclosing(AsyncClient(config)) as client, aiohttp.ClientSession() as http:
+
+    @kopf.on.login(registry=registry)
+    def login(**arguments: Any) -> kopf.ConnectionInfo | None:
+        return watch_credentials(kubeconfig, **arguments)
+
+    async with aclosing(api_client(kubeconfig)) as client, aiohttp.ClientSession() as http:
         controller = _Controller(client, http, resync_s)
         for kind in _RECONCILERS:
             kopf.on.event(group=GROUP, version=VERSION, kind=kind, id=kind, registry=registry)(

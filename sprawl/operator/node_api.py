@@ -29,6 +29,8 @@ class NodeError(ReconcileError):
 def _trust(ca: bytes) -> ssl.SSLContext:
     context = ssl.create_default_context(cadata=ca.decode("ascii", "ignore") or None)
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    # Private CAs often lack the extensions that Python 3.13 requires by default.
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     return context
 
 

@@ -1,0 +1,39 @@
+"""Connect kopf and lightkube to the API server.
+
+Python 3.13 rejects certificates that lack certain extensions, such as those of older EKS clusters,
+which kubectl accepts. Only that check is disabled: the chain, dates and host name are verified.
+"""
+
+import ssl
+from dataclasses import asdict
+from typing import Any
+
+import httpx2
+import kopf
+from lightkube import AsyncClient, ConfigError, KubeConfig
+from lightkube.config.client_adapter import verify_cluster
+
+
+class _ConnectionInfo(kopf.ConnectionInfo):
+    def as_ssl_context(self) -> ssl.SSLContext:
+        context = super().as_ssl_context()
+        context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+        return context
+
+
+def watch_credentials(kubeconfig: str | None, **arguments: Any) -> kopf.ConnectionInfo | None:
+    """Return kopf's credentials. With ``kubeconfig``, $KUBECONFIG must name the same file."""
+    login = kopf.login_with_kubeconfig if kubeconfig else kopf.login_with_service_account
+    found = login(**arguments)
+    return _ConnectionInfo(**asdict(found)) if found else None
+
+
+def api_client(kubeconfig: str | None) -> AsyncClient:
+    """Return a client. Without ``kubeconfig``, it uses the pod's service account."""
+    source = KubeConfig.from_file(kubeconfig) if kubeconfig else KubeConfig.from_service_account()
+    config = source.get()
+    if config is None or config.user is None:
+        raise ConfigError("the current context has no user")
+    context = verify_cluster(config.cluster, config.user, config.abs_file)
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    return AsyncClient(config, transport=httpx2.AsyncHTTPTransport(verify=context))
