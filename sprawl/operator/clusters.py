@@ -22,7 +22,7 @@ from sprawl.operator.model import (
 )
 from sprawl.operator.node_api import NodeApi, NodeError
 from sprawl.operator.observer import by_ordinal, observe
-from sprawl.operator.planner import Action, Step, plan
+from sprawl.operator.planner import Action, Step, max_unavailable, plan
 from sprawl.operator.pod_template import pod_template
 from sprawl.operator.state import State
 from sprawl.operator.status import Condition, report, timestamp
@@ -40,6 +40,7 @@ async def reconcile(kube: Kube, http: aiohttp.ClientSession, resource: Json) -> 
     stateful_set = await _apply_resources(kube, cluster)
     nodes = await NodeApi.load(kube, http, cluster)
     state = await observe(kube, nodes, resource, stateful_set, pods)
+    await kube.apply(manifests.disruption_budget(cluster, max_unavailable(state)))
     step = plan(cluster, state)
     is_done = step.action is Action.NONE
     ready = Condition("Ready", is_done, step.action.value, step.message)
@@ -56,9 +57,11 @@ async def _annotate_zone(kube: Kube, pod: Json) -> None:
     if host and ZONE_ANNOTATION not in pod["metadata"].get("annotations", {}):
         node = await kube.get("Node", host)
         zone = node["metadata"].get("labels", {}).get(ZONE_LABEL, "") if node else ""
-        await _annotate(
-            kube, pod["metadata"]["name"], pod["metadata"]["uid"], {ZONE_ANNOTATION: zone}
-        )
+        annotations = {ZONE_ANNOTATION: zone}
+        if zone and pod["status"].get("phase") == "Running":
+            # The node started without its zone, which it reads only at startup.
+            annotations[RESTART_ANNOTATION] = "true"
+        await _annotate(kube, pod["metadata"]["name"], pod["metadata"]["uid"], annotations)
 
 
 async def _annotate(kube: Kube, pod_name: str, uid: str, annotations: Json) -> None:
@@ -66,8 +69,10 @@ async def _annotate(kube: Kube, pod_name: str, uid: str, annotations: Json) -> N
 
 
 async def _apply_resources(kube: Kube, cluster: Cluster, size: int | None = None) -> Json:
-    """Apply all owned resources and return the StatefulSet, whose size is kept by default."""
+    """Apply the StatefulSet and its dependencies, and return it. Its size is kept by default."""
     live = await kube.get("StatefulSet", cluster.name)
+    if live:
+        await _retain_volumes(kube, cluster, live)
     if size is None:
         size = live["spec"]["replicas"] if live else await _initial_size(kube, cluster)
     found = {name: await kube.secret(name) for name in credentials.input_names(cluster)}
@@ -77,10 +82,20 @@ async def _apply_resources(kube: Kube, cluster: Cluster, size: int | None = None
         *(manifests.secret(cluster, name, data) for name, data in secrets.items()),
         manifests.config_map(cluster, size, secrets[cluster.admin_secret].get("ca.crt")),
         *manifests.services(cluster),
-        manifests.disruption_budget(cluster),
     ):
         await kube.apply(manifest)
     return await kube.apply(manifests.stateful_set(cluster, size, template, live))
+
+
+async def _retain_volumes(kube: Kube, cluster: Cluster, stateful_set: Json) -> None:
+    """Apply a change to ``Retain`` first, so that an invalid Secret or template cannot block it."""
+    field = "persistentVolumeClaimRetentionPolicy"
+    if (
+        cluster.spec["storage"]["deletionPolicy"] == "Retain"
+        and stateful_set["metadata"].get("labels", {}).get(CLUSTER_LABEL) == cluster.name
+        and stateful_set["spec"].get(field, {}).get("whenDeleted") == "Delete"
+    ):
+        await kube.patch("StatefulSet", cluster.name, {"spec": {field: {"whenDeleted": "Retain"}}})
 
 
 async def _initial_size(kube: Kube, cluster: Cluster) -> int:

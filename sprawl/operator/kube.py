@@ -26,13 +26,21 @@ _KINDS: Final[dict[str, Any]] = {
 }
 
 
+def _revision(resource: Json) -> Json:
+    """Identify a version of a resource. If it has a generation, status updates do not count."""
+    metadata = resource["metadata"]
+    counter = "generation" if "generation" in metadata else "resourceVersion"
+    keys = (counter, "uid", "labels", "annotations", "ownerReferences")
+    return {key: metadata.get(key) for key in keys}
+
+
 class Kube:
     """Reads are never cached, so a decision always sees the previous one's writes."""
 
     def __init__(self, client: AsyncClient, namespace: str) -> None:
         self._client: Final = client
         self._namespace: Final = namespace
-        self._applied: Final[dict[tuple[str, str], tuple[Json, str]]] = {}
+        self._applied: Final[dict[tuple[str, str], tuple[Json, Json]]] = {}
 
     async def get(self, kind: str, name: str) -> Json | None:
         """Return a resource, or None if it does not exist."""
@@ -68,10 +76,10 @@ class Kube:
                     f"{kind} {name} exists and does not belong to this cluster; "
                     "delete it or choose another cluster name",
                 )
-            if self._applied.get((kind, name)) == (manifest, live["metadata"]["resourceVersion"]):
+            if self._applied.get((kind, name)) == (manifest, _revision(live)):
                 return live
         result = await self._patch(_KINDS[kind], name, manifest, PatchType.APPLY)
-        self._applied[kind, name] = manifest, result["metadata"]["resourceVersion"]
+        self._applied[kind, name] = manifest, _revision(result)
         return result
 
     async def patch(self, kind: str, name: str, changes: Json) -> Json:

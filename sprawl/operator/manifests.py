@@ -40,10 +40,10 @@ def services(cluster: Cluster) -> list[Json]:
     return [client, _owned(cluster, "v1", "Service", cluster.peer_service, spec=headless)]
 
 
-def disruption_budget(cluster: Cluster) -> Json:
-    """Return a budget that allows one pod to be down, including during the operator's restarts."""
+def disruption_budget(cluster: Cluster, max_unavailable: int) -> Json:
+    """Return the disruption budget, which also applies to the operator's restarts."""
     spec = {
-        "maxUnavailable": 1,
+        "maxUnavailable": max_unavailable,
         "selector": {"matchLabels": cluster.selector},
         "unhealthyPodEvictionPolicy": "AlwaysAllow",
     }

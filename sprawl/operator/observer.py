@@ -69,6 +69,8 @@ def _pod(ordinal: int, pod: Json, revision: str | None, node_id: str) -> Pod:
         container.get("state", {}).get("waiting", {}).get("reason")
         for container in (*status.get("initContainerStatuses", []), *containers)
     ]
+    if is_deleted(pod):
+        faults = ["Terminating"]
     return Pod(
         ordinal=ordinal,
         uid=metadata["uid"],

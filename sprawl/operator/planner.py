@@ -15,6 +15,8 @@ from sprawl.operator.state import Removal, State
 
 # Nodes need this long to report a follower as lagging.
 _STABLE_S: Final = 6
+# A running node also fails its readiness probe during an election or a short overload.
+_UNREADY_S: Final = 60
 # Disk and bucket problems do not block a rollout, which may be their remedy.
 _REPLICATION_PROBLEMS: Final = frozenset(
     {
@@ -87,6 +89,12 @@ def plan(cluster: Cluster, state: State) -> Step:
     return Step(Action.NONE, "all pods are up to date and replication is healthy")
 
 
+def max_unavailable(state: State) -> int:
+    """Return the disruption budget. It is 0 during recovery, as a ready pod may still lag."""
+    has_new_pod = any(pod.is_ready and pod.ready_s < _STABLE_S for pod in state.pods.values())
+    return 0 if has_new_pod or state.problems & _REPLICATION_PROBLEMS else 1
+
+
 def _await_pods(cluster: Cluster, state: State, count: int) -> Step | None:
     for ordinal in range(count):
         pod = state.pods.get(ordinal)
@@ -124,6 +132,8 @@ def _repair_pod(cluster: Cluster, state: State) -> Step | None:
             return Step(Action.RECREATE_POD, f"recreating {name} with a new volume", pod.ordinal)
         if claim and claim.is_lost and state.is_available:
             return Step(Action.DELETE_CLAIM, f"the volume of {name} is lost", pod.ordinal)
+        if pod.is_running and pod.ready_s < _UNREADY_S:
+            continue
         # While an updated pod is down, the template may be bad and must not spread.
         may_update = not updated or (needs_quorum and not pod.is_running)
         if pod.is_outdated and may_update and len(state.pods) >= state.size:

@@ -3,7 +3,14 @@
 from typing import Final
 
 from sprawl.operator.credentials import CLOUD_KEYS
-from sprawl.operator.model import GROUP, ZONE_ANNOTATION, ZONE_LABEL, Cluster, Json
+from sprawl.operator.model import (
+    GROUP,
+    RESTART_ANNOTATION,
+    ZONE_ANNOTATION,
+    ZONE_LABEL,
+    Cluster,
+    Json,
+)
 
 _USER_ID: Final = 10001
 _DATA: Final = "/data"
@@ -48,7 +55,7 @@ def pod_template(cluster: Cluster, cloud_digest: str) -> Json:
     return {
         "metadata": {
             "labels": pod.get("labels", {}) | cluster.labels,
-            "annotations": pod.get("annotations", {}) | {f"{GROUP}/cloud-keys": cloud_digest},
+            "annotations": _annotations(pod, cloud_digest),
         },
         "spec": {
             **{key: pod[key] for key in _SCHEDULING if key in pod},
@@ -92,6 +99,14 @@ def pod_template(cluster: Cluster, cloud_digest: str) -> Json:
             ],
         },
     }
+
+
+def _annotations(pod: Json, cloud_digest: str) -> Json:
+    annotations: Json = pod.get("annotations", {}) | {f"{GROUP}/cloud-keys": cloud_digest}
+    if RESTART_ANNOTATION in annotations:
+        # Otherwise, every new pod would request another restart.
+        annotations[f"{GROUP}/restarted"] = annotations.pop(RESTART_ANNOTATION)
+    return annotations
 
 
 def _host_anti_affinity(cluster: Cluster) -> Json:

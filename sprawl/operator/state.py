@@ -28,7 +28,8 @@ class Pod:
     """A pod and its node.
 
     ``view`` is None unless the pod is ready and its node responded; ``fault`` may say why.
-    Without a view, ``node_id`` is the last one that was seen, if any.
+    Without a view, ``node_id`` is the last one that was seen, if any. ``ready_s`` is the time
+    since ``is_ready`` last changed.
     """
 
     ordinal: int

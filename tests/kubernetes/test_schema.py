@@ -21,6 +21,7 @@ pytestmark = [pytest.mark.long, pytest.mark.needs("kubernetes"), pytest.mark.tim
         ("cloud.secretName", {"cloud": {"endpoint": "127.0.0.1:1", "bucket": "data"}}),
         ("tls.secretName", {"tls": {"enabled": False, "secretName": "mine"}}),
         ("env[0].name", {"env": [{"name": "SPRAWL_NODE_ID", "value": "a"}]}),
+        ("env[0].name", {"env": [{"name": "SPRAWL_PROCESSES", "value": "2"}]}),
         ("ports", {"ports": {"http": 8081}}),
     ],
 )

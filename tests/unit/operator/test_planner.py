@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from sprawl.operator.model import Cluster
-from sprawl.operator.planner import Action, plan
+from sprawl.operator.planner import Action, max_unavailable, plan
 from sprawl.operator.state import Claim, Member, Pod, Removal, State, View
 
 _DOWN = {"is_ready": False, "is_running": False, "view": None}
@@ -51,6 +51,19 @@ def test_bad_template_does_not_spread_to_a_pod_that_crashes():
         state = with_pod(state, ordinal, **_DOWN)
         assert step(state).action is Action.WAIT
     assert step(with_pod(state, 2, is_running=True)).action is Action.RECREATE_POD
+
+
+def test_running_pod_is_not_evicted_for_a_short_readiness_failure():
+    state = with_pod(healthy(3, is_outdated=True), 1, is_ready=False, view=None, ready_s=5)
+    assert step(state).action is Action.WAIT
+    assert step(with_pod(state, 1, ready_s=61)).action is Action.RECREATE_POD
+    assert step(with_pod(state, 1, is_running=False)).action is Action.RECREATE_POD
+
+
+def test_host_drain_waits_until_a_restarted_pod_has_caught_up():
+    assert max_unavailable(with_pod(healthy(3), 0, ready_s=1)) == 0
+    assert max_unavailable(healthy(3, problems=frozenset({"replica_lagging"}))) == 0
+    assert max_unavailable(healthy(3, problems=frozenset({"disk_nearly_full"}))) == 1
 
 
 def test_dead_member_is_kept_while_any_volume_might_hold_it():

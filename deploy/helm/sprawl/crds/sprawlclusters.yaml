@@ -178,8 +178,8 @@ spec:
                         maxLength: 128
                         x-kubernetes-validations:
                           - rule: >-
-                              !self.matches('^SPRAWL_(NODE_ID|DATA_DIR|AUTH_FILE|TLS_(CERT|KEY)|CLUSTER_.*)$') &&
-                              !self.matches('^SPRAWL_(BIND|ADVERTISE|HTTP|HEALTH|KAFKA)_(ADDR|PORT)$') &&
+                              !self.matches('^SPRAWL_(NODE_ID|PROCESSES|HTTP_PORT|DATA_DIR|AUTH_FILE|TLS_(CERT|KEY)|CLUSTER_.*)$') &&
+                              !self.matches('^SPRAWL_(BIND|ADVERTISE|HEALTH|KAFKA)_(ADDR|PORT)$') &&
                               !self.matches('^SPRAWL_STORAGE_(DISK_)?PATH$')
                             message: is managed by the operator
                       value: { type: string }

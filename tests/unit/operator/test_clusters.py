@@ -1,0 +1,75 @@
+"""Writes to a mock Kubernetes API."""
+
+import asyncio
+from unittest.mock import AsyncMock
+
+import pytest
+from lightkube.resources.policy_v1 import PodDisruptionBudget
+
+from sprawl.operator.clusters import reconcile
+from sprawl.operator.kube import Kube
+from sprawl.operator.manifests import disruption_budget
+from sprawl.operator.model import RESTART_ANNOTATION, ZONE_LABEL, Cluster, ReconcileError
+from sprawl.operator.pod_template import pod_template
+
+_SPEC = {
+    "image": "sprawl",
+    "imagePullPolicy": "Never",
+    "resources": {},
+    "replicas": 3,
+    "storage": {"deletionPolicy": "Retain"},
+    "ports": {"http": 8080, "health": 8081, "peer": 7946},
+    "tls": {"enabled": False},
+    "kafka": {"enabled": False},
+    "authentication": {"enabled": True, "secretName": "missing"},
+    "pod": {"annotations": {RESTART_ANNOTATION: "true"}},
+}
+_METADATA = {"name": "c", "namespace": "default", "uid": "uid"}
+_CLUSTER = Cluster(**_METADATA, spec=_SPEC)
+
+
+def patches_while_paused(resources, pods=()):
+    kube = AsyncMock(Kube)
+    kube.get.side_effect = lambda kind, _: resources.get(kind)
+    kube.select.return_value, kube.secret.return_value = pods, {}
+    with pytest.raises(ReconcileError, match="Secret missing"):
+        asyncio.run(reconcile(kube, None, {"metadata": _METADATA, "spec": _SPEC}))
+    return [call.args[2] for call in kube.patch.call_args_list]
+
+
+def test_missing_secret_does_not_block_a_change_to_retain():
+    field = "persistentVolumeClaimRetentionPolicy"
+    foreign = {"metadata": {}, "spec": {"replicas": 3, field: {"whenDeleted": "Delete"}}}
+    owned = foreign | {"metadata": {"labels": _CLUSTER.labels}}
+    assert patches_while_paused({"StatefulSet": foreign}) == []
+    [patch] = patches_while_paused({"StatefulSet": owned})
+    assert patch == {"spec": {field: {"whenDeleted": "Retain"}}}
+
+
+@pytest.mark.parametrize(
+    ("phase", "zone", "restarts"),
+    [("Running", "a", True), ("Pending", "a", False), ("Running", "", False)],
+)
+def test_node_that_started_without_its_zone_is_restarted(phase, zone, restarts):
+    pod = {
+        "metadata": {"name": "c-0", "uid": "1"},
+        "spec": {"nodeName": "host"},
+        "status": {"phase": phase},
+    }
+    [patch] = patches_while_paused({"Node": {"metadata": {"labels": {ZONE_LABEL: zone}}}}, [pod])
+    assert (RESTART_ANNOTATION in patch["metadata"]["annotations"]) == restarts
+
+
+def test_new_pod_does_not_inherit_a_restart_request():
+    assert RESTART_ANNOTATION not in pod_template(_CLUSTER, "")["metadata"]["annotations"]
+
+
+def test_resource_is_reapplied_after_a_spec_change_but_not_a_status_change():
+    client, manifest = AsyncMock(), disruption_budget(_CLUSTER, 1)
+    kube = Kube(client, "default")
+    for version, generation, writes in (("1", 1, 1), ("2", 1, 1), ("3", 2, 2)):
+        metadata = manifest["metadata"] | {"resourceVersion": version, "generation": generation}
+        live = PodDisruptionBudget.from_dict({"metadata": metadata})
+        client.get.return_value = client.patch.return_value = live
+        asyncio.run(kube.apply(manifest))
+        assert client.patch.call_count == writes
