@@ -6,6 +6,7 @@ the slot's history.
 
 import asyncio
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
 from typing import Annotated, Final, NamedTuple, Protocol, TypeVar
 
 import msgspec
@@ -80,6 +81,10 @@ class _Stream(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=3
     end: Count
 
 
+class _PauseRepairs(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=4):
+    pass
+
+
 class CopyStatus(msgspec.Struct, array_like=True):
     """Bitmaps of a node's ``intact`` replicas and ``pruned`` slots, and its committed ends."""
 
@@ -128,7 +133,7 @@ def _layout_of(state: ClusterState) -> Layout:
     )
 
 
-_Request = _GetStatus | _Batches | _Stream
+_Request = _GetStatus | _Batches | _Stream | _PauseRepairs
 _decoder: Final = msgspec.msgpack.Decoder(_Request)
 
 
@@ -185,6 +190,8 @@ class SlotCopies:
         self._has_booted: Final = has_booted
         self._is_sound: Final = is_sound
         self._installing: Final = installing
+        self.pause_repairs: Callable[[], None] = lambda: None
+        """Called before the removal of a member can leave this node with the only copy."""
         self._cached: tuple[object, Layout] | None = None
         # Nothing is pruned any more, so these peers need not be asked again.
         self._unpruned_peers: Final[set[str]] = set()
@@ -229,6 +236,21 @@ class SlotCopies:
             else:
                 self._unpruned_peers.add(name)
         return slots
+
+    async def prepare_removal(self, node_id: str) -> int:
+        """Like ``count_sole_copies``, but no repair discards a last copy soon after a result of 0."""
+        count, layout = await self.count_sole_copies(node_id), self.layout()
+        if count or layout is None:
+            return count
+        pairs = {one for one in layout.replicas.values() if len(one) == 2 and node_id in one}
+        for name in sorted(set[str]().union(*pairs) - {node_id}):
+            if name == self._me:
+                self.pause_repairs()
+            else:
+                # The other checks reject a removal that depends on an unreachable node.
+                with suppress(SprawlError):
+                    await self._call(name, _PauseRepairs(), bool)
+        return await self.count_sole_copies(node_id) if pairs else 0
 
     async def count_sole_copies(self, node_id: str) -> int:
         """Count the slots whose full history no responding node would have without ``node_id``.
@@ -311,6 +333,9 @@ class SlotCopies:
         result: object
         if isinstance(request, _GetStatus):
             result = self._local_status()
+        elif isinstance(request, _PauseRepairs):
+            self.pause_repairs()
+            result = True
         elif isinstance(request, _Stream):
             place = request.slot, request.first, request.end
             result = Absence.LACKING if self._log is None else await self._log.serve_entries(*place)

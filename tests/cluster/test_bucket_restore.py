@@ -166,3 +166,27 @@ def test_node_and_cli_work_with_a_role_and_the_minimal_policy(nodes, tmp_path, m
         assert restored(settings, node.directory, node.bind_port)["metadata"]
         node.start()
         assert payloads(node, "a") == ["kept"]
+
+
+@pytest.mark.long
+def test_nodes_that_join_after_a_restore_take_over_its_data(nodes, tmp_path):
+    objects = tmp_path / "objects"
+    node = nodes.start("first", **settings_of(objects))
+    call(node, "PUT", "topics/empty", partitions=1)
+    assert publish(node, "a", "old").is_success
+    call(node, "PUT", "subscriptions/work", topics=["a"], **{"from": "earliest"})
+    move(node, objects, 1)
+    assert node.stop() == 0
+
+    node = start_restored(nodes, "restored", objects)
+    ends = {name: partition(node, name)["high_offset"] for name in ("a", "empty")}
+    peers = [nodes.start(f"peer{n}", node, **settings_of(objects)) for n in range(2)]
+    until_all_vote([node, *peers])
+    until(lambda: all(m["replicas"] == 4_096 for m in ask(node, "/v1/cluster")["members"]))
+    assert node.stop() == 0
+    for name, end in ends.items():
+        assert retry_unavailable(lambda name=name: publish(peers[0], name, "new")).is_success
+        until(lambda name=name, end=end: partition(peers[0], name)["high_offset"] == end + 1)
+    assert payloads(peers[0], "a") == ["old", "new"]
+    page = call(peers[0], "POST", "subscriptions/work:pull", max=1, wait_s=10).json()
+    assert page["messages"][0]["payload"] == "old"

@@ -131,7 +131,7 @@ class Admin:
         """
         sole_count = 0
         if node_id in self._raft.state.members:
-            sole_count = await self._copies.count_sole_copies(node_id)
+            sole_count = await self._copies.prepare_removal(node_id)
         state, linked = self._raft.state, self._links.node_ids
         if is_forced and not (sole_count and state.leader_id is not None):
             await self._force_single_voter(node_id)

@@ -218,6 +218,8 @@ class Cluster:
             )
 
         # Requests from operators and peers.
+        if self._replication is not None:
+            self._copies.pause_repairs = self._replication.pause_repairs
         self._drainer: Final = Drainer(node.node_id, links, raft, self._quorum, self._replication)
         self.admin: Final = Admin(
             node.member,

@@ -395,6 +395,10 @@ class Replication:
         """The slots that were dropped for a snapshot or lost, and have not caught up since."""
         return self._replicator.snapshots.incomplete
 
+    def pause_repairs(self) -> None:
+        """Start no repair for a while, because its only source is about to be removed."""
+        self._replicator.snapshots.sources.pause_repairs()
+
     @property
     def has_partner(self) -> bool:
         """Whether this node is one of exactly two storage nodes, or is about to get a second."""

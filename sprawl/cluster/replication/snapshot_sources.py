@@ -1,6 +1,7 @@
 """Decides which slots need a snapshot, and which replica should send it."""
 
 from collections.abc import Collection, Iterable
+from typing import Final
 
 from sprawl import limits
 from sprawl._native import Replicas
@@ -8,6 +9,8 @@ from sprawl.cluster.replication.context import Context
 from sprawl.cluster.replication.local_assignments import SlotGroup
 from sprawl.cluster.replication.snapshot_state import Transfer
 from sprawl.log.snapshot_pages import Mode
+
+_REPAIR_PAUSE_TICKS: Final = round(60 / limits.REPLICA_TICK_S)
 
 
 class SnapshotSources:
@@ -22,6 +25,11 @@ class SnapshotSources:
         """Slots whose local copy awaits repair."""
         # The tick until which a (node, slot) is not asked again, and whether its copy is corrupt.
         self._rejections: dict[tuple[str, int], tuple[int, bool]] = {}
+        self._repair_tick = 0
+
+    def pause_repairs(self) -> None:
+        """Start no repair until a pending removal of a member has had time to commit."""
+        self._repair_tick = self._context.ticks + _REPAIR_PAUSE_TICKS
 
     def reject(self, node_id: str, slots: Iterable[int], *, is_corrupt: bool = False) -> None:
         """Avoid a node as the source of ``slots`` for a while."""
@@ -50,7 +58,7 @@ class SnapshotSources:
         for group in context.assignments.groups if self.required or self.corrupt else ():
             if group.leader not in (None, context.me):
                 found |= self.required.keys() & group.slots
-            if self.corrupt and self._may_repair(group):
+            if self.corrupt and context.ticks >= self._repair_tick and self._may_repair(group):
                 found |= self.corrupt & group.slots
         return found
 

@@ -110,7 +110,7 @@ async def test_briefly_lagging_node_counts_as_a_copy(
     "question",
     [
         [0],
-        [4],
+        [5],
         [1, 1],
         [3, SLOTS_COUNT, 0, 1],
         [2, [[9, 0, [-1]]]],
