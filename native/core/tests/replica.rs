@@ -327,20 +327,6 @@ impl Node {
         self.log.window_sealed(window.end_lsn);
     }
 
-    /// Syncs the log, seals as much as possible, and returns the end LSN of the last window.
-    fn settle(&mut self, now_ns: i64) -> u64 {
-        self.log.end_tick(now_ns);
-        while self.log.has_commit() {
-            self.commit();
-        }
-        let count = self.windows.len();
-        self.seal();
-        if self.windows.len() > count {
-            return self.settle(now_ns);
-        }
-        self.windows.last().map_or(0, |(_, end, _)| *end)
-    }
-
     /// Recovers from the windows, then replays the unindexed tail.
     fn restart(&mut self, seed: u64, now_ns: i64, was_clean: bool) {
         let sealed = self.windows.last().map_or(0, |(_, end, _)| *end);

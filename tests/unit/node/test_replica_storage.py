@@ -31,7 +31,7 @@ async def test_replica_with_little_memory_accepts_large_messages(tmp_path: Path,
     )
     first, second = Replicas(leader), Replicas(house.engine)
     unused = Mock()
-    storage = ReplicaStorage(house.engine, house.tier, unused, cloud=None, request_restart=unused)
+    storage = ReplicaStorage(house.engine, house.tier, unused, cloud=None)
     storage.use(Mock())
     table = SlotTable(["n"], [(0, 1, [0], 1)] * SLOTS_COUNT, 1)
     for engine in (leader, house.engine):

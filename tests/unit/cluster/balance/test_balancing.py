@@ -46,13 +46,13 @@ def test_manual_rebalance_returns_its_plan_and_executes_it_unless_dry() -> None:
     assert mover.moved == [(move.slots, move.target)]
 
 
-def test_nothing_moves_while_leadership_is_consolidated() -> None:
+def test_nothing_moves_while_balancing_is_not_allowed() -> None:
     mover = FakeMover(may_balance=False)
     balancing = _balancing(mover, 10_000)
     balancing.step()
     plan = balancing.rebalance(is_dry=False)
     assert (plan.moves, mover.moved) == ((), [])
-    assert plan.reason.startswith("one node has to lead all slots")
+    assert plan.reason.startswith("leadership cannot move now")
 
 
 def test_meter_reports_append_and_delivery_rates() -> None:

@@ -8,8 +8,10 @@ from sprawl.cluster.control.commands import (
     Barrier,
     BeginFailover,
     Boot,
+    ChangePlacement,
     Command,
     CreateCluster,
+    Decommission,
     Join,
     Leave,
     Mark,
@@ -57,6 +59,8 @@ COMMANDS: tuple[Command, ...] = (
     SetFeatureLevel(2),
     Mark("node-a", "draining"),
     Barrier(),
+    ChangePlacement((("node-a", 3),), ("node-b",)),
+    Decommission("node-a"),
 )
 FRAMES: tuple[Frame, ...] = (
     VoteRequest(5, 6, 4),
@@ -90,6 +94,11 @@ def test_commands_are_fixed() -> None:
         request = decode_request(bytes.fromhex(data))
         assert request is not None
         assert request.command == command
+
+
+def test_members_without_labels_still_decode() -> None:
+    requests = [decode_request(bytes.fromhex(data)) for data in GOLDEN["commands_without_labels"]]
+    assert tuple(request.command for request in requests) == COMMANDS[:3]
 
 
 def test_frames_are_fixed() -> None:

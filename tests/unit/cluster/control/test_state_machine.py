@@ -26,6 +26,7 @@ from sprawl.cluster.control.commands import (
 from sprawl.cluster.control.snapshot import decode_snapshot
 from sprawl.cluster.control.state_machine import DEFECT, Machine, Outcome, State, decode_state
 from sprawl.cluster.control.wire import ChangeCodec, decode_frame, encode_frame
+from sprawl.cluster.placement import PlacedNode
 from tests.unit.cluster.control.cluster import found, member, vote
 from tests.unit.cluster.control.transcript import transcript
 
@@ -149,9 +150,10 @@ def test_snapshot_contains_every_field() -> None:
     for key, command in enumerate((found("a"), Join(member("b")), SetFeatureLevel(1)), 1):
         assert _apply(machine, command, key).is_ok
     machine.state.feature_level = 7
+    machine.state.placement, machine.state.decommissioned = (PlacedNode("a", "z"),), ("b",)
     given = msgspec.structs.asdict(decode_state(machine.encode()))
     default = msgspec.structs.asdict(State())
-    assert len(given) == 8
+    assert len(given) == 10
     assert [name for name in given if given[name] == default[name]] == []
     copy = Machine()
     copy.restore(machine.encode())

@@ -200,7 +200,7 @@ def test_leader_cursor_is_valid_at_a_lagging_follower(pair: tuple[Node, Node]) -
     assert _goes_to(late, f"read=follower&from=cursor:{cursor}") == "a"
 
 
-def test_topic_leader_waits_for_a_remotely_led_partition_to_replicate() -> None:
+def test_read_of_one_partition_goes_to_its_leader() -> None:
     other = next(n for n in range(1, 100) if slot_of(TOPIC, n) != slot_of(TOPIC, 0))
     leads = {slot_of(TOPIC, other): 1}
     first, second = Node("a", leads), Node("b", leads)
@@ -208,20 +208,7 @@ def test_topic_leader_waits_for_a_remotely_led_partition_to_replicate() -> None:
     first.engine.topic_put(TOPIC, {"partitions": other + 1})
     _replicate(first, second)
     second.publish("theirs", other)
-    waiting, hopeless = first.connect(), first.connect()
-    for connection, offset in ((waiting, 1), (hopeless, 2)):
-        step = connection.receive(_read(f"partition={other}&from=offset:{offset}"), NOW)
-        assert isinstance(step, tuple)
-        assert step[1] == AWAITS
-    _replicate(first, second)
-    assert _payloads(waiting.release(NOW + 1)) == []
-    refused = hopeless.release(NOW + SECOND)
-    assert isinstance(refused, bytes)
-    assert b"offset_out_of_range" in refused
-    # The next read on the same connection waits just as long.
-    again = hopeless.receive(_read(f"partition={other}&from=offset:2"), NOW + 2 * SECOND)
-    assert isinstance(again, tuple)
-    assert again[1] == AWAITS
+    assert _goes_to(first, f"partition={other}&from=offset:1") == "b"
 
 
 def test_replica_forwards_reads_it_cannot_serve_to_the_leader() -> None:

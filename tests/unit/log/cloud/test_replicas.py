@@ -155,9 +155,7 @@ async def test_node_with_a_different_bucket_cannot_become_a_replica(
 
 def _held(house: House, cloud: CloudTier | None) -> ReplicaStorage:
     unused = Mock()
-    return ReplicaStorage(
-        house.engine, house.tier, unused, cloud=cloud, request_restart=lambda _: None
-    )
+    return ReplicaStorage(house.engine, house.tier, unused, cloud=cloud)
 
 
 @pytest.mark.parametrize("state", [{}, {BINDING_STATE: bytes(32)}, {CLUSTER_STATE: bytes(16)}])
