@@ -80,7 +80,7 @@ class Elections:
             if not self._proposals.is_pending:
                 self.depose(context.me)
             return
-        if context.assignments.vacancies and context.is_participating:
+        if context.assignments.vacancies and context.is_participating and context.raft_leader:
             self._report_positions()
         self._decide()
 
@@ -95,7 +95,7 @@ class Elections:
         incomplete = frozenset(self._log.doubtful())
         positions = [
             LogPosition(slot, epoch, last_epoch, end, slot in incomplete)
-            for slot, epoch, last_epoch, end, synced, _ in self._log.positions()
+            for slot, epoch, last_epoch, end, synced, _ in self._log.positions(list(epochs))
             if (synced == end or slot in context.installing) and epoch == epochs.get(slot)
         ]
         if witnessed := context.witnessed:
