@@ -4,7 +4,7 @@ import asyncio
 import logging
 from typing import Final
 
-from sprawl.cluster.slot_copies import SlotCopies, StoredLog
+from sprawl.cluster.slot_copies import Layout, SlotCopies, StoredLog
 from sprawl.errors import Unavailable
 from sprawl.limits import SURPLUS_CHECK_S
 from sprawl.model import ALL_SLOTS
@@ -12,6 +12,8 @@ from sprawl.model import ALL_SLOTS
 _log: Final = logging.getLogger("sprawl.cluster")
 # A drop reads every index and suspends retention, so it may take only a fifth of the time.
 _PAUSE_FACTOR: Final = 4
+# A scan takes milliseconds. After one that found nothing, this many are skipped unless slots move.
+_SKIPPED_SCANS_MAX: Final = 15
 
 _Surplus = dict[int, tuple[int, frozenset[str]]]
 """The local end sequence and the assigned replicas of each surplus slot."""
@@ -23,6 +25,9 @@ class SurplusSlots:
     def __init__(self, copies: SlotCopies, log: StoredLog) -> None:
         self._copies: Final = copies
         self._log: Final = log
+        # The layout and the kept slots at the last scan, if it found nothing.
+        self._clean: tuple[Layout, int] | None = None
+        self._skipped_scans = 0
 
     async def run(self) -> None:
         """Check periodically until cancelled."""
@@ -38,7 +43,8 @@ class SurplusSlots:
 
     async def round(self) -> None:
         """Drop the surplus slots that all their replicas confirm. Raises Unavailable."""
-        surplus = self._find()
+        if not (surplus := self._find()):
+            return
         statuses = await self._copies.fetch_statuses(
             {name for _, replicas in surplus.values() for name in replicas}
         )
@@ -60,8 +66,13 @@ class SurplusSlots:
         if layout is None or layout.stored == ALL_SLOTS or not layout.is_placed:
             return {}
         kept = layout.stored | self._copies.incomplete()
-        return {
+        if self._clean == (layout, kept) and self._skipped_scans < _SKIPPED_SCANS_MAX:
+            self._skipped_scans += 1
+            return {}
+        surplus = {
             slot: (end, layout.replicas[slot])
             for slot, end in self._log.kept_ends().items()
             if end and not kept >> slot & 1
         }
+        self._clean, self._skipped_scans = None if surplus else (layout, kept), 0
+        return surplus

@@ -91,6 +91,7 @@ class Links:
         on_unresponsive: Callable[[], None] = lambda: None,
     ) -> None:
         self.traffic_bytes = 0
+        self._heartbeat_due: Final = asyncio.Event()
         # Set while this node may be partitioned; silent peers then time out sooner.
         self.is_leaderless = False
         self._identity = identity
@@ -249,6 +250,10 @@ class Links:
         """
         connection = self._links.get(node_id)
         return connection is not None and connection.send(channel, body)
+
+    async def before_heartbeat(self) -> None:
+        """Wait until just before the next pings, so that periodic requests share their records."""
+        await self._heartbeat_due.wait()
 
     def flush(self, node_id: str) -> None:
         """Write a peer's queued frames now instead of at the end of this event loop iteration."""
@@ -539,6 +544,9 @@ class Links:
     async def _run_heartbeats(self) -> None:
         while True:
             await asyncio.sleep(LINK_HEARTBEAT_S)
+            self._heartbeat_due.set()
+            self._heartbeat_due.clear()
+            await asyncio.sleep(0)
             self.heartbeat()
 
     def _log_failure(self, host: str, error: SprawlError) -> None:

@@ -482,6 +482,7 @@ class Cluster:
     async def _monitor_peers(self) -> None:
         while True:
             await asyncio.sleep(_POLL_INTERVAL_S)
+            await self._links.before_heartbeat()
             loads = await self._monitor.poll(self._links)
             if self._monitor.update(loads):
                 self._refresh()

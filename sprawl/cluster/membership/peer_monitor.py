@@ -83,18 +83,20 @@ class PeerMonitor:
             # Skip a peer whose link has just closed or has no credit.
             with suppress(ConnectionFailed, Unavailable):
                 requests[links.call(node_id, Channel.TABLE, LOAD_REQUEST, _TIMEOUT_S)] = node_id
-        pending = set(requests)
+
+        def record(response: asyncio.Future[bytes]) -> None:
+            if not response.cancelled():
+                with suppress(SprawlError):
+                    load, trip_ns = decode_load(response.result()), self._now_ns() - began_ns
+                    loads[requests[response]] = _with_timing(load, began_ns, trip_ns)
+
+        for response in requests:
+            response.add_done_callback(record)
         try:
-            while pending:
-                done, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
-                trip_ns = self._now_ns() - began_ns
-                for response in done:
-                    with suppress(SprawlError):
-                        loads[requests[response]] = _with_timing(
-                            decode_load(response.result()), began_ns, trip_ns
-                        )
+            if requests:
+                await asyncio.wait(requests)
         finally:
-            for response in pending:
+            for response in requests:
                 response.cancel()
         for node_id, rates in self._rates().items():
             if node_id in loads:

@@ -49,6 +49,8 @@ class PreferredLeaders:
             return
         wanted: dict[str, list[int]] = {}
         for group, target, slots in assignments.led_by_target:
+            if target[:1] == (context.me,):
+                continue
             options = [name for name in target if name in fit and name in group.replicas]
             if not options:
                 continue
