@@ -24,7 +24,7 @@ from bench.scaling.nodes import Cluster, Shape, cpu_s
 from bench.scaling.quota import cpu_quota
 
 ROUNDS = 3
-ROUND_S = 2.0
+ROUND_S = 3.0
 IDLE_S = 2.0
 KILLS = 5
 BATCHES = "--connections 4 --pipeline 4 --form binary --batch 100"

@@ -4,6 +4,7 @@ import json
 import subprocess
 import time
 from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from statistics import fmean
 from typing import NamedTuple
@@ -11,9 +12,10 @@ from typing import NamedTuple
 from bench.peers.measure import Invalid, Sample, check, load_command
 from bench.peers.process import on_core
 from bench.scaling.nodes import CORES, Cluster, cpu_s
-from bench.scaling.quota import Quota
+from bench.scaling.quota import Quota, throttled_shares
 
 MESSAGE_BYTES = 1_024
+WARMUP_S = 0.5
 # The most constrained node must reach its quota in this share of the periods.
 THROTTLED_MIN = 0.7
 # The generators together may use this much of a core.
@@ -42,8 +44,12 @@ class Run:
     def measure(self, seconds: float, quotas: Sequence[Quota]) -> dict[str, float]:
         """Run one round, and return its rate and CPU use."""
         pids, began_s = self._cluster.pids, time.monotonic()
-        before_s, periods = sum(map(cpu_s, pids)), [quota.periods() for quota in quotas]
-        reports = self._publish(seconds)
+        before_s = sum(map(cpu_s, pids))
+        with ThreadPoolExecutor(1) as pool:
+            load = pool.submit(self._publish, seconds)
+            time.sleep(WARMUP_S)
+            shares = throttled_shares(quotas, seconds)
+            reports = load.result()
         elapsed_s, count = time.monotonic() - began_s, sum(report["total"] for report in reports)
         self._acknowledged += count
         sample = {
@@ -51,9 +57,7 @@ class Run:
             "cpu_us": (sum(map(cpu_s, pids)) - before_s) * 1e6 / count,
             "client_cores": sum(report["generator_cpu_s"] for report in reports) / elapsed_s,
         }
-        if quotas:
-            pairs = zip(periods, (quota.periods() for quota in quotas), strict=True)
-            shares = [(new[1] - old[1]) / (new[0] - old[0]) for old, new in pairs]
+        if shares:
             sample |= {"throttled_max": max(shares), "throttled_mean": fmean(shares)}
         return sample
 

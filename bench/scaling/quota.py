@@ -1,7 +1,8 @@
 """Limit the CPU time of processes with temporary cgroups (Linux, v1 or v2, usually as root)."""
 
 import os
-from collections.abc import Iterator
+import time
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
@@ -20,6 +21,14 @@ class Quota:
         """Return the number of elapsed periods, and of those in which the limit was reached."""
         stats = dict(line.split() for line in (self._path / "cpu.stat").read_text().splitlines())
         return int(stats["nr_periods"]), int(stats["nr_throttled"])
+
+
+def throttled_shares(quotas: Sequence[Quota], seconds: float) -> list[float]:
+    """Wait, and return the share of that time's periods in which each quota was used up."""
+    before = [quota.periods() for quota in quotas]
+    time.sleep(seconds)
+    pairs = zip(before, (quota.periods() for quota in quotas), strict=True)
+    return [(new[1] - old[1]) / max(new[0] - old[0], 1) for old, new in pairs]
 
 
 def locate(memberships: str, root: Path = Path("/sys/fs/cgroup")) -> tuple[Path, Path]:
