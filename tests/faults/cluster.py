@@ -1,7 +1,7 @@
 """Fault test harness for a cluster with one network namespace per node.
 
 Each node has its own clients, which can reach it during any partition. ``check_history`` audits the files
-of a majority, then reads every partition through every node, and again without the leader. A
+of a majority, then reads every partition through every node, and again without its leader. A
 history fails if a slot changed leader but its publishes show only one epoch.
 """
 
@@ -20,13 +20,14 @@ from typing import Any, Final, Self
 import httpx
 
 from sprawl._native import topic_id_parse
+from tests.cluster.sharded import until_settled
 from tests.faults.administration import CHANGES
 from tests.faults.administrators import Administrators
 from tests.faults.bucket import moved_offsets, settings_of
 from tests.faults.checker import EPOCHS, Report, check
 from tests.faults.files import Ranges, held_offsets
 from tests.faults.harness import FORM, note_result
-from tests.faults.history import History, now, read_records
+from tests.faults.history import History, Publish, now, read_records
 from tests.faults.node import NodeProcess
 from tests.faults.resumption import pauses_s
 from tests.faults.spaces import Network, Space
@@ -53,6 +54,7 @@ RESUMES_S: Final = 5
 ASIDE: Final = "aside"
 _AGES: Final = ("SPRAWL_STORAGE_MEMORY_TO_DISK_AGE", "SPRAWL_STORAGE_DISK_TO_CLOUD_AGE")
 _DEATHS: Final = ("was declared dead", "is connected but does not respond to gossip")
+_TRANSFERRING: Final = ("transferring", "transferring-fast-janitor")
 _RETURN: Final = "responds to gossip again"
 
 
@@ -77,6 +79,8 @@ class Cluster:
         self.nodes: Final[list[NodeProcess]] = []
         for name, directory in zip(names, directories, strict=True):
             self.nodes.append(self._make(folder, name, directory, program, planted))
+        # Members that are not expected to store slots.
+        self.decommissioned: Final[set[NodeProcess]] = set()
         self._workloads: Final[dict[str, Workload]] = {}
         self._administrators: Administrators | None = None
         self._topic_ids: Final[dict[str, int]] = {}
@@ -113,9 +117,13 @@ class Cluster:
         for node in self.nodes:
             node.settings.update(settings_of(objects) | at_once)
 
-    def begin(self, **plan: Any) -> None:
-        """Start the nodes, wait for replication and start the clients."""
-        self.start_all()
+    def begin(
+        self, nodes: Sequence[NodeProcess] = (), *, spreads_leaders: bool = True, **plan: Any
+    ) -> None:
+        """Start these nodes or all, wait until leadership is spread, and start all clients."""
+        self.start_all(nodes)
+        if spreads_leaders and self.program not in _TRANSFERRING:
+            until_settled(nodes or self.nodes)
         chosen = Plan(
             **{"level": LEVEL, "producers": 2, "pace_s": _PACE_S, "answer_s": _ANSWER_S, **plan},
             repeats=True,
@@ -175,6 +183,17 @@ class Cluster:
 
         self.wait_until(is_led)
         return next(node for node in self.nodes if node.node_id == min(found)[1])
+
+    def leaders(self, observer: NodeProcess | None = None) -> list[NodeProcess]:
+        """Wait until all of the workload's slots have leaders, and return those nodes."""
+        found: dict[int, str] = {}
+
+        def are_led() -> bool:
+            found.update(self._leaders(observer or self.coordinator()))
+            return found.keys() == set(self._places.values())
+
+        self.wait_until(are_led)
+        return [node for node in self.nodes if node.node_id in found.values()]
 
     def can_publish(self, nodes: Sequence[NodeProcess]) -> bool:
         """Return True if these nodes have a Raft quorum and a majority of a workload slot."""
@@ -256,11 +275,8 @@ class Cluster:
             if not node.is_running():
                 node.spawn()
         self.wait_until(lambda: all(node.is_ready() for node in chosen))
-        self.wait_until(lambda: all(self._is_replica(node) for node in chosen))
-
-    def wait_until_agreed(self) -> None:
-        """Wait until all slot tables match. This times out if the state machines have diverged."""
-        self.wait_until(lambda: len({str(self._slots(node)) for node in self.nodes}) == 1)
+        storing = [node for node in chosen if node not in self.decommissioned]
+        self.wait_until(lambda: all(self._is_replica(node) for node in storing))
 
     def wait_until(self, condition: Callable[[], bool]) -> None:
         """Wait until the condition holds."""
@@ -302,7 +318,7 @@ class Cluster:
 
     def note(self, row: str, title: str, report: Report, **figures: object) -> None:
         """Record the stats for a row of the fault matrix."""
-        if self.program in {"transferring", "transferring-fast-janitor"}:
+        if self.program in _TRANSFERRING:
             row, title = f"{row}-slots", f"{title}, while slots change their leaders"
         named = {name.replace("_", " "): figure for name, figure in figures.items()}
         named["acknowledged"] = report.figures[f"acknowledged at {LEVEL}"]
@@ -322,28 +338,34 @@ class Cluster:
         for workload in self._workloads.values():
             workload.stop()
 
-    def check_history(self, damage: Callable[[], None] | None = None) -> Report:
+    def check_history(self, damage: Callable[[], None] | None = None, copies: int = 2) -> Report:
         """Stop the clients, restart the nodes, read everything and check the history.
 
         ``damage`` modifies files while the nodes are down. Reported corruption gaps are then
-        allowed.
+        allowed. Every acknowledged message must be on at least ``copies`` disks.
         """
         self.rest()
         for node in self.nodes:
             node.kill()
-        self._audit()
+        self._audit(copies)
         if damage is not None:
             damage()
         self.start_all()
+        acked = {
+            (record.topic, record.partition, record.offset)
+            for record in read_records(self.history.path)
+            if isinstance(record, Publish) and record.outcome == "ok" and not record.ttl_s
+        }
         for node in self.nodes:
-            self._final_read(node)
+            self._final_read(node, acked)
         for (topic, partition), slot in self._places.items():
             self._workloads[_NAMES[0]].read_epochs(topic, partition, slot, _PATIENCE_S)
         # Reading from the next leader checks a second replica.
-        leader = self.coordinator()
-        leader.kill()
-        for node in self.others(leader):
-            self._final_read(node)
+        for leader in self.leaders():
+            self.start_all()
+            leader.kill()
+            for node in self.others(leader):
+                self._final_read(node, acked)
         if self._administrators is not None:
             self._administrators.final_read(self.others(leader)[0].url, _PATIENCE_S)
         report = check(read_records(self.history.path), allows_damage=damage is not None)
@@ -354,9 +376,11 @@ class Cluster:
         print("\n".join(report.lines()))  # noqa: T201
         return report
 
-    def _final_read(self, node: NodeProcess) -> None:
+    def _final_read(self, node: NodeProcess, acked: set[tuple[str, int, int]]) -> None:
         # A slot can be briefly leaderless.
-        self._workloads[node.name].final_read(_PATIENCE_S)
+        missing = sorted(acked - self._workloads[node.name].final_read(_PATIENCE_S))
+        # The checker merges all final reads, so one complete replica would hide the others.
+        assert not missing, f"lost-write: {node.name} omits {len(missing)}, such as {missing[:5]}"
 
     def _make_topics(self, plan: Plan) -> None:
         made = {"partitions": plan.partitions, "durability": LEVEL}
@@ -380,8 +404,8 @@ class Cluster:
                 self._places[topic, partition["partition"]] = partition["slot"]
         return True
 
-    def _audit(self) -> None:
-        """Record the offsets held by a majority of disks or by the bucket."""
+    def _audit(self, copies: int) -> None:
+        """Record the offsets held by ``copies`` disks or by the bucket."""
         held = [held_offsets(node.directory / "log") for node in self.nodes]
         if self._objects is not None:
             moved = moved_offsets(self._objects)
@@ -392,7 +416,7 @@ class Cluster:
         audit = {"op": "audit", "t_inv": ended, "t_ret": ended, "level": LEVEL}
         for topic, number in self._workloads[_NAMES[0]].plan.all_partitions():
             place = self._topic_ids[topic], number
-            ranges = held_by_two([one.get(place, []) for one in held])
+            ranges = held_by(copies, [one.get(place, []) for one in held])
             self.history.write(audit | {"topic": topic, "partition": number, "ranges": ranges})
 
     def _is_replica(self, node: NodeProcess) -> bool:
@@ -452,13 +476,13 @@ def assert_in_time(times_s: Sequence[float], bound_s: float) -> None:
     assert FORM == "test" or judged_s <= bound_s, times_s
 
 
-def held_by_two(replicas: Iterable[Ranges]) -> Ranges:
-    """Return the offset ranges held by at least two distinct replicas."""
+def held_by(copies: int, replicas: Iterable[Ranges]) -> Ranges:
+    """Return the offset ranges held by at least ``copies`` distinct replicas."""
     counts: Counter[int] = Counter()
     for ranges in replicas:
         counts.update({offset for first, end in ranges for offset in range(first, end)})
     found: Ranges = []
-    for offset in sorted(offset for offset, count in counts.items() if count > 1):
+    for offset in sorted(offset for offset, count in counts.items() if count >= copies):
         if found and found[-1][1] == offset:
             found[-1] = (found[-1][0], offset + 1)
         else:

@@ -32,8 +32,7 @@ from tests.faults.spaces import RESET, Space
 from tests.faults.volume import Volume
 from tests.needs import monotone_clock
 
-# While another node is offline, removal is rejected until its replicas are reassigned, which starts
-# a minute after it disconnects.
+# While another node is offline, removal is rejected until its replicas are reassigned.
 _REMOVAL_S: Final = 180
 _STRACE_END_S: Final = 15
 _PAGE_BYTES: Final = 4_096

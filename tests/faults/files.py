@@ -25,6 +25,8 @@ _RECORD: Final = struct.Struct("<QQQII")
 _LOG_BYTES: Final = 1
 _THIN: Final = 3
 _CLIENTS_BATCH: Final = 1
+_FLOOR: Final = b"floor:"
+_COUNTER: Final = struct.Struct("<8xQ")
 
 _META: Final = struct.Struct("<II8x8x40xQ40xQ8xQ")
 _META_MAGIC: Final = 0xBEEFC0DE
@@ -43,17 +45,33 @@ _JOURNAL_HEAD_BYTES: Final = 36
 
 
 def held_offsets(log: Path) -> dict[tuple[int, int], Ranges]:
-    """Return the offsets of complete entries, by partition."""
+    """Return the offsets of complete entries by partition, except those of dropped slots."""
     held: dict[tuple[int, int], Ranges] = defaultdict(list)
-    rest, end_lsn = b"", -1
+    rest, end_lsn, floors = b"", -1, _floors(log)
     for lsn, first, data in _pieces(log):
         # After a gap, a fragment may start in the middle of an entry.
-        rest = _take(rest + data if lsn == end_lsn else data[first:], held)
+        entries = rest + data if lsn == end_lsn else data[first:]
         end_lsn = lsn + len(data)
+        rest = _take(entries, end_lsn - len(entries), floors, held)
     return held
 
 
-def _take(data: bytes, held: dict[tuple[int, int], Ranges]) -> bytes:
+def _floors(log: Path) -> dict[int, int]:
+    """Return the position below which each dropped slot's entries are dead."""
+    with (
+        lmdb.open(str(log), readonly=True, lock=False, create=False, max_dbs=1) as store,
+        store.begin(db=store.open_db(b"state", create=False)) as txn,
+    ):
+        return {
+            int.from_bytes(key.removeprefix(_FLOOR), "big"): _COUNTER.unpack_from(value)[0]
+            for key, value in txn.cursor()
+            if key.startswith(_FLOOR)
+        }
+
+
+def _take(
+    data: bytes, lsn: int, floors: dict[int, int], held: dict[tuple[int, int], Ranges]
+) -> bytes:
     """Record the complete entries and return the remaining bytes."""
     at = 0
     while len(data) >= at + envelope.LENGTH:
@@ -61,8 +79,9 @@ def _take(data: bytes, held: dict[tuple[int, int], Ranges]) -> bytes:
         if len(data) < at + length:
             break
         head, batch = envelope.check(data[at : at + length])
+        is_live = lsn + at >= floors.get(head.slot, 0)
         at += length
-        if head.kind == _CLIENTS_BATCH:
+        if is_live and head.kind == _CLIENTS_BATCH:
             first = int.from_bytes(batch[:8], "big")
             ranges, end = held[head.topic_id, head.partition], first + head.records_count
             if ranges and ranges[-1][1] == first:

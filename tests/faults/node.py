@@ -44,7 +44,7 @@ _PROGRAMS: Final = {
             "from tests.cluster.transferring_node import spread; raise SystemExit(spread())"
         ),
     ],
-    # Reassigns an offline node's replicas after two seconds instead of a minute.
+    # Reassigns an offline node's replicas after two seconds instead of five minutes.
     "fast-reassign": [
         "-c",
         (
@@ -168,12 +168,8 @@ _PROGRAMS: Final = {
             "from sprawl.cli.node import main; raise SystemExit(main())"
         ),
     ],
-    # Emulate the previous and next versions.
+    # Advertises an earlier feature level.
     "former": ["-c", "from tests.faults.versions import former; raise SystemExit(former())"],
-    "following": [
-        "-c",
-        "from tests.faults.versions import following; raise SystemExit(following())",
-    ],
     # Delays, drops, duplicates and reorders gossip.
     "lossy-gossip": ["-m", "tests.faults.lossy_gossip_node"],
     # Crashes after an upload's manifest records are durable, before applying them.

@@ -1,7 +1,7 @@
 """Rows K2, P2, P3, N1, N4 and N5: crashes, partitions, pauses, removals and power failures.
 
-Three real nodes run in separate network namespaces. Every test runs both with a single leader and
-with continuous leadership transfers.
+Three real nodes run in separate network namespaces. Every test runs both with default leader
+spreading and with continuous leadership transfers.
 """
 
 import itertools
@@ -163,10 +163,10 @@ def test_leaders_and_whole_clusters_are_killed(cluster: Cluster) -> None:
     cluster.begin()
     cluster.administer()
     count = per_form(1, 3, 50)
-    for _ in range(count):
+    for number in range(count):
         cluster.wait_for(cluster.draw.randint(1, 2 * _ACKS))
-        leader, fault = cluster.coordinator(), Kill9(cluster.history)
-        with fault.active(leader):
+        leader = cluster.coordinator() if number % 2 else cluster.leader()
+        with Kill9(cluster.history).active(leader):
             cluster.wait_for(_ACKS, cluster.others(leader))
             cluster.start_all()
         cluster.wait_for(cluster.draw.randint(1, 2 * _ACKS))
@@ -275,7 +275,7 @@ def test_pauses_during_recovery_from_a_power_failure_lose_nothing(
         count = 25
         for _ in range(count):
             cluster.wait_for(cluster.draw.randint(1, 2 * _ACKS))
-            leader = cluster.coordinator()
+            leader = cluster.leader()
             others = cluster.others(leader)
             cut_all_power(cluster, volumes)
             for node in others:
@@ -308,7 +308,7 @@ def test_leadership_moves_when_the_leader_cannot_write(
         count = per_form(1, 2, 20)
         for _ in range(count):
             cluster.wait_for(_ACKS)
-            leader = cluster.coordinator()
+            leader = cluster.leader()
             with kind(cluster.history).active(volumes[leader.name]):
                 cluster.wait_for(_ACKS, cluster.others(leader))
         cluster.wait_for(_ACKS)
@@ -327,7 +327,9 @@ def test_leadership_moves_when_the_leader_disk_fills_gradually(tmp_path: Path, s
             cluster.begin(body_bytes=8_192)
             leader = cluster.nodes[0]
             with DiskFull(cluster.history, leave_bytes=12 << 20).active(volume):
-                cluster.wait_until(lambda: cluster.coordinator() is not leader)
+                cluster.wait_until(
+                    lambda: leader not in {cluster.coordinator(), *cluster.leaders()}
+                )
                 cluster.wait_for(_ACKS)
             cluster.judge("D1-filling", "the disk of the leader fills gradually", 1)
 

@@ -1,7 +1,6 @@
 """Rows N1, N4 and K2 on five nodes: partitions, crashes, removal and replacement.
 
-All five store recent messages, but each slot has three assigned replicas. With two nodes down, some
-slots stall and the rest stay available.
+Each slot has three replicas. With two nodes down, some slots stall and the rest stay available.
 """
 
 import shutil
@@ -38,8 +37,13 @@ Cuts = Sequence[tuple[NodeProcess, Sequence[NodeProcess]]]
 
 
 @pytest.fixture
-def five(tmp_path: Path, seed: int) -> Iterator[Cluster]:
-    with Cluster(tmp_path, [tmp_path / name for name in _NAMES], seed) as cluster:
+def program() -> str:
+    return "sprawl"
+
+
+@pytest.fixture
+def five(tmp_path: Path, seed: int, program: str) -> Iterator[Cluster]:
+    with Cluster(tmp_path, [tmp_path / name for name in _NAMES], seed, program) as cluster:
         # Keep the total load the same as with three nodes.
         cluster.begin(producers=1, readers=2, topics=1, pace_s=0.04)
         yield cluster
@@ -171,6 +175,7 @@ def test_four_of_five_resume_in_time_after_losing_a_leader(five: Cluster) -> Non
 
 @pytest.mark.K2
 @pytest.mark.N4
+@pytest.mark.parametrize("program", ["fast-reassign"])
 def test_concurrent_crashes_partitions_removal_and_replacement(five: Cluster) -> None:
     """Kill two nodes in turn. Then remove one while a second is killed and a third partitioned."""
     count = per_form(1, 1, 20)

@@ -84,9 +84,14 @@ def test_corruption_on_all_replicas_is_reported_and_the_rest_is_served(
         assert places.intersection(gap), f"{gap[0]} is sound"
     named = report.figures["removed, named by a gap"]
     assert named >= count
-    # From the leader at the time of the final read.
-    listed = tier(cluster.coordinator(), "disk")["damaged"]
-    assert sum(found["to"] - found["from"] for found in listed) >= count
+    # Each leader has found the corruption in its own partitions during the final read.
+    listed = {
+        (found["topic_id"], found["partition"], offset)
+        for node in filter(NodeProcess.is_running, cluster.nodes)
+        for found in tier(node, "disk")["damaged"]
+        for offset in range(found["from"], found["to"])
+    }
+    assert len(listed) >= count
     title = "the same bits flipped on three nodes, and others on two"
     cluster.note("B3", title, report, damaged_on_three=count, damaged_on_two=count, named=named)
 

@@ -11,6 +11,7 @@ import httpx
 import pytest
 
 from sprawl._native import slot_of
+from sprawl.cluster.placement import PlacedNode, placement_of
 from tests.faults.cluster import Cluster
 from tests.faults.consumers import Consumers
 from tests.faults.faults import Kill9
@@ -26,14 +27,16 @@ pytestmark = [
 
 KILLS: Final = per_form(1, 1, 30)
 TOPIC: Final = "faults-0"
-# Their slots are far apart and have three different leaders when leadership is spread.
+_NODE_IDS: Final = ("one", "three", "two")
+_TARGETS: Final = placement_of(tuple(PlacedNode(name, "", "") for name in _NODE_IDS)).targets
+# Their slots are far apart and have three different preferred leaders.
 NAMES: Final = [
     next(
         name
         for name in map("work-{}".format, range(1_000))
-        if slot_of(name, 0) % 3 == third and slot_of(name, 0) // 1_366 == third
+        if _TARGETS[slot_of(name, 0)][0] == node_id and slot_of(name, 0) // 1_366 == third
     )
-    for third in range(3)
+    for third, node_id in enumerate(_NODE_IDS)
 ]
 _LEASE_S: Final = 3
 # Acks required from each node between steps.
@@ -65,17 +68,11 @@ def _has_settled(consumers: Consumers, end: int) -> bool:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("program", ["spread", "transferring"][: per_form(1, 1, 2)])
+@pytest.mark.parametrize("program", ["sprawl", "transferring"][: per_form(1, 1, 2)])
 def test_subscriptions_of_all_leaders_lose_nothing_by_kill_9(cluster: Cluster) -> None:
-    is_calm = cluster.program == "spread"
-    if is_calm:
-        # Leadership is spread once. After that, only crashes move it.
-        for node in cluster.nodes[1:]:
-            node.program = "sprawl"
     cluster.begin(topics=1, partitions=1, readers=1, group="readers")
-    if is_calm:
+    if cluster.program == "sprawl":
         cluster.wait_until(lambda: len(set(_leaders(cluster))) == len(NAMES))
-        cluster.nodes[0].program = "sprawl"
     config = {"topics": [TOPIC], "from": "earliest", "hold_retention": True}
     with ExitStack() as stack:
         asking = []

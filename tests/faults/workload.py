@@ -179,8 +179,12 @@ class Workload:
             assert time.monotonic() < deadline, f"not in {timeout_s} s; answers {self._statuses}"
             time.sleep(0.005)
 
-    def final_read(self, patience_s: float = 0) -> None:
-        """Read every partition in full, retrying failed reads until the timeout."""
+    def final_read(self, patience_s: float = 0) -> set[tuple[str, int, int]]:
+        """Read every partition in full, retrying failed reads until the timeout.
+
+        Return the (topic, partition, offset) of each message that was read or reported in a gap.
+        """
+        covered = set[tuple[str, int, int]]()
         for topic, partition in self.plan.all_partitions():
             position, is_at_end = 0, False
             end_s = time.monotonic() + patience_s
@@ -195,7 +199,11 @@ class Workload:
                         continue
                     is_at_end = event["up_to_date"]
                     self._history.write(event | {"final": True})
+                    covered.update((topic, partition, entry[0]) for entry in event["seen"])
+                    for first, end, _ in event.get("gaps", ()):
+                        covered.update((topic, partition, at) for at in range(first, end))
                     end_s = time.monotonic() + patience_s
+        return covered
 
     def read_epochs(self, topic: str, partition: int, slot: int, patience_s: float) -> None:
         """Record the epochs of a partition's stored batches, retrying reads until the timeout."""
