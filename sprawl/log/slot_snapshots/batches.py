@@ -2,14 +2,14 @@
 
 import struct
 from bisect import bisect_left
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Final
 
 from sprawl._native import SlotSnapshots, entries_of_slots
 from sprawl.errors import LogDamaged
-from sprawl.limits import SNAPSHOT_PAGE_BYTES, SNAPSHOT_PAGE_ENTRIES_MAX
+from sprawl.limits import MIB, SNAPSHOT_PAGE_BYTES, SNAPSHOT_PAGE_ENTRIES_MAX
 from sprawl.log.store import Cleaned, LogStore, Pruned
 from sprawl.log.windows import IndexDamaged, Window, Windows
 
@@ -18,6 +18,9 @@ _PARTITIONS: Final = 1
 _MANIFESTS_ID: Final = 2
 # Concurrent transfers whose position in a window's index is cached.
 _CACHED_WINDOWS_COUNT: Final = 2
+# A page opens no further window after this many, or after this much of the log.
+_PAGE_WINDOWS_MAX: Final = 256
+_PAGE_SPAN_BYTES: Final = 64 * MIB
 
 _Indexed = tuple[int, int, int, int, int, int, int]
 """Relative LSN, length, slot, topic id, partition, base offset and record count."""
@@ -28,6 +31,8 @@ class Batches:
     """A page of entries, their partitions, and the slots whose entries could not be read."""
 
     next_lsn: int
+    size_bytes: int = 0
+    examined_count: int = 0
     entries: list[bytes] = field(default_factory=list)
     partitions: set[tuple[int, int]] = field(default_factory=set)
     corrupt: set[int] = field(default_factory=set)
@@ -45,20 +50,33 @@ class BatchReader:
         self._is_needed = is_needed
         self._indexed = lru_cache(_CACHED_WINDOWS_COUNT)(self._load_index)
 
-    def read(self, window: Window, slots: bytes, lsn: int) -> Batches:
-        """Read a page of a window from ``lsn``, for the bitmap ``slots``. Raises IndexDamaged."""
+    def read(self, windows: Sequence[Window], slots: bytes, lsn: int) -> Batches:
+        """Read a page from ``lsn``, for the bitmap ``slots``. Raises IndexDamaged.
+
+        A page spans windows, or a transfer could never overtake a source that seals small ones.
+        """
+        page = Batches(lsn)
+        for window in windows[:_PAGE_WINDOWS_MAX]:
+            self._extend(page, window, slots)
+            if page.next_lsn < window.end_lsn or page.next_lsn - lsn >= _PAGE_SPAN_BYTES:
+                break
+        return page
+
+    def _extend(self, page: Batches, window: Window, slots: bytes) -> None:
         indexed = self._indexed(window, slots)
-        at = bisect_left(indexed, (lsn - window.first_lsn,))
-        end = min(len(indexed), at + SNAPSHOT_PAGE_ENTRIES_MAX)
+        at = bisect_left(indexed, (page.next_lsn - window.first_lsn,))
+        end = min(len(indexed), at + SNAPSHOT_PAGE_ENTRIES_MAX - page.examined_count)
         live: list[_Indexed] = []
-        size = 0
-        while at < end and (not live or size + indexed[at][1] <= SNAPSHOT_PAGE_BYTES):
+        size = page.size_bytes
+        while at < end and (not size or size + indexed[at][1] <= SNAPSHOT_PAGE_BYTES):
             _, length, _, topic_id, partition, base, records = indexed[at]
             if topic_id == _MANIFESTS_ID or self._is_needed(topic_id, partition, base + records):
                 live.append(indexed[at])
                 size += length
             at += 1
-        page = Batches(window.first_lsn + indexed[at][0] if at < len(indexed) else window.end_lsn)
+            page.examined_count += 1
+        page.size_bytes = size
+        page.next_lsn = window.first_lsn + indexed[at][0] if at < len(indexed) else window.end_lsn
         found = self._store.read_entries([(window.first_lsn + one[0], one[1]) for one in live])
         for (_, _, slot, topic_id, partition, _, _), entry in zip(live, found, strict=True):
             if isinstance(entry, bytes) and SlotSnapshots.is_intact(entry):
@@ -70,7 +88,6 @@ class BatchReader:
                 page.corrupt.add(slot)
         if at == len(indexed):
             self._indexed.cache_clear()
-        return page
 
     def _load_index(self, window: Window, slots: bytes) -> list[_Indexed]:
         # A missing index value would silently omit batches.

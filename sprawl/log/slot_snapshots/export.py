@@ -183,14 +183,14 @@ class SnapshotExporter:
     ) -> Page | None:
         """Fill a page with entries, or return a rejection if some cannot be read."""
         disk = self._disk
-        if window := next((one for one in disk.windows.all if one.end_lsn > cursor.lsn), None):
+        if windows := [one for one in disk.windows.all if one.end_lsn > cursor.lsn]:
             bits = slot_bits(slots_of(request.slots))
-            found = await disk.pool.run(partial(self._batches.read, window, bits, cursor.lsn))
+            found = await disk.pool.run(partial(self._batches.read, windows, bits, cursor.lsn))
             if found.pruned or (found.corrupt and request.mode != "salvage"):
                 return Page(unavailable=sorted(found.pruned), corrupt=sorted(found.corrupt))
             content.entries, cursor.lsn = b"".join(found.entries), found.next_lsn
             self._describe(sorted(found.partitions), content)
-        if window is None or cursor.lsn == disk.sealer.sealed_lsn:
+        if not windows or cursor.lsn == disk.sealer.sealed_lsn:
             content.ends, cursor.lsn = self._log.sealed_ends(request.slots), disk.sealer.sealed_lsn
             cursor.advance(None)
         return None

@@ -51,6 +51,11 @@ async def nodes(tmp_path, monkeypatch):
         await node.tier.stop()
 
 
+@pytest.fixture
+def one_window_per_page(monkeypatch):
+    monkeypatch.setattr("sprawl.log.slot_snapshots.batches._PAGE_WINDOWS_MAX", 1)
+
+
 async def copy(source, receiver, between=None, mode="copy"):
     """Transfer and catch up, or return the page that rejects the transfer."""
     receiver.expect_snapshot()
@@ -125,6 +130,7 @@ async def test_receiver_follows_and_can_lead(nodes):
     assert (await put(receiver, "t", "new"))["offset"] == 8
 
 
+@pytest.mark.usefixtures("one_window_per_page")
 async def test_retention_overtakes_the_transfer(nodes):
     source, receiver = nodes
     for _ in range(3):
@@ -142,6 +148,20 @@ async def test_retention_overtakes_the_transfer(nodes):
     assert await copy(source, receiver, retire) is None
     assert receiver.totals("t")[:3] == (85, 90, 5)
     await assert_equal(source, receiver)
+
+
+async def test_transfer_overtakes_a_source_that_keeps_sealing(nodes):
+    source, receiver = nodes
+
+    async def seal_two_windows(_):
+        assert len(source.tier.windows.all) < 20, "the transfer does not end"
+        for _ in range(2):
+            await source.publish("t", 1)
+            await source.tier.evict_memory()
+
+    await seal_two_windows(None)
+    assert await copy(source, receiver, seal_two_windows) is None
+    assert receiver.totals("t")[:3] == (0, 2, 2)
 
 
 async def test_snapshot_larger_than_memory(nodes, monkeypatch):
@@ -165,6 +185,7 @@ async def test_compacted_batches(nodes, ttl):
     await assert_equal(source, receiver)
 
 
+@pytest.mark.usefixtures("one_window_per_page")
 async def test_compaction_ahead_of_the_transfer_restarts_it(nodes):
     source, receiver = nodes
     source.engine.topic_put("t", {"compaction": True, "tombstone_retention_s": 1})
