@@ -203,6 +203,8 @@ class DiskTier:
         self._is_saving_time = False
         # The end of each snapshot receiver's hold on the windows.
         self._pins_ns: dict[str, int] = {}
+        self.copied_downtime_end_ns = 0
+        """The end of the latest downtime interval that came with a snapshot."""
         self._listener: Listener | None = None
         self._on_progress: Callable[[], None] | None = None
         self._make_room: MakeRoom | None = None

@@ -333,7 +333,9 @@ def build_components(
     )
     if is_volatile:
         record_volatile_start(place.path, number)
-    clock.use_log(disk.add_lapse, engine.lapses, engine.newest_ns)
+    clock.use_log(
+        disk.add_lapse, engine.lapses, engine.newest_ns, lambda: disk.copied_downtime_end_ns
+    )
     cloud = None
     if store_check is not None:
         worker = store_check.take_worker(tasks)

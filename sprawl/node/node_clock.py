@@ -44,6 +44,7 @@ class NodeClock:
         self._add_downtime: AddDowntime | None = None
         self._downtimes: Downtimes = lambda: ()
         self._newest_ns: Callable[[], int] = lambda: 0
+        self._copied_end_ns: Callable[[], int] = lambda: 0
         # The end of the latest durable downtime interval.
         self._recorded_ns = 0
         self._is_reported = False
@@ -51,17 +52,23 @@ class NodeClock:
         self._jump_lock = asyncio.Lock()
 
     def use_log(
-        self, add_downtime: AddDowntime, downtimes: Downtimes, newest_ns: Callable[[], int]
+        self,
+        add_downtime: AddDowntime,
+        downtimes: Downtimes,
+        newest_ns: Callable[[], int],
+        copied_end_ns: Callable[[], int] = lambda: 0,
     ) -> None:
         """Attach the log that stores downtime intervals. The log may also add its own.
 
         Downtime does not count toward message age. ``add_downtime`` stores an interval and
         ``downtimes`` lists them. ``newest_ns`` returns the log's latest timestamp, which may come
-        from another node.
+        from another node. ``copied_end_ns`` returns the end of the intervals that came with
+        snapshots, which do not indicate clock skew.
         """
         self._add_downtime = add_downtime
         self._downtimes = downtimes
         self._newest_ns = newest_ns
+        self._copied_end_ns = copied_end_ns
         self._recorded_ns = min(self._downtime_end(), self.now_ns())
 
     def begin(self, newest_ns: int) -> int:
@@ -136,7 +143,7 @@ class NodeClock:
                 rfc3339(from_ns),
                 rfc3339(until_ns),
             )
-        else:
+        elif until_ns > self._copied_end_ns():
             _log.warning(
                 "node time is %s, and another node is behind: retention is paused; "
                 "compare the clocks of all nodes",

@@ -155,7 +155,8 @@ def check_moves(cluster: Cluster, row: str, faults: Sequence[tuple[Fault, str]])
     cluster.wait_until(lambda: sum(map(local_messages, cluster.nodes)) == 3 * total)
     report = cluster.check_history(copies=3)
     assert report.is_good, report.lines()
-    assert not [node.name for node in cluster.nodes if "Traceback" in node.log.read_text()]
+    for node in cluster.nodes:
+        assert not re.findall("Traceback|compare the clocks", node.log.read_text()), node.name
     cluster.note(row, "faults during joins and decommissions", report, times=len(faults), lost=0)
 
 

@@ -40,6 +40,8 @@ class SnapshotInstaller:
             if not self._log.is_installing(slot):
                 raise InvalidRequest(f"invalid snapshot page: slot {slot} was not requested")
         self._log.install_downtime(content.downtime)
+        for _, end_ns in content.downtime:
+            disk.copied_downtime_end_ns = max(disk.copied_downtime_end_ns, end_ns)
         for key, value in content.topics:
             self._replicas.learn_topic(key, value)
         self._log.install_starts(content.starts)
