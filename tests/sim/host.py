@@ -101,6 +101,8 @@ class Host(ReplicaNode):
         self._proposals: dict[bytes, Callable[[Outcome | None], None]] = {}
         self._is_flushing = False
         self._delivered_ns = 0
+        # Of the states that are due at the same time, only the newest is applied.
+        self._due_states: dict[int, ClusterState] = {}
         self._leader_id: str | None = None
         disk_lsn = disk.begin()
         super().__init__(
@@ -187,14 +189,17 @@ class Host(ReplicaNode):
             if output.outcomes or output.state is not None:
                 # Results reach the event loop with a delay, but in order.
                 due_ns = world.now_ns + world.rng.randrange(2 * MS)
+                due_ns += -due_ns % world.batch_ns
+                if output.state is not None:
+                    self._due_states[max(self._delivered_ns, due_ns)] = output.state
                 self._delivered_ns = max(self._delivered_ns, due_ns)
                 delay_ns = self._delivered_ns - world.now_ns
-                world.at(self, delay_ns, self._apply_raft_output, output.state, output.outcomes)
+                world.at(
+                    self, delay_ns, self._apply_raft_output, self._delivered_ns, output.outcomes
+                )
 
-    def _apply_raft_output(
-        self, state: ClusterState | None, outcomes: tuple[tuple[bytes, Outcome], ...]
-    ) -> None:
-        if state is not None:
+    def _apply_raft_output(self, due_ns: int, outcomes: tuple[tuple[bytes, Outcome], ...]) -> None:
+        if (state := self._due_states.pop(due_ns, None)) is not None:
             for name in sorted(self.state.members.keys() - state.members.keys()):
                 self.world.lose(name)
             self.state = state
@@ -287,7 +292,7 @@ class Host(ReplicaNode):
                 self._stuck,
                 self.state.placement,
             )
-            self.turn()
+            self._turn_after_input()
 
     membership_changed = learn
 
@@ -342,7 +347,14 @@ class Host(ReplicaNode):
             self.delivery.calls.handle_message(peer, body)
         else:
             self.replicator.receive(peer, body)
+            self._turn_after_input()
+
+    def _turn_after_input(self) -> None:
+        if self.world.batch_ns == 1:
             self.turn()
+        elif not self._is_flushing:
+            self._is_flushing = True
+            self.world.at(self, 10 * MS, self._flush_on)
 
     def credit(self, node_id: str, channel: Channel) -> int:
         # This exceeds the total traffic of a run.

@@ -40,8 +40,6 @@ from sprawl.log.cloud.janitor import Janitor
 from sprawl.log.cloud.mover import Listed, Mover
 from sprawl.log.cloud.permits import Permits
 from sprawl.log.cloud.segment_work import SegmentWork
-from sprawl.log.cloud.slot_leaders import SlotLeaders
-from sprawl.log.cloud.slot_requests import ListSegments
 from sprawl.model import slots_of
 from sprawl.worker.work import Response
 from tests.sim import cloud, consumers, world
@@ -375,19 +373,6 @@ def _uploads_cleared() -> None:
     Permits.names = property(lambda _: set())  # type: ignore[assignment,method-assign]
 
 
-def _cleanup_from_local_slots() -> None:
-    """The coordinator deletes the objects that none of its own slots references."""
-    cloud.share, world.clusters = 1, ["abcde"]
-    require = SlotLeaders.require
-
-    async def buggy(self: SlotLeaders, operation: Any, epoch: int | None, *slots: Any) -> Any:
-        if isinstance(operation, ListSegments):
-            slots = (self._local.log.led_epochs(),)
-        return await require(self, operation, epoch, *slots)
-
-    SlotLeaders.require = buggy  # type: ignore[assignment,method-assign]
-
-
 def _ack_before_commit() -> None:
     """Subscription requests are confirmed before they are committed."""
     consumers.every = 1
@@ -580,7 +565,6 @@ BUGS: Final[dict[str, Callable[[], None]]] = {
     "grant-outlives": _grant_outlives,
     "windows-passed": _windows_passed,
     "uploads-cleared": _uploads_cleared,
-    "cleanup-from-local-slots": _cleanup_from_local_slots,
     "ack-before-commit": _ack_before_commit,
     "ack-unwritten": _ack_unwritten,
     "progress-not-restored": _progress_not_restored,

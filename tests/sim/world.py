@@ -145,6 +145,8 @@ class World(Net):
         """Nodes that will join later."""
         self.leaving: set[str] = set()
         """Nodes whose removal or decommissioning was requested."""
+        self.batch_ns = 1
+        """The interval at which nodes apply Raft results. Above 1, they also batch their output."""
         self.proposals_held_until_ns = 0
         """The time before which no command of a replicator reaches Raft."""
         self.removed: set[str] = set()
@@ -375,8 +377,9 @@ class World(Net):
         self.burst(3)
         if self.consumers is not None:
             self.consumers.begin()
-        for name in sorted(set(others) - self.awaited):
-            self._agree(first_host, Join(self.member(name, 1)))
+        present = sorted(set(others) - self.awaited)
+        self._agree(first_host, *(Join(self.member(name, 1)) for name in present))
+        for name in present:
             self.start(name, tuple(sorted(first_host.state.voters)))
 
     def form(self) -> None:
@@ -407,12 +410,12 @@ class World(Net):
         )
         self.restart(stops)
 
-    def _agree(self, host: Host, command: CreateCluster | Join | SetFeatureLevel) -> None:
+    def _agree(self, host: Host, *commands: CreateCluster | Join | SetFeatureLevel) -> None:
         outcomes: list[Outcome | None] = []
-        host.agree(command, outcomes.append)
-        assert self.play_until(lambda: bool(outcomes), 6)
-        assert outcomes[0] is not None
-        assert outcomes[0].is_ok, outcomes
+        for command in commands:
+            host.agree(command, outcomes.append)
+        assert self.play_until(lambda: len(outcomes) == len(commands), 6)
+        assert all(outcome is not None and outcome.is_ok for outcome in outcomes), outcomes
 
     def _is_formed(self) -> bool:
         tables = [host.table for host in self.hosts.values()]
