@@ -42,7 +42,7 @@ from sprawl.log.cloud.permits import Permits
 from sprawl.log.cloud.segment_work import SegmentWork
 from sprawl.model import slots_of
 from sprawl.worker.work import Response
-from tests.sim import cloud, consumers, world
+from tests.sim import cloud, consumers
 from tests.unit.cluster.replication import nodes
 
 _TOOK: Final = struct.Struct("<HHIQQ")
@@ -80,20 +80,6 @@ def _count_followers(all_count: bool) -> None:
         return found._replace(followers=tuple((peer, all_count) for peer, _ in found.followers))
 
     SlotRoles._leader_role = counting  # type: ignore[method-assign]
-
-
-def _newcomer_behind() -> None:
-    """A node becomes a replica without catching up."""
-    world.clusters = ["abcd", "abcde"]
-
-    class BuggyLog(LogProxy):
-        def lacks(self, *_: Any) -> bool:
-            return False
-
-        def caught_up(self, _peer: int, slots: list[int], _entries_max: int) -> list[int]:
-            return slots
-
-    wrap_logs(BuggyLog)
 
 
 def _confirm_before_sync() -> None:
@@ -541,7 +527,6 @@ def _holders_left_behind() -> None:
 BUGS: Final[dict[str, Callable[[], None]]] = {
     "answer-before-quorum": partial(_count_followers, False),
     "followers-count": partial(_count_followers, True),
-    "newcomer-behind": _newcomer_behind,
     "confirm-before-sync": _confirm_before_sync,
     "quorum-of-one": _quorum_of_one,
     "crash-forgotten": _crash_forgotten,

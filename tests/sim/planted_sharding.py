@@ -40,6 +40,19 @@ def _placement_unfenced() -> None:
     Machine._advance_epochs = keep_epochs
 
 
+def _newcomer_behind() -> None:
+    """A node becomes a replica without catching up."""
+
+    class BuggyLog(LogProxy):
+        def lacks(self, *_) -> bool:
+            return False
+
+        def caught_up(self, _peer: int, slots: list[int], _entries_max: int) -> list[int]:
+            return slots
+
+    wrap_logs(BuggyLog)
+
+
 def _drop_unconfirmed() -> None:
     """One replica's confirmation is enough to drop a surplus copy."""
     SlotCopies.replication_factor = 1
@@ -85,6 +98,7 @@ SCRIPTED_BUGS: Final = {
     "acks-coupled": (_acks_coupled, "slot_without_quorum", "healthy slot is blocked"),
     "budget-shared": (_budget_shared, "slot_without_quorum", "healthy slot is blocked"),
     "placement-unfenced": (_placement_unfenced, "late_promotion", "acks from before it dropped"),
+    "newcomer-behind": (_newcomer_behind, "lagging_replica", "have its committed entries"),
     "drop-unconfirmed": (_drop_unconfirmed, "lagging_replica", "leaves 2 copies"),
     "installing-votes": (_installing_votes, "election_during_snapshot", "committed entries"),
     "install-forgotten": (_install_forgotten, "election_during_snapshot", "committed entries"),

@@ -117,6 +117,8 @@ def lagging_replica(world: World) -> None:
     world.play(8)
     world.burst(40)
     world.play(3)
+    for host in world.hosts.values():
+        host.disk_ns = (SECOND_NS, SECOND_NS)
     world.coordinator().agree(Decommission(world.names[1]), lambda _: None)
     world.play(15)
     _settle(world)

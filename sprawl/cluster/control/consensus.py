@@ -33,6 +33,8 @@ _log: Final = logging.getLogger("sprawl.cluster")
 FOLDER_NAME: Final = "raft"
 # Resend a proposal after this long, because it may have been lost on the way to the leader.
 _RESEND_NS: Final = SECOND_NS // 2
+# How long a leader holds back proposals during a leadership transfer.
+_TRANSFER_NS: Final = SECOND_NS // 4
 _FULL_RETRY_NS: Final = SECOND_NS
 _REPORT_NS: Final = 60 * SECOND_NS
 
@@ -77,6 +79,9 @@ class Consensus:
     ) -> None:
         self._node_id = node_id
         self._machine = Machine()
+        # The term of the latest leadership transfer, and the time of the tick that followed it.
+        self._transfer_term = -1
+        self._transfer_ns: int | None = None
         self._pending: dict[bytes, _Proposal] = {}
         self._outcomes: list[tuple[bytes, Outcome]] = []
         self._now_ns = now_ns
@@ -138,7 +143,7 @@ class Consensus:
         if frame is None or node_id == self._node_id:
             self._invalid_frame_count += 1
             return
-        if isinstance(frame, Propose) and self._is_journal_full():
+        if isinstance(frame, Propose) and (self._is_journal_full() or self._is_transferring()):
             return
         self._engine.receive(node_id, frame, now_ns)
 
@@ -159,7 +164,19 @@ class Consensus:
 
         No effect unless it is caught up.
         """
+        frames_count = len(self._engine.frames)
         self._engine.request_transfer(node_id)
+        if len(self._engine.frames) > frames_count and self._transfer_term != self._engine.term:
+            self._transfer_term, self._transfer_ns = self._engine.term, None
+
+    def _is_transferring(self) -> bool:
+        """Return whether proposals must wait, because a new entry would defeat the successor.
+
+        This happens once per term, so that an unresponsive successor cannot block them.
+        """
+        if self._transfer_term != self._engine.term:
+            return False
+        return self._transfer_ns is None or self._now_ns - self._transfer_ns < _TRANSFER_NS
 
     def force_sole_voter(self, gone: str) -> str:
         """Force this node to be the only voter, after ``gone``, the other of two, is lost.
@@ -190,6 +207,8 @@ class Consensus:
     def tick(self, now_ns: int) -> None:
         """Run Raft timers, retry proposals, adjust the voters and compact the journal if needed."""
         self._now_ns = now_ns
+        if self._transfer_ns is None:
+            self._transfer_ns = now_ns
         if self._full_until_ns is not None and now_ns < self._full_until_ns:
             return
         if self._full_until_ns is None:
@@ -266,7 +285,7 @@ class Consensus:
             return
         engine = self._engine
         leader_id, term = engine.leader_id, engine.term
-        if leader_id is None or self._is_journal_full():
+        if leader_id is None or self._is_journal_full() or self._is_transferring():
             return
         for proposal in self._pending.values():
             is_late = self._now_ns - proposal.sent_ns >= _RESEND_NS

@@ -21,7 +21,7 @@ def test_position_report_round_trips() -> None:
         (b"\x02\x04\0\0", "header is 02040000"),
         (encode_positions([LogPosition(0, 1, 1, 1)])[:-1], "23 bytes"),
         (encode_positions([LogPosition(4096, 1, 1, 1)]), "slot 4096"),
-        (b"\x01\x04\0\0" + b"\0\0\2\0" + bytes(20), "flags 2"),
+        (b"\x01\x04\0\0" + b"\0\0\4\0" + bytes(20), "flags 4"),
     ],
 )
 def test_malformed_position_report_is_rejected(message: bytes, wrong: str) -> None:
