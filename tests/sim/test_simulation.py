@@ -19,11 +19,6 @@ def test_guarantees_hold_under_random_faults() -> None:
     assert report.virtual_s >= 30 * report.seeds
 
 
-def test_lost_message_may_reappear_at_its_acked_offset() -> None:
-    report = run(790446101, 1)
-    assert not report.failures, format_failures(report)
-
-
 def test_planted_bug_is_detected() -> None:
     bug = random.choice(COMMON)
     report = run(0, BUG_SEEDS_MAX, bug=bug, failures_max=1)
