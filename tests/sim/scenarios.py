@@ -257,4 +257,6 @@ def large_cluster(world: World) -> None:
     assert gained.total() < 0.05 * 3 * slots.COUNT
     assert all(len({world.labels[name].zone for name in replicas}) == 3 for replicas in after)
     targets = placement_of(moves.state.placement).targets
-    assert all(_leader(world, slot).name == targets[slot][0] for slot in range(1, slots.COUNT))
+    preferred = [moves.state.nodes.index(target[0]) for target in targets[1:]]
+    # At this size a leader pauses for ten seconds between a promotion and a transfer.
+    assert world.play_until(lambda: [one[0] for one in moves.state.slots[1:]] == preferred, 30)

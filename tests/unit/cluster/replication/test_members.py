@@ -453,7 +453,7 @@ def test_leader_with_a_stalled_disk_is_deposed(world: Changing) -> None:
 def test_leaderless_slot_does_not_block_acks_in_other_slots(
     wide_world: Changing, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(limits, "REPLICA_CATCH_UP_TICKS", 10)
+    monkeypatch.setattr(limits, "REPLICA_STALLED_TICKS", 10)
     world, old = wide_world, wide_world.nodes["a"]
     topics = list(map(str, range(SLOTS_COUNT)))
     hit = next(topic for topic in topics if world.replicas_of(topic) == set("abc"))
