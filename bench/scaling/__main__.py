@@ -18,7 +18,7 @@ from tempfile import TemporaryDirectory
 
 from bench.disk import Benchmark, run_benchmarks
 from bench.failover import failover
-from bench.peers.measure import Missing
+from bench.peers.measure import SERVER_CORE, Missing
 from bench.scaling.load import Run, Workload, check_limited_by_quota
 from bench.scaling.nodes import Cluster, Shape, cpu_s
 from bench.scaling.quota import cpu_quota
@@ -91,7 +91,9 @@ def baseline_binary() -> str:
 
 def against_baseline(folder: Path, nodes: int) -> dict[str, float]:
     """Compare the builds on one partition, where spreading leaders cannot help."""
-    return compare(folder, (Shape(nodes, binary=baseline_binary()), Shape(nodes)), ONE_PARTITION)
+    # On a shared CPU, noise slows both alike.
+    shape = Shape(nodes, cpus=(SERVER_CORE,))
+    return compare(folder, (shape._replace(binary=baseline_binary()), shape), ONE_PARTITION)
 
 
 def failover_against_baseline(folder: Path) -> dict[str, float]:

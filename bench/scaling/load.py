@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from bench.peers.measure import Invalid, Sample, check, load_command
 from bench.peers.process import on_core
-from bench.scaling.nodes import CORES, Cluster, cpu_s
+from bench.scaling.nodes import Cluster, cpu_s
 from bench.scaling.quota import Quota, throttled_shares
 
 MESSAGE_BYTES = 1_024
@@ -78,7 +78,7 @@ class Run:
         topic, _, options = self._workload
         words = ["http-post", "--size", str(MESSAGE_BYTES), *options.split()]
         words += ["--path", f"/v1/topics/{topic}/messages?partition={{n}}"]
-        with ExitStack() as stack, on_core(*CORES):
+        with ExitStack() as stack, on_core(*self._cluster.client_cpus):
             generators = []
             for port, partitions in self._routes.items():
                 numbers = ["--numbers", ",".join(map(str, partitions))]

@@ -27,6 +27,7 @@ class Shape(NamedTuple):
     nodes: int
     processes: int = 1
     binary: str | None = None
+    cpus: tuple[int, ...] = CORES
 
 
 def get(port: int, path: str) -> Any:
@@ -49,6 +50,7 @@ class Cluster:
         if binary is None:
             raise Missing("no sprawl; make build first")
         self._shape = shape
+        self.client_cpus = set(CORES) - set(shape.cpus) or set(CORES)
         self._servers: list[Server] = []
         self._entry_ports = free_ports(shape.nodes)
         self.ports: dict[str, int] = {}
@@ -66,7 +68,7 @@ class Cluster:
                 "SPRAWL_HEALTH_PORT": str(_consecutive_ports(shape.processes)),
                 "SPRAWL_STORAGE_DISK_PATH": str(node_dir / "data"),
             }
-            server = Server(Launch(command, lambda: True, settings), node_dir, *CORES)
+            server = Server(Launch(command, lambda: True, settings), node_dir, *shape.cpus)
             self._servers.append(stack.enter_context(server))
             seed = seed or f"127.0.0.1:{bind_port}"
         if shape.processes == 1:
@@ -88,7 +90,7 @@ class Cluster:
         for server in self._servers:
             if server.process.poll() is not None:
                 raise Invalid(f"a node exited: {server.tail()}")
-        nodes, processes, binary = self._shape
+        nodes, processes, binary, _ = self._shape
         if binary is None:
             return all(is_spread(port, nodes * processes) for port in self._entry_ports)
         tables = (get(port, "/v1/slots") for port in self._entry_ports)
