@@ -34,7 +34,7 @@ class ReplicaPlacement:
         self._proposals = proposals
         self._lag = lag
         self._transfers = transfers
-        # Consecutive ticks for which each storage node has been dead or stalled.
+        # Consecutive ticks for which each storage node has been dead.
         self._failed_ticks: dict[str, int] = {}
 
     def promote_learners(self) -> None:
@@ -88,7 +88,8 @@ class ReplicaPlacement:
         """
         context, assignments = self._context, self._context.assignments
         placed = assignments.placement.node_ids
-        failed = (context.dead | context.stalled) & placed
+        # A stalled node stays: moving data off a full disk would fill the others in turn.
+        failed = context.dead & placed
         self._failed_ticks = {name: self._failed_ticks.get(name, 0) + 1 for name in sorted(failed)}
         is_deciding = context.raft_leader == context.me and assignments.is_placed
         if not (failed and is_deciding) or self._proposals.is_pending:

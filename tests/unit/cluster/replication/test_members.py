@@ -283,17 +283,13 @@ def test_a_slot_never_has_more_than_three_replicas(new_world: Changing) -> None:
     assert world.copies()["d"] > 0
 
 
-def test_stalled_replica_is_replaced(new_world: Changing, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_node_with_a_full_disk_keeps_its_replicas(new_world: Changing, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "REPLICA_REPLACE_TICKS", 10)
     world = new_world
     grow(world)
-    world.stalled = frozenset("b")
+    before, world.stalled = world.copies(), frozenset("b")
     world.pump("abcd", 40)
-    assert world.copies() == Counter(dict.fromkeys("acd", SLOTS_COUNT))
-    world.stalled = frozenset()
-    world.admit("b")
-    world.pump("abcd", 40)
-    assert world.copies()["b"] > 0
+    assert world.copies() == before
 
 
 def test_candidate_that_loses_its_log_is_not_assigned_on_old_acks(
