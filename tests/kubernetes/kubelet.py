@@ -125,6 +125,7 @@ class _Pod:
         self._api = f"/api/v1/namespaces/{metadata['namespace']}"
         self._directory = self._plane.directory / "pods" / metadata["uid"]
         self._processes, self._restart_at, self._started = {}, {}, set()
+        self._ready_until_s = defaultdict(float)
         self._mounted_at, self._reported, self._kill_at = 0, None, None
 
     def kill(self):
@@ -266,8 +267,15 @@ class _Pod:
     def _is_ready(self, container):
         if container["name"] not in self._started and not self._probe(container, "startupProbe"):
             return False
-        self._started.add(container["name"])
-        return self._probe(container, "readinessProbe")
+        name = container["name"]
+        self._started.add(name)
+        if self._probe(container, "readinessProbe"):
+            # A kubelet reports a failure only after ``failureThreshold`` probes in a row.
+            if probe := container.get("readinessProbe"):
+                grace_s = (probe["failureThreshold"] - 1) * probe["periodSeconds"]
+                self._ready_until_s[name] = time.monotonic() + grace_s
+            return True
+        return time.monotonic() < self._ready_until_s[name]
 
     def _probe(self, container, kind):
         if kind not in container:

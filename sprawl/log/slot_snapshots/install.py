@@ -36,7 +36,8 @@ class SnapshotInstaller:
         content, disk = decode(page.content, Content), self._disk
         if disk.maintenance.state == "refusing" and not disk.store.is_volatile:
             raise Unavailable("the disk tier is at its size limit", retry_after_s=1)
-        for slot in {item[0] for item in (*content.cloud, *content.ends, *content.records)}:
+        slots = {item[0] for item in content.cloud} | {item[0] for item in content.ends}
+        for slot in slots | {item[0] for item in content.records}:
             if not self._log.is_installing(slot):
                 raise InvalidRequest(f"invalid snapshot page: slot {slot} was not requested")
         self._log.install_downtime(content.downtime)
