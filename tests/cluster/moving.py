@@ -23,7 +23,7 @@ class Moving:
     """Runs a program from ``tests.faults.node`` on each node and tracks acked messages by topic."""
 
     def __init__(
-        self, nodes: Nodes, folder: Path, seed: int, program: str = "fast-janitor"
+        self, nodes: Nodes, folder: Path, seed: int, program: str = "fast-janitor", **settings: str
     ) -> None:
         self.acknowledged: Final[dict[str, list[str]]] = {topic: [] for topic in _TOPICS}
         # Objects uploaded by a deposed leader are deleted within seconds.
@@ -31,7 +31,7 @@ class Moving:
         self._draw = random.Random(seed)
         self._numbers = itertools.count()
         self._objects = folder / "objects"
-        settings = settings_of(self._objects)
+        settings |= settings_of(self._objects)
         first = nodes.make("one", **settings)
         self.nodes: Final = [first]
         self.start(first)
