@@ -7,7 +7,9 @@ from typing import Any
 import httpx
 import pytest
 
+from sprawl._native import slot_of
 from tests.cluster.conftest import DISKLESS, Nodes, ask, payloads, publish, until, until_all_vote
+from tests.cluster.sharded import slot_rows, start_sharded
 from tests.cluster.test_replicas import replicas
 from tests.faults.node import NodeProcess
 
@@ -178,22 +180,18 @@ def slots(node: NodeProcess) -> list[dict[str, Any]]:
 
 @pytest.mark.timeout(300)
 @pytest.mark.long
-def test_all_topics_stay_available_when_two_of_five_nodes_die_and_the_leader_survives(
+def test_topics_with_a_live_leader_or_majority_stay_available_when_two_of_five_nodes_die(
     nodes: Nodes,
 ) -> None:
-    first = nodes.start("a")
-    others = [nodes.start(name, first) for name in ("b", "c", "d", "e")]
-
-    def is_spread() -> bool:
-        table = slots(first)
-        is_whole = all(len(row["isr"]) == len(row["replicas"]) == 3 for row in table)
-        return is_whole and len({name for row in table for name in row["replicas"]}) == 5
-
-    until(is_spread, 120)
+    first, *others = start_sharded(nodes, 5)
     topics = [f"t{number}" for number in range(60)]
     for topic in topics:
         assert publish(first, topic, "before").is_success
-    assert {row["leader"] for row in slots(first)} == {"a"}, "without load one node leads all"
+    table, dead = slot_rows(first), {node.name for node in others[:2]}
+    rows = {topic: table[slot_of(topic, 0)] for topic in topics}
+    hit = {topic for topic, row in rows.items() if dead < {*row["replicas"]}}
+    topics = [topic for topic in topics if topic not in hit or rows[topic]["leader"] not in dead]
+    assert hit.intersection(topics), "some leader must lose both followers"
     for node in others[:2]:
         node.signal(signal.SIGKILL)
 

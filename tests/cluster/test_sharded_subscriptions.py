@@ -6,7 +6,6 @@ from itertools import count
 
 import httpx
 import pytest
-from tests.cluster.sharded import make_node, slot_rows, start_sharded, until_settled
 
 from sprawl._native import slot_of
 from sprawl.delivery.groups import slot_of_group
@@ -19,6 +18,7 @@ from tests.cluster.conftest import (
     until,
     until_all_vote,
 )
+from tests.cluster.sharded import make_node, slot_rows, start_sharded, until_settled
 from tests.cluster.test_delivery import judge, pull, subscribe, texts
 
 pytestmark = pytest.mark.long

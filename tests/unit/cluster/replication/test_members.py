@@ -283,7 +283,9 @@ def test_a_slot_never_has_more_than_three_replicas(new_world: Changing) -> None:
     assert world.copies()["d"] > 0
 
 
-def test_node_with_a_full_disk_keeps_its_replicas(new_world: Changing, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_node_with_a_full_disk_keeps_its_replicas(
+    new_world: Changing, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(limits, "REPLICA_REPLACE_TICKS", 10)
     world = new_world
     grow(world)
