@@ -28,6 +28,7 @@ SAMPLES = {
     "origins": ("HTTPS://A:443/, http://b:81", ("https://a", "http://b:81")),
     "hosts": ('"a","10.0.0.0/8"', ("a", "10.0.0.0/8")),
     "identity": ("Node-1", "Node-1"),
+    "label": ("eu-West-1a", "eu-West-1a"),
 }
 each_setting = pytest.mark.parametrize("row", TABLE.values(), ids=TABLE)
 
@@ -42,6 +43,8 @@ def sample(row):
     if row.kind in ("number", "percentage"):
         value = row.default + 0.125
         return f"{value}%" if row.kind == "percentage" else str(value), value
+    if row.kind == "integer" and row.high is not None and row.high < SAMPLES["integer"][1]:
+        return f"{row.high:e}", row.high
     return SAMPLES[row.kind]
 
 
