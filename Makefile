@@ -10,7 +10,7 @@ test-kafka:  ; @scripts/test-kafka.sh        # test Kafka clients and stream eng
 test-k8s:    ; @scripts/test-kubernetes.sh   # test the operator and the Helm chart against a real control plane
 lint:        ; @scripts/lint.sh              # check formatting, ruff, imports, types, stubs and clippy
 build:       ; @scripts/setup.sh dev         # install the development tools and build both extensions
-bench:       ; @scripts/bench.sh             # benchmark Sprawl against its peers
+bench:       ; @scripts/bench.sh             # benchmark Sprawl against its peers under sustained load
 perf:        ; @scripts/perf.sh              # check benchmark results against perf/budgets.toml
 sim:         ; @scripts/sim.sh               # simulate SEEDS clusters under faults on a virtual clock
 faults:      ; @scripts/faults.sh            # run the fault matrix against real nodes (takes hours)

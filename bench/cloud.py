@@ -3,10 +3,9 @@
 ``cloud-move`` is upload throughput in MB/s of payload. ``cloud-requests`` counts the object
 requests needed to read 1,000 messages from the bucket.
 
-``cloud-move-p99``, ``cloud-first-p99`` and ``cloud-read-p99`` compare the p99 of disk publishes
-during uploads or cloud reads with that of the same node without them. Two controls isolate the cost
-of sharing two cores: in ``cloud-move-ceiling`` an unrelated node uploads, and in
-``cloud-read-ceiling`` the reader fetches from MinIO and decodes without the node.
+``cloud-first-p99`` and ``cloud-read-p99`` compare the p99 of disk publishes during the first upload
+or cloud reads with that of the same node without them. ``cloud-read-ceiling`` isolates the cost of
+sharing two cores: its reader fetches from MinIO and decodes without the node.
 
 MinIO and the load generator run on core 1. The node and its worker use core 0 for throughput and
 both cores for latency. To limit interference, MinIO stores data in memory and the generator sleeps
@@ -56,9 +55,6 @@ READS = 100
 # The generator's sleep between polls; small compared with the measured latencies.
 NAP_US = 50
 LATENCY_S = 8.0
-# One flush of a shared disk can take 100 ms, so use the median of short intervals.
-SPANS = 7
-SPAN_S = 2.0
 DEADLINE_S = 300
 
 
@@ -207,65 +203,6 @@ def compared(
     return {"value": meanwhile / rest, "busy_ms": meanwhile, "before_ms": before, "after_ms": after}
 
 
-def move_p99(folder: Path) -> dict[str, float]:
-    """Measure publish p99 while the same node uploads."""
-    with minio() as settings, node(folder, settings, {0, 1}) as port:
-        return during_moves(port, port)
-
-
-def move_ceiling(folder: Path) -> dict[str, float]:
-    """Measure publish p99 while an unrelated node uploads on the same cores."""
-    still, moving = folder / "still", folder / "moving"
-    still.mkdir()
-    moving.mkdir()
-    with (
-        minio() as settings,
-        node(still, {}, {0, 1}) as port,
-        node(moving, settings, {0, 1}) as mover,
-    ):
-        return during_moves(port, mover)
-
-
-def during_moves(port: int, mover: int) -> dict[str, float]:
-    """Measure p99 while ``mover`` uploads a backlog that lasts about two intervals."""
-    messages = 2 * MOVED_MESSAGES
-    moved: list[int] = []
-
-    def prepare() -> None:
-        batches(mover, messages)
-        send_request(mover, "POST", "/store/tiers", {"topic": "t", "tier": "disk"})
-        while counts(mover)["memory"] >= RATE:
-            time.sleep(0.05)
-
-    def busy() -> None:
-        before = counts(mover)["cloud"]
-        send_request(mover, "POST", "/store/tiers", {"topic": "t", "tier": "cloud"})
-        moved.append(before)
-
-    def done() -> None:
-        moved[-1] = counts(mover)["cloud"] - moved[-1]
-        to_cloud(mover, messages * len(moved))
-
-    found = in_spans(port, prepare, busy, done)
-    return {**found, "moved_messages": median(moved)}
-
-
-def in_spans(
-    port: int, prepare: Callable[[], None], busy: Callable[[], None], done: Callable[[], None]
-) -> dict[str, float]:
-    """Compare the median p99 between ``busy`` and ``done`` with that before ``busy``."""
-    p99(port, SPAN_S)
-    rests, meanwhile = [], []
-    for _ in range(SPANS):
-        prepare()
-        rests.append(p99(port, SPAN_S))
-        busy()
-        meanwhile.append(p99(port, SPAN_S))
-        done()
-    rest, busy_ms = median(rests), median(meanwhile)
-    return {"value": busy_ms / rest, "busy_ms": busy_ms, "rest_ms": rest}
-
-
 def first_p99(folder: Path) -> dict[str, float]:
     """Measure publish p99 during the first upload, which starts the worker process."""
     with minio() as settings:
@@ -400,12 +337,6 @@ def requests(folder: Path) -> dict[str, float]:
 
 FIGURES: dict[str, Benchmark] = {
     "cloud-move": ("messages moved from disk to the cloud", "MB/s", move),
-    "cloud-move-p99": ("publish p99 during a move", "× p99 at rest", move_p99),
-    "cloud-move-ceiling": (
-        "publish p99 while an unrelated node uploads",
-        "× p99 at rest",
-        move_ceiling,
-    ),
     "cloud-first-p99": ("publish p99 during the first upload", "× p99 at rest", first_p99),
     "cloud-read-p99": ("publish p99 during cold reads", "× p99 at rest", read_p99),
     "cloud-read-ceiling": (

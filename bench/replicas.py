@@ -4,8 +4,8 @@ Both clusters run on this machine. The load alternates between their leaders: 64
 each wait for an ack. Servers may use both cores; the generator uses core 1.
 
 ``replicas-unsynced`` compares ``quorum`` (two of three copies in memory) with JetStream's default
-file storage, which syncs every two minutes. ``replicas-synced`` compares ``quorum-disk`` with
-``sync_interval: always``. ``replicas-levels`` compares Sprawl's two levels.
+file storage, which syncs every two minutes. ``replicas-levels`` compares ``quorum-disk`` with
+``quorum``. ``bench.sustained`` compares both systems with fsync.
 
 ``cpu_us`` is the CPU time per message of the nodes and the generator; ``kernel_us`` is the nodes'
 system time within it. ``ceiling`` and ``ceiling_ratio`` are the rate and ratio that this cost would
@@ -16,7 +16,6 @@ import os
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
-from functools import partial
 from pathlib import Path
 from statistics import median
 
@@ -44,8 +43,10 @@ JETSTREAM_LOAD = (
 
 
 @contextmanager
-def jetstream_cluster(folder: Path, options: str) -> Iterator[int]:
-    """Start a three-replica JetStream stream with ``options`` and yield its leader's port."""
+def jetstream_cluster(
+    folder: Path, options: str = "", max_bytes: int = -1
+) -> Iterator[tuple[int, list[Server]]]:
+    """Start a three-replica JetStream stream, and yield its leader's port and the servers."""
     binary = binary_of(SYSTEMS["jetstream"])
     ports, routes, monitors = ({name: free_port() for name in NAMES} for _ in range(3))
     peers = ", ".join(f"nats-route://127.0.0.1:{port}" for port in routes.values())
@@ -53,6 +54,7 @@ def jetstream_cluster(folder: Path, options: str) -> Iterator[int]:
     def is_formed() -> bool:
         return all(returns_200(f"http://127.0.0.1:{port}/healthz") for port in monitors.values())
 
+    servers = []
     with ExitStack() as stack:
         for name in NAMES:
             node_dir = folder / f"nats-{name}"
@@ -67,22 +69,21 @@ def jetstream_cluster(folder: Path, options: str) -> Iterator[int]:
             # Readiness requires the other servers, so wait only after starting the last.
             ready = is_formed if name == NAMES[-1] else lambda: True
             launch = Launch([binary, "-c", str(config)], ready)
-            stack.enter_context(Server(launch, node_dir, SERVER_CORE, LOAD_CORE))
-        leader = create_stream(ports[NAMES[0]], "file", len(NAMES))["cluster"]["leader"]
-        yield ports[leader]
+            servers.append(stack.enter_context(Server(launch, node_dir, SERVER_CORE, LOAD_CORE)))
+        leader = create_stream(ports[NAMES[0]], "file", len(NAMES), max_bytes)["cluster"]["leader"]
+        yield ports[leader], servers
 
 
-def compare(folder: Path, level: str, options: str) -> dict[str, float]:
+def compare(folder: Path) -> dict[str, float]:
     """Alternate the load between the clusters and return the median rates and their ratio."""
-    path = PATH + level
+    path = PATH + "quorum"
     rates: dict[int, list[float]] = {}
     costs: list[float] = []
     kernel_costs: list[float] = []
-    with three(folder) as nodes, jetstream_cluster(folder, options) as peer:
+    with three(folder) as nodes, jetstream_cluster(folder) as (peer, _):
         node = nodes[topic_row(nodes["one"])["leader"]].port
         # `quorum` requests use a stronger level until the cluster has enabled `quorum`.
-        reached = b'"reached":"%s"' % level.encode()
-        until(lambda: reached in send_request(node, "POST", path, "first")[1])
+        until(lambda: b'"reached":"quorum"' in send_request(node, "POST", path, "first")[1])
         words = {node: (*SPRAWL_LOAD, path), peer: JETSTREAM_LOAD}
         for at in range(ROUNDS):
             for port in (node, peer) if at % 2 else (peer, node):
@@ -132,12 +133,7 @@ FIGURES: dict[str, Benchmark] = {
     "replicas-unsynced": (
         "single publishes to three nodes at quorum, against JetStream R3 with default settings",
         "× JetStream",
-        partial(compare, level="quorum", options=""),
-    ),
-    "replicas-synced": (
-        "single publishes to three nodes at quorum-disk, against JetStream R3 with fsync",
-        "× JetStream",
-        partial(compare, level="quorum-disk", options=", sync_interval: always"),
+        compare,
     ),
     "replicas-levels": (
         "single publishes to three nodes at quorum-disk, against the same at quorum",

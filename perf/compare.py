@@ -30,8 +30,6 @@ class Budget:
     row: str
     against: str | None = None
     metric: str = "value"
-    # The peer's metric, if it differs from ``metric``.
-    against_metric: str = ""
     unit: str = ""
     at_least: float | None = None
     at_most: float | None = None
@@ -101,6 +99,21 @@ def spread_of(values: Sequence[float]) -> float | None:
     return max(values) / min(values) if min(values) > 0 else None
 
 
+def is_generator_limited(*medians: Mapping[str, float]) -> bool:
+    """Return True if the load generator limited a side, and all sides report their CPU time."""
+    has_cpu = all(median.get("cpu_us") for median in medians)
+    return has_cpu and any(median.get("generator_limited") for median in medians)
+
+
+def doubt_of(name: str, peer: Mapping[str, Any], spread: float | None, spread_max: float) -> str:
+    """Return the reason to repeat a comparison, or an empty string."""
+    if len(peer["samples"]) < 3:
+        return "fewer than 3 rounds"
+    if spread is None or spread > spread_max:
+        return f"{name}'s spread above {spread_max}"
+    return ""
+
+
 def judge(budget: Budget, result: Mapping[str, Any] | None, peer_spread_max: float) -> Verdict:
     """Check one result against one budget."""
     if result is None:
@@ -112,23 +125,26 @@ def judge(budget: Budget, result: Mapping[str, Any] | None, peer_spread_max: flo
             note = systems.get(name, {}).get("note", f"no {name} in this result")
             return Verdict(budget, "unmeasured", note=note)
     node, measured = systems[NODE], systems[named]
-    theirs = budget.against_metric or budget.metric
-    if budget.metric not in node["median"] or theirs not in measured["median"]:
-        return Verdict(budget, "unmeasured", note=f"no {budget.metric} in this result")
-    figure = node["median"][budget.metric]
-    spread = spread_of([sample[theirs] for sample in measured["samples"]])
+    metric = budget.metric
+    if metric not in node["median"] or metric not in measured["median"]:
+        return Verdict(budget, "unmeasured", note=f"no {metric} in this result")
+    figure, notes = node["median"][metric], []
     if budget.against is not None:
-        figure /= measured["median"][theirs]
-        if len(measured["samples"]) < 3:
-            return Verdict(budget, "repeat", figure, spread, "fewer than 3 rounds")
-        if spread is None or spread > peer_spread_max:
-            return Verdict(
-                budget, "repeat", figure, spread, f"{named}'s spread above {peer_spread_max}"
+        figure /= measured["median"][metric]
+        if metric == "value" and is_generator_limited(node["median"], measured["median"]):
+            notes.append(
+                f"by server CPU: the load generator limited the rate ratio of {figure:.2f}"
             )
+            figure, metric = measured["median"]["cpu_us"] / node["median"]["cpu_us"], "cpu_us"
+    spread = spread_of([sample[metric] for sample in measured["samples"]])
+    if budget.against is not None and (doubt := doubt_of(named, measured, spread, peer_spread_max)):
+        return Verdict(budget, "repeat", figure, spread, "; ".join([doubt, *notes]))
     if not budget.holds(figure):
-        return Verdict(budget, "MISS", figure, spread)
-    note = "budgets.toml still says unmeasured" if budget.state else ""
-    return Verdict(budget, "aim" if budget.reaches_aim(figure) else "ok", figure, spread, note)
+        return Verdict(budget, "MISS", figure, spread, "; ".join(notes))
+    if budget.state:
+        notes.append("budgets.toml still says unmeasured")
+    word = "aim" if budget.reaches_aim(figure) else "ok"
+    return Verdict(budget, word, figure, spread, "; ".join(notes))
 
 
 def amount(value: float | None) -> str:
@@ -147,7 +163,7 @@ def bound(budget: Budget) -> str:
 
 def table(verdicts: Sequence[Verdict]) -> str:
     """Format the outcomes as an aligned table."""
-    lines = [("row", "figure", "at least", "aim", "measured", "spread", "verdict")]
+    lines = [("row", "figure", "target", "aim", "measured", "spread", "verdict")]
     for verdict in verdicts:
         budget = verdict.budget
         of = "" if budget.metric == "value" else f"{budget.metric} "
@@ -188,9 +204,9 @@ def main() -> int:
     print(table(verdicts))
     failing = [verdict for verdict in verdicts if verdict.word not in PASSING]
     if failing:
-        rows = " ".join(dict.fromkeys(verdict.budget.row for verdict in failing))
         print(f"\n{len(failing)} of {len(verdicts)} budgets do not hold. Measure again:")
-        print(f"  python -m bench.peers run {rows}")
+        for row in dict.fromkeys(verdict.budget.row for verdict in failing):
+            print(f"  {results.get(row, {}).get('reproduce', f'{row} (no result yet)')}")
     return 1 if failing else 0
 
 

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Benchmarks Sprawl against other systems.
-#   scripts/bench.sh run ROW --rounds 3 --seconds 2
-#   scripts/bench.sh list
-#   scripts/bench.sh micro    microbenchmarks only
+#   scripts/bench.sh [ROW...] [OPTION...]  sustained load; --help lists the rows and options
+#   scripts/bench.sh burst run [ROW...]    two-second bursts; `burst list` lists the rows
+#   scripts/bench.sh micro                 microbenchmarks
 set -euo pipefail
 here=$(dirname "$0")
 "$here/setup.sh" dev
@@ -11,5 +11,7 @@ if [ "${1:-}" = micro ]; then
   (cd native && cargo bench --locked --package sprawl-core)
   exec "$VENV/bin/python" -m bench.micro.boundary
 fi
-[ $# -gt 0 ] || set -- run
-exec "$VENV/bin/python" -m bench.peers "$@"
+if [ "${1:-}" = burst ]; then
+  exec "$VENV/bin/python" -m bench.peers "${@:2}"
+fi
+exec "$VENV/bin/python" -m bench.sustained "$@"

@@ -11,7 +11,6 @@ import json
 import os
 import subprocess
 import tempfile
-import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
@@ -30,6 +29,8 @@ LOAD = LOAD_TARGET / "release" / "sprawl-load"
 LOAD_S_MAX = 300
 # Memory tier size for stalled-client rows. It is filled before the clients connect.
 SMALL_RING_BYTES = 64 << 20
+# Memory tier size for rows that measure the memory per message. Nothing may be evicted.
+LARGE_RING_BYTES = 2 << 30
 # Number of clients that connect but never read.
 STALLED_COUNT = 1_000
 
@@ -81,7 +82,7 @@ def load_command(arguments: Sequence[str], addr: str, seconds: float | None) -> 
     return [str(LOAD), *arguments, "--addr", addr, *timed, "--json"]
 
 
-def run_load(command: Sequence[str]) -> Sample:
+def run_load(command: Sequence[str], timeout_s: float = LOAD_S_MAX) -> Sample:
     """Runs a load on its core and returns its one JSON line."""
     with on_core(LOAD_CORE):
         process = subprocess.Popen(
@@ -93,10 +94,10 @@ def run_load(command: Sequence[str]) -> Sample:
         )
     with process:
         try:
-            out, errors = process.communicate(timeout=LOAD_S_MAX)
+            out, errors = process.communicate(timeout=timeout_s)
         except subprocess.TimeoutExpired as late:
             process.kill()
-            raise Invalid(f"the load did not end within {LOAD_S_MAX} s") from late
+            raise Invalid(f"the load did not end within {timeout_s} s") from late
     if process.returncode != 0:
         raise Invalid(errors.strip()[-600:] or f"the generator exited with {process.returncode}")
     report: Sample = json.loads(out.splitlines()[-1])
@@ -198,9 +199,15 @@ def idle(system: System) -> Sample:
         }
 
 
+def large(launch: Launch) -> Launch:
+    """Raise the node's memory tier to ``LARGE_RING_BYTES``."""
+    ring = {"SPRAWL_STORAGE_MEMORY_MAX_SIZE": str(LARGE_RING_BYTES)}
+    return replace(launch, env={**launch.env, **ring})
+
+
 def retained(system: System, arguments: Sequence[str], payload_bytes: int) -> Sample:
     """Measure memory growth per message, excluding ``payload_bytes``."""
-    with running(system) as (server, addr):
+    with running(system, large if system.name == NODE else lambda launch: launch) as (server, addr):
         before = server.tree_bytes()
         report = run_load(load_command(arguments, addr, None))
         after = server.tree_bytes()
@@ -352,29 +359,9 @@ def keyed(system: System, arguments: Sequence[str], seconds: float) -> Sample:
     return {"value": report["rate"], "server": server.line, **report}
 
 
-def raw_append(seconds: float) -> Sample:
-    """Measure 4 KiB appends with fdatasync on the disk that the servers use."""
-    block = b"x" * 4096
-    took_us = []
-    with tempfile.TemporaryDirectory() as folder:
-        handle = os.open(f"{folder}/log", os.O_WRONLY | os.O_CREAT | os.O_APPEND)
-        end = time.monotonic() + seconds
-        while time.monotonic() < end:
-            began = time.perf_counter()
-            os.write(handle, block)
-            os.fdatasync(handle)
-            took_us.append((time.perf_counter() - began) * 1e6)
-        os.close(handle)
-    took_us.sort()
-    at = lambda share: took_us[int(share * (len(took_us) - 1))]  # noqa: E731 - two uses, one line
-    return {"value": len(took_us) / seconds, "p50_us": at(0.5), "p99_us": at(0.99)}
-
-
 def take(row: Row, name: str, seconds: float) -> Sample:
     """Take one sample of ``row``. May raise ``Missing``, ``Invalid`` or ``NotReady``."""
     system, arguments = SYSTEMS[row.runs.get(name, name)], row.loads[name]
-    if name == "raw-append":
-        return raw_append(seconds)
     match row.how:
         case "rate":
             return under_load(system, arguments, seconds)

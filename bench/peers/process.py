@@ -13,7 +13,7 @@ import time
 import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import TracebackType
@@ -151,6 +151,12 @@ class Server:
             os.killpg(self.process.pid, signal.SIGKILL)
             self.process.wait()
 
+    def kill(self) -> None:
+        """Kill the server and its child processes without waiting for a shutdown."""
+        with suppress(ProcessLookupError):
+            os.killpg(self.process.pid, signal.SIGKILL)
+        self.process.wait()
+
     def tree(self) -> list[int]:
         """Pids of the server and all its descendants."""
         children: dict[int, list[int]] = {}
@@ -165,11 +171,11 @@ class Server:
         return found
 
     def cpu(self) -> CpuTime:
-        """Return the CPU time of the process tree, at 10 ms resolution."""
+        """Return the CPU time of the process tree and its exited children, at 10 ms resolution."""
         stats = [fields for pid in self.tree() if (fields := stat_fields(pid))]
         return CpuTime(
-            sum(int(fields[11]) for fields in stats) * TICK_S,
-            sum(int(fields[12]) for fields in stats) * TICK_S,
+            sum(int(fields[11]) + int(fields[13]) for fields in stats) * TICK_S,
+            sum(int(fields[12]) + int(fields[14]) for fields in stats) * TICK_S,
         )
 
     def tree_bytes(self) -> int:

@@ -45,10 +45,10 @@ def words(text: str) -> tuple[str, ...]:
 
 
 def publish_rows() -> list[Row]:
-    """Define raw and JSON single publishes on 1, 16 and 64 connections."""
+    """Define raw and JSON single publishes on 1 and 16 connections, and JSON on 64."""
     rows = []
     for form, options in (("raw", "--path /v1/topics/t/messages"), ("json", "--body json-publish")):
-        for count in (1, 16, 64):
+        for count in (1, 16) if form == "raw" else (1, 16, 64):
             post = f"http-post --connections {count}"
             loads = {
                 NODE: words(f"{post} {options}"),
@@ -62,16 +62,14 @@ def publish_rows() -> list[Row]:
 
 
 def batch_rows() -> list[Row]:
-    """Batches of 100, pipelined on 16 connections, against pipelined XADD and PUB."""
+    """Batches of 100, pipelined on 16 connections, against pipelined XADD."""
     rows = []
     native = f"--connections 16 --batch {BATCH} --window {WINDOW}"
-    for form in ("binary", "json", "ndjson"):
+    for form in ("json", "ndjson"):
         node = (
             f"http-post --connections 16 --form {form} --batch {BATCH} --pipeline {WINDOW // BATCH}"
         )
         loads = {NODE: words(node), "redis": words(f"redis-xadd {native}")}
-        if form == "binary":
-            loads["nats"] = words(f"nats-pub {native}")
         title = f"{form} batches of {BATCH} x 128 B, pipelined, kept"
         rows.append(Row(f"batch-{form}", title, "messages/s", loads))
     return rows
@@ -252,15 +250,12 @@ def stalled_rows() -> list[Row]:
 def disk_rows() -> list[Row]:
     """Define disk publishes, compared with peers at matching fsync settings."""
     rows = []
-    for count in (1, 64, 256):
+    for count in (1, 256):
         single = f"--connections {count} --batch 1 --window 1"
         loads = {
             NODE: words(f"http-post --connections {count} --path /v1/topics/t/messages"),
             "redis-always": words(f"redis-xadd {single}"),
         }
-        if count == 64:
-            loads["jetstream-always"] = words(f"jetstream-pub {single}")
-            loads["raw-append"] = ()
         title = f"single publish at disk, 128 B, {count} connections"
         rows.append(Row(f"disk-{count}", title, "messages/s", loads, runs={NODE: "sprawl-disk"}))
     batches = f"--connections 16 --batch {BATCH} --window {WINDOW}"

@@ -20,7 +20,6 @@ from tests.ports import free_port
 ROOT = Path(__file__).resolve().parents[2]
 VENV = ROOT / "build" / "bench-venv"
 PIP = "scripts/bench-peers.sh (or: python3 -m venv build/bench-venv && build/bench-venv/bin/pip install {})"
-RING_BYTES = 2 << 30
 
 
 @dataclass(frozen=True)
@@ -52,12 +51,12 @@ def in_venv(name: str) -> Callable[[], str | None]:
 
 def sprawl_binary() -> str | None:
     """``SPRAWL_BIN``, or the checkout's own build."""
-    path = Path(os.environ.get("SPRAWL_BIN", ROOT / ".venv" / "bin" / "sprawl"))
+    path = Path(os.environ.get("SPRAWL_BIN", ROOT / ".venv" / "bin" / "sprawl")).absolute()
     return str(path) if path.exists() else None
 
 
 def sprawl(binary: str, _workdir: Path, port: int) -> Launch:
-    """The node, memory only, ring of 2 GiB."""
+    """The node, without a disk tier."""
     health, cluster = free_port(), free_port()
     return Launch(
         command=[
@@ -70,14 +69,13 @@ def sprawl(binary: str, _workdir: Path, port: int) -> Launch:
         env={
             "SPRAWL_HEALTH_PORT": str(health),
             "SPRAWL_STORAGE_DISK_ENABLED": "false",
-            "SPRAWL_STORAGE_MEMORY_MAX_SIZE": str(RING_BYTES),
         },
         ready=lambda: returns_200(f"http://127.0.0.1:{health}/ready"),
     )
 
 
 def sprawl_disk(binary: str, workdir: Path, port: int) -> Launch:
-    """The node with its disk tier, ring of 2 GiB."""
+    """The node with its disk tier."""
     launch = sprawl(binary, workdir, port)
     tier = {"SPRAWL_STORAGE_DISK_ENABLED": "true", "SPRAWL_STORAGE_DISK_PATH": f"{workdir}/data"}
     return replace(launch, env={**launch.env, **tier})
@@ -93,23 +91,32 @@ def nats(binary: str, workdir: Path, port: int) -> Launch:
     return Launch([binary, "-c", str(config)], lambda: accepts(port), {"GOMAXPROCS": "1"})
 
 
-def create_stream(port: int, storage: str = "memory", replicas: int = 1) -> dict[str, Any]:
-    """Create stream ``j`` on ``j.>`` and return the response; raise ``OSError`` on failure."""
-    wanted = {"name": "j", "subjects": ["j.>"], "storage": storage, "num_replicas": replicas}
-    request = json.dumps(wanted).encode()
+def jetstream_request(port: int, endpoint: str, body: object) -> dict[str, Any]:
+    """Call the JetStream API and return the response; raise ``OSError`` on failure."""
+    request = json.dumps(body).encode()
     with socket.create_connection(("127.0.0.1", port), timeout=5) as connection:
-        head = b"PUB $JS.API.STREAM.CREATE.j _INBOX.create %d\r\n" % len(request)
-        connection.sendall(b"CONNECT {}\r\nSUB _INBOX.create 1\r\n" + head + request + b"\r\n")
+        head = b"PUB $JS.API.%s _INBOX.api %d\r\n" % (endpoint.encode(), len(request))
+        connection.sendall(b"CONNECT {}\r\nSUB _INBOX.api 1\r\n" + head + request + b"\r\n")
         response = b""
         while b'"type"' not in response or not response.endswith(b"\r\n"):
             piece = connection.recv(65536)
             if not piece:
-                raise ConnectionError("closed while creating the stream")
+                raise ConnectionError(f"JetStream closed the connection during {endpoint}")
             response += piece
     if b'"error"' in response:
         raise OSError(response.decode(errors="replace"))
-    created: dict[str, Any] = json.loads(response.splitlines()[-1])
-    return created
+    # The server may send a PING or INFO line after the response.
+    lines = (line for line in response.splitlines() if line.startswith(b"{"))
+    parsed: dict[str, Any] = json.loads(next(lines))
+    return parsed
+
+
+def create_stream(
+    port: int, storage: str = "memory", replicas: int = 1, max_bytes: int = -1
+) -> dict[str, Any]:
+    """Create stream ``j`` on ``j.>`` and return the response; raise ``OSError`` on failure."""
+    config = {"name": "j", "subjects": ["j.>"], "storage": storage, "num_replicas": replicas}
+    return jetstream_request(port, "STREAM.CREATE.j", config | {"max_bytes": max_bytes})
 
 
 def jetstream(binary: str, workdir: Path, port: int) -> Launch:
@@ -282,7 +289,6 @@ SYSTEMS = {
             on_path("redis-server"),
             redis_aof("everysec"),
         ),
-        System("raw-append", "none needed", lambda: sys.executable, None),
         System("nchan", APT.format("nginx-light libnginx-mod-nchan"), nginx_binary, nchan_stored),
         System(
             "nchan-unstored",

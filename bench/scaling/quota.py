@@ -31,20 +31,22 @@ def throttled_shares(quotas: Sequence[Quota], seconds: float) -> list[float]:
     return [(new[1] - old[1]) / max(new[0] - old[0], 1) for old, new in pairs]
 
 
-def locate(memberships: str, root: Path = Path("/sys/fs/cgroup")) -> tuple[Path, Path]:
-    """Return a process's CPU cgroup, given ``/proc/PID/cgroup``, and the parent for new cgroups."""
+def locate(
+    memberships: str, root: Path = Path("/sys/fs/cgroup"), controller: str = "cpu"
+) -> tuple[Path, Path]:
+    """Return a process's cgroup, given ``/proc/PID/cgroup``, and the parent for new cgroups."""
     rows = [line.split(":", 2) for line in memberships.splitlines()]
     paths = {name: path.lstrip("/") for _, names, path in rows for name in names.split(",")}
-    if "cpu" in paths:
-        current = root / "cpu" / paths["cpu"]
+    if controller in paths:
+        current = root / controller / paths[controller]
         return current, current
     current = root / paths.get("", "")
     # In v2, only the root may both contain processes and pass controllers to its children.
     for parent in (current, *current.parents):
         enabled = parent / "cgroup.subtree_control"
-        if enabled.exists() and "cpu" in enabled.read_text().split():
+        if enabled.exists() and controller in enabled.read_text().split():
             return current, parent
-    raise Missing(f"no cgroup at or above {current} has cpu in its cgroup.subtree_control")
+    raise Missing(f"no cgroup at or above {current} has {controller} in its cgroup.subtree_control")
 
 
 @contextmanager

@@ -34,6 +34,12 @@ const KNOWN: &[&str] = &[
     "--topic",
     "--token",
     "--deadline",
+    "--random",
+    "--retain",
+    "--backoff",
+    "--leaders",
+    "--starts",
+    "--ends",
 ];
 
 /// Raw option values. Each is validated when it is read.
@@ -98,6 +104,16 @@ impl Args {
             .to_socket_addrs()
             .map_err(|e| format!("--addr {text}: {e}"))?;
         found.next().ok_or_else(|| format!("--addr {text}: no address"))
+    }
+
+    /// Returns the address of each partition's leader: `--leaders`, or else `--addr` for partition 0.
+    pub fn leaders(&self) -> Result<Vec<SocketAddr>, String> {
+        let Some(list) = self.given.get("--leaders") else {
+            return Ok(vec![self.addr()?]);
+        };
+        list.split(',')
+            .map(|text| text.parse().map_err(|e| format!("--leaders {text}: {e}")))
+            .collect()
     }
 
     pub fn kind(&self, name: &str) -> Result<Kind, String> {

@@ -7,7 +7,7 @@ use std::io::{self, Read, Write};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use mio::net::TcpStream;
+use mio::net::{TcpListener, TcpStream};
 use mio::{Events, Interest, Poll, Token};
 
 /// Bytes of the read buffer that all connections share.
@@ -26,19 +26,21 @@ pub struct Conn {
 impl Conn {
     /// Connects, blocking until done, and registers the socket under `token`.
     pub fn open(addr: SocketAddr, set: &EpollSet, token: usize) -> Result<Self, String> {
-        let connect = || -> io::Result<TcpStream> {
+        let connect = || {
             let stream = std::net::TcpStream::connect_timeout(&addr, Duration::from_secs(5))?;
-            stream.set_nodelay(true)?;
             stream.set_nonblocking(true)?;
-            let mut stream = TcpStream::from_std(stream);
-            set.poll.registry().register(
-                &mut stream,
-                Token(token),
-                Interest::READABLE | Interest::WRITABLE,
-            )?;
-            Ok(stream)
+            Self::register(TcpStream::from_std(stream), set, token)
         };
-        let stream = connect().map_err(|e| format!("connect {addr}: {e}"))?;
+        connect().map_err(|e| format!("connect {addr}: {e}"))
+    }
+
+    /// Registers a connected socket under `token`.
+    pub fn register(mut stream: TcpStream, set: &EpollSet, token: usize) -> io::Result<Self> {
+        stream.set_nodelay(true)?;
+        let interest = Interest::READABLE | Interest::WRITABLE;
+        set.poll
+            .registry()
+            .register(&mut stream, Token(token), interest)?;
         Ok(Self {
             stream,
             rest: Vec::new(),
@@ -137,6 +139,13 @@ impl EpollSet {
             poll,
             events: Events::with_capacity(1024),
         })
+    }
+
+    /// Registers a listening socket under `token`.
+    pub fn listen(&self, listener: &mut TcpListener, token: usize) -> io::Result<()> {
+        self.poll
+            .registry()
+            .register(listener, Token(token), Interest::READABLE)
     }
 
     /// Waits up to `timeout_ms` (0 polls) and replaces `events` with the ready events.

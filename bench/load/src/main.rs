@@ -3,22 +3,28 @@
 //! - `publish.rs` repeats a prepared request and counts responses.
 //! - `pubsub.rs` checks the order, content, count and latency of messages at each reader.
 //! - `queue.rs` pulls and acknowledges messages.
+//! - `fetch.rs` reads stored records through the Kafka protocol and verifies them.
+//! - `ceiling.rs` is a server that does no work, for comparison.
 //! - `hold.rs` keeps connections open while the caller measures memory.
 //!
 //! Each load prints one JSON line. See docs/performance.md.
 
 mod args;
+mod ceiling;
 mod clock;
 mod conn;
 mod consumer;
 mod encoder;
+mod fetch;
 mod hold;
 mod http;
+mod kafka;
 mod message;
 mod order;
 mod publish;
 mod pubsub;
 mod queue;
+mod random;
 mod reader;
 mod record_batch;
 mod replies;
@@ -42,6 +48,17 @@ Publish, closed loop (repeats a prepared request, with an in-flight window per c
   jetstream-pub --batch 100 --window 1000        acks counted on an inbox per connection
   redis-publish, redis-xadd  --batch 100 --window 1000
   mqtt-pub      --qos 0|1 --batch 100 --window 1000
+  kafka-produce --batch 100 --window 1000 [--leaders A,B,C: one address per partition]    acks=all
+     --random N    incompressible, verifiable payloads, numbered from N (not for JSON bodies)
+     --backoff MS  pause after a rejected request and continue
+     --retain N    redis-xadd trims the stream to about N entries
+
+Stored data:
+  kafka-fetch   --starts A,B,C --ends A,B,C [--leaders A,B,C] --messages N: the number sent with --random
+                reads the ranges once, or repeatedly for --duration
+
+Server:
+  ceiling       responds to every HTTP request on --addr with a constant receipt
 
 Delivery:
   pubsub        --kind KIND [--readers N] [--publish raw|batch] [--batch B] [--window W per connection]
@@ -71,9 +88,10 @@ fn run() -> Result<String, String> {
     };
     let args = Args::parse(given)?;
     match command.as_str() {
-        "http-post" | "nats-pub" | "jetstream-pub" | "redis-publish" | "redis-xadd" | "mqtt-pub" => {
-            publish::run(&command, &args)
-        }
+        "http-post" | "nats-pub" | "jetstream-pub" | "redis-publish" | "redis-xadd" | "mqtt-pub"
+        | "kafka-produce" => publish::run(&command, &args),
+        "kafka-fetch" => fetch::run(&args),
+        "ceiling" => ceiling::run(&args),
         "pubsub" => pubsub::run(&args, &[(args.kind("--kind")?, args.number("--readers", 1)?)]),
         "queue-fill" => queue::fill(&args),
         "queue" => queue::run(&args),

@@ -1,4 +1,4 @@
-//! Publish loads: closed loop, or open loop at a fixed rate (HTTP only).
+//! Publish loads: closed loop, or open loop at a fixed rate.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -42,6 +42,8 @@ struct Totals {
     rejected: u64,
     first_error: Option<String>,
     last_ns: u64,
+    /// The end of the pause that follows a rejection, or 0.
+    resume_ns: u64,
 }
 
 /// The output queue limit of an open-loop connection. Further messages are skipped.
@@ -64,17 +66,20 @@ struct Load {
     from_ns: u64,
     to_ns: u64,
     is_open_loop: bool,
-    addr: SocketAddr,
+    /// Connection `n` goes to leader `n` modulo their count.
+    leaders: Vec<SocketAddr>,
+    /// The pause of a closed loop after a rejection. If it is 0, rejections count as failures.
+    backoff_ns: u64,
 }
 
 /// Runs one publish load and returns its report.
 pub fn run(command: &str, args: &Args) -> Result<String, String> {
-    let addr = args.addr()?;
+    let leaders = args.leaders()?;
     let set = EpollSet::new()?;
     let mut clients = Vec::new();
     for index in 0..args.number("--connections", 1)? {
         let unit = Unit::new(command, args, index)?;
-        let mut conn = Conn::open(addr, &set, index)?;
+        let mut conn = Conn::open(leaders[index % leaders.len()], &set, index)?;
         conn.out().extend_from_slice(&unit.hello);
         conn.flush()?;
         let acks = unit.counter();
@@ -109,7 +114,8 @@ pub fn run(command: &str, args: &Args) -> Result<String, String> {
         from_ns: u64::MAX,
         to_ns: u64::MAX,
         is_open_loop: args.has("--rate"),
-        addr,
+        leaders,
+        backoff_ns: args.number("--backoff", 0_u64)? * 1_000_000,
     };
     load.shake_hands()?;
     let cpu = cpu_seconds();
@@ -136,6 +142,15 @@ pub fn run(command: &str, args: &Args) -> Result<String, String> {
 }
 
 impl Load {
+    fn failures(&self) -> u64 {
+        self.totals.errors
+            - if self.backoff_ns > 0 {
+                self.totals.rejected
+            } else {
+                0
+            }
+    }
+
     fn shake_hands(&mut self) -> Result<(), String> {
         let end = now_ns() + ns(10.0);
         while self.clients.iter().any(|client| !client.is_ready) {
@@ -184,6 +199,9 @@ impl Load {
             let is_measured = now >= self.from_ns && now < self.to_ns;
             self.totals.errors += seen.errors;
             self.totals.rejected += seen.rejected;
+            if seen.rejected > 0 && self.backoff_ns > 0 {
+                self.totals.resume_ns = now + self.backoff_ns;
+            }
             if self.totals.first_error.is_none() {
                 self.totals.first_error = seen.first_error;
             }
@@ -191,7 +209,7 @@ impl Load {
             while client.part >= client.unit.acks {
                 client.part -= client.unit.acks;
                 let sent = client.sent_ns.pop_front().ok_or("unexpected response")?;
-                if is_measured && (!self.is_open_loop || sent >= self.from_ns) {
+                if is_measured && seen.acks > 0 && (!self.is_open_loop || sent >= self.from_ns) {
                     self.histogram.add(now.saturating_sub(sent));
                 }
                 self.totals.last_ns = now;
@@ -213,22 +231,30 @@ impl Load {
         let (window, limit, end) = (self.window, self.limit, self.to_ns);
         let fill = |client: &mut Client, totals: &mut Totals| {
             let now = now_ns();
-            while client.sent_ns.len() < window && totals.sent < limit && now < end {
+            while client.sent_ns.len() < window
+                && totals.sent < limit
+                && (totals.resume_ns..end).contains(&now)
+            {
                 client.unit.push(totals.sent, client.conn.out());
                 client.sent_ns.push_back(now);
                 totals.sent += 1;
             }
             Ok(())
         };
-        for client in &mut self.clients {
-            fill(client, &mut self.totals)?;
-            client.conn.flush()?;
-        }
         let mut events = Vec::new();
         let mut progress = (self.totals.acked, now_ns());
+        let mut needs_refill = true;
         while now_ns() < end && (self.totals.sent < limit) {
-            self.turn(100, &mut events, fill)?;
-            if self.totals.errors > 10_000 {
+            if needs_refill && now_ns() >= self.totals.resume_ns {
+                self.totals.resume_ns = 0;
+                for client in &mut self.clients {
+                    fill(client, &mut self.totals)?;
+                    client.conn.flush()?;
+                }
+            }
+            self.turn(if self.totals.resume_ns > 0 { 1 } else { 100 }, &mut events, fill)?;
+            needs_refill = self.totals.resume_ns > 0;
+            if self.failures() > 10_000 {
                 break;
             }
             if self.totals.acked != progress.0 {
@@ -314,7 +340,7 @@ impl Load {
         client.sent_ns.clear();
         client.part = 0;
         client.acks = client.unit.counter();
-        client.conn = Conn::open(self.addr, &self.set, index)?;
+        client.conn = Conn::open(self.leaders[index % self.leaders.len()], &self.set, index)?;
         Ok(())
     }
 
@@ -351,10 +377,13 @@ impl Load {
         }
         line.count("cut", self.totals.disconnects);
         line.count("unknown", self.totals.unknown * self.clients[0].unit.messages);
-        line.count("errors", self.totals.errors);
+        line.count("errors", self.failures());
         line.count("refused", self.totals.rejected * self.clients[0].unit.messages);
         line.count("bytes", self.totals.measured * size);
         line.latency(&self.histogram);
+        if self.is_open_loop {
+            line.buckets(&self.histogram);
+        }
         line.real("generator_cpu_s", cpu);
         if let Some(error) = &self.totals.first_error {
             line.text("first_error", error);

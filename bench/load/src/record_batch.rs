@@ -1,5 +1,7 @@
 //! `RecordBatch` v2 (the Kafka layout, big-endian): one builder with fixed-size values, one walker.
 
+use std::ops::Range;
+
 use crate::message::{Form, Message};
 
 pub const HEAD_BYTES: usize = 61;
@@ -25,6 +27,41 @@ fn get_varint(data: &[u8], at: &mut usize) -> Result<i64, String> {
         }
     }
     Err("varint of more than 10 bytes".to_owned())
+}
+
+/// Recomputes the checksum of a batch.
+pub fn seal(batch: &mut [u8]) {
+    let crc = crc32c::crc32c(&batch[CRC_FROM..]);
+    batch[17..CRC_FROM].copy_from_slice(&crc.to_be_bytes());
+}
+
+/// Sets the base and maximum timestamps of a batch. The caller must seal it afterwards.
+pub fn set_timestamps(batch: &mut [u8], now_ms: i64) {
+    batch[27..35].copy_from_slice(&now_ms.to_be_bytes());
+    batch[35..43].copy_from_slice(&now_ms.to_be_bytes());
+}
+
+/// Returns the offsets of the complete batches in `data`, if any. Fails unless they are consecutive.
+pub fn offset_range(mut data: &[u8]) -> Result<Option<Range<u64>>, String> {
+    let mut range: Option<Range<u64>> = None;
+    while let Some(head) = data.get(..HEAD_BYTES) {
+        let number = |at: Range<usize>| {
+            head[at]
+                .iter()
+                .fold(0, |value, byte| value << 8 | u64::from(*byte))
+        };
+        let (base, length, count) = (number(0..8), number(8..12), number(57..61));
+        let Some(rest) = data.get(12 + length as usize..) else {
+            break;
+        };
+        let range = range.get_or_insert(base..base);
+        if range.end != base {
+            return Err(format!("expected offset {}, got {base}", range.end));
+        }
+        range.end += count;
+        data = rest;
+    }
+    Ok(range)
 }
 
 /// A prepared batch of `count` records whose values are overwritten in place.
@@ -69,14 +106,13 @@ impl Template {
         }
         let length = bytes.len() as i32 - 12;
         bytes[8..12].copy_from_slice(&length.to_be_bytes());
-        let mut template = Self { bytes, values };
-        template.seal();
-        template
+        seal(&mut bytes);
+        Self { bytes, values }
     }
 
-    fn seal(&mut self) {
-        let crc = crc32c::crc32c(&self.bytes[CRC_FROM..]);
-        self.bytes[17..21].copy_from_slice(&crc.to_be_bytes());
+    /// Returns the position of each value in the batch.
+    pub fn values(&self) -> &[usize] {
+        &self.values
     }
 
     pub fn bytes(&self) -> &[u8] {
@@ -92,7 +128,7 @@ impl Template {
             };
             form.write(message, &mut self.bytes[*at..*at + form.size]);
         }
-        self.seal();
+        seal(&mut self.bytes);
         &self.bytes
     }
 }

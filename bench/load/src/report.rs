@@ -118,6 +118,20 @@ impl Line {
         self.real("max_us", histogram.max_ns as f64 / 1e3);
     }
 
+    /// Adds `[upper bound in ns, count]` pairs, so that the caller can merge several runs.
+    pub fn buckets(&mut self, histogram: &Histogram) {
+        self.name("buckets");
+        let used = histogram
+            .counts
+            .iter()
+            .enumerate()
+            .filter(|(_, count)| **count > 0);
+        let pairs: Vec<_> = used
+            .map(|(index, count)| [Histogram::upper(index), *count])
+            .collect();
+        let _ = write!(self.0, "{pairs:?}");
+    }
+
     pub fn end(mut self) -> String {
         self.0.push('}');
         self.0

@@ -4,8 +4,10 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::args::Args;
 use crate::http::{Expected, Responses};
+use crate::kafka::produce_request;
 use crate::message::{Form, Message};
-use crate::record_batch::Template;
+use crate::random::Payloads;
+use crate::record_batch::{seal, set_timestamps, Template};
 use crate::wire::{mqtt_connect, mqtt_packet, resp_command, Acks, Resp, NATS_CONNECT};
 
 pub struct Unit {
@@ -22,6 +24,55 @@ pub struct Unit {
     pub acks: u64,
     expected: Option<Expected>,
     ack_kind: AckKind,
+    random: Option<RandomFill>,
+}
+
+/// Replaces the filler in each copy of a unit with new random payloads.
+struct RandomFill {
+    payloads: Payloads,
+    first_number: u64,
+    /// The position of each payload, as a distance from the end of the unit.
+    distances: Vec<usize>,
+    /// The length of the record batch that ends the unit, if there is one.
+    batch_bytes: Option<usize>,
+}
+
+impl RandomFill {
+    fn new(unit: &Unit, args: &Args, is_batch: bool) -> Result<Self, String> {
+        let size = args.number("--size", 128)?;
+        let template = is_batch.then(|| Template::new(unit.messages as usize, size, 0));
+        let distances: Vec<usize> = match &template {
+            Some(batch) => batch.values().iter().map(|at| batch.bytes().len() - at).collect(),
+            // HTTP, NATS and Redis all put a line break before a payload.
+            None => memchr::memmem::find_iter(&unit.bytes, &[&b"\n"[..], &b"x".repeat(size)].concat())
+                .map(|at| unit.bytes.len() - at - 1)
+                .collect(),
+        };
+        if distances.len() as u64 != unit.messages {
+            return Err("--random needs raw payloads or binary batches".to_owned());
+        }
+        Ok(Self {
+            payloads: Payloads::new(size)?,
+            first_number: args.number("--random", 0)?,
+            distances,
+            batch_bytes: template.map(|batch| batch.bytes().len()),
+        })
+    }
+
+    /// Fills unit `number`, which ends `out`.
+    fn apply(&self, number: u64, out: &mut [u8]) {
+        let (first, end) = (
+            self.first_number + number * self.distances.len() as u64,
+            out.len(),
+        );
+        for (message, distance) in (first..).zip(&self.distances) {
+            self.payloads.write(message, &mut out[end - distance..]);
+        }
+        if let Some(length) = self.batch_bytes {
+            set_timestamps(&mut out[end - length..], wall_ms());
+            seal(&mut out[end - length..]);
+        }
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -31,6 +82,7 @@ enum AckKind {
     JetStream,
     Resp,
     Mqtt,
+    Kafka,
 }
 
 /// Milliseconds since the Unix epoch.
@@ -56,9 +108,19 @@ fn joined(size: usize, batch: usize, separator: &str) -> String {
 impl Unit {
     /// Builds the unit for `command` from the options. `client` is the connection number.
     pub fn new(command: &str, args: &Args, client: usize) -> Result<Self, String> {
-        if command == "http-post" {
-            return Self::http(args);
+        let mut unit = if command == "http-post" {
+            Self::http(args)?
+        } else {
+            Self::native(command, args, client)?
+        };
+        if args.has("--random") {
+            let is_batch = command == "kafka-produce" || args.text("--form", "") == "binary";
+            unit.random = Some(RandomFill::new(&unit, args, is_batch)?);
         }
+        Ok(unit)
+    }
+
+    fn native(command: &str, args: &Args, client: usize) -> Result<Self, String> {
         let batch: usize = args.number("--batch", 100)?;
         let topic = args.text("--topic", if command == "jetstream-pub" { "j.t" } else { "t" });
         let payload = vec![b'x'; args.number("--size", 128)?];
@@ -72,6 +134,7 @@ impl Unit {
             acks: batch as u64,
             expected: None,
             ack_kind: AckKind::Resp,
+            random: None,
         };
         let mut one = Vec::new();
         match command {
@@ -100,6 +163,19 @@ impl Unit {
                 }
             }
             "redis-publish" => resp_command(&[b"PUBLISH", topic.as_bytes(), &payload], &mut one),
+            "redis-xadd" if args.has("--retain") => {
+                let (key, count) = (topic.as_bytes(), args.text("--retain", "").as_bytes());
+                resp_command(
+                    &[b"XADD", key, b"MAXLEN", b"~", count, b"*", b"d", &payload],
+                    &mut one,
+                );
+            }
+            "kafka-produce" => {
+                unit.ack_kind = AckKind::Kafka;
+                unit.acks = 1;
+                let template = Template::new(batch, payload.len(), wall_ms());
+                unit.bytes = produce_request(topic, client % args.leaders()?.len(), template.bytes());
+            }
             "redis-xadd" => resp_command(&[b"XADD", topic.as_bytes(), b"*", b"d", &payload], &mut one),
             "mqtt-pub" => {
                 unit.ack_kind = AckKind::Mqtt;
@@ -200,6 +276,7 @@ impl Unit {
             acks: 1,
             expected,
             ack_kind: AckKind::Http,
+            random: None,
         })
     }
 
@@ -210,6 +287,7 @@ impl Unit {
             AckKind::JetStream => Acks::JetStream,
             AckKind::Resp => Acks::Resp(Resp::default()),
             AckKind::Mqtt => Acks::Mqtt,
+            AckKind::Kafka => Acks::Kafka,
         }
     }
 
@@ -225,11 +303,14 @@ impl Unit {
                 out.extend_from_slice(&self.bytes[at..]);
             }
         }
+        if let Some(random) = &self.random {
+            random.apply(number, out);
+        }
     }
 
     /// Appends the unit. A single-message unit gets a numbered, timestamped payload.
     pub fn push_stamped(&self, form: &Form, message: Message, out: &mut Vec<u8>) {
-        let Some(at) = self.payload_at else {
+        let Some(at) = self.payload_at.filter(|_| self.random.is_none()) else {
             self.push(message.sequence, out);
             return;
         };

@@ -210,17 +210,20 @@ pub enum Acks {
     Resp(Resp),
     /// One `PINGRESP` per unit at `QoS` 0, or one `PUBACK` per message at `QoS` 1.
     Mqtt,
+    /// One Produce response per unit.
+    Kafka,
 }
 
 impl Acks {
     /// Returns true if a handshake must complete before the first publish.
     pub fn needs_handshake(&self) -> bool {
-        !matches!(self, Self::Http(_) | Self::Resp(_))
+        !matches!(self, Self::Http(_) | Self::Resp(_) | Self::Kafka)
     }
 
     pub fn feed(&mut self, data: &[u8], seen: &mut Replies) -> Result<usize, String> {
         match self {
             Self::Http(responses) => responses.feed(data, seen),
+            Self::Kafka => crate::kafka::count_acks(data, seen),
             Self::Resp(resp) => resp.feed(data, |token, _, is_complete| {
                 if let Token::Error(text) = token {
                     seen.fail(|| String::from_utf8_lossy(text).into_owned());

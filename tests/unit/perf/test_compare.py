@@ -78,6 +78,18 @@ def test_spread_is_computed_from_budget_metric() -> None:
     assert compare.judge(RATIO, result(sprawl=entry(100.0), nats=peer), 1.5).word == "ok"
 
 
+def test_server_cpu_replaces_a_rate_that_the_load_generator_limited() -> None:
+    node, peer = entry(100.0), entry(100.0)
+    for side, cpu_us in ((node, 4.0), (peer, 2.0)):
+        for figures in (side["median"], *side["samples"]):
+            figures["cpu_us"] = cpu_us
+    assert compare.judge(RATIO, result(sprawl=node, nats=peer), 1.5).figure == 1.0
+    peer["median"]["generator_limited"] = 1
+    found = compare.judge(RATIO, result(sprawl=node, nats=peer), 1.5)
+    assert (found.word, found.figure) == ("MISS", 0.5)
+    assert "server CPU" in found.note
+
+
 def test_fewer_than_three_rounds_do_not_count() -> None:
     found = compare.judge(RATIO, result(sprawl=entry(200.0), nats=entry(100.0, 1.0, 2)), 1.5)
     assert found.word == "repeat"
@@ -152,11 +164,16 @@ def test_every_budget_names_a_row_and_a_system_that_are_measured(
     from bench.predictor import FIGURES as PREDICTOR_FIGURES
     from bench.replicas import FIGURES as REPLICAS_FIGURES
     from bench.scaling.__main__ import FIGURES as SCALING_FIGURES
+    from bench.sustained.rows import ROWS as SUSTAINED_ROWS
 
     figures = DISK_FIGURES | CLOUD_FIGURES | OVERLOAD_FIGURES | CLUSTER_FIGURES | FAILOVER_FIGURES
     figures |= PREDICTOR_FIGURES | REPLICAS_FIGURES | SCALING_FIGURES | {ROW: (TITLE, UNIT, None)}
     budgets, _ = compare.read_budgets((ROOT / "perf" / "budgets.toml").read_text())
+    assert set(SUSTAINED_ROWS) <= {budget.row for budget in budgets}
     for budget in budgets:
+        if budget.row in SUSTAINED_ROWS:
+            assert not SUSTAINED_ROWS[budget.row].sides[budget.against].is_optional, budget
+            continue
         if budget.row in figures:
             _, unit, _ = figures[budget.row]
             assert (budget.against, budget.unit) == (None, unit), budget

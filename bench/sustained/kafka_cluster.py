@@ -1,0 +1,112 @@
+"""Start Apache Kafka brokers. The first broker is also the controller."""
+
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from datetime import timedelta
+from pathlib import Path
+
+from bench.failover import until
+from bench.kafka import BROKER_JVM, CREATE_TOPICS
+from bench.peers.measure import Invalid, Missing
+from bench.peers.process import Launch, NotReady, Server, accepts
+from bench.sustained.meter import BOTH_CORES
+from bench.sustained.topic import NAME, Topic
+from tests import needs
+from tests.kafka.apache import java_command, run_tool
+from tests.kafka.wire import Wire
+from tests.ports import free_ports
+
+CLUSTER_ID = "c3ByYXdsLWJlbmNoLXBlZQ"
+# By default, Kafka would delete nothing for the first five minutes.
+PROMPT_RETENTION = {
+    "log.retention.check.interval.ms": 1000,
+    "log.initial.task.delay.ms": 1000,
+    "log.segment.delete.delay.ms": 0,
+}
+
+
+@dataclass(frozen=True)
+class KafkaCluster:
+    """Running brokers and their client ports."""
+
+    servers: Sequence[Server]
+    ports: Sequence[int]
+
+    def create_topic(self, partitions: int, retention_bytes: int | None = None) -> Topic:
+        """Create the benchmark topic with a replica on every broker."""
+        replicas = len(self.ports)
+        configs = {"min.insync.replicas": replicas // 2 + 1}
+        if retention_bytes:
+            # Kafka deletes only whole segments.
+            configs |= {"retention.bytes": retention_bytes, "segment.bytes": retention_bytes}
+        topic = {
+            "name": NAME,
+            "num_partitions": partitions,
+            "replication_factor": replicas,
+            "configs": [{"name": name, "value": str(value)} for name, value in configs.items()],
+        }
+        with Wire(self.ports[0]) as wire:
+            until(lambda: len(wire.metadata().brokers) == replicas)
+            request = {"topics": [topic], "timeout": timedelta(seconds=60)}
+            [created] = wire.call(CREATE_TOPICS, 4, request).topics
+        if created.error_code:
+            raise Invalid(f"Kafka did not create the topic: {created.error_message}")
+        return Topic.find(self.ports[0], replicas)
+
+    def has_reclaimed_space(self) -> bool:
+        """Return True if every broker has deleted the first segment of a partition."""
+        return all(
+            any(
+                not (partition / f"{0:020}.log").exists()
+                for partition in server.log.parent.glob(f"data/{NAME}-*")
+            )
+            for server in self.servers
+        )
+
+
+def _configure(directory: Path, node_id: int, port: int, controller_port: int) -> Path:
+    """Write a broker's configuration, format its storage and return the configuration's path."""
+    properties: dict[str, object] = {
+        "node.id": node_id,
+        "process.roles": "broker",
+        "listeners": f"PLAINTEXT://127.0.0.1:{port}",
+        "controller.listener.names": "CONTROLLER",
+        "controller.quorum.voters": f"0@127.0.0.1:{controller_port}",
+        "log.dirs": directory / "data",
+        **PROMPT_RETENTION,
+    }
+    if node_id == 0:
+        properties["process.roles"] = "broker,controller"
+        properties["listeners"] = (
+            f"{properties['listeners']},CONTROLLER://127.0.0.1:{controller_port}"
+        )
+    directory.mkdir()
+    config = directory / "server.properties"
+    config.write_text("".join(f"{name}={value}\n" for name, value in properties.items()))
+    run_tool("storage", "format", "--cluster-id", CLUSTER_ID, "--config", config)
+    return config
+
+
+@contextmanager
+def start_kafka(directory: Path, count: int, wrapper: Sequence[str] = ()) -> Iterator[KafkaCluster]:
+    """Start ``count`` brokers on both cores. ``wrapper`` executes each broker's command line."""
+    if needs.apache_kafka() is None:
+        raise Missing("kafka: not installed; scripts/jars.sh install kafka")
+    controller_port, *ports = free_ports(count + 1)
+    servers: list[Server] = []
+
+    def is_ready() -> bool:
+        for server in servers:
+            if server.process.poll() is not None:
+                raise NotReady(f"Kafka exited with {server.process.returncode}: {server.tail()}")
+        return all(map(accepts, ports))
+
+    with ExitStack() as stack:
+        for node_id, port in enumerate(ports):
+            config = _configure(directory / f"kafka-{node_id}", node_id, port, controller_port)
+            command = [*wrapper, *java_command("kafka.Kafka", config, jvm=BROKER_JVM)]
+            servers.append(Server(Launch(command, lambda: True), config.parent, *BOTH_CORES))
+            stack.callback(servers[-1].kill)
+        until(is_ready, 180)
+        yield KafkaCluster(servers, ports)

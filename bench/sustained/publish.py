@@ -1,0 +1,51 @@
+"""Publish samples for Sprawl and Kafka, which are both verified through the Kafka protocol."""
+
+from collections.abc import Mapping, Sequence
+
+from bench.peers.measure import Sample
+from bench.sustained.checks import check_count, check_retention
+from bench.sustained.kafka_cluster import KafkaCluster, start_kafka
+from bench.sustained.meter import BOTH_CORES, Load, Run, measure
+from bench.sustained.sprawl_cluster import SprawlCluster, start_sprawl
+from bench.sustained.topic import EARLIEST, LATEST, Topic
+
+
+def _publish(
+    run: Run,
+    cluster: SprawlCluster | KafkaCluster,
+    topic: Topic,
+    addresses: Sequence[str],
+    load: Load,
+) -> Sample:
+    sample = measure(run, cluster.servers, addresses, load)
+    sample |= check_retention(run, sum(topic.offsets(EARLIEST)), cluster.has_reclaimed_space())
+    check_count(sum(topic.offsets(LATEST)), sample["total"])
+    return sample | {"verified": topic.read_back(load.size, sample["sent"])}
+
+
+def sprawl(
+    run: Run,
+    *,
+    load: Load,
+    durability: str,
+    retention_bytes: int,
+    nodes: int = 1,
+    partitions: int = 1,
+    cores: Sequence[int] = BOTH_CORES,
+    settings: Mapping[str, str] | None = None,
+) -> Sample:
+    """Publish to the leaders of a topic that retains ``retention_bytes`` per partition."""
+    with start_sprawl(run.directory, nodes, cores, settings) as cluster:
+        topic = cluster.create_topic(
+            partitions=partitions, durability=durability, retention={"bytes": retention_bytes}
+        )
+        is_kafka = load.arguments.startswith("kafka-")
+        addresses = topic.addresses if is_kafka else cluster.http_addresses(topic)
+        return _publish(run, cluster, topic, addresses, load)
+
+
+def kafka(run: Run, *, load: Load, retention_bytes: int, partitions: int, nodes: int = 1) -> Sample:
+    """Produce to the leaders of a topic that retains ``retention_bytes`` per partition."""
+    with start_kafka(run.directory, nodes) as cluster:
+        topic = cluster.create_topic(partitions, retention_bytes)
+        return _publish(run, cluster, topic, topic.addresses, load)

@@ -1,0 +1,82 @@
+"""Format sustained results for the terminal, and save them."""
+
+import datetime as dt
+import json
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+from typing import Any
+
+from bench.peers.machine import describe
+from bench.peers.systems import ROOT, SYSTEMS
+from perf import compare
+
+# The heading, metric, scale and decimals of each column.
+COLUMNS = (
+    ("messages/s", "value", 1, 0),
+    ("MB/s", "mb_per_s", 1, 1),
+    ("p99 ms", "p99_us", 1e-3, 2),
+    ("CPU µs/msg", "cpu_us", 1, 3),
+    ("CPU s/GB", "cpu_s_per_gb", 1, 2),
+    ("peak MiB", "peak_mib", 1, 0),
+    ("server %", "server_cpu_share", 100, 0),
+    ("load gen %", "generator_cpu_share", 100, 0),
+)
+# The phrase for each further metric, shown unless the metric is zero.
+REMARKS = {
+    "verified": "{:,.0f} messages read back",
+    "deleted": "{:,.0f} deleted by retention",
+    "rejected": "{:,.0f} rejected",
+    "generator_limited": "limited by the load generator",
+    "disk_read_share": "{:.2f} bytes read from disk per byte delivered",
+    "upload_mb_per_s": "uploads at {:.0f} MB/s",
+}
+
+
+def _remarks(entry: Mapping[str, Any]) -> str:
+    median = entry["median"]
+    found = [text.format(median[name]) for name, text in REMARKS.items() if median.get(name)]
+    if median.get("space_reclaimed") == 0:
+        found.append("NO DISK SPACE RECLAIMED")
+    return "; ".join([entry["durability"], *found])
+
+
+def table(result: Mapping[str, Any]) -> str:
+    """Format the medians of a row, followed by each system's durability and checks."""
+    heading = " " * 18 + "".join(f"{column[0]:>12}" for column in COLUMNS)
+    lines, remarks = [f"{result['row']}: {result['title']}", heading], []
+    for name, entry in result["systems"].items():
+        if "median" not in entry:
+            remarks.append(f"  {name}: no result: {entry['note']}")
+            continue
+        cells = (
+            f"{entry['median'][metric] * scale:,.{decimals}f}" if metric in entry["median"] else "-"
+            for _, metric, scale, decimals in COLUMNS
+        )
+        lines.append(f"  {name:16}" + "".join(f"{cell:>12}" for cell in cells))
+        remarks.append(f"  {name}: {_remarks(entry)}")
+    return "\n".join(lines + remarks)
+
+
+def against_targets(results: Iterable[Mapping[str, Any]]) -> str:
+    """Format each row's ratios beside its targets."""
+    budgets, spread_max = compare.read_budgets((compare.HERE / "budgets.toml").read_text())
+    return compare.table(
+        [
+            compare.judge(budget, result, spread_max)
+            for result in results
+            for budget in budgets
+            if budget.row == result["row"]
+        ]
+    )
+
+
+def save(result: Mapping[str, Any], directory: Path) -> Path:
+    """Write a result with the date and a description of the machine, and return its path."""
+    now = dt.datetime.now(dt.UTC)
+    programs = {name.removesuffix("-always") for name in result["systems"]} & set(SYSTEMS)
+    context = {"date": now.isoformat(timespec="seconds"), "machine": describe(sorted(programs))}
+    text = json.dumps({**result, **context}, indent=1, ensure_ascii=False)
+    directory.mkdir(parents=True, exist_ok=True)
+    path = directory / f"{now:%Y-%m-%d}-{result['row']}.json"
+    path.write_text(text.replace(str(ROOT), ".") + "\n")
+    return path

@@ -1,0 +1,189 @@
+"""The sustained rows: each system's workload and durability."""
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from functools import partial
+
+from bench.kafka import PARTITIONS
+from bench.peers.measure import Sample
+from bench.peers.systems import SYSTEMS
+from bench.sustained import backlog, disk_rate, peers, publish, tier_move
+from bench.sustained.meter import JVM_WARMUP_S, MIB, ONE_CORE, Load, Run
+
+
+@dataclass(frozen=True)
+class Side:
+    """One system of a row. Sides with the same ``take`` share its result within a round."""
+
+    take: Callable[[Run], Sample]
+    #: What an acknowledgement guarantees.
+    durability: str
+    #: The key of this side's sample, if ``take`` returns several.
+    part: str | None = None
+    #: An optional side runs only if ``--systems`` names it.
+    is_optional: bool = False
+
+
+@dataclass(frozen=True)
+class Row:
+    """One comparison. Its targets are in ``perf/budgets.toml``."""
+
+    name: str
+    title: str
+    sides: Mapping[str, Side]
+    unit: str = "messages/s"
+
+
+# Retention per partition.
+BATCH_RETENTION_BYTES = 64 * MIB
+SINGLE_RETENTION_BYTES = 4 * MIB
+
+# Two producers per partition, each with Kafka's default of five requests in flight.
+PRODUCE = Load(
+    f"kafka-produce --connections {2 * PARTITIONS} --batch 100 --window 500 --backoff 20",
+    1024,
+    JVM_WARMUP_S,
+)
+HTTP_BATCHES = Load(
+    "http-post --connections 16 --form binary --batch 100 --pipeline 10 --backoff 20", 128
+)
+NATS_BATCHES = Load("nats-pub --connections 16 --batch 100 --window 1000", 128)
+HTTP_SINGLES = Load("http-post --connections 64", 128)
+JETSTREAM_SINGLES = Load("jetstream-pub --connections 64 --batch 1 --window 1", 128)
+REDIS_SINGLES = Load(
+    f"redis-xadd --connections 64 --batch 1 --window 1 --retain {SINGLE_RETENTION_BYTES // 128}",
+    128,
+)
+
+SYNCED = "fsync before the acknowledgement"
+QUORUM_SYNCED = "fsync on two of three nodes before the acknowledgement"
+WRITTEN_BEHIND = "acknowledged from memory, written to disk in the background"
+PAGE_CACHE = "acknowledged from the page cache, without fsync"
+UNSTORED = "stores nothing"
+
+_sprawl_produce = partial(
+    publish.sprawl, load=PRODUCE, partitions=PARTITIONS, retention_bytes=BATCH_RETENTION_BYTES
+)
+_kafka_produce = partial(
+    publish.kafka, load=PRODUCE, partitions=PARTITIONS, retention_bytes=BATCH_RETENTION_BYTES
+)
+_sprawl_memory_batches = partial(
+    publish.sprawl,
+    load=HTTP_BATCHES,
+    durability="memory",
+    retention_bytes=BATCH_RETENTION_BYTES,
+    cores=ONE_CORE,
+)
+_sprawl_singles = partial(publish.sprawl, load=HTTP_SINGLES, retention_bytes=SINGLE_RETENTION_BYTES)
+_SYNCED_BATCHES = Side(partial(_sprawl_produce, durability="disk"), SYNCED)
+
+SYNCED_SINGLES = {
+    "sprawl": partial(_sprawl_singles, durability="disk", cores=ONE_CORE),
+    "redis-always": partial(peers.redis, load=REDIS_SINGLES),
+}
+
+ROWS = {
+    row.name: row
+    for row in (
+        Row(
+            "synced-batch-cpu",
+            "batches of 100 x 1 KiB, synced, against Kafka without fsync",
+            {"sprawl": _SYNCED_BATCHES, "kafka": Side(_kafka_produce, PAGE_CACHE)},
+        ),
+        Row(
+            "synced-batch-disk",
+            "batches of 100 x 1 KiB, synced, against the disk's synced write rate",
+            {
+                "sprawl": _SYNCED_BATCHES,
+                "disk": Side(
+                    partial(disk_rate.synced_writes, size=PRODUCE.size),
+                    "fdatasync after each write",
+                ),
+            },
+        ),
+        Row(
+            "memory-batch",
+            "batches of 100 x 128 B at memory durability, against NATS core",
+            {
+                "sprawl": Side(_sprawl_memory_batches, WRITTEN_BEHIND),
+                "nats": Side(
+                    partial(peers.unstored, system=SYSTEMS["nats"], load=NATS_BATCHES),
+                    f"{UNSTORED}, and has no subscriber",
+                ),
+                "sprawl-diskless": Side(
+                    partial(_sprawl_memory_batches, settings={"SPRAWL_STORAGE_TYPE": "memory"}),
+                    "memory only (-storageType=memory)",
+                    is_optional=True,
+                ),
+            },
+        ),
+        Row(
+            "http-single",
+            "single 128 B publishes at memory durability, against a Rust server that does no work",
+            {
+                "sprawl": Side(
+                    partial(_sprawl_singles, durability="memory", cores=ONE_CORE), WRITTEN_BEHIND
+                ),
+                "rust-ceiling": Side(
+                    partial(peers.unstored, system=peers.RUST_CEILING, load=HTTP_SINGLES), UNSTORED
+                ),
+                "uvloop-ceiling": Side(
+                    partial(peers.unstored, system=SYSTEMS["ceiling"], load=HTTP_SINGLES),
+                    UNSTORED,
+                    is_optional=True,
+                ),
+            },
+        ),
+        Row(
+            "synced-single",
+            "single 128 B publishes on 64 connections, synced, against Redis appendfsync always",
+            {name: Side(take, SYNCED) for name, take in SYNCED_SINGLES.items()},
+        ),
+        Row(
+            "quorum-single",
+            "single 128 B publishes to three nodes at quorum-disk, against JetStream with fsync",
+            {
+                "sprawl": Side(
+                    partial(_sprawl_singles, durability="quorum-disk", nodes=3), QUORUM_SYNCED
+                ),
+                "jetstream-always": Side(
+                    partial(
+                        peers.jetstream,
+                        load=JETSTREAM_SINGLES,
+                        retention_bytes=SINGLE_RETENTION_BYTES,
+                    ),
+                    "three replicas with sync_interval: always",
+                ),
+            },
+        ),
+        Row(
+            "quorum-batch",
+            "batches of 100 x 1 KiB to three nodes with acks=all, against Kafka",
+            {
+                "sprawl": Side(
+                    partial(_sprawl_produce, durability="quorum-disk", nodes=3), QUORUM_SYNCED
+                ),
+                "kafka": Side(
+                    partial(_kafka_produce, nodes=3),
+                    "in the page cache of all in-sync replicas (three), without fsync",
+                ),
+            },
+        ),
+        Row(
+            "tier-move",
+            "synced publishes at a fixed rate during a move to the cloud tier, against no move",
+            {
+                name: Side(tier_move.moving_and_resting, SYNCED, part=name)
+                for name in ("sprawl", "sprawl-idle")
+            },
+        ),
+        Row(
+            "backlog-read",
+            "fetching 1 KiB records from a backlog three times the server's memory, against Kafka",
+            {
+                "sprawl": Side(partial(backlog.sprawl, fill=PRODUCE), SYNCED),
+                "kafka": Side(partial(backlog.kafka, fill=PRODUCE), PAGE_CACHE),
+            },
+        ),
+    )
+}

@@ -1,0 +1,112 @@
+"""Start Sprawl nodes on default settings."""
+
+import json
+import urllib.request
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from bench.failover import is_spread, send_request, until
+from bench.peers.measure import Invalid, binary_of
+from bench.peers.process import Launch, Server, returns_200
+from bench.peers.systems import SYSTEMS
+from bench.sustained.topic import NAME, Topic
+from tests.ports import free_ports
+
+# Divided among the nodes.
+DISK_QUOTA_BYTES = 12 << 30
+
+
+class Node:
+    """A running node. ``wrapper`` is a command that executes the node's command line."""
+
+    def __init__(
+        self,
+        directory: Path,
+        cores: Sequence[int],
+        settings: Mapping[str, str],
+        wrapper: Sequence[str],
+    ) -> None:
+        self.port, self.kafka_port, self.cluster_port, self.health_port = free_ports(4)
+        flags = {
+            "httpAddr": "127.0.0.1",
+            "bindAddr": "127.0.0.1",
+            "httpPort": self.port,
+            "kafkaPort": self.kafka_port,
+            "bindPort": self.cluster_port,
+            "healthPort": self.health_port,
+        }
+        command = [*wrapper, binary_of(SYSTEMS["sprawl"]), *(f"-{k}={v}" for k, v in flags.items())]
+        ready = f"http://127.0.0.1:{self.health_port}/ready"
+        directory.mkdir()
+        self.server = Server(
+            Launch(command, lambda: returns_200(ready), settings), directory, *cores
+        )
+
+    def request(self, method: str, path: str, body: object = None) -> Any:
+        """Send a request and return its JSON response, or raise ``Invalid``."""
+        data = "" if body is None else json.dumps(body)
+        status, response = send_request(self.port, method, path, data, timeout_s=60)
+        if not 200 <= status < 300:
+            raise Invalid(f"{method} {path} returned {status}: {response[:300]!r}")
+        return json.loads(response)
+
+    def metrics(self) -> dict[str, float]:
+        """Return the node's metrics, without their ``sprawl_`` prefix."""
+        url = f"http://127.0.0.1:{self.health_port}/metrics"
+        with urllib.request.urlopen(url, timeout=60) as response:
+            lines = response.read().decode().splitlines()
+        pairs = (line.rsplit(" ", 1) for line in lines if line.startswith("sprawl_"))
+        return {name.removeprefix("sprawl_"): float(value) for name, value in pairs}
+
+
+@dataclass(frozen=True)
+class SprawlCluster:
+    """One or more nodes that store every slot."""
+
+    nodes: Sequence[Node]
+
+    @property
+    def servers(self) -> list[Server]:
+        return [node.server for node in self.nodes]
+
+    def create_topic(self, **config: object) -> Topic:
+        """Create the benchmark topic with these fields of ``PUT /v1/topics/{topic}``."""
+        self.nodes[0].request("PUT", f"/v1/topics/{NAME}", config)
+        return Topic.find(self.nodes[0].kafka_port, len(self.nodes))
+
+    def http_addresses(self, topic: Topic) -> list[str]:
+        """Return the HTTP address of each partition's leader."""
+        ports = {node.kafka_port: node.port for node in self.nodes}
+        return [f"127.0.0.1:{ports[port]}" for port in topic.ports]
+
+    def has_reclaimed_space(self) -> bool:
+        """Return True if every node has deleted a log window."""
+        return all(node.metrics().get("disk_windows_dropped_total") for node in self.nodes)
+
+
+@contextmanager
+def start_sprawl(
+    directory: Path,
+    count: int,
+    cores: Sequence[int],
+    settings: Mapping[str, str] | None = None,
+    wrapper: Sequence[str] = (),
+) -> Iterator[SprawlCluster]:
+    """Start ``count`` nodes and yield them once their replicas and leaders have settled."""
+    variables = {"SPRAWL_STORAGE_DISK_MAX_SIZE": str(DISK_QUOTA_BYTES // count), **(settings or {})}
+    nodes: list[Node] = []
+
+    def is_settled(node: Node) -> bool:
+        slots = node.request("GET", "/v1/slots")["slots"]
+        return all(len(row["isr"]) == count for row in slots) and is_spread(node.port, count)
+
+    with ExitStack() as stack:
+        for index in range(count):
+            nodes.append(Node(directory / f"sprawl-{index}", cores, variables, wrapper))
+            stack.callback(nodes[-1].server.kill)
+            variables = variables | {"SPRAWL_CLUSTER_SEEDS": f"127.0.0.1:{nodes[0].cluster_port}"}
+        until(lambda: count == 1 or all(map(is_settled, nodes)))
+        yield SprawlCluster(nodes)

@@ -1,0 +1,72 @@
+"""Inspect and read the benchmark topic through the Kafka protocol, on Sprawl or Kafka."""
+
+import time
+from dataclasses import dataclass
+
+from bench.failover import until
+from bench.peers.measure import Invalid, run_load
+from bench.sustained.meter import Load
+from tests.kafka.wire import LIST_OFFSETS, Wire
+
+NAME = "t"
+EARLIEST, LATEST = -2, -1
+# Longer than the interval at which either broker applies retention.
+RETENTION_INTERVAL_S = 1.5
+
+
+@dataclass(frozen=True)
+class Topic:
+    """The Kafka port of each partition's leader."""
+
+    ports: tuple[int, ...]
+
+    @classmethod
+    def find(cls, port: int, replicas: int) -> "Topic":
+        """Wait until every partition has a leader and ``replicas`` in-sync replicas."""
+        ports: list[int] = []
+
+        def is_ready() -> bool:
+            with Wire(port) as wire:
+                metadata = wire.metadata(NAME, allow_auto_topic_creation=False)
+            brokers = {broker.node_id: broker.port for broker in metadata.brokers}
+            partitions = sorted(metadata.topics[0].partitions, key=lambda one: one.partition_index)
+            ports[:] = [brokers.get(one.leader_id, 0) for one in partitions]
+            is_in_sync = all(len(one.isr_nodes) == replicas for one in partitions)
+            is_led = bool(ports) and all(ports)
+            return is_in_sync and is_led and min(cls(tuple(ports)).offsets(LATEST)) >= 0
+
+        until(is_ready)
+        return cls(tuple(ports))
+
+    @property
+    def addresses(self) -> list[str]:
+        return [f"127.0.0.1:{port}" for port in self.ports]
+
+    def offsets(self, timestamp: int) -> list[int]:
+        """Return the ``EARLIEST`` or ``LATEST`` offset of each partition, or -1 after an error."""
+        found = []
+        for index, port in enumerate(self.ports):
+            topics = [
+                {"name": NAME, "partitions": [{"partition_index": index, "timestamp": timestamp}]}
+            ]
+            with Wire(port) as wire:
+                response = wire.call(LIST_OFFSETS, 6, {"replica_id": -1, "topics": topics})
+            found.append(response.topics[0].partitions[0].offset)
+        return found
+
+    def fetch_load(self, size: int, sent: int) -> Load:
+        """Return the load that reads and verifies every retained message."""
+        starts, ends = (",".join(map(str, self.offsets(at))) for at in (EARLIEST, LATEST))
+        return Load(f"kafka-fetch --starts {starts} --ends {ends} --messages {sent}", size)
+
+    def read_back(self, size: int, sent: int) -> int:
+        """Wait for retention to finish, verify every retained message and return their count."""
+        before, starts = None, self.offsets(EARLIEST)
+        while starts != before:
+            time.sleep(RETENTION_INTERVAL_S)
+            before, starts = starts, self.offsets(EARLIEST)
+        retained = sum(self.offsets(LATEST)) - sum(starts)
+        count: int = run_load(self.fetch_load(size, sent).command(self.addresses))["total"]
+        if not retained or count != retained:
+            raise Invalid(f"read back {count} of {retained} retained messages")
+        return count
