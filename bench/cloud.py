@@ -59,10 +59,10 @@ DEADLINE_S = 300
 
 
 @contextmanager
-def minio() -> Iterator[dict[str, str]]:
-    """Start an in-memory MinIO on core 1 and yield the node settings that use it."""
+def minio(parent: str = "/dev/shm") -> Iterator[dict[str, str]]:  # noqa: S108
+    """Start MinIO on core 1, with its data under ``parent``, and yield the node settings for it."""
     script = str(ROOT / "scripts" / "minio.sh")
-    with TemporaryDirectory(prefix="sprawl-minio-", dir="/dev/shm") as folder:
+    with TemporaryDirectory(prefix="sprawl-minio-", dir=parent) as folder:
         with on_core(1):
             # Lower MinIO's priority so that it does not delay the load generator.
             command = ["nice", "-n", "15", script, "start", folder]

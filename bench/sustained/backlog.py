@@ -6,13 +6,14 @@ start, and begins again when it reaches the end.
 
 import os
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 
 from bench.kafka import PARTITIONS
 from bench.peers.measure import Invalid, Sample, check, run_load
 from bench.peers.process import Server
 from bench.sustained.checks import check_count
-from bench.sustained.kafka_cluster import start_kafka
+from bench.sustained.kafka_cluster import JVM_WARMUP_S, start_kafka
 from bench.sustained.memory_limit import MemoryGroup, memory_group
 from bench.sustained.meter import BOTH_CORES, Load, Run, measure
 from bench.sustained.sprawl_cluster import start_sprawl
@@ -40,7 +41,9 @@ def _fill_and_read(
     os.sync()
     group.limit(MEMORY_BYTES)
     before = _disk_read_bytes(servers)
-    sample = measure(run, servers, topic.addresses, topic.fetch_load(fill.size, filled["sent"]))
+    # Both systems get the same warm-up, because it also replaces the cached end of the backlog.
+    load = replace(topic.fetch_load(fill.size, filled["sent"]), warmup_s=JVM_WARMUP_S / 2)
+    sample = measure(run, servers, topic.addresses, load)
     share = (_disk_read_bytes(servers) - before) / (sample["total"] * fill.size)
     if share < DISK_SHARE_MIN:
         raise Invalid(f"only {share:.0%} of the delivered bytes were read from disk")

@@ -14,8 +14,6 @@ MIB = 1 << 20
 ONE_CORE, BOTH_CORES = (SERVER_CORE,), (SERVER_CORE, LOAD_CORE)
 FULL_RUN_S = 30.0
 WARMUP_S = 2.0
-# The JVM needs longer, to compile its hot paths. Both sides of a Kafka row get the same.
-JVM_WARMUP_S = 8.0
 # The share of a core above which the load generator limits the throughput.
 SATURATED = 0.9
 
@@ -73,7 +71,7 @@ def usage(count: int, size: int, seconds: float, cpu_s: float, peak_bytes: int) 
 
 def measure(run: Run, servers: Sequence[Server], addresses: Sequence[str], load: Load) -> Sample:
     """Run a timed load. Only ``sent`` and ``total`` (acknowledged or read) include the warm-up."""
-    warmup_s = min(load.warmup_s, run.seconds)
+    warmup_s = load.warmup_s
     command = load.command(
         addresses, "--random", 0, "--warmup", warmup_s, "--duration", run.seconds
     )

@@ -1,10 +1,11 @@
 """Publish samples for Sprawl and Kafka, which are both verified through the Kafka protocol."""
 
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 
 from bench.peers.measure import Sample
 from bench.sustained.checks import check_count, check_retention
-from bench.sustained.kafka_cluster import KafkaCluster, start_kafka
+from bench.sustained.kafka_cluster import JVM_WARMUP_S, KafkaCluster, start_kafka
 from bench.sustained.meter import BOTH_CORES, Load, Run, measure
 from bench.sustained.sprawl_cluster import SprawlCluster, start_sprawl
 from bench.sustained.topic import EARLIEST, LATEST, Topic
@@ -48,4 +49,5 @@ def kafka(run: Run, *, load: Load, retention_bytes: int, partitions: int, nodes:
     """Produce to the leaders of a topic that retains ``retention_bytes`` per partition."""
     with start_kafka(run.directory, nodes) as cluster:
         topic = cluster.create_topic(partitions, retention_bytes)
+        load = replace(load, warmup_s=JVM_WARMUP_S * nodes)
         return _publish(run, cluster, topic, topic.addresses, load)

@@ -8,7 +8,7 @@ from bench.kafka import PARTITIONS
 from bench.peers.measure import Sample
 from bench.peers.systems import SYSTEMS
 from bench.sustained import backlog, disk_rate, peers, publish, tier_move
-from bench.sustained.meter import JVM_WARMUP_S, MIB, ONE_CORE, Load, Run
+from bench.sustained.meter import MIB, ONE_CORE, Load, Run
 
 
 @dataclass(frozen=True)
@@ -42,7 +42,6 @@ SINGLE_RETENTION_BYTES = 4 * MIB
 PRODUCE = Load(
     f"kafka-produce --connections {2 * PARTITIONS} --batch 100 --window 500 --backoff 20",
     1024,
-    JVM_WARMUP_S,
 )
 HTTP_BATCHES = Load(
     "http-post --connections 16 --form binary --batch 100 --pipeline 10 --backoff 20", 128

@@ -67,10 +67,11 @@ class Intervals:
 class Mover:
     """Runs the cycles on one node."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Node, backlog_bytes: int) -> None:
         self.moving, self.resting = Intervals(), Intervals()
         self.published = 0
         self.move_s = 0.0
+        self._backlog_bytes = backlog_bytes
         self._filled = 0
         self._node = node
         self._addresses = [f"127.0.0.1:{node.port}"]
@@ -88,7 +89,7 @@ class Mover:
 
     def cycle(self) -> None:
         """Fill a backlog, probe while it moves, and probe equally long at rest."""
-        count = BACKLOG_BYTES // FILL.size
+        count = self._backlog_bytes // FILL.size
         fill = run_load(
             FILL.command(self._addresses, "--random", self._filled, "--messages", count)
         )
@@ -114,14 +115,15 @@ class Mover:
 
 def moving_and_resting(run: Run) -> dict[str, Sample]:
     """Return the samples ``sprawl`` (during moves) and ``sprawl-idle`` (between them)."""
+    backlog_bytes = BACKLOG_BYTES if run.is_full else BACKLOG_BYTES // 3
     with minio() as settings:
         del settings["SPRAWL_STORAGE_CLOUD_UPLOAD_RATE"]
         with start_sprawl(run.directory, 1, BOTH_CORES, settings) as cluster:
             [node] = cluster.nodes
             topic = cluster.create_topic(durability="disk", retention={"count": RETAINED_MESSAGES})
             # Retention deletes each backlog once the next one is written.
-            node.request("PUT", "/v1/topics/bulk", {"retention": {"bytes": BACKLOG_BYTES * 9 // 8}})
-            mover = Mover(node)
+            node.request("PUT", "/v1/topics/bulk", {"retention": {"bytes": backlog_bytes}})
+            mover = Mover(node, backlog_bytes)
             mover.probe()
             while mover.moving.seconds < run.seconds:
                 mover.cycle()

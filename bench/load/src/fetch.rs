@@ -119,7 +119,7 @@ pub fn run(args: &Args) -> Result<String, String> {
                 let latency_ns = now - partition.requested_ns;
                 match offset_range(records)? {
                     Some(range) if range.contains(&wanted) => {
-                        (partition.next, progress_ns) = (range.end, now)
+                        (partition.next, progress_ns) = (range.end, now);
                     }
                     None if now - progress_ns < TIMEOUT.as_nanos() as u64 => {}
                     _ => return Err(format!("partition {} lacks offset {wanted}", partition.index)),
