@@ -3,7 +3,7 @@
 import httpx
 import pytest
 
-from tests.cluster.conftest import ask, payloads, store
+from tests.cluster.conftest import ask, payloads, store, until
 from tests.cluster.sharded import make_node, slot_rows, start_sharded, until_settled
 
 
@@ -50,3 +50,17 @@ def test_decommissioning_moves_all_replicas_and_can_be_cancelled(nodes):
     assert decommission(first, "n0", "?cancel=true").status_code == 200
     until_settled(cluster)
     assert [payloads(first, topic) for topic in topics] == [["before", "after"]] * len(topics)
+
+
+def test_a_decommissioned_node_confirms_its_own_removal(nodes):
+    cluster = start_sharded(nodes, 4)
+    raft_leader = ask(cluster[0], "/v1/cluster")["leader"]
+    gone = next(node for node in reversed(cluster) if node.name != raft_leader)
+    others = [node for node in cluster if node is not gone]
+    assert decommission(gone, gone.name).is_success
+    until_settled(others)
+    removed = httpx.post(f"{gone.url}/v1/cluster/members/{gone.name}:remove", timeout=60)
+    assert removed.json() == {"node_id": gone.name, "status": "removed"}
+    assert gone.wait(60) == 1
+    for node in others:
+        until(lambda node=node: len(ask(node, "/v1/cluster")["members"]) == 3)

@@ -10,6 +10,7 @@ import msgspec
 from sprawl.cluster.addresses import format_address
 from sprawl.cluster.balance import Balancing, Plan
 from sprawl.cluster.control.commands import Decommission, Leave, Member
+from sprawl.cluster.control.state_machine import Outcome
 from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.load import LOAD_REQUEST, Load, encode_load
 from sprawl.cluster.membership.drain import DRAIN_TIMEOUT_S, Drainer
@@ -40,10 +41,16 @@ _EVICT: Final = b"let go"
 
 _TOPICS_TIMEOUT_S: Final = 2.0
 _EVICT_TIMEOUT_S: Final = 30.0
+# Well below the election timeout, after which a removed node notices its removal and stops.
+_REMOVAL_POLL_S: Final = 0.1
 
 
 class Admin:
-    """Runs operator requests. ``list_topics()`` returns the local topic count and some names."""
+    """Runs operator requests.
+
+    ``list_topics()`` returns the local topic count and some names. ``is_removed()`` asks the other
+    members whether this node was removed.
+    """
 
     def __init__(
         self,
@@ -57,6 +64,7 @@ class Admin:
         drainer: Drainer,
         balancing: Balancing | None,
         list_topics: Callable[[], tuple[int, list[str]]],
+        is_removed: Callable[[], Awaitable[bool]],
     ) -> None:
         self._me: Final = me
         self._links: Final = links
@@ -67,6 +75,7 @@ class Admin:
         self._drainer: Final = drainer
         self._balancing: Final = balancing
         self._list_topics: Final = list_topics
+        self._is_removed: Final = is_removed
 
     def handle(self, _: str, request: bytes) -> bytes | Awaitable[bytes]:
         """Serve a peer's request for history, load, topics, a drain or a memory-tier eviction.
@@ -147,7 +156,7 @@ class Admin:
                     f"If {node_id} is permanently lost, remove it by force",
                     code="last_replica",
                 )
-        outcome = await self._raft.propose(Leave(node_id))
+        outcome = await self._propose_removal(node_id)
         if outcome.code == "unknown_member":
             if is_forced:
                 # The node was already removed, but died before it transferred Raft leadership.
@@ -191,6 +200,20 @@ class Admin:
         if self._balancing is None:
             raise Unavailable("this node holds no slots", code="no_leader", retry_after_s=1)
         return self._balancing.rebalance(is_dry=is_dry)
+
+    async def _propose_removal(self, node_id: str) -> Outcome:
+        """Commit a removal. A node that removes itself may be disconnected before the outcome."""
+        if node_id != self._me.node_id:
+            return await self._raft.propose(Leave(node_id))
+        proposal = asyncio.create_task(self._raft.propose(Leave(node_id)), name="cluster.leave")
+        try:
+            while not proposal.done():
+                await asyncio.wait([proposal], timeout=_REMOVAL_POLL_S)
+                if not proposal.done() and await self._is_removed():
+                    return Outcome("ok")
+            return proposal.result()
+        finally:
+            proposal.cancel()
 
     async def _force_single_voter(self, lost_id: str) -> None:
         """Become the only Raft voter, provided the other is down and the local log is complete."""

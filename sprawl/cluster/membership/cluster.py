@@ -231,6 +231,7 @@ class Cluster:
             drainer=self._drainer,
             balancing=self._balancing,
             list_topics=list_topics,
+            is_removed=self._registration.is_removed,
         )
         joins = JoinHandler(
             node,

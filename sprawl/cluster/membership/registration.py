@@ -145,7 +145,7 @@ class Registration:
                 if self.is_registered:
                     self._spawn("cluster.silent", self._suspect_silent_members())
                     self._on_registered()
-            if self._raft.state.leader_id is None and await self._is_removed():
+            if self._raft.state.leader_id is None and await self.is_removed():
                 self._on_fatal(removed_error(self._node.directory))
                 return
             await asyncio.sleep(_RETRY_S)
@@ -153,6 +153,21 @@ class Registration:
             missing = missing_voters(self._raft.state, self._links.node_ids)
             if missing and self._throttle.should_log("missing", missing, now_s):
                 _log.warning("The cluster has no leader: waiting for %s", missing)
+
+    async def is_removed(self) -> bool:
+        """Ask the other members whether this node was removed; Raft does not notify it."""
+        me = self._node.member
+        request = JoinRequest(VERSION, me, is_member=True)
+        for member in self._raft.state.members.values():
+            if member.node_id == me.node_id:
+                continue
+            try:
+                response = await send_request(self._links, self._peers.address(member), request)
+            except SprawlError:
+                continue
+            if response.cluster_id == self._raft.state.cluster_id:
+                return response.boot_count_of(me.node_id) is None
+        return False
 
     async def _register(self) -> bool:
         """Try once to commit this run's boot counter to Raft, and return whether that succeeded.
@@ -192,21 +207,6 @@ class Registration:
         return known is not None and (
             not self._is_catching_up or is_same_directory(known.boot_count, self._node.boot_count)
         )
-
-    async def _is_removed(self) -> bool:
-        """Ask the other members whether this node was removed; Raft does not notify it."""
-        me = self._node.member
-        request = JoinRequest(VERSION, me, is_member=True)
-        for member in self._raft.state.members.values():
-            if member.node_id == me.node_id:
-                continue
-            try:
-                response = await send_request(self._links, self._peers.address(member), request)
-            except SprawlError:
-                continue
-            if response.cluster_id == self._raft.state.cluster_id:
-                return response.boot_count_of(me.node_id) is None
-        return False
 
     async def _suspect_silent_members(self) -> None:
         """Suspect members that gossip has not seen since this boot; no node may be probing them."""
