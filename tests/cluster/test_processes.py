@@ -88,6 +88,8 @@ def test_processes_divide_the_slots_and_a_killed_one_is_restarted(hosts):
     fill(host, "two")
     assert_stored(host, "one", "two")
     host.stop()
+    # With one copy, nothing is acknowledged at level quorum.
+    assert "Unclean leader election" not in host.log.read_text()
     assert host.start(1).wait(60) == 1
     assert "start with -processes=2" in host.log.read_text()
 

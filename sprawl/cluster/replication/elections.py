@@ -150,7 +150,10 @@ class Elections:
         awaited = connected if context.table_age_ticks < limits.REPLICA_REPORT_SOON_TICKS else ()
         live = connected | (context.assignments.members - context.dead)
         commands = self._failover.elect(awaited, live, context.ticks, context.draining)
-        if count := len(self._failover.unclean_slots):
+        # The processes of one host store a single copy, and never acknowledge at level quorum.
+        placement = context.assignments.placement
+        is_single_copy = placement.is_sharded and placement.copies == 1
+        if not is_single_copy and (count := len(self._failover.unclean_slots)):
             self._log.count_doubts(count)
             _log.warning(
                 "Unclean leader election in %d slots: most replicas lost their in-memory log"
