@@ -99,6 +99,22 @@ def test_node_with_a_lost_volume_is_replaced(plane, create_cluster):
     assert len(after) == 3 and len(after & before) == 2
 
 
+def test_single_node_grows_and_a_deleted_claim_is_replaced(plane, create_cluster):
+    cluster = create_cluster("grown", replicas=1).wait()
+    first = cluster.member_ids()
+    with cluster.publishing():
+        cluster.change(replicas=2)
+        before = cluster.wait().pod_uids()
+        cluster.change(env=_JSON_LOGS)
+        assert cluster.wait().pod_uids().isdisjoint(before)
+        cluster.change(replicas=3)
+        cluster.wait()
+        plane.run("kubectl", "delete", "pvc/data-grown-0", "pod/grown-0")
+        wait_for(lambda: "RemovingMember" in cluster.events(), cluster.summary)
+        after = cluster.wait().member_ids()
+    assert len(after) == 3 and after.isdisjoint(first)
+
+
 def test_volumes_outlive_a_cluster_unless_the_spec_deletes_them(create_cluster):
     cluster = create_cluster("kept").wait()
     cluster.call("POST", "/v1/topics/orders/messages", content="hello")
