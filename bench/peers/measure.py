@@ -41,6 +41,10 @@ class Invalid(Exception):
     """The load failed a validity check, so the sample must be discarded."""
 
 
+class Overloaded(Invalid):
+    """The server fell behind, so it rejected messages or the load generator skipped them."""
+
+
 class Missing(Exception):
     """A system is not installed. The message contains the install command."""
 
@@ -109,7 +113,8 @@ def check(report: Sample) -> None:
     for name in ("errors", "lost", "duplicates", "reordered", "unanswered", "withheld", "cut"):
         if report.get(name, 0):
             detail = report.get("first_error", "")
-            raise Invalid(f"{name}={report[name]} of {report.get('sent')} {detail}".strip())
+            error = Overloaded if report.get("withheld") or report.get("refused") else Invalid
+            raise error(f"{name}={report[name]} of {report.get('sent')} {detail}".strip())
     if report.get("stalled"):
         raise Invalid(f"stalled after {report['total']} deliveries")
     if not report.get("total"):

@@ -19,7 +19,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-START_S_MAX = 15.0
+START_S_MAX = 60.0
 STOP_S_MAX = 10.0
 TICK_S = 1 / os.sysconf("SC_CLK_TCK")
 

@@ -57,7 +57,7 @@ def main() -> int:
             results.append(runner.measure(row, names))
             print(report.table(results[-1]), end="\n\n", flush=True)
             if options.results:
-                report.save(results[-1], options.results)
+                report.ResultFile(options.results, row.name, names).write(results[-1])
     print(report.against_targets(results))
     return int(any("note" in entry for one in results for entry in one["systems"].values()))
 

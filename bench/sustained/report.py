@@ -70,13 +70,19 @@ def against_targets(results: Iterable[Mapping[str, Any]]) -> str:
     )
 
 
-def save(result: Mapping[str, Any], directory: Path) -> Path:
-    """Write a result with the date and a description of the machine, and return its path."""
-    now = dt.datetime.now(dt.UTC)
-    programs = {name.removesuffix("-always") for name in result["systems"]} & set(SYSTEMS)
-    context = {"date": now.isoformat(timespec="seconds"), "machine": describe(sorted(programs))}
-    text = json.dumps({**result, **context}, indent=1, ensure_ascii=False)
-    directory.mkdir(parents=True, exist_ok=True)
-    path = directory / f"{now:%Y-%m-%d}-{result['row']}.json"
-    path.write_text(text.replace(str(ROOT), ".") + "\n")
-    return path
+class ResultFile:
+    """A row's result file. It records the date and the machine as of its creation."""
+
+    def __init__(self, directory: Path, row: str, systems: Iterable[str]) -> None:
+        now = dt.datetime.now(dt.UTC)
+        programs = sorted({name.removesuffix("-always") for name in systems} & set(SYSTEMS))
+        self._context = {"date": now.isoformat(timespec="seconds"), "machine": describe(programs)}
+        self._path = directory / f"{now:%Y-%m-%d}-{row}.json"
+        directory.mkdir(parents=True, exist_ok=True)
+
+    def write(self, result: Mapping[str, Any]) -> None:
+        """Replace the file atomically."""
+        text = json.dumps({**result, **self._context}, indent=1, ensure_ascii=False)
+        staged = self._path.with_suffix(".tmp")
+        staged.write_text(text.replace(str(ROOT), ".") + "\n")
+        staged.replace(self._path)

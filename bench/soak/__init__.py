@@ -1,0 +1,7 @@
+"""Run a mixed load through all three tiers of three nodes: ``python -m bench.soak --minutes 60``.
+
+The nodes share a local MinIO. Their tier ages are shortened, and retention deletes each message
+after 15 minutes. The run passes if every acknowledged message was delivered and stayed readable,
+every tier served reads, retention deleted data, and memory, file descriptors and the publish p99
+stayed flat. The result file is rewritten after every sample.
+"""

@@ -1,0 +1,61 @@
+"""The command line of the soak test."""
+
+import argparse
+import sys
+from pathlib import Path
+from typing import Any
+
+from bench import soak
+from bench.disk import RESULTS
+from bench.soak.run import Soak
+from bench.sustained.report import ResultFile
+from bench.sustained.runner import exit_on_sigterm
+
+MINUTES_MIN, FULL_RUN_MINUTES = 2, 60
+
+
+def format_sample(sample: dict[str, Any]) -> str:
+    def per_node(name: str, scale: float = 1) -> str:
+        return " ".join(f"{node[name] * scale:.0f}" for node in sample["nodes"])
+
+    return (
+        f"minute {sample['minute']:4.1f}: p99 {sample['p99_ms']:.1f} ms;"
+        f" memory {per_node('memory_mib')} MiB; descriptors {per_node('descriptors')};"
+        f" disk {per_node('disk_used_bytes', 2**-20)} MiB"
+    )
+
+
+def main() -> int:
+    """Run the soak test. Return 1 if a check fails."""
+    parser = argparse.ArgumentParser(prog="python -m bench.soak", description=soak.__doc__)
+    parser.add_argument("--minutes", type=float, default=FULL_RUN_MINUTES)
+    parser.add_argument("--results", type=Path, help="default: perf/results, for a full hour")
+    options = parser.parse_args()
+    if options.minutes < MINUTES_MIN:
+        parser.error(f"--minutes is {options.minutes:g}, but must be at least {MINUTES_MIN}")
+    directory = options.results or (RESULTS if options.minutes >= FULL_RUN_MINUTES else None)
+    file = ResultFile(directory, "soak", ["sprawl"]) if directory else None
+    printed = 0
+
+    def save(result: dict[str, Any]) -> None:
+        nonlocal printed
+        for sample in result["samples"][printed:]:
+            print(format_sample(sample), flush=True)
+        printed = len(result["samples"])
+        if file:
+            file.write(result)
+
+    exit_on_sigterm()
+    run = Soak(options.minutes * 60, save)
+    run.run()
+    result = run.result
+    print(f"acknowledged: {result['acknowledged']}\nold reads by tier: {dict(result['reads'])}")
+    ratios = ", ".join(f"{name} {ratio:.2f}×" for name, ratio in result["growth"].items())
+    remark = "" if result["has_steady_state"] else " (not judged: the run is too short)"
+    print(f"last third against middle third: {ratios}{remark}")
+    print("\n".join(f"FAILED: {failure}" for failure in result["failures"]) or "passed")
+    return 1 if result["failures"] else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

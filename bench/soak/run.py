@@ -1,0 +1,115 @@
+"""Start the cluster, run the workload and record the result."""
+
+import asyncio
+import tempfile
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+from aiokafka import AIOKafkaProducer
+
+from bench.cloud import minio
+from bench.soak import verdict
+from bench.soak.sampler import sample_node
+from bench.soak.workload import PARTITIONS, Workload
+from bench.sustained.meter import BOTH_CORES
+from bench.sustained.sprawl_cluster import SprawlCluster, start_sprawl
+from sprawl.client import Client
+
+NODES = 3
+RETENTION_S = 900
+SAMPLE_INTERVAL_S = 60.0
+SAMPLES_MIN = 12
+DRAIN_S = 60.0
+
+
+class Soak:
+    """One run. ``save`` receives the result so far after every sample."""
+
+    def __init__(self, seconds: float, save: Callable[[dict[str, Any]], object]) -> None:
+        self._seconds = seconds
+        self._save = save
+        # A short run scales all ages down, so that data still passes through every tier.
+        self._retention_s = int(min(RETENTION_S, seconds * 0.75))
+        self._settings = {
+            "SPRAWL_STORAGE_MEMORY_TO_DISK_AGE": str(self._retention_s // 15),
+            "SPRAWL_STORAGE_DISK_TO_CLOUD_AGE": str(self._retention_s // 5),
+        }
+        self.result: dict[str, Any] = {
+            "row": "soak",
+            "systems": {"sprawl": {"settings": self._settings}},
+            "reproduce": f"python -m bench.soak --minutes {seconds / 60:g}",
+            "retention_s": self._retention_s,
+            "has_steady_state": seconds >= 3 * self._retention_s,
+            "failures": ["the run did not complete"],
+            "samples": [],
+        }
+
+    def run(self) -> None:
+        """Run the load and the final checks, and fill in ``result``."""
+        with (
+            tempfile.TemporaryDirectory(prefix="sprawl-soak-") as directory,
+            minio(directory) as bucket,
+            start_sprawl(Path(directory), NODES, BOTH_CORES, bucket | self._settings) as cluster,
+        ):
+            try:
+                asyncio.run(self._run_load(cluster))
+            except Exception:
+                self.result["logs"] = [server.tail() for server in cluster.servers]
+                raise
+            finally:
+                self._save(self.result)
+
+    async def _run_load(self, cluster: SprawlCluster) -> None:
+        first = cluster.nodes[0]
+        servers = f"127.0.0.1:{first.kafka_port}"
+        async with (
+            Client([f"http://127.0.0.1:{node.port}" for node in cluster.nodes]) as client,
+            AIOKafkaProducer(
+                bootstrap_servers=servers, enable_idempotence=True, max_batch_size=1 << 18
+            ) as producer,
+            asyncio.TaskGroup() as tasks,
+        ):
+            workload = Workload(client, producer, self._retention_s)
+            config = {"partitions": PARTITIONS, "retention": {"age_s": self._retention_s}}
+            for ledger in workload.ledgers:
+                first.request("PUT", f"/v1/topics/{ledger.topic}", config)
+            consumers = [tasks.create_task(consumer) for consumer in workload.consumers()]
+            publishers = tasks.create_task(workload.publish(self._seconds))
+            await self._sample(cluster, workload)
+            await publishers
+            deadline_s = time.monotonic() + DRAIN_S
+            while workload.count_undelivered() and time.monotonic() < deadline_s:  # noqa: ASYNC110
+                await asyncio.sleep(0.5)
+            for consumer in consumers:
+                consumer.cancel()
+            self.result |= {
+                "acknowledged": {one.topic: one.acknowledged_count for one in workload.ledgers},
+                "undelivered": workload.count_undelivered(),
+                "unreadable": await workload.count_unreadable(),
+                "deleted": min(
+                    n["retired_messages_total"] for n in self.result["samples"][-1]["nodes"]
+                ),
+                "growth": verdict.growth(self.result["samples"]),
+            }
+        self.result["failures"] = verdict.failures(self.result)
+
+    async def _sample(self, cluster: SprawlCluster, workload: Workload) -> None:
+        count = max(SAMPLES_MIN, round(self._seconds / SAMPLE_INTERVAL_S))
+        interval_s, start_s = self._seconds / count, time.monotonic()
+        self.result |= {"reads": workload.reads_by_tier, "errors": workload.errors}
+        for index in range(1, count + 1):
+            await asyncio.sleep(start_s + index * interval_s - time.monotonic())
+            # If no publish completed, each took at least the whole interval.
+            latencies_s = sorted(workload.latencies_s) or [interval_s]
+            workload.latencies_s.clear()
+            sample = {
+                "minute": index * interval_s / 60,
+                "p50_ms": latencies_s[len(latencies_s) // 2] * 1e3,
+                "p99_ms": latencies_s[len(latencies_s) * 99 // 100] * 1e3,
+                "client_cpu_s": time.process_time(),
+                "nodes": [await asyncio.to_thread(sample_node, node) for node in cluster.nodes],
+            }
+            self.result["samples"].append(sample)
+            self._save(self.result)

@@ -1,0 +1,49 @@
+"""Decide whether a soak run passed."""
+
+from collections.abc import Mapping, Sequence
+from statistics import median
+from typing import Any
+
+# The largest ratio of the last third's median to the middle third's. The first third is warm-up.
+GROWTH_MAX = {"memory_mib": 1.1, "descriptors": 1.1, "p99_ms": 1.5}
+TIERS = ("memory", "disk", "cloud")
+
+
+def _growth(values: Sequence[float]) -> float:
+    third = len(values) // 3
+    return median(values[-third:]) / median(values[-2 * third : -third])
+
+
+def growth(samples: Sequence[Mapping[str, Any]]) -> dict[str, float]:
+    """Return the growth of the publish p99, and the worst node's growth of each resource."""
+    nodes = list(zip(*(sample["nodes"] for sample in samples), strict=True))
+    found = {
+        name: max(_growth([sample[name] for sample in node]) for node in nodes)
+        for name in ("memory_mib", "descriptors")
+    }
+    return found | {"p99_ms": _growth([sample["p99_ms"] for sample in samples])}
+
+
+def failures(result: Mapping[str, Any]) -> list[str]:
+    """Return a description of each failed check of a completed run."""
+    nodes = result["samples"][-1]["nodes"]
+    found = [
+        f"{result[name]} acknowledged messages are {name}"
+        for name in ("undelivered", "unreadable")
+        if result[name]
+    ]
+    found += [f"{count} requests failed: {error}" for error, count in result["errors"].items()]
+    found += [f"no read of the {tier} tier" for tier in TIERS if not result["reads"].get(tier)]
+    if not any(node["cloud_reads_total"] for node in nodes):
+        found.append("no node read from the bucket")
+    if not result["deleted"]:
+        found.append("retention deleted no messages")
+    if not all(node["disk_windows_dropped_total"] for node in nodes):
+        found.append("a node reclaimed no disk space")
+    if result["has_steady_state"]:
+        found += [
+            f"{name} grew {ratio:.2f}×, above the limit of {GROWTH_MAX[name]}×"
+            for name, ratio in result["growth"].items()
+            if ratio > GROWTH_MAX[name]
+        ]
+    return found
