@@ -17,7 +17,8 @@ from sprawl.operator.state import Removal, State
 _STABLE_S: Final = 6
 # A running node also fails its readiness probe during an election or a short overload.
 _UNREADY_S: Final = 60
-# Disk and bucket problems do not block a rollout, which may be their remedy.
+# Disk and bucket problems are omitted, because a rollout may be their remedy. A node whose volume
+# is full or stalled still blocks it, through ``under_replicated_slots``.
 _REPLICATION_PROBLEMS: Final = frozenset(
     {
         "no_quorum",
