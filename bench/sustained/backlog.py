@@ -13,7 +13,7 @@ from bench.kafka import PARTITIONS
 from bench.peers.measure import Invalid, Sample, check, run_load
 from bench.peers.process import Server
 from bench.sustained.checks import check_count
-from bench.sustained.kafka_cluster import JVM_WARMUP_S, start_kafka
+from bench.sustained.kafka_cluster import start_kafka
 from bench.sustained.memory_limit import MemoryGroup, memory_group
 from bench.sustained.meter import BOTH_CORES, Load, Run, measure
 from bench.sustained.sprawl_cluster import start_sprawl
@@ -22,6 +22,8 @@ from bench.sustained.topic import LATEST, Topic
 # Kafka's default heap takes half of this.
 MEMORY_BYTES = 2 << 30
 BACKLOG_BYTES = 3 * MEMORY_BYTES
+# Long enough to replace the cached end of the backlog. The fill also warms up the JVM.
+WARMUP_S = 6.0
 # The least that a server must read from disk, as a share of the bytes that it delivers.
 DISK_SHARE_MIN = 0.5
 
@@ -41,8 +43,7 @@ def _fill_and_read(
     os.sync()
     group.limit(MEMORY_BYTES)
     before = _disk_read_bytes(servers)
-    # Both systems get the same warm-up, because it also replaces the cached end of the backlog.
-    load = replace(topic.fetch_load(fill.size, filled["sent"]), warmup_s=JVM_WARMUP_S / 2)
+    load = replace(topic.fetch_load(fill.size, filled["sent"]), warmup_s=WARMUP_S)
     sample = measure(run, servers, topic.addresses, load)
     share = (_disk_read_bytes(servers) - before) / (sample["total"] * fill.size)
     if share < DISK_SHARE_MIN:

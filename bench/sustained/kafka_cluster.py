@@ -18,8 +18,6 @@ from tests.kafka.wire import Wire
 from tests.ports import free_ports
 
 CLUSTER_ID = "c3ByYXdsLWJlbmNoLXBlZQ"
-# The warm-up per broker, in which the JVM compiles the hot paths.
-JVM_WARMUP_S = 12.0
 # By default, Kafka would delete nothing for the first five minutes.
 PROMPT_RETENTION = {
     "log.retention.check.interval.ms": 1000,

@@ -38,6 +38,7 @@ class Load:
     arguments: str
     size: int
     warmup_s: float = WARMUP_S
+    first_number: int = 0
 
     def command(self, addresses: Sequence[str], *extra: object) -> list[str]:
         """Return the command line. ``addresses`` has the leader of each partition."""
@@ -73,7 +74,7 @@ def measure(run: Run, servers: Sequence[Server], addresses: Sequence[str], load:
     """Run a timed load. Only ``sent`` and ``total`` (acknowledged or read) include the warm-up."""
     warmup_s = load.warmup_s
     command = load.command(
-        addresses, "--random", 0, "--warmup", warmup_s, "--duration", run.seconds
+        addresses, "--random", load.first_number, "--warmup", warmup_s, "--duration", run.seconds
     )
     # Otherwise this sample would pay for the previous one's writes and deletions.
     os.sync()
@@ -92,7 +93,7 @@ def measure(run: Run, servers: Sequence[Server], addresses: Sequence[str], load:
     share = report["generator_cpu_s"] / (warmup_s + run.seconds)
     return sample | {
         **{name: report[name] for name in ("p50_us", "p99_us", "p999_us", "max_us", "total")},
-        "sent": report.get("sent", 0),
+        "sent": load.first_number + report.get("sent", 0),
         "rejected": report.get("refused", 0),
         "generator_cpu_share": share,
         "generator_limited": int(share >= SATURATED),

@@ -4,8 +4,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from bench.peers.measure import Sample
+from bench.sustained import jvm
 from bench.sustained.checks import check_count, check_retention
-from bench.sustained.kafka_cluster import JVM_WARMUP_S, KafkaCluster, start_kafka
+from bench.sustained.kafka_cluster import KafkaCluster, start_kafka
 from bench.sustained.meter import BOTH_CORES, Load, Run, measure
 from bench.sustained.sprawl_cluster import SprawlCluster, start_sprawl
 from bench.sustained.topic import EARLIEST, LATEST, Topic
@@ -17,10 +18,11 @@ def _publish(
     topic: Topic,
     addresses: Sequence[str],
     load: Load,
+    acknowledged_before: int = 0,
 ) -> Sample:
     sample = measure(run, cluster.servers, addresses, load)
     sample |= check_retention(run, sum(topic.offsets(EARLIEST)), cluster.has_reclaimed_space())
-    check_count(sum(topic.offsets(LATEST)), sample["total"])
+    check_count(sum(topic.offsets(LATEST)), acknowledged_before + sample["total"])
     return sample | {"verified": topic.read_back(load.size, sample["sent"])}
 
 
@@ -49,5 +51,8 @@ def kafka(run: Run, *, load: Load, retention_bytes: int, partitions: int, nodes:
     """Produce to the leaders of a topic that retains ``retention_bytes`` per partition."""
     with start_kafka(run.directory, nodes) as cluster:
         topic = cluster.create_topic(partitions, retention_bytes)
-        load = replace(load, warmup_s=JVM_WARMUP_S * nodes)
-        return _publish(run, cluster, topic, topic.addresses, load)
+        warm_up = jvm.warm_up(cluster.servers, topic.addresses, load)
+        load = replace(load, first_number=warm_up["sent"])
+        compiler_s = jvm.compiler_seconds(cluster.servers)
+        sample = _publish(run, cluster, topic, topic.addresses, load, warm_up["total"])
+        return sample | {"compiler_cpu_s": jvm.compiler_seconds(cluster.servers) - compiler_s}

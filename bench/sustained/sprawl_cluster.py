@@ -83,8 +83,9 @@ class SprawlCluster:
         return [f"127.0.0.1:{ports[port]}" for port in topic.ports]
 
     def has_reclaimed_space(self) -> bool:
-        """Return True if every node has deleted a log window."""
-        return all(node.metrics().get("disk_windows_dropped_total") for node in self.nodes)
+        """Return True if every node that uses its disk has deleted a log window."""
+        on_disk = (one for one in map(Node.metrics, self.nodes) if one.get("disk_commits_total"))
+        return all(metrics["disk_windows_dropped_total"] for metrics in on_disk)
 
 
 @contextmanager

@@ -1,0 +1,40 @@
+"""Warm up a JVM, so that its just-in-time compiler does not count as the cost of the workload."""
+
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from bench.peers.measure import Invalid, Sample, check, run_load
+from bench.peers.process import TICK_S, Server
+from bench.sustained.meter import Load, cpu_seconds
+
+STEP_S = 4.0
+STEPS_MAX = 60
+# The compiler threads' share of the CPU time, below which a JVM is warm.
+WARM_SHARE = 0.05
+
+
+def compiler_seconds(servers: Sequence[Server]) -> float:
+    """Return the CPU time of the servers' compiler threads."""
+    ticks = 0
+    for server in servers:
+        for path in Path(f"/proc/{server.process.pid}/task").glob("*/stat"):
+            with suppress(OSError):
+                name, _, fields = path.read_text().rpartition(")")
+                if "CompilerThre" in name:
+                    ticks += sum(map(int, fields.split()[11:13]))
+    return ticks * TICK_S
+
+
+def warm_up(servers: Sequence[Server], addresses: Sequence[str], load: Load) -> Sample:
+    """Run a publish load until the compilers are nearly idle. Return ``sent`` and ``total``."""
+    counts = {"sent": 0, "total": 0}
+    for _ in range(STEPS_MAX):
+        compiler_s, total_s = compiler_seconds(servers), cpu_seconds(servers)
+        options = ("--random", counts["sent"], "--warmup", 0, "--duration", STEP_S)
+        report = run_load(load.command(addresses, *options))
+        check(report)
+        counts = {name: count + report[name] for name, count in counts.items()}
+        if compiler_seconds(servers) - compiler_s < WARM_SHARE * (cpu_seconds(servers) - total_s):
+            return counts
+    raise Invalid(f"the JVM was still compiling after {STEPS_MAX * STEP_S:g} s of load")
