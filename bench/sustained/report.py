@@ -37,7 +37,7 @@ def _remarks(entry: Mapping[str, Any]) -> str:
     median = entry["median"]
     found = [text.format(median[name]) for name, text in REMARKS.items() if median.get(name)]
     if median.get("space_reclaimed") == 0:
-        found.append("NO DISK SPACE RECLAIMED")
+        found.append("LITTLE OR NO DISK SPACE RECLAIMED")
     return "; ".join([entry["durability"], *found])
 
 

@@ -83,9 +83,9 @@ class SprawlCluster:
         return [f"127.0.0.1:{ports[port]}" for port in topic.ports]
 
     def has_reclaimed_space(self) -> bool:
-        """Return True if every node that uses its disk has deleted a log window."""
+        """Return True if every node that uses its disk has deleted over a third of its log windows."""
         on_disk = (one for one in map(Node.metrics, self.nodes) if one.get("disk_commits_total"))
-        return all(metrics["disk_windows_dropped_total"] for metrics in on_disk)
+        return all(2 * one["disk_windows_dropped_total"] > one["disk_windows"] for one in on_disk)
 
 
 @contextmanager
