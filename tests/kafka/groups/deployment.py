@@ -124,7 +124,18 @@ class Deployment:
         self.consumer(group, **config).commit(offsets=offsets, asynchronous=False)
 
     def committed(self, group, topic, partition=0):
-        return self.consumer(group).committed([TopicPartition(topic, partition)], TIMEOUT_S)[0]
+        """Fetch an offset. librdkafka may report a coordinator change instead of retrying."""
+        consumer = self.consumer(group)
+
+        def attempt():
+            try:
+                return consumer.committed([TopicPartition(topic, partition)], TIMEOUT_S)
+            except KafkaException as error:
+                if error.args[0].name() != "NOT_COORDINATOR":
+                    raise
+                return None
+
+        return eventually(attempt)[0]
 
     def _consumer_config(self, group, config):
         return {
