@@ -905,11 +905,12 @@ class Engine:
     def add_unsent(self, bytes: int) -> None:
         """Adjust the count of unsent bytes in large responses. Negative when clients read them."""
 
-    def end_tick(self, now_ns: int) -> tuple[list[int], list[int], bool]:
+    def end_tick(self, now_ns: int, may_defer: bool = False) -> tuple[list[int], list[int], bool]:
         """Seal pending batches and end the tick.
 
         Returns the partitions to wake, the new topics, and whether a commit is ready. Durable
-        records become visible later, in ``synced``.
+        records become visible later, in ``synced``. With ``may_defer``, appends that nothing waits
+        for are left to a later commit, and ``is_dirty`` stays true.
         """
 
     def topic_names(self, topics: list[int]) -> list[str]:
@@ -1138,11 +1139,11 @@ class Engine:
         place: tuple[int, int],
         batches: Sequence[tuple[int, int, int, int]],
         lifespans: Lifespans,
-    ) -> bool:
+    ) -> int:
         """Apply retention to the disk batches of ``place``, a (topic id, partition) pair.
 
-        ``batches`` follow the start offset, as (base offset, records, length, append time). Returns
-        True if all were removed and the caller should continue.
+        ``batches`` follow the start offset, as (base offset, records, length, append time). One
+        call handles a bounded number. Returns how many it removed, or 0 if the caller should stop.
         """
 
     def discard(

@@ -488,6 +488,8 @@ CHUNK_BYTES: Final = 1 * MIB
 LOG_MAP_BYTES_MIN: Final = 64 * GIB
 # Log bytes of one commit; what is above waits for the next one.
 COMMIT_BYTES_MAX: Final = 4 * MIB
+# Interval between a single node's commits while all publishes are at level `memory`.
+MEMORY_COMMIT_INTERVAL_S: Final = 0.02
 # Size of the write-ahead journal, which takes small commits and is replayed after a crash.
 JOURNAL_BYTES: Final = 4 * MIB
 # Log bytes read in one transaction, so that it ends within about a second.
@@ -671,11 +673,12 @@ PUBLISHER_IDS_SHARE: Final = 10
 STATES_PUT_MAX: Final = 4_096
 START_OFFSETS_TAKEN_MAX: Final = 4_096
 # Retention work: partitions per second, then cloud ranges, disk batches and records per lookup.
-# These are evaluated on the event loop.
 RETIRE_PARTITIONS_MAX: Final = 256
 RETIRE_RANGES_MAX: Final = 1_024
 RETIRE_BATCHES_MAX: Final = 1_024
-RETIRE_RECORDS_MAX: Final = 4_096
+RETIRE_RECORDS_MAX: Final = 131_072
+# Batch bytes that retention locates in one read transaction. It reads only their index entries.
+RETIRE_LOOKUP_BYTES: Final = 16 * MIB
 # Batches read per second to check their TTL before a window is deleted.
 CLEAN_CHECKS_MAX: Final = 2_048
 # A window is cleaned when at most 1/N of it is live and the minimum is freed. Each run of live

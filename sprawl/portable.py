@@ -51,6 +51,13 @@ def preallocate(descriptor: int, size_bytes: int) -> None:
         os.posix_fallocate(descriptor, 0, size_bytes)
 
 
+def evict_from_cache(path: Path) -> None:
+    """Drop a file's clean pages from the page cache. Does nothing on macOS."""
+    if sys.platform != "darwin":
+        with path.open("rb") as file:
+            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
+
 @cache
 def boot_id() -> str:
     """Return an identifier that changes each time the machine boots."""

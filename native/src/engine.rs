@@ -225,11 +225,13 @@ impl Engine {
         self.lock().edge.log.is_dirty()
     }
 
-    fn end_tick(&self, now_ns: i64) -> (Vec<u32>, Vec<u32>, bool) {
+    #[pyo3(signature = (now_ns, may_defer=false))]
+    fn end_tick(&self, now_ns: i64, may_defer: bool) -> (Vec<u32>, Vec<u32>, bool) {
         let mut inner = self.lock();
         inner.shared.clear();
         inner.edge.publish_latency.end_tick(now_ns);
-        let woken = inner.edge.log.end_tick(now_ns);
+        let log = &mut inner.edge.log;
+        let woken = if may_defer { log.end_tick_lazily(now_ns) } else { log.end_tick(now_ns) };
         let born = inner.edge.log.take_created_topics();
         (woken, born, inner.edge.log.has_commit())
     }
@@ -539,8 +541,13 @@ impl Engine {
         found.into_iter().map(shown).collect()
     }
 
-    fn retire(&self, place: (u64, u16), batches: Vec<PyStored>, lifespans: &Lifespans) -> bool {
-        self.lock().edge.log.retire_stored(&stored_of(place, batches), &lifespans.inner)
+    fn retire(&self, place: (u64, u16), batches: Vec<PyStored>, lifespans: &Lifespans) -> usize {
+        let step = lifespans.inner.step(stored_of(place, batches).into_iter());
+        if self.lock().edge.log.retire_stored(&step, &lifespans.inner) {
+            step.len()
+        } else {
+            0
+        }
     }
 
     fn discard(&self, place: (u64, u16), batches: Vec<PyStored>, lifespans: &Lifespans) {

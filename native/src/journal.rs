@@ -43,6 +43,12 @@ fn os_error(error: Error) -> PyErr {
     }
 }
 
+/// Pads a record to whole pages, so that the kernel need not read a page in order to write it.
+fn padded(mut record: Vec<u8>) -> Vec<u8> {
+    record.resize(record.len().next_multiple_of(disk::JOURNAL_PAGE_LEN), 0);
+    record
+}
+
 impl JournalFile {
     fn write_synced(&self, at: u64, data: &[u8]) -> Result<(), Error> {
         self.file.write_all_at(data, at)?;
@@ -53,12 +59,11 @@ impl JournalFile {
     }
 
     pub fn append_marked(&self, at: u64, salt: u64, lsn: u64, parts: &[&[u8]]) -> Result<(), Error> {
-        let record = disk::journal_record(salt, lsn, parts);
+        let record = padded(disk::journal_record(salt, lsn, parts));
         self.write_synced(at, &record)?;
         let end_lsn = lsn + parts.iter().map(|part| part.len() as u64).sum::<u64>();
-        let next = at + record.len().next_multiple_of(disk::JOURNAL_PAGE_LEN) as u64;
         // The end marker needs no fsync: the next record overwrites it and proves the same thing.
-        self.file.write_all_at(&disk::journal_record(salt, end_lsn, &[]), next)
+        self.file.write_all_at(&padded(disk::journal_record(salt, end_lsn, &[])), at + record.len() as u64)
     }
 }
 

@@ -12,6 +12,9 @@ cdef class Port:
     cdef bint is_hot
     cdef bint is_draining
     cdef bint tick_scheduled
+    # The monotonic time until which commits that nothing waits for are deferred.
+    cdef long long defer_until_ns
+    cdef bint has_defer_timer
     cdef NodeTime time
     cdef unsigned long long next_id
     cdef object wake_committer

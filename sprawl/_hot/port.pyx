@@ -6,12 +6,15 @@ waiting readers are woken.
 """
 
 from sprawl._hot.callbacks cimport ConnectionCallbacks
-from sprawl._hot.timing cimport CLOCK_MONOTONIC, Histogram, NodeTime, read_clock
+from sprawl._hot.timing cimport CLOCK_MONOTONIC, SECOND_NS, Histogram, NodeTime, read_clock
 from sprawl._hot.watches cimport Watches
 
 from collections import deque
 from functools import partial
 
+from sprawl.limits import MEMORY_COMMIT_INTERVAL_S
+
+cdef long long DEFER_NS = <long long>(MEMORY_COMMIT_INTERVAL_S * <double>SECOND_NS)
 # The number of page reads that may scan for a match per loop iteration.
 cdef int SCANS_PER_TURN = 2
 
@@ -67,9 +70,15 @@ cdef class Port:
     def _end_tick(self):
         cdef long long started = read_clock(CLOCK_MONOTONIC)
         self.tick_scheduled = False
-        woken, created, has_commit = self.engine.end_tick(self.now())
+        cdef bint may_defer = started < self.defer_until_ns
+        woken, created, has_commit = self.engine.end_tick(self.now(), may_defer)
         if has_commit:
+            if not may_defer:
+                self.defer_until_ns = started + DEFER_NS
             self.wake_committer()
+        if may_defer and not self.has_defer_timer and self.engine.is_dirty():
+            self.has_defer_timer = True
+            self.loop.call_later((self.defer_until_ns - started) / <double>SECOND_NS, self._end_deferral)
         if created:
             self.watches.add_topics(created)
         if woken:
@@ -78,6 +87,11 @@ cdef class Port:
             self.send_remote_requests()
         cdef long long elapsed = read_clock(CLOCK_MONOTONIC) - started
         self.tick_time.add(elapsed)
+
+    def _end_deferral(self):
+        self.has_defer_timer = False
+        self.defer_until_ns = 0
+        self.schedule()
 
     cdef bint fetch(self, object reader, object callback):
         """Load the page that ``reader`` needs, then call ``callback(succeeded)``.

@@ -134,6 +134,9 @@ class Journal:
         salt = _new_salt()
         try:
             self._file.write(0, _head(start, salt, self._bytes))
+            # Creation and recovery cache the file in large folios. Linux would scan all blocks of
+            # one for each small write and sync.
+            portable.evict_from_cache(self.path)
         except OSError as error:
             raise _translate_error(error, f"beginning {self.path}") from error
         self.start, self._salt = start, salt

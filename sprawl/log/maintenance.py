@@ -92,10 +92,11 @@ class Engine(RetentionEngine, CleaningEngine, Protocol):
 
     def retire(
         self, place: tuple[int, int], batches: Sequence[Stored], lifespans: Lifespans
-    ) -> bool:
-        """Apply retention to batches on disk. Return True if later batches may be due too.
+    ) -> int:
+        """Apply retention to a bounded number of the first ``batches`` on disk.
 
-        ``place`` is their (topic id, partition), and ``lifespans`` holds their TTLs.
+        ``place`` is their (topic id, partition), and ``lifespans`` holds their TTLs. Return how
+        many were removed if later batches may be due too, and otherwise 0.
         """
 
     def discard_value(
@@ -375,9 +376,13 @@ class LogMaintenance:
         low = due[1]
         while found := await self._run(partial(retention_candidates, self._windows, due, low)):
             batches, lifespans = found
-            if not self._engine.retire(due[0], batches, lifespans):
-                return
             low = batches[-1][0] + batches[-1][1]
+            while batches:
+                if not (removed := self._engine.retire(due[0], batches, lifespans)):
+                    return
+                del batches[:removed]
+                # Let publishes run between steps.
+                await asyncio.sleep(0)
 
     async def _drop(self, window: Window, count: Count, lost: Lost | None = None) -> None:
         """Delete the oldest log window under the rewrite lock; see ``_checkpoint_and_delete``."""

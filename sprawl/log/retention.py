@@ -14,8 +14,8 @@ from sprawl._native import Lifespans
 from sprawl.errors import LogDamaged
 from sprawl.limits import (
     CLEAN_CHECKS_MAX,
-    DISK_PAGE_BYTES,
     RETIRE_BATCHES_MAX,
+    RETIRE_LOOKUP_BYTES,
     RETIRE_RECORDS_MAX,
 )
 from sprawl.log.store import Damage, LogStore, Pruned
@@ -88,18 +88,14 @@ def retention_candidates(
     assert cold_end == 0, f"the oldest data of {place} is in the cloud"
     found: list[Located] = []
     records = size = 0
-    for batch in windows.batches(*place, low):
+    for batch in windows.batches(*place, low, RETIRE_LOOKUP_BYTES):
         if batch.base >= end:
             break
         found.append(batch)
         records += batch.end - max(batch.base, low)
         size += batch.length
         is_over = batch.append_ns < before_ns or records <= records_over or size <= bytes_over
-        is_enough = (
-            size >= DISK_PAGE_BYTES
-            or records >= RETIRE_RECORDS_MAX
-            or len(found) >= RETIRE_BATCHES_MAX
-        )
+        is_enough = records >= RETIRE_RECORDS_MAX or len(found) >= RETIRE_BATCHES_MAX
         if is_enough or not is_over:
             break
     if not found:

@@ -427,13 +427,9 @@ class LogStore:
         that crosses ``end_lsn`` is kept.
         """
         assert window < end_lsn, f"a window from {window} to {end_lsn}"
-        cut = self.cut_lsn()
-        if end_lsn > cut:
-            self.state_put({CUT_STATE: counter(end_lsn)})
-            yield
-        while self._delete_index(_KEY.pack(end_lsn)):
-            yield
-        while self._delete_log(end_lsn):
+        state = {CUT_STATE: counter(end_lsn)} if end_lsn > self.cut_lsn() else {}
+        while self._delete_below(end_lsn, state):
+            state = {}
             yield
 
     def clean_window(self, cleaning: Cleaning) -> Iterator[None]:
@@ -872,41 +868,26 @@ class LogStore:
             expected = lsn + len(value) - PIECE_HEAD_BYTES
         return expected or 0
 
-    def _delete_index(self, end: bytes) -> bool:
-        """Delete a bounded number of index entries below key ``end``. Return False if none remain.
+    def _delete_below(self, end_lsn: int, state: Mapping[bytes, bytes]) -> bool:
+        """Write ``state`` and delete a bounded number of index entries and fragments.
 
-        This includes the leftovers of an earlier deletion that a crash interrupted.
+        Return False if there was nothing to do.
         """
-        return self._delete(self._index, b"", lambda key, _: bytes(key[: len(end)]) < end)
-
-    def _delete_log(self, end_lsn: int) -> bool:
-        """Delete a bounded number of fragments below ``end_lsn``. Return False if none remain."""
-        return self._delete(self._log, b"", lambda key, value: _piece_end(key, value) <= end_lsn)
-
-    def _delete(
-        self,
-        db: lmdb._Database,
-        start: bytes,
-        should_delete: Callable[[memoryview, memoryview], bool],
-    ) -> bool:
-        count = 0
         self._require_open()
         try:
-            with (
-                self._full_sync(),
-                self._environment.begin(write=True, buffers=True) as txn,
-                txn.cursor(db) as cursor,
-            ):
-                has = cursor.set_range(start) if start else cursor.first()
-                while (
-                    has and count < LOG_DELETES_MAX and should_delete(cursor.key(), cursor.value())
-                ):
-                    cursor.delete()
-                    count += 1
-                    has = bool(cursor.key())
+            with self._full_sync(), self._environment.begin(write=True, buffers=True) as txn:
+                for key, value in state.items():
+                    txn.put(key, value + _state_sum(key, value), db=self._state)
+                with txn.cursor(self._index) as cursor:
+                    count = _delete_keys(cursor, _KEY.pack(end_lsn), LOG_DELETES_MAX)
+                with txn.cursor(self._log) as cursor:
+                    # The index goes first, so that it never refers to deleted fragments.
+                    count += _delete_keys(
+                        cursor, _first_kept(cursor, end_lsn), LOG_DELETES_MAX - count
+                    )
         except (lmdb.Error, OSError) as error:
             raise self._write_error(error, "deleting from the log", 0) from error
-        return count > 0
+        return count > 0 or bool(state)
 
     def _require_open(self) -> None:
         """Reopen the environment if an earlier attempt failed."""
@@ -1089,6 +1070,25 @@ def _append(txn: "lmdb.Transaction[bytes]", db: lmdb._Database, log: Sequence[It
                     f"log position {lsn} is below the end and holds other bytes",
                     members={"lsn": lsn},
                 )
+
+
+def _delete_keys(cursor: "lmdb.Cursor[memoryview]", end: bytes, count_max: int) -> int:
+    """Delete up to ``count_max`` keys below ``end`` without reading their values; count them."""
+    count = 0
+    has = cursor.first()
+    while has and count < count_max and bytes(cursor.key()) < end:
+        cursor.delete()
+        count += 1
+        has = bool(cursor.key())
+    return count
+
+
+def _first_kept(cursor: "lmdb.Cursor[memoryview]", end_lsn: int) -> bytes:
+    """Return the key below which all fragments end at or before ``end_lsn``."""
+    end = _KEY.pack(end_lsn)
+    has = cursor.prev() if cursor.set_range(end) else cursor.last()
+    is_crossing = has and _piece_end(cursor.key(), cursor.value()) > end_lsn
+    return bytes(cursor.key()) if is_crossing else end
 
 
 def _stretches(

@@ -96,6 +96,9 @@ class Engine(
         ``Listener.synced`` once they are durable.
         """
 
+    def end_tick(self, now_ns: int) -> object:
+        """Make all appends available to ``take_commit``."""
+
     def set_disk_full(self, is_full: bool) -> None:
         """Set whether publishes are rejected because the disk is full."""
 
@@ -410,6 +413,8 @@ class DiskTier:
         self.floors.cancel()
         self.sealer.cancel()
         self.reader.cancel()
+        # The listener may have deferred the commit of its last appends.
+        self._engine.end_tick(self.now_ns())
         while lows := self._engine.take_start_offsets(START_OFFSETS_TAKEN_MAX):
             self.committer.submit((), lambda: None, state=low_states(lows))
         is_drained = await self.committer.stop()

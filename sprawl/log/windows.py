@@ -176,12 +176,17 @@ class Windows:
         """Remove the oldest window from the list, but not from the store."""
         self._windows = self._windows[1:]
 
-    def batches(self, topic_id: int, partition: int, offset: int) -> Iterator[Located]:
-        """Yield the batches of a partition that end after ``offset``, in order."""
+    def batches(
+        self, topic_id: int, partition: int, offset: int, lookup_bytes: int = DISK_PAGE_BYTES
+    ) -> Iterator[Located]:
+        """Yield the batches of a partition that end after ``offset``, in order.
+
+        Each index lookup locates about ``lookup_bytes`` of batches.
+        """
         windows = self._windows
         start = self._find_window(windows, topic_id, partition, offset)
         for window in windows[start:]:
-            for found in self._iter_batches(window, topic_id, partition, offset):
+            for found in self._iter_batches(window, topic_id, partition, offset, lookup_bytes):
                 if found.end > offset:
                     yield found
 

@@ -3,7 +3,7 @@
 import asyncio
 import threading
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -76,6 +76,16 @@ class HeldStore(LogStore):
         state: Mapping[bytes, bytes] | None = None,
         state_deletes: Iterable[bytes] = (),
     ) -> None:
+        self._begin_write()
+        index = list(index)
+        super().put_commit(log, index, deletes=deletes, state=state, state_deletes=state_deletes)
+        self.puts.append((len(log), len(index)))
+
+    def drop_window(self, window: int, end_lsn: int) -> Iterator[None]:
+        self._begin_write()
+        yield from super().drop_window(window, end_lsn)
+
+    def _begin_write(self) -> None:
         self.is_waiting.set()
         assert self.may_go.wait(DEADLINE_S)
         self.is_waiting.clear()
@@ -83,9 +93,6 @@ class HeldStore(LogStore):
             raise self.errors.popleft()
         if self.is_full:
             raise DiskFull("no room")
-        index = list(index)
-        super().put_commit(log, index, deletes=deletes, state=state, state_deletes=state_deletes)
-        self.puts.append((len(log), len(index)))
 
 
 class PlainLog:

@@ -4,7 +4,9 @@ import asyncio
 import shutil
 from itertools import pairwise
 from pathlib import Path
+from unittest.mock import Mock
 
+from sprawl.log import maintenance
 from tests.unit.log.test_cleaning import SECOND, House
 
 
@@ -103,4 +105,39 @@ async def test_retention_runs_despite_an_expiry_backlog(
     await house.tier.maintenance.step()
     assert house.held("kept")["records"] == 3
     assert house.engine.stats()["gauges"]["messages"] == 4
+    assert await house.tier.stop()
+
+
+async def test_retention_removes_many_batches_per_index_lookup(tmp_path: Path, monkeypatch) -> None:
+    house = House(tmp_path, 1)
+    house.open()
+    for _ in range(6):
+        await house.publish("t", 10, size=100_000)
+        await house.tier.evict_memory()
+    house.engine.topic_put("t", {"retention": {"count": 2}})
+    lookups = Mock(wraps=maintenance.retention_candidates)
+    monkeypatch.setattr(maintenance, "retention_candidates", lookups)
+    await house.tier.maintenance.step()
+    assert (house.held("t")["low_offset"], lookups.call_count) == (58, 1)
+    assert await house.tier.stop()
+
+
+async def test_retention_is_incremental_with_many_different_ttls(tmp_path: Path) -> None:
+    house = House(tmp_path, 1)
+    house.open()
+    for _ in range(10):
+        for ttl_s in range(3_600, 3_900):
+            house.engine.publish_json("t", b'{"payload":"m","ttl_s":%d}' % ttl_s, house.now_ns)
+        house.engine.end_tick(house.now_ns)
+    await house.publish("t", 1)
+    await house.tier.evict_memory()
+    house.engine.topic_put("t", {"retention": {"count": 1}})
+    step = asyncio.create_task(house.tier.maintenance.step())
+    seen = set()
+    while not step.done():
+        await asyncio.sleep(0)
+        seen.add(house.held("t")["low_offset"])
+    await step
+    # A step covers at most 1,024 TTL entries.
+    assert seen == {0, 900, 1_800, 2_700, 3_000}
     assert await house.tier.stop()

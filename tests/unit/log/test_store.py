@@ -239,7 +239,7 @@ def test_deleting_a_window_keeps_the_others(store: LogStore) -> None:
         [window_entry(window, n) for window in (0, 100 * count) for n in range(count)],
     )
     steps = list(store.drop_window(0, 100 * count))
-    assert len(steps) == 5
+    assert len(steps) == 3
     assert store.cut_lsn() == 100 * count
     assert store.ends() == (100 * count, 200 * count)
     assert store.read_log(100 * count, 100) == log_bytes(100 * count, 100 * count + 100)
@@ -260,7 +260,7 @@ def test_interrupted_deletion_is_completed_by_the_next(tmp_path: Path) -> None:
         store.put_commit(pieces(0, *[10] * 600), [window_entry(0, 1)])
         next(store.drop_window(0, 5_000))
         assert store.cut_lsn() == 5_000
-        assert store.ends() == (0, 6_000)
+        assert 0 < store.ends()[0] < 5_000
     with opened(tmp_path) as store:
         list(store.drop_window(0, 5_000))
         assert store.ends() == (5_000, 6_000)

@@ -18,7 +18,7 @@ pub const PAGE_LEN: usize = 4096;
 pub fn record(salt: u64, lsn: u64, parts: &[&[u8]]) -> Vec<u8> {
     let length: usize = parts.iter().map(|part| part.len()).sum();
     assert!(length <= JOURNAL_RECORD_BYTES_MAX, "a record of {length} bytes");
-    let mut record = Vec::with_capacity(RECORD_HEADER_LEN + length);
+    let mut record = Vec::with_capacity((RECORD_HEADER_LEN + length).next_multiple_of(PAGE_LEN));
     record.extend_from_slice(&[0; 8]);
     record.extend_from_slice(&salt.to_le_bytes());
     record.extend_from_slice(&lsn.to_le_bytes());

@@ -346,6 +346,11 @@ impl Connection {
         out.truncate(from);
     }
 
+    /// Returns the number of bytes that would complete the body of the buffered request.
+    pub(super) fn missing_bytes(&self) -> Option<usize> {
+        self.needed.checked_sub(self.buffer.len()).filter(|missing| *missing > 0)
+    }
+
     /// Returns true if a request waits for a slot leader. [`Edge::release`] retries it.
     #[must_use]
     pub fn awaits_leader(&self) -> bool {

@@ -28,7 +28,16 @@ impl Edge {
         let now_ns = self.log.advance(now_ns);
         let before = connection.held();
         let mut mark = 0;
-        let mut step = self.advance(connection, data, now_ns, &mut mark, &mut publishes.count, out);
+        // Copy only the bytes that complete a buffered request, and parse the rest in place.
+        let (first, rest) = data.split_at(connection.missing_bytes().unwrap_or(usize::MAX).min(data.len()));
+        let mut step = self.advance(connection, first, now_ns, &mut mark, &mut publishes.count, out);
+        if !rest.is_empty() {
+            let next = self.advance(connection, rest, now_ns, &mut mark, &mut publishes.count, out);
+            // After any other step, the connection only buffers its input.
+            if matches!(step, Step::More) {
+                step = next;
+            }
+        }
         self.bodies.spend(connection.held() as u64);
         self.bodies.give_back(before as u64);
         if self.bodies.left() < 0 && connection.held() > before.max(SMALL_BODY_BYTES) {

@@ -593,6 +593,16 @@ impl Log {
         std::mem::take(&mut self.woken)
     }
 
+    /// Like [`Log::end_tick`], but leaves appends at level `memory` to a later tick's commit if
+    /// nothing waits for them. [`Log::is_dirty`] then stays true.
+    pub fn end_tick_lazily(&mut self, now_ns: i64) -> Vec<u32> {
+        self.seal(now_ns);
+        if !self.can_defer_commit() {
+            self.end_disk_tick();
+        }
+        std::mem::take(&mut self.woken)
+    }
+
     /// Seals a partition's pending batch, if it has one.
     pub(super) fn seal_part(&mut self, handle: u32) {
         let at = std::mem::replace(&mut self.parts[handle as usize].pending, NOT_PENDING);

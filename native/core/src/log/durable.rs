@@ -20,6 +20,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 /// always handles at least one batch.
 const STEP_LOOKS_MAX: usize = 512;
 
+/// The most log bytes whose commit may be deferred.
+const DEFERRED_BYTES_MAX: u64 = 1024 * 1024;
+
 /// Flag bit in the mark of a response at `quorum`.
 const QUORUM_FLAG: u64 = 1 << 63;
 
@@ -131,6 +134,8 @@ pub(super) struct Disk {
     tick: u64,
     /// Whether the open tick has an append or a waiting response.
     is_used: bool,
+    /// Whether a response or a hidden batch waits for the open tick's commit.
+    is_awaited: bool,
     /// Number and end LSN of each finished tick that the commit thread has not taken.
     ended: VecDeque<(u64, u64)>,
     taken_lsn: u64,
@@ -178,6 +183,7 @@ impl Disk {
         Self {
             tick: 1,
             is_used: false,
+            is_awaited: false,
             ended: VecDeque::new(),
             taken_lsn: first_lsn,
             synced_lsn: first_lsn,
@@ -230,6 +236,7 @@ impl Disk {
     }
 
     pub(super) fn hide(&mut self, end_lsn: u64, shows: VisibilityUpdate) {
+        self.is_awaited = true;
         self.hidden.push_back(Unsynced { end_lsn, shows });
     }
 
@@ -381,7 +388,7 @@ impl Log {
     pub fn mark(&mut self) -> u64 {
         match &mut self.disk {
             Some(disk) => {
-                disk.is_used = true;
+                (disk.is_used, disk.is_awaited) = (true, true);
                 disk.tick
             }
             None => 0,
@@ -448,6 +455,13 @@ impl Log {
         }
     }
 
+    /// Returns whether the open tick has only a few appends, and nothing waits for their commit.
+    pub(super) fn can_defer_commit(&self) -> bool {
+        let Some(disk) = self.disk.as_ref().filter(|_| self.replicas.is_none()) else { return false };
+        let ended_lsn = disk.ended.back().map_or(disk.taken_lsn, |(_, lsn)| *lsn);
+        disk.is_used && !disk.is_awaited && self.ring.head_lsn() - ended_lsn < DEFERRED_BYTES_MAX
+    }
+
     /// Ends the open tick after everything in it was sealed.
     pub(super) fn end_disk_tick(&mut self) {
         if self.replicas.is_some() {
@@ -456,7 +470,7 @@ impl Log {
         let head = self.ring.head_lsn();
         if let Some(disk) = &mut self.disk {
             if disk.is_used {
-                disk.is_used = false;
+                (disk.is_used, disk.is_awaited) = (false, false);
                 disk.counted.push_back((disk.tick, self.counters.records));
                 disk.ended.push_back((disk.tick, head));
                 disk.tick += 1;

@@ -99,8 +99,28 @@ impl Connection {
 
     /// Processes the buffered input and `data`, and appends the responses that are ready to `out`.
     pub fn receive(&mut self, edge: &mut Edge, data: &[u8], now_ns: i64, out: &mut Vec<u8>) -> Step {
-        edge.stats.bytes_in += data.len() as u64;
         edge.scanned = 0;
+        // Copy only the bytes that complete a buffered request, and parse the rest in place.
+        let (first, rest) = data.split_at(self.missing_bytes().unwrap_or(usize::MAX).min(data.len()));
+        let step = self.serve_all(edge, first, now_ns, out);
+        match step {
+            _ if rest.is_empty() => step,
+            Step::More => self.serve_all(edge, rest, now_ns, out),
+            _ => {
+                self.buffer(edge, rest);
+                step
+            }
+        }
+    }
+
+    /// Returns the number of bytes that would complete the first buffered request.
+    fn missing_bytes(&self) -> Option<usize> {
+        let size = usize::try_from(Decoder::new(&self.buffer).i32().ok()?).ok()?;
+        (4 + size).checked_sub(self.buffer.len()).filter(|missing| *missing > 0)
+    }
+
+    fn serve_all(&mut self, edge: &mut Edge, data: &[u8], now_ns: i64, out: &mut Vec<u8>) -> Step {
+        edge.stats.bytes_in += data.len() as u64;
         let mut buffer = std::mem::take(&mut self.buffer);
         edge.bodies.give_back(buffer.len() as u64);
         let mut input = if buffer.is_empty() {
