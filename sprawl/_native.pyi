@@ -2259,7 +2259,7 @@ class KafkaFetch:
     def feed(self, index: int, page: Page | None) -> None:
         """Supply a page, or None if it could not be read."""
 
-    def respond(self, now_ns: int) -> bytes:
+    def respond(self, now_ns: int) -> bytes | Slice:
         """Encode the response. Afterwards, ``wants`` predicts the reads of the next request."""
 
 @final

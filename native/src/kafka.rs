@@ -2,6 +2,7 @@
 use crate::access::Grant;
 use crate::engine::Engine;
 use crate::reader::{want_tuple, Page, WantTuple};
+use crate::slice::Slice;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use pyo3::IntoPyObjectExt;
@@ -10,6 +11,9 @@ use sprawl_core::edge::admission::Address;
 use sprawl_core::edge::kafka::{self, ErrorCode, Step};
 use sprawl_core::limits::KAFKA_TURN_BYTES_MAX;
 use std::sync::Arc;
+
+/// The size from which a Fetch response takes over the output buffer instead of copying it.
+const UNCOPIED_BYTES_MIN: usize = 256 * 1024;
 
 /// Responses, commit sequences to wait for, a denied action and topic, and the next step.
 type Received<'py> = (Option<Bound<'py, PyBytes>>, Vec<u64>, Option<(&'static str, String)>, Py<PyAny>);
@@ -114,16 +118,17 @@ impl KafkaFetch {
         self.inner.feed(index, page.map(|page| Arc::clone(&page.inner)));
     }
 
-    fn respond<'py>(&mut self, py: Python<'py>, now_ns: i64) -> Bound<'py, PyBytes> {
+    fn respond(&mut self, py: Python<'_>, now_ns: i64) -> PyResult<Py<PyAny>> {
         let state = &mut *self.engine.get().lock();
-        let mut out = std::mem::take(&mut state.out);
-        self.inner.respond(&mut state.edge, now_ns, &mut out);
-        let response = PyBytes::new(py, &out);
-        // Keep room for a full response, because a new buffer of that size costs page faults.
-        out.clear();
-        out.shrink_to(2 * KAFKA_TURN_BYTES_MAX);
-        state.out = out;
-        response
+        self.inner.respond(&mut state.edge, now_ns, &mut state.out);
+        if state.out.len() < UNCOPIED_BYTES_MIN {
+            let response = PyBytes::new(py, &state.out);
+            state.out.clear();
+            return response.into_py_any(py);
+        }
+        // The next response probably has the same size, and growing a buffer would copy it.
+        let next = Vec::with_capacity(state.out.len().min(KAFKA_TURN_BYTES_MAX) + UNCOPIED_BYTES_MIN);
+        Slice { inner: std::mem::replace(&mut state.out, next).into() }.into_py_any(py)
     }
 }
 

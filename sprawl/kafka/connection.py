@@ -21,6 +21,7 @@ from sprawl.security.logins import Credential
 from sprawl.security.rights import forbidden
 
 _log: Final = logging.getLogger("sprawl.kafka")
+_Response = bytes | memoryview
 
 
 class Connection(asyncio.Protocol):
@@ -47,7 +48,7 @@ class Connection(asyncio.Protocol):
         self._registry: Final = registry
         self._log_close: Final = log_close
         self._now_ns: Final = services.context.view.now_ns
-        self._task: asyncio.Task[bytes] | None = None
+        self._task: asyncio.Task[_Response] | None = None
         self._commits_pending = 0
         self._unsent_bytes = 0
         self._opened_s: Final = time.monotonic()
@@ -173,11 +174,11 @@ class Connection(asyncio.Protocol):
             await self._login.authenticate(Credential("certificate", name))
         return b""
 
-    def _start(self, work: Coroutine[Any, Any, bytes]) -> None:
+    def _start(self, work: Coroutine[Any, Any, _Response]) -> None:
         self._task = asyncio.create_task(work, name="kafka.request")
         self._task.add_done_callback(self._on_task_done)
 
-    def _on_task_done(self, task: asyncio.Task[bytes]) -> None:
+    def _on_task_done(self, task: asyncio.Task[_Response]) -> None:
         self._task = None
         if task.cancelled():
             self.close()
@@ -223,7 +224,7 @@ class Connection(asyncio.Protocol):
         if self._task is not None:
             self._task.cancel()
 
-    def _write(self, data: bytes) -> None:
+    def _write(self, data: _Response) -> None:
         if data and not self._transport.is_closing():
             self._transport.write(data)
             if self._is_write_paused:

@@ -10,7 +10,7 @@ from sprawl.kafka.read_ahead import ReadAhead
 from sprawl.log.reads import Want
 
 
-async def complete_fetch(services: Services, pages: ReadAhead, fetch: KafkaFetch) -> bytes:
+async def complete_fetch(services: Services, pages: ReadAhead, fetch: KafkaFetch) -> memoryview:
     """Return the response once it has enough data or its wait has expired."""
     on_disk: set[int] = set()
 
@@ -38,7 +38,7 @@ async def complete_fetch(services: Services, pages: ReadAhead, fetch: KafkaFetch
     for index, following in fetch.wants() if on_disk else ():
         if index in on_disk:
             pages.prefetch(following)
-    return response
+    return memoryview(response)
 
 
 async def _wait(services: Services, fetch: KafkaFetch) -> None:

@@ -150,6 +150,12 @@ impl Slice {
     }
 }
 
+impl From<Vec<u8>> for Slice {
+    fn from(bytes: Vec<u8>) -> Self {
+        Self { range: 0..bytes.len(), chunk: Arc::new(Chunk::filled(bytes)) }
+    }
+}
+
 impl Deref for Slice {
     type Target = [u8];
 

@@ -29,4 +29,4 @@ pub use reserved::{
     IDEMPOTENCY_KEY, TTL,
 };
 pub use sparse::remove_records;
-pub use verify::{verify, verify_with, Verified};
+pub use verify::{verify, verify_records, verify_with, Verified};

@@ -62,6 +62,11 @@ pub fn verify_with(bytes: &[u8], scratch: &mut Vec<u8>) -> Result<Option<Verifie
         let reason = format!("CRC32C {:#010x} of the header is not {found:#010x} of the bytes", header.crc);
         return Err(BatchError::new(Code::BadChecksum, 17, reason));
     }
+    verify_records(header, batch, scratch).map(Some)
+}
+
+/// Verifies a complete batch except for its CRC, for bytes that a log entry's checksum covers.
+pub fn verify_records(header: Header, batch: &[u8], scratch: &mut Vec<u8>) -> Result<Verified, BatchError> {
     check_fields(&header)?;
     let body = &batch[HEADER_LEN..];
     let codec = header.codec()?;
@@ -72,7 +77,7 @@ pub fn verify_with(bytes: &[u8], scratch: &mut Vec<u8>) -> Result<Option<Verifie
             walk(&header, scratch)?
         }
     };
-    Ok(Some(Verified {
+    Ok(Verified {
         length: header.length,
         header,
         ttl_s_min: (ttl.count > 0).then_some(ttl.min_s),
@@ -81,7 +86,7 @@ pub fn verify_with(bytes: &[u8], scratch: &mut Vec<u8>) -> Result<Option<Verifie
         has_delays: ttl.has_delays,
         value_bytes_max: ttl.value_bytes_max,
         is_compressed: codec != Codec::None,
-    }))
+    })
 }
 
 fn check_fields(header: &Header) -> Result<(), BatchError> {

@@ -103,10 +103,12 @@ impl Page {
                 at += length;
                 continue;
             }
-            let verified = batch::verify_with(stored, &mut inflated).map_err(|error| error.to_string())?;
-            if verified.is_none_or(|v| v.length != stored.len() || v.count() != envelope.records_count) {
+            if header.length != stored.len()
+                || i64::from(header.records_count) != i64::from(envelope.records_count)
+            {
                 return Err(format!("envelope at byte {at} and its batch do not agree"));
             }
+            batch::verify_records(header, stored, &mut inflated).map_err(|error| error.to_string())?;
             inflated_bytes += inflated.len();
             inflated.clear();
             entries.push(Entry { base, envelope, at: at + ENVELOPE_LEN, length: length - ENVELOPE_LEN });
