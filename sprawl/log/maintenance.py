@@ -302,7 +302,11 @@ class LogMaintenance:
         if forgotten := self._engine.take_forgotten():
             self._forgotten += forgotten
             await self.put_states(time_state(self._now_ns(), self._engine.lapses()))
-        while lows := self._engine.take_start_offsets(START_OFFSETS_TAKEN_MAX):
+        has_more = True
+        while has_more:
+            lows = self._engine.take_start_offsets(START_OFFSETS_TAKEN_MAX)
+            # Under load, offsets change during every write. Those wait for the next call.
+            has_more = len(lows) == START_OFFSETS_TAKEN_MAX
             if states := low_states(lows):
                 await self.put_states(states)
 

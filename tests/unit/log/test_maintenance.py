@@ -141,3 +141,25 @@ async def test_retention_is_incremental_with_many_different_ttls(tmp_path: Path)
     # A step covers at most 1,024 TTL entries.
     assert seen == {0, 900, 1_800, 2_700, 3_000}
     assert await house.tier.stop()
+
+
+async def test_windows_are_deleted_while_publishes_keep_trimming_a_partition(
+    tmp_path: Path, monkeypatch
+) -> None:
+    house = House(tmp_path, 1)
+    house.open()
+    house.engine.topic_put("t", {"durability": "memory", "retention": {"count": 1}})
+    await house.publish("t", 5)
+    await house.tier.sealer.seal_synced()
+    put_states, writes = house.tier.maintenance.put_states, 0
+
+    async def publish_during_write(*arguments):
+        nonlocal writes
+        writes += 1
+        assert writes < 50, "the round never finishes"
+        await house.publish("t", 1)
+        await put_states(*arguments)
+
+    monkeypatch.setattr(house.tier.maintenance, "put_states", publish_during_write)
+    assert await house.tier.maintenance.step() == 1
+    assert await house.tier.stop()
