@@ -488,10 +488,14 @@ CHUNK_BYTES: Final = 1 * MIB
 LOG_MAP_BYTES_MIN: Final = 64 * GIB
 # Log bytes of one commit; what is above waits for the next one.
 COMMIT_BYTES_MAX: Final = 4 * MIB
+# Log bytes of a commit for each additional maintenance transaction that may follow it.
+COMMIT_BYTES_PER_JOB_STEP: Final = 1 * MIB
 # Interval between a single node's commits while all publishes are at level `memory`.
 MEMORY_COMMIT_INTERVAL_S: Final = 0.02
 # Size of the write-ahead journal, which takes small commits and is replayed after a crash.
 JOURNAL_BYTES: Final = 4 * MIB
+# Log bytes in the journal at which they move to LMDB. Publishes wait for that transaction.
+JOURNAL_PENDING_BYTES_MAX: Final = 256 * KIB
 # Log bytes read in one transaction, so that it ends within about a second.
 LOG_READ_BYTES_MAX: Final = 64 * MIB
 # Chunk size of a sequential log scan.

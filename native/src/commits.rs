@@ -22,7 +22,7 @@ const BUCKETS: usize = 40;
 type PyCommit = (u64, Vec<Slice>, u64, u64);
 /// Commits, log bytes, nanoseconds, commits by powers of two of nanoseconds.
 type PyCounts = (u64, u64, u64, Vec<u64>);
-/// The next record's file offset, the journal size, and the salt.
+/// The next record's file offset, the offset that no write may pass, and the salt.
 pub type Place = (u64, u64, u64);
 /// The next record's file offset, the first LSN and bytes written, any unwritten commit, and any
 /// (errno, message).

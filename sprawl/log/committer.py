@@ -6,8 +6,8 @@ background jobs such as index writes between commits. It is the only writer of t
 runs, and the failed commit has not been reported durable.
 
 While no job is queued, the source journals small commits in native code (``follow``) and returns
-only those that do not fit. Otherwise the thread alternates between one commit and one step of the
-oldest job.
+only those that do not fit. Otherwise the thread alternates between one commit and steps of the
+oldest jobs.
 
 When the disk is full, the thread calls ``on_full(True)``, retries the same write every second, and
 calls ``on_full(False)`` once it succeeds. It takes nothing else meanwhile, so the source bounds the
@@ -29,6 +29,7 @@ from sprawl.clock import SECOND_NS, Clock
 from sprawl.errors import DiskFailed, DiskFull, SprawlError, Unavailable
 from sprawl.limits import (
     COMMIT_BYTES_MAX,
+    COMMIT_BYTES_PER_JOB_STEP,
     DISK_FULL_RETRY_S,
     LOG_JOBS_MAX,
     READER_CHECK_INTERVAL_S,
@@ -294,8 +295,11 @@ class Committer:
                 commit = self._source.follow(self._signal, self._bytes_max, READER_CHECK_INTERVAL_S)
             if commit is not None and not self._until_written(partial(self._put, commit)):
                 return False
-            if self._jobs and not self._until_written(self._step):
-                return False
+            # Larger commits create more work. With one step each, deletion would fall behind.
+            written = 0 if commit is None else commit.end_lsn - commit.first_lsn
+            for _ in range(1 + written // COMMIT_BYTES_PER_JOB_STEP):
+                if self._jobs and not self._until_written(self._step):
+                    return False
             self._check_readers()
             if is_stopping and commit is None and not self._jobs:
                 return self._until_written(self._log.settle)

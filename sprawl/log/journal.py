@@ -31,7 +31,7 @@ from msgspec import Struct
 from sprawl import portable
 from sprawl._native import CommitSignal, JournalFile, Slice, journal_begun, journal_read
 from sprawl.errors import DiskFailed, DiskFull, LogDamaged, SprawlError, StartError
-from sprawl.limits import JOURNAL_BYTES, JOURNAL_RECORD_BYTES_MAX, MIB
+from sprawl.limits import JOURNAL_BYTES, JOURNAL_PENDING_BYTES_MAX, JOURNAL_RECORD_BYTES_MAX, MIB
 from sprawl.log.filesystem import sync_folder
 
 JOURNAL_NAME: Final = "journal"
@@ -75,7 +75,7 @@ class Engine(Protocol):
     ) -> tuple[int, int, Sequence[Slice], Unwritten | None, tuple[int, str] | None]:
         """Write commits to the journal until interrupted; see ``Journal.follow``.
 
-        ``place`` is the journal's (write offset, file size, salt). Return the next write offset,
+        ``place`` is the journal's (write offset, end offset, salt). Return the next write offset,
         the log position and buffers written, the commit left unwritten, and the errno and message
         of any failure.
         """
@@ -108,6 +108,8 @@ class Journal:
         except OSError as error:
             raise _open_error(path, error.strerror or str(error)) from error
         self._at = _PAGE_BYTES
+        # The log bytes appended since the last rewind.
+        self._pending_bytes = 0
 
     def records(self) -> Iterator[Record]:
         """Yield the latest boot's records in file order, including those from before a rewind.
@@ -145,7 +147,11 @@ class Journal:
     def has_room(self, size: int) -> bool:
         """Return True if ``append`` can accept ``size`` bytes now."""
         with_mark = _pages(size) + _PAGE_BYTES
-        return size <= JOURNAL_RECORD_BYTES_MAX and self._at + with_mark <= self._bytes
+        return size <= JOURNAL_RECORD_BYTES_MAX and self._at + with_mark <= self._end()
+
+    def _end(self) -> int:
+        """Return the file offset that further records and their end marker must not pass."""
+        return min(self._bytes, self._at + JOURNAL_PENDING_BYTES_MAX - self._pending_bytes)
 
     def append(self, lsn: int, parts: Sequence[Buffer], size: int) -> None:
         """Write and sync ``parts``, which hold ``size`` log bytes that start at ``lsn``.
@@ -160,6 +166,7 @@ class Journal:
         except OSError as error:
             raise _translate_error(error, f"writing {self.path}") from error
         self._at += _pages(size)
+        self._pending_bytes += size
 
     def follow(
         self, engine: Engine, signal: CommitSignal, bytes_max: int, timeout_s: float
@@ -170,8 +177,9 @@ class Journal:
         ``timeout_s`` without a commit, or when a commit does not fit.
         """
         self._at, lsn, parts, left, error = engine.commit_into(
-            self._file, signal, (self._at, self._bytes, self._salt), bytes_max, timeout_s
+            self._file, signal, (self._at, self._end(), self._salt), bytes_max, timeout_s
         )
+        self._pending_bytes += sum(map(len, parts))
         if error is not None:
             failure = _translate_error(OSError(*error), f"writing {self.path}")
             if not isinstance(failure, DiskFull):
@@ -180,7 +188,7 @@ class Journal:
 
     def rewind(self) -> None:
         """Reuse the file from the beginning. All its records must be synced in the store."""
-        self._at = _PAGE_BYTES
+        self._at, self._pending_bytes = _PAGE_BYTES, 0
 
 
 def make_journal(path: Path, start: int) -> None:

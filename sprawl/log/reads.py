@@ -147,7 +147,8 @@ def _read_parts(
     found = (
         (b for b in windows.batches_since(topic_id, partition, since_ns) if b.end > offset)
         if since_ns
-        else windows.batches(topic_id, partition, offset)
+        # One lookup must also find the first batch that does not fit.
+        else windows.batches(topic_id, partition, offset, bytes_max + bytes_max // 2)
     )
     first = next(found, None)
     if find_cold is not None:

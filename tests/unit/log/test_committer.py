@@ -272,6 +272,17 @@ async def test_commits_proceed_during_a_window_deletion(house: House) -> None:
     assert house.store.ends() == (10 * count, 10 * count + 2)
 
 
+async def test_a_large_commit_is_followed_by_several_job_steps(house: House) -> None:
+    for _ in range(4):
+        house.committer.submit((), lambda: house.note("job"), state={b"k": b"v"})
+    for _ in range(70):
+        last = house.source.publish(b"x" * 65_000)
+    house.committer.start()
+    await house.until_called("durable", last)
+    # A commit of almost 4 MiB allows four steps, and each of these jobs takes two.
+    assert [name for name, _ in house.called[:4]] == ["durable", "job", "job", "durable"]
+
+
 async def test_jobs_are_bounded(house: House) -> None:
     for _ in range(LOG_JOBS_MAX):
         house.committer.submit((), lambda: house.note("done"))

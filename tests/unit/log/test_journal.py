@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from sprawl.errors import DiskFailed, DiskFull, LogDamaged, SprawlError, StartError
-from sprawl.limits import JOURNAL_BYTES, JOURNAL_RECORD_BYTES_MAX
+from sprawl.limits import JOURNAL_BYTES, JOURNAL_PENDING_BYTES_MAX, JOURNAL_RECORD_BYTES_MAX
 from sprawl.log.journal import Journal, Record, make_journal, relevant
 from tests.models.disk import journal_record
 
@@ -102,7 +102,7 @@ def test_journal_fills_up_and_is_reusable_after_rewind(path: Path, journal: Jour
     while journal.has_room(60_000):
         lsn = append(journal, lsn, 60_000)
         count += 1
-    assert count == (JOURNAL_BYTES - 2 * PAGE) // (15 * PAGE)
+    assert count == JOURNAL_PENDING_BYTES_MAX // 60_000
     assert len(reread(path)) == count
     journal.rewind()
     end = append(journal, lsn, 10, 20)

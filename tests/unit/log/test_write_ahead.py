@@ -10,7 +10,7 @@ import pytest
 from sprawl._native import build_window
 from sprawl.clock import SystemClock
 from sprawl.errors import DiskFull, LogDamaged, StartError
-from sprawl.limits import JOURNAL_RECORD_BYTES_MAX
+from sprawl.limits import JOURNAL_PENDING_BYTES_MAX, JOURNAL_RECORD_BYTES_MAX
 from sprawl.log.journal import JOURNAL_NAME, Journal
 from sprawl.log.recovery import damaged_ranges, find_log
 from sprawl.log.starts import Starts, start_state
@@ -111,7 +111,7 @@ def test_full_journal_is_flushed_to_the_store(house: House) -> None:
     while house.store.ends() == (0, 0):
         house.put(value=bytes(30_000))
     assert house.store.ends() == (0, len(house.log))
-    assert len(house.log) > 3_000_000
+    assert abs(len(house.log) - JOURNAL_PENDING_BYTES_MAX) < 31_000
     house.put()
     assert house.store.ends()[1] < len(house.log)
     assert recovered(house.crash()) == house.log

@@ -444,6 +444,10 @@ impl Edge {
         out: &mut Vec<u8>,
     ) -> Result<(), Problem> {
         let requested = PublishOptions::parse(exchange, self.log.levels())?;
+        // A body with several batches gets a result for each of them instead.
+        if batch::Header::parse(body).is_ok_and(|first| first.is_some_and(|it| it.length == body.len())) {
+            self.log.check_write_backlog(body.len())?;
+        }
         let mut verified: Vec<Verified> = Vec::new();
         let (mut at, mut inflated) = (0, 0);
         while at < body.len() {

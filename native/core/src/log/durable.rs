@@ -614,15 +614,24 @@ impl Log {
         if self.ring.head_lsn() >= disk.room.new_lsn {
             self.fits_bound(topic, disk.room)?;
         }
-        let head = self.ring.head_lsn() + size as u64;
-        let bound = self.setup.memory_bytes_max as u64;
         if disk.is_full && self.level_of(topic) != Level::Memory {
             let detail = "the disk is full: publishes at level disk are rejected until space is freed; reads still work";
             return Err(Problem::new(Code::StorageFull, detail));
         }
+        self.fits_backlog(disk, size)?;
+        if self.replicas.is_some() {
+            self.admit_to_slot(handle, size)?;
+        }
+        Ok(())
+    }
+
+    /// Rejects `size` more bytes if the memory tier has too many that it cannot evict yet.
+    fn fits_backlog(&self, disk: &Disk, size: usize) -> Result<(), Problem> {
+        let head = self.ring.head_lsn() + size as u64;
+        let bound = self.setup.memory_bytes_max as u64;
         let unsynced = head - disk.synced_lsn;
         if unsynced <= bound / 2 && head - disk.evictable_lsn() <= bound - bound / 8 {
-            return if self.replicas.is_some() { self.admit_to_slot(handle, size) } else { Ok(()) };
+            return Ok(());
         }
         if disk.is_full {
             let detail =
@@ -634,6 +643,17 @@ impl Log {
         );
         Err(Problem::new(Code::DiskBehind, detail))
     }
+
+    /// Rejects a batch of `size` bytes while the disk is behind, to save the cost of verifying it.
+    ///
+    /// # Errors
+    /// `disk_behind`. A full disk and an oversize batch are left to [`Log::publish_batch`].
+    pub fn check_write_backlog(&mut self, size: usize) -> Result<(), Problem> {
+        let is_decisive = |disk: &&Disk| !disk.is_full && size <= self.setup.memory_bytes_max / 4;
+        let Some(disk) = self.disk.as_ref().filter(is_decisive) else { return Ok(()) };
+        self.fits_backlog(disk, size).inspect_err(|_| self.counters.behind += 1)
+    }
+
     /// Returns whether the topic rejects publishes when storage is full, instead of dropping its
     /// oldest messages.
     pub(super) fn discards_new(&self, topic: u32) -> bool {
