@@ -676,6 +676,8 @@ PUBLISHER_IDS_SHARE: Final = 10
 # Checkpoint entries written per transaction, and log start offsets collected per step.
 STATES_PUT_MAX: Final = 4_096
 START_OFFSETS_TAKEN_MAX: Final = 4_096
+# Queued transactions of start offsets for one caller.
+START_OFFSET_WRITES_MAX: Final = 32
 # Retention work: partitions per second, then cloud ranges, disk batches and records per lookup.
 RETIRE_PARTITIONS_MAX: Final = 256
 RETIRE_RANGES_MAX: Final = 1_024

@@ -5,7 +5,7 @@ from statistics import median
 from typing import Any
 
 # The largest ratio of the last third's median to the middle third's. The first third is warm-up.
-GROWTH_MAX = {"memory_mib": 1.1, "descriptors": 1.1, "p99_ms": 1.5}
+GROWTH_MAX = {"memory_mib": 1.1, "descriptors": 1.1, "disk_used_bytes": 1.5, "p99_ms": 1.5}
 TIERS = ("memory", "disk", "cloud")
 
 
@@ -19,7 +19,7 @@ def growth(samples: Sequence[Mapping[str, Any]]) -> dict[str, float]:
     nodes = list(zip(*(sample["nodes"] for sample in samples), strict=True))
     found = {
         name: max(_growth([sample[name] for sample in node]) for node in nodes)
-        for name in ("memory_mib", "descriptors")
+        for name in ("memory_mib", "descriptors", "disk_used_bytes")
     }
     return found | {"p99_ms": _growth([sample["p99_ms"] for sample in samples])}
 

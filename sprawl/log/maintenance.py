@@ -27,6 +27,7 @@ from sprawl.limits import (
     PUBLISHER_IDS_SHARE,
     RETIRE_PARTITIONS_MAX,
     RETIRE_RANGES_MAX,
+    START_OFFSET_WRITES_MAX,
     START_OFFSETS_TAKEN_MAX,
 )
 from sprawl.log.checkpoint import (
@@ -229,12 +230,7 @@ class LogMaintenance:
             await self._expire_dedup_states()
             await self._apply_retention()
             async with self._repairing_index():
-                while (
-                    not self._is_frozen() and (window := await self._obsolete_window()) is not None
-                ):
-                    if self._cleaner.has_passed_damage:
-                        await self.put_states({FLAWED_STATE: b"1"})
-                    await self._drop(window, self._engine.discard_value)
+                await self._drop_obsolete_windows()
             async with self._repairing_index():
                 await self._clean(full_scan=full_scan)
             await self._enforce_size_limit()
@@ -255,6 +251,15 @@ class LogMaintenance:
             yield
         except IndexDamaged as error:
             await self._repair_index(error.window)
+
+    async def _drop_obsolete_windows(self) -> None:
+        """Delete leading windows without live batches. Newly sealed ones wait for the next round."""
+        for _ in self._windows.all:
+            if self._is_frozen() or (window := await self._obsolete_window()) is None:
+                return
+            if self._cleaner.has_passed_damage:
+                await self.put_states({FLAWED_STATE: b"1"})
+            await self._drop(window, self._engine.discard_value)
 
     async def _obsolete_window(self) -> Window | None:
         """Return the oldest sealed log window if it has no live batches, else None."""
@@ -287,11 +292,16 @@ class LogMaintenance:
         self, states: Mapping[bytes, bytes], deletes: Sequence[bytes] = ()
     ) -> None:
         """Write and delete state records, and wait for the sync."""
+        await self._submit_states(states, deletes)
+
+    def _submit_states(
+        self, states: Mapping[bytes, bytes], deletes: Sequence[bytes] = ()
+    ) -> "asyncio.Future[None]":
         done = asyncio.get_running_loop().create_future()
         self._committer.submit(
             (), lambda: _resolve(done, None), state=states, state_deletes=deletes
         )
-        await done
+        return done
 
     async def save_start_offsets(self) -> None:
         """Persist the log start offsets and, if topics were purged, the node time.
@@ -302,13 +312,22 @@ class LogMaintenance:
         if forgotten := self._engine.take_forgotten():
             self._forgotten += forgotten
             await self.put_states(time_state(self._now_ns(), self._engine.lapses()))
+        # Under load, offsets change during every write. Take them all before waiting, and leave
+        # later changes to the next call.
+        writes: list[asyncio.Future[None]] = []
         has_more = True
         while has_more:
             lows = self._engine.take_start_offsets(START_OFFSETS_TAKEN_MAX)
-            # Under load, offsets change during every write. Those wait for the next call.
             has_more = len(lows) == START_OFFSETS_TAKEN_MAX
             if states := low_states(lows):
-                await self.put_states(states)
+                writes.append(self._submit_states(states))
+            if len(writes) == START_OFFSET_WRITES_MAX:
+                await writes.pop(0)
+            elif has_more:
+                await asyncio.sleep(0)
+        if writes:
+            # Jobs complete in order.
+            await writes[-1]
 
     async def delete_purged_topics(self) -> None:
         """Persist the log start offsets, then delete the checkpoints of purged topics."""
@@ -446,7 +465,12 @@ class LogMaintenance:
             self._sparse.begin()
             self._scanned_lsn = self._end_lsn()
         find = partial(self._sparse.find, sys.maxsize if full_scan else CLEAN_VALUES_MAX)
+        end_lsn = self._end_lsn()
         while (sparse := await self._run(find)) is not None:
+            if sparse.window.first_lsn >= end_lsn:
+                # Following new windows could keep this round from ever finishing.
+                self._sparse.begin()
+                return
             try:
                 # Backfill first, because the new index is built from the kept batches.
                 async with self._backfill().whole(sparse.window, ALL_SLOTS):

@@ -6,6 +6,8 @@ from itertools import pairwise
 from pathlib import Path
 from unittest.mock import Mock
 
+import pytest
+
 from sprawl.log import maintenance
 from tests.unit.log.test_cleaning import SECOND, House
 
@@ -143,23 +145,60 @@ async def test_retention_is_incremental_with_many_different_ttls(tmp_path: Path)
     assert await house.tier.stop()
 
 
+@pytest.mark.parametrize("taken_max", [1, 4_096])
 async def test_windows_are_deleted_while_publishes_keep_trimming_a_partition(
-    tmp_path: Path, monkeypatch
+    tmp_path: Path, monkeypatch, taken_max
 ) -> None:
+    monkeypatch.setattr(maintenance, "START_OFFSETS_TAKEN_MAX", taken_max)
     house = House(tmp_path, 1)
     house.open()
     house.engine.topic_put("t", {"durability": "memory", "retention": {"count": 1}})
     await house.publish("t", 5)
     await house.tier.sealer.seal_synced()
-    put_states, writes = house.tier.maintenance.put_states, 0
+    submit, writes = house.tier.committer.submit, 0
 
-    async def publish_during_write(*arguments):
+    def publish_during_write(index, then, **options):
         nonlocal writes
         writes += 1
         assert writes < 50, "the round never finishes"
-        await house.publish("t", 1)
-        await put_states(*arguments)
 
-    monkeypatch.setattr(house.tier.maintenance, "put_states", publish_during_write)
+        async def finish():
+            await house.publish("t", 1)
+            then()
+
+        submit(index, lambda: tasks.append(asyncio.create_task(finish())), **options)
+
+    tasks = []
+    monkeypatch.setattr(house.tier.committer, "submit", publish_during_write)
     assert await house.tier.maintenance.step() == 1
+    monkeypatch.undo()
+    assert await house.tier.stop()
+
+
+@pytest.mark.parametrize("work", ["_drop", "_clean_unless_changed"])
+async def test_a_round_ignores_windows_that_are_sealed_meanwhile(tmp_path, monkeypatch, work):
+    house = House(tmp_path, 1)
+    house.open()
+    house.engine.topic_put("t", {"durability": "memory", "retention": {"count": 1}})
+    if work != "_drop":
+        await house.publish("kept", 1)
+
+    async def seal_dead_window():
+        await house.publish("t", 200)
+        await house.tier.sealer.seal_synced()
+        await house.publish("t", 1)
+
+    await seal_dead_window()
+    original, calls = getattr(house.tier.maintenance, work), 0
+
+    async def seal_first(*arguments):
+        nonlocal calls
+        calls += 1
+        assert calls < 5, "the round never finishes"
+        await seal_dead_window()
+        return await original(*arguments)
+
+    monkeypatch.setattr(house.tier.maintenance, work, seal_first)
+    await house.tier.maintenance.step()
+    assert calls == 1
     assert await house.tier.stop()

@@ -1,5 +1,7 @@
 """Binary batches are rejected before they are verified while the disk is behind."""
 
+import pytest
+
 from sprawl._native import encode_batch
 from tests.unit.log.test_cleaning import NOW, _new_engine
 
@@ -28,3 +30,15 @@ def test_a_batch_is_rejected_unverified_until_the_disk_catches_up():
     _, _, end_lsn, mark = engine.take_commit(1 << 30)
     engine.synced(end_lsn, mark)
     assert post(engine, BATCH).startswith(b"HTTP/1.1 200")
+
+
+@pytest.mark.parametrize(
+    ("headers", "producer"), [(None, (7, 0, 0)), ([(b"\2", b"idempotency key")], None)]
+)
+def test_a_retry_gets_its_receipt_while_the_disk_is_behind(headers, producer):
+    engine = _new_engine(0)
+    engine.topic_put("t", {"durability": "memory"})
+    retried = encode_batch([(None, bytes(100_000), headers, 0)], producer=producer)
+    post(engine, retried)
+    assert b"disk_behind" in [post(engine, BATCH) for _ in range(21)][-1]
+    assert b'"duplicate":true' in post(engine, retried)

@@ -86,6 +86,7 @@ def soak_result(memory_mib: list[float], **changes: object) -> dict[str, Any]:
     node = {
         "memory_mib": 90,
         "descriptors": 40,
+        "disk_used_bytes": 1,
         "cloud_reads_total": 1,
         "disk_windows_dropped_total": 1,
     }

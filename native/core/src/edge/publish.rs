@@ -445,8 +445,8 @@ impl Edge {
     ) -> Result<(), Problem> {
         let requested = PublishOptions::parse(exchange, self.log.levels())?;
         // A body with several batches gets a result for each of them instead.
-        if batch::Header::parse(body).is_ok_and(|first| first.is_some_and(|it| it.length == body.len())) {
-            self.log.check_write_backlog(body.len())?;
+        if let Some(only) = batch::Header::parse(body).ok().flatten().filter(|it| it.length == body.len()) {
+            self.log.check_write_backlog(&only)?;
         }
         let mut verified: Vec<Verified> = Vec::new();
         let (mut at, mut inflated) = (0, 0);

@@ -9,6 +9,7 @@ use super::internal_topics::{CONFIGS_ID, MANIFESTS_ID, SUBSCRIPTIONS_ID};
 use super::parse::parsed;
 use super::Log;
 use crate::arena::Slice;
+use crate::batch::Header;
 use crate::envelope::ENVELOPE_LEN;
 use crate::limits::SLOTS_COUNT;
 use crate::problem::{Code, Problem};
@@ -644,11 +645,16 @@ impl Log {
         Err(Problem::new(Code::DiskBehind, detail))
     }
 
-    /// Rejects a batch of `size` bytes while the disk is behind, to save the cost of verifying it.
+    /// Rejects a batch while the disk is behind, to save the cost of verifying it.
     ///
     /// # Errors
-    /// `disk_behind`. A full disk and an oversize batch are left to [`Log::publish_batch`].
-    pub fn check_write_backlog(&mut self, size: usize) -> Result<(), Problem> {
+    /// `disk_behind`. A full disk, an oversize batch and a possible duplicate are left to
+    /// [`Log::publish_batch`].
+    pub fn check_write_backlog(&mut self, header: &Header) -> Result<(), Problem> {
+        if header.producer_id >= 0 || !self.keys.is_empty() {
+            return Ok(());
+        }
+        let size = header.length;
         let is_decisive = |disk: &&Disk| !disk.is_full && size <= self.setup.memory_bytes_max / 4;
         let Some(disk) = self.disk.as_ref().filter(is_decisive) else { return Ok(()) };
         self.fits_backlog(disk, size).inspect_err(|_| self.counters.behind += 1)
