@@ -72,7 +72,7 @@ def _copy_after_each(patched: pytest.MonkeyPatch, folder: Path) -> list[Path]:
 
         return then_copied
 
-    for name in ("put_commit", "rewrite", "_delete"):
+    for name in ("put_commit", "rewrite", "_delete_below"):
         patched.setattr(LogStore, name, watched(name))
     return made
 
