@@ -57,8 +57,8 @@ URGENT: Final = 0
 BACKGROUND: Final = 1
 """Priority of uploads, training and cleanup."""
 
-# Idle-priority workers use one malloc arena. Otherwise each thread retains its freed memory, about
-# 10 MiB after training.
+# Workers use one malloc arena. Otherwise each thread retains the peak of its own allocations, so
+# memory keeps rising until every thread has converted a window or trained a model.
 _ONE_HEAP: Final = {"MALLOC_ARENA_MAX": "1"}
 
 
@@ -321,8 +321,7 @@ class Worker:
                 share = self._share
                 command = [sys.executable, "-P", "-m", "sprawl.worker"]
                 command += [str(child_socket.fileno()), *self._modules]
-                extra_env = _ONE_HEAP if share == SPARE else {}
-                process = await asyncio.to_thread(_start, command, child_socket, extra_env, share)
+                process = await asyncio.to_thread(_start, command, child_socket, share)
         except BaseException:
             parent_socket.close()
             raise
@@ -457,10 +456,10 @@ def _split_body(body: Sequence[Body]) -> Iterator[memoryview]:
 
 
 def _start(
-    command: list[str], child_socket: socket.socket, extra_env: dict[str, str], share: CpuShare
+    command: list[str], child_socket: socket.socket, share: CpuShare
 ) -> "subprocess.Popen[bytes]":
     # Pass on sys.path so that the worker imports the same modules as the node.
-    environment = os.environ | {"PYTHONPATH": os.pathsep.join(filter(None, sys.path))} | extra_env
+    environment = os.environ | {"PYTHONPATH": os.pathsep.join(filter(None, sys.path))} | _ONE_HEAP
     process = subprocess.Popen(  # noqa: S603 # our own interpreter and module
         command,
         stdin=subprocess.DEVNULL,
