@@ -378,7 +378,7 @@ class Cluster:
 
     def _final_read(self, node: NodeProcess, acked: set[tuple[str, int, int]]) -> None:
         # A slot can be briefly leaderless.
-        missing = sorted(acked - self._workloads[node.name].final_read(_PATIENCE_S))
+        missing = sorted(self._workloads[node.name].final_read(_PATIENCE_S, acked))
         # The checker merges all final reads, so one complete replica would hide the others.
         assert not missing, f"lost-write: {node.name} omits {len(missing)}, such as {missing[:5]}"
 

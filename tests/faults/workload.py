@@ -15,7 +15,7 @@ import threading
 import time
 from base64 import b64decode
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from types import TracebackType
 from typing import Any, Final, Self
@@ -179,12 +179,14 @@ class Workload:
             assert time.monotonic() < deadline, f"not in {timeout_s} s; answers {self._statuses}"
             time.sleep(0.005)
 
-    def final_read(self, patience_s: float = 0) -> set[tuple[str, int, int]]:
+    def final_read(
+        self, patience_s: float = 0, expected: Iterable[tuple[str, int, int]] = ()
+    ) -> set[tuple[str, int, int]]:
         """Read every partition in full, retrying failed reads until the timeout.
 
-        Return the (topic, partition, offset) of each message that was read or reported in a gap.
+        Return each ``expected`` (topic, partition, offset) that was neither read nor in a gap.
         """
-        covered = set[tuple[str, int, int]]()
+        missing = set(expected)
         for topic, partition in self.plan.all_partitions():
             position, is_at_end = 0, False
             end_s = time.monotonic() + patience_s
@@ -199,11 +201,13 @@ class Workload:
                         continue
                     is_at_end = event["up_to_date"]
                     self._history.write(event | {"final": True})
-                    covered.update((topic, partition, entry[0]) for entry in event["seen"])
+                    missing -= {(topic, partition, entry[0]) for entry in event["seen"]}
+                    # A gap after a crash spans 2^24 offsets, so do not enumerate it.
                     for first, end, _ in event.get("gaps", ()):
-                        covered.update((topic, partition, at) for at in range(first, end))
+                        low, high = (topic, partition, first), (topic, partition, end)
+                        missing = {place for place in missing if not low <= place < high}
                     end_s = time.monotonic() + patience_s
-        return covered
+        return missing
 
     def read_epochs(self, topic: str, partition: int, slot: int, patience_s: float) -> None:
         """Record the epochs of a partition's stored batches, retrying reads until the timeout."""
