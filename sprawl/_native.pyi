@@ -617,6 +617,9 @@ class Replicas:
     @property
     def snapshots(self) -> SlotSnapshots:
         """The snapshot operations of the same log."""
+    def refetch(self, slots: Sequence[int]) -> None:
+        """Include followed slots in position reports again, until their leader resumes them."""
+
     def lose_peer(self, peer: int) -> None:
         """Reset replication with a peer after messages may have been lost."""
 

@@ -133,6 +133,10 @@ impl Replicas {
         SlotSnapshots::new(self.engine.clone_ref(py))
     }
 
+    fn refetch(&self, slots: Vec<u16>) {
+        self.engine.get().lock().edge.log.refetch(&slots);
+    }
+
     fn lose_peer(&self, peer: u16) {
         self.engine.get().lock().edge.log.lose_peer(peer);
     }

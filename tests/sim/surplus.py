@@ -5,6 +5,7 @@ from collections.abc import Callable, Collection, Coroutine
 from typing import TYPE_CHECKING, Any, Final
 
 from sprawl.cluster.control.commands import Leave
+from sprawl.cluster.control.state_machine import Outcome
 from sprawl.cluster.links import Channel
 from sprawl.cluster.slot_copies import SlotCopies
 from sprawl.cluster.surplus import SurplusSlots
@@ -45,9 +46,14 @@ class Copies:
     def remove(self, name: str) -> None:
         """Propose a node's removal, unless it has the only complete copy of a slot."""
 
+        def done(outcome: Outcome | None) -> None:
+            # No host sees the member if its join and its removal are applied together.
+            if outcome is not None and outcome.is_ok:
+                self._host.world.lose(name)
+
         async def check_and_propose() -> None:
             if not await self._copies.count_sole_copies(name):
-                self._host.agree(Leave(name), lambda _: None)
+                self._host.agree(Leave(name), done)
 
         self._spawn(check_and_propose())
 

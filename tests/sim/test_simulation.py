@@ -23,3 +23,9 @@ def test_planted_bug_is_detected() -> None:
     bug = random.choice(COMMON)
     report = run(0, BUG_SEEDS_MAX, bug=bug, failures_max=1)
     assert report.failures, f"{report.seeds} seeds did not find {bug}"
+
+
+def test_a_follower_resumes_after_a_stale_snapshot_notice() -> None:
+    # In this schedule, a repeated disk read fails after the first one has delivered the entries.
+    report = run(89, 1)
+    assert not report.failures, format_failures(report)

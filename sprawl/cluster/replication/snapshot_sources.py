@@ -47,13 +47,7 @@ class SnapshotSources:
         """Return the slots that need a snapshot and may get one now."""
         context = self._context
         self.corrupt &= context.assignments.stored
-        self.required = {
-            slot: self.required[slot]
-            for slot, epoch, *_, committed in self._log.positions(list(self.required))
-            if slot in context.assignments.stored
-            and epoch == self.required[slot][0]
-            and committed <= self.required[slot][1]
-        }
+        self._discard_stale_notices()
         found: set[int] = set()
         for group in context.assignments.groups if self.required or self.corrupt else ():
             if group.leader not in (None, context.me):
@@ -61,6 +55,18 @@ class SnapshotSources:
             if self.corrupt and context.ticks >= self._repair_tick and self._may_repair(group):
                 found |= self.corrupt & group.slots
         return found
+
+    def _discard_stale_notices(self) -> None:
+        """Forget required snapshots of earlier epochs, or of entries that have arrived after all."""
+        noticed, self.required = self.required, {}
+        for slot, epoch, *_, committed in self._log.positions(list(noticed)):
+            if slot not in self._context.assignments.stored or epoch != noticed[slot][0]:
+                continue
+            if committed <= noticed[slot][1]:
+                self.required[slot] = noticed[slot]
+            else:
+                # The leader sends nothing after a notice until it gets a new fetch request.
+                self._log.refetch([slot])
 
     def are_led_elsewhere(self, slots: set[int]) -> bool:
         """Return whether other nodes lead all ``slots``, and none is about to leave them to us.

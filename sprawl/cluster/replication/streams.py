@@ -118,6 +118,9 @@ class PeerStreams:
         self._unshippable.pop(node_id, None)
 
     def _send_snapshot_notice(self, node_id: str) -> None:
+        if self._effects.credit(node_id, Channel.ACKS) <= 0:
+            # The next tick retries.
+            return
         led, firsts = self._context.assignments.led, self._unshippable.pop(node_id, {})
         if slots := [(slot, led[slot], first) for slot, first in firsts.items() if slot in led]:
             self._effects.send(node_id, Channel.ACKS, encode_snapshot_notice(slots))

@@ -67,6 +67,16 @@ impl Log {
         (!wire::is_empty(&out)).then_some(out)
     }
 
+    /// Includes the followed `slots` in position reports again, until their leader resumes them.
+    pub fn refetch(&mut self, slots: &[u16]) {
+        let Some(replicas) = self.replicas.as_deref_mut() else { return };
+        for &slot in slots {
+            if let Some(Stream { role: Role::Following(following), .. }) = replicas.stream(slot) {
+                following.is_started = false;
+            }
+        }
+    }
+
     /// Builds an ack for `peer` with the received and synced positions that changed since the last
     /// call, if any.
     pub fn build_ack(&mut self, peer: u16) -> Option<Vec<u8>> {
