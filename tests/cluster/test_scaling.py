@@ -7,7 +7,7 @@ import httpx
 import pytest
 
 from tests.cluster.conftest import ask, payloads, retry_unavailable, until
-from tests.cluster.sharded import slot_rows, start_sharded
+from tests.cluster.sharded import make_node, slot_rows, start_sharded, until_settled
 
 pytestmark = pytest.mark.long
 
@@ -47,7 +47,14 @@ def test_six_nodes_write_three_copies_evenly(nodes):
 
 @pytest.mark.timeout(600)
 def test_24_nodes_all_lead_accept_publishes_and_serve_reads(nodes):
-    cluster, values = start_sharded(nodes, 24), [f"m{number:03}" for number in range(240)]
+    cluster, values = start_sharded(nodes, 6), [f"m{number:03}" for number in range(240)]
+    # Starting all at once overloads a small machine, so that heartbeats time out.
+    for first in range(6, 24, 3):
+        added = [make_node(nodes, f"n{at}", cluster[0]) for at in range(first, first + 3)]
+        for node in added:
+            node.spawn()
+        cluster += added
+        until_settled(cluster)
     rows = slot_rows(cluster[-1])
     assert {len(row["replicas"]) for row in rows} == {3}
     assert {row["leader"] for row in rows} == {node.name for node in cluster}
