@@ -335,7 +335,8 @@ def test_retention_and_ttl_apply_to_cloud_tier(start: Start, tmp_path: Path) -> 
     until("the oldest messages are removed", lambda: offsets(node, "a") == list(range(12, 23)))
     assert read(node, "a", "offset:11").status_code == 410
     assert counts(node) == (3, 0, 8)
-    until("the log start offset is synced", lambda: metric(node, "sprawl_unsynced_bytes") == 0)
+    # This waits for a maintenance round, and thus until the log start offset is synced.
+    assert post(node, "/store/compact", {}).status_code == 200
     node.kill()
     node.start()
     assert offsets(node, "a") == list(range(12, 23))
