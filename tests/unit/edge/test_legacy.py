@@ -368,8 +368,7 @@ async def test_slow_compaction_continues_in_background_and_blocks_another(
     house.open()
     transport = httpx.ASGITransport(build_app(replace(context, tier=house.tier)))
     async with httpx.AsyncClient(transport=transport, base_url="http://localhost") as client:
-        # Block compaction, as an index rebuild would.
-        async with house.tier.windows.rewriting:
+        async with house.tier.maintenance.suspended():
             with monkeypatch.context() as patch:
                 patch.setattr(tiers, "COMPACT_WAIT_S", 0.01)
                 started = await client.post("/store/compact")
