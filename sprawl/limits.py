@@ -276,6 +276,8 @@ HEALTH_CONNECTIONS_MAX: Final = 200
 LISTEN_BACKLOG_MAX: Final = 4_096
 # Unsent bytes per connection in the kernel. The rest counts against `WRITE_BUFFER_BYTES_MAX`.
 KERNEL_UNSENT_BYTES_MAX: Final = 128 * KIB
+# The largest response that may wait for the end of the tick, to be written together with others.
+DEFERRED_RESPONSE_BYTES_MAX: Final = 4 * KIB
 # Unsent bytes at which a paused connection resumes.
 WRITE_BUFFER_BYTES_RESUME: Final = 64 * KIB
 # Pipelined request bytes buffered while a response is pending; then the socket is not read.

@@ -1,4 +1,5 @@
 cdef class ConnectionCallbacks:
+    cdef void flush(self)
     cdef void wake(self)
     cdef void take_scan_turn(self)
     cdef bint is_forwarding(self)

@@ -1,9 +1,13 @@
 # cython: language_level=3, freethreading_compatible=True
-"""The C-level calls that watches, the scan queue and upstream streams make on a connection."""
+"""The C-level calls that the port, watches and upstream streams make on a connection."""
 
 
 cdef class ConnectionCallbacks:
     """The abstract interface that ``Protocol`` implements."""
+
+    cdef void flush(self):
+        """Write the response that was deferred to the end of the tick."""
+        raise NotImplementedError
 
     cdef void wake(self):
         """Handle new data for the connection's reader."""

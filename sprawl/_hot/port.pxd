@@ -39,6 +39,8 @@ cdef class Port:
     cdef set stalled
     # Connections whose responses wait for a commit.
     cdef list held
+    # Connections with a response to write at the end of the tick.
+    cdef list deferring
     # Connections whose next request waits for a slot leader.
     cdef list leaderless
     # Connections with an upstream timer, in the order in which they were queued.

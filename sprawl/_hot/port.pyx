@@ -46,6 +46,7 @@ cdef class Port:
         self.is_scan_scheduled = False
         self.streams = deque()
         self.held = []
+        self.deferring = []
         self.wake_committer = None
         self.read_disk = None
         self.read_remote = None
@@ -68,8 +69,14 @@ cdef class Port:
             self.loop.call_soon(self._end_tick)
 
     def _end_tick(self):
-        cdef long long started = read_clock(CLOCK_MONOTONIC)
+        cdef ConnectionCallbacks connection
         self.tick_scheduled = False
+        if self.deferring:
+            # Consecutive writes wake an idle client or network stack once, not once per response.
+            deferring, self.deferring = self.deferring, []
+            for connection in deferring:
+                connection.flush()
+        cdef long long started = read_clock(CLOCK_MONOTONIC)
         cdef bint may_defer = started < self.defer_until_ns
         woken, created, has_commit = self.engine.end_tick(self.now(), may_defer)
         if has_commit:

@@ -15,6 +15,8 @@ cdef class Protocol(ConnectionCallbacks):
     # The guard is told the size of all input, and may pause reading.
     cdef public bint is_metered
     cdef bint is_throttled
+    # A response that is written at the end of the tick, or None.
+    cdef bytes deferred
     cdef object reader
     cdef object waiters
     cdef long long due_ns
@@ -53,6 +55,8 @@ cdef class Protocol(ConnectionCallbacks):
     cdef long long upstream_activity_ns
 
     cpdef void dismiss(self)
+    cdef void send(self, object data)
+    cdef void flush(self)
     cdef void handle_step(self, tuple step)
     cdef void call_guard(self, int kind, tuple arguments)
     cdef bint is_forwarding(self)

@@ -17,6 +17,7 @@ from sprawl.limits import (
     BODY_IDLE_TIMEOUT_S,
     BODY_PROGRESS_BYTES_MIN,
     CLOSE_TIMEOUT_S,
+    DEFERRED_RESPONSE_BYTES_MAX,
     FORWARD_SLACK_S,
     HEAD_TIMEOUT_S,
     PENDING_INPUT_BYTES_MAX,
@@ -52,6 +53,7 @@ cdef enum:
 # The timeout of a forwarded write. It is longer than the leader's own publish timeout.
 cdef long long UPSTREAM_TIMEOUT_NS = <long long>(PUBLISH_TIMEOUT_S + FORWARD_SLACK_S) * SECOND_NS
 cdef int PULLS_PER_TURN = 4
+cdef Py_ssize_t DEFERRED_BYTES_MAX = DEFERRED_RESPONSE_BYTES_MAX
 
 
 cdef class Protocol(ConnectionCallbacks):
@@ -127,6 +129,7 @@ cdef class Protocol(ConnectionCallbacks):
             port.host.disconnected(self)
 
     def eof_received(self):
+        self.flush()
         # After a half-close, keep the connection until the last response is written. Complete a
         # long poll now, because only a write reveals whether the client is still there.
         if not (self.in_slow_path or self.is_full or self.is_held or self.is_leaderless or self.reader is not None or self.is_forwarding()):
@@ -143,8 +146,11 @@ cdef class Protocol(ConnectionCallbacks):
     def data_received(self, data):
         cdef Port port = self.port
         cdef long long started
+        # The first response of a tick may be the only one, so it does not wait for others.
+        cdef bint may_defer = port.tick_scheduled and not self.hops
         if not self.is_open:
             return
+        self.flush()
         if self.handler is not None:
             self.handler.feed(data)
             if self.is_metered:
@@ -158,7 +164,11 @@ cdef class Protocol(ConnectionCallbacks):
         if not port.tick_scheduled:
             port.schedule()
         if type(step) is bytes:
-            self.transport.write(step)
+            if may_defer and len(<bytes>step) <= DEFERRED_BYTES_MAX:
+                self.deferred = step
+                port.deferring.append(self)
+            else:
+                self.transport.write(step)
             if self.due_ns:
                 self.check_input()
             if self.is_draining:
@@ -225,7 +235,7 @@ cdef class Protocol(ConnectionCallbacks):
     def write(self, data):
         """Queue response bytes, or drop them if the connection is closed."""
         if self.is_open:
-            self.transport.write(data)
+            self.send(data)
 
     def finish(self, close):
         """End the current response. With ``close``, also close the connection."""
@@ -264,6 +274,7 @@ cdef class Protocol(ConnectionCallbacks):
     def abort(self):
         """Close immediately and discard the write buffer."""
         if self.transport is not None:
+            self.flush()
             self.transport.abort()
 
     cpdef void dismiss(self):
@@ -287,13 +298,26 @@ cdef class Protocol(ConnectionCallbacks):
             self.stop_reading_log()
         self.dismiss()
 
+    # Output
+
+    cdef void send(self, object data):
+        self.flush()
+        self.transport.write(data)
+
+    cdef void flush(self):
+        """Write the response that waits for the end of the tick. Call before any write or close."""
+        if self.deferred is not None:
+            data, self.deferred = self.deferred, None
+            if not self.is_closing:
+                self.transport.write(data)
+
     # Steps
 
     cdef void handle_step(self, tuple step):
         cdef Port port = self.port
         out, kind, payload, until_ns = step
         if out is not None:
-            self.transport.write(out)
+            self.send(out)
         if kind == BEGUN:
             self.due_ns = 0
             # The previous count belonged to another request's body.
@@ -423,7 +447,7 @@ cdef class Protocol(ConnectionCallbacks):
         elif has_ended and type(step) is tuple and step[1] in (FORWARD, LEADERLESS):
             # The client may be gone, so a retried pull could lease messages that are never read.
             if step[0] is not None:
-                self.transport.write(step[0])
+                self.send(step[0])
             self.abort()
         else:
             self.continue_with(step)
@@ -464,7 +488,7 @@ cdef class Protocol(ConnectionCallbacks):
         else:
             out = self.connection.give_up(self.port.now())
             if out is not None:
-                self.transport.write(out)
+                self.send(out)
             self.start_close()
 
     # Held responses and flow control
@@ -481,7 +505,7 @@ cdef class Protocol(ConnectionCallbacks):
         self.port.held.remove(self)
         self.is_held = False
         if self.is_open:
-            self.transport.write(self.connection.give_up(self.port.now()))
+            self.send(self.connection.give_up(self.port.now()))
             self.start_close()
 
     cdef void commit_advanced(self):
@@ -513,7 +537,7 @@ cdef class Protocol(ConnectionCallbacks):
             self.hold()
         elif step is None or type(step) is bytes:
             if step is not None:
-                self.transport.write(step)
+                self.send(step)
             self.check_input()
             if (self.has_eof or (self.is_draining and not self.connection.inside)) and not self.is_forwarding():
                 self.start_close()
@@ -529,7 +553,8 @@ cdef class Protocol(ConnectionCallbacks):
             # Not for a proxy, which must see the response as incomplete.
             out = self.connection.part()
             if out is not None:
-                self.transport.write(out)
+                self.send(out)
+        self.flush()
         self.transport.close()
         if self.is_open:
             port.receiving.discard(self)
@@ -573,7 +598,7 @@ cdef class Protocol(ConnectionCallbacks):
         out = self.connection.time_out(self.port.now())
         self.port.receiving.discard(self)
         if out is not None:
-            self.transport.write(out)
+            self.send(out)
         self.start_close()
 
     cdef void set_unsent(self, Py_ssize_t unsent):
@@ -690,7 +715,7 @@ cdef class Protocol(ConnectionCallbacks):
 
     cdef void send_page(self, bytes out):
         self.stop_reading_log()
-        self.transport.write(out)
+        self.send(out)
         if self.is_draining:
             self.start_close()
         else:
@@ -710,9 +735,10 @@ cdef class Protocol(ConnectionCallbacks):
             data = reader.stream(STREAM_PULL_BYTES, now)
             if type(data) is tuple:
                 # A zero-copy view of a large batch, with its chunk framing.
+                self.flush()
                 self.transport.writelines(data)
             elif data is not None:
-                self.transport.write(data)
+                self.send(data)
             if reader.ended and not reader.more:
                 self.end_stream(False)
                 break
@@ -746,7 +772,7 @@ cdef class Protocol(ConnectionCallbacks):
         if not self.is_paused and self.is_open and self.reader is not None:
             data = self.reader.heartbeat
             if data is not None:
-                self.transport.write(data)
+                self.send(data)
 
     cdef void end_stream(self, bint write_ending):
         reader = self.reader
@@ -754,7 +780,7 @@ cdef class Protocol(ConnectionCallbacks):
         if write_ending:
             ending = reader.ending
             if ending is not None:
-                self.transport.write(ending)
+                self.send(ending)
         if reader.keep_alive and not self.is_draining:
             self.resume()
         else:

@@ -1,0 +1,101 @@
+"""Small responses wait for the end of the tick, and still precede any later write or close."""
+
+import asyncio
+import re
+from types import SimpleNamespace
+
+import pytest
+
+from sprawl._hot.listener import Listener
+from sprawl._hot.timing import NodeTime
+from sprawl._native import Engine
+from sprawl.edge.caps import ConnectionCaps
+
+PUBLISH = b"POST /v1/topics/t/messages HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n\r\nx"
+
+
+class Client(asyncio.Transport):
+    """A connection that records what the server writes before it closes."""
+
+    def __init__(self, listener):
+        super().__init__({"peername": ("127.0.0.1", 1)})
+        self.received = b""
+        self.is_closed = False
+        self.protocol = listener.factory()
+        self.protocol.connection_made(self)
+
+    @property
+    def offsets(self):
+        return [int(offset) for offset in re.findall(rb'"offset":(\d+)', self.received)]
+
+    def write(self, data):
+        assert not self.is_closed
+        self.received += data
+
+    def close(self):
+        self.is_closed = True
+
+    abort = close
+
+    def is_closing(self):
+        return self.is_closed
+
+    def set_write_buffer_limits(self, high=None, low=None):
+        pass
+
+
+@pytest.fixture
+async def listener():
+    engine = Engine(
+        memory_bytes_max=1 << 22,
+        chunk_bytes=1 << 16,
+        dedup_keys_max=100,
+        topics_max=10,
+        seed=1,
+        node_id="n",
+    )
+    host = SimpleNamespace(disconnected=lambda _: None)
+    loop = asyncio.get_running_loop()
+    return Listener(engine, host, loop, caps=ConnectionCaps(), is_hot=True, time=NodeTime())
+
+
+def deferred_client(listener):
+    """Return a client whose response, for offset 1, is waiting for the end of the tick."""
+    first, second = Client(listener), Client(listener)
+    first.protocol.data_received(PUBLISH)
+    second.protocol.data_received(PUBLISH)
+    assert (first.offsets, second.offsets) == ([0], [])
+    return second
+
+
+async def test_only_the_first_response_precedes_the_end_of_the_tick(listener):
+    client = deferred_client(listener)
+    await asyncio.sleep(0)
+    assert client.offsets == [1]
+
+
+async def test_responses_keep_their_order_within_a_tick(listener):
+    client = deferred_client(listener)
+    client.protocol.data_received(PUBLISH)
+    client.protocol.data_received(PUBLISH * 100)
+    client.protocol.data_received(PUBLISH)
+    client.protocol.data_received(b"not HTTP\r\n\r\n")
+    assert client.offsets == list(range(1, 104))
+    assert client.received.rindex(b'"offset"') < client.received.index(b"HTTP/1.1 400")
+
+
+@pytest.mark.parametrize("ending", ["eof_received", "close", "abort", "dismiss", "drain"])
+async def test_a_deferred_response_is_written_before_the_connection_ends(listener, ending):
+    client = deferred_client(listener)
+    getattr(listener if ending == "drain" else client.protocol, ending)()
+    assert client.offsets == [1]
+    await asyncio.sleep(0)
+    assert client.offsets == [1]
+
+
+async def test_nothing_is_written_to_a_lost_connection(listener):
+    lost, other = deferred_client(listener), Client(listener)
+    other.protocol.data_received(PUBLISH)
+    lost.protocol.connection_lost(ConnectionResetError())
+    await asyncio.sleep(0)
+    assert (lost.offsets, other.offsets) == ([], [2])
