@@ -69,24 +69,28 @@ impl<'a> Reader<'a> {
             self.at += 2;
             return Some(u64::from(first & 0x7f) | u64::from(second) << 7);
         }
-        self.raw_long()
+        let (value, length) = decode_long(self.data.get(self.at..)?)?;
+        self.at += length;
+        Some(value)
     }
+}
 
-    fn raw_long(&mut self) -> Option<u64> {
-        let mut value = 0u64;
-        for (index, &byte) in self.data.get(self.at..)?.iter().take(VARINT_LEN_MAX).enumerate() {
-            let group = u64::from(byte & 0x7f);
-            if index == VARINT_LEN_MAX - 1 && group > 1 {
-                return None;
-            }
-            value |= group << (7 * index);
-            if byte < 0x80 {
-                self.at += index + 1;
-                return Some(value);
-            }
+/// Returns the unsigned varint at the start of `bytes` and its length. It does not borrow a
+/// `Reader`, so that callers can keep theirs in registers.
+#[inline(never)]
+fn decode_long(bytes: &[u8]) -> Option<(u64, usize)> {
+    let mut value = 0u64;
+    for (index, &byte) in bytes.iter().take(VARINT_LEN_MAX).enumerate() {
+        let group = u64::from(byte & 0x7f);
+        if index == VARINT_LEN_MAX - 1 && group > 1 {
+            return None;
         }
-        None
+        value |= group << (7 * index);
+        if byte < 0x80 {
+            return Some((value, index + 1));
+        }
     }
+    None
 }
 
 #[inline(always)]
