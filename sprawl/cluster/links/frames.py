@@ -6,7 +6,7 @@ never determines an allocation.
 
 import struct
 from enum import IntEnum
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, cast
 
 from sprawl.cluster.links.channels import CHANNELS_END
 from sprawl.errors import LinkBroken
@@ -31,7 +31,10 @@ class Kind(IntEnum):
 
 
 class Frame(NamedTuple):
-    """A decoded frame. ``id`` matches a reply to its request, and is 0 for a message."""
+    """A decoded frame. ``id`` matches a reply to its request, and is 0 for a message.
+
+    The body of a ``PART`` may be a memoryview.
+    """
 
     kind: int
     channel: int
@@ -57,5 +60,10 @@ def decode_frames(record: bytes) -> list[Frame]:
         at = start + size
         if at > end or not 1 <= kind <= 8 or not 1 <= channel < CHANNELS_END:
             raise LinkBroken(f"invalid frame: kind {kind}, channel {channel}, {size} bytes")
-        found.append(Frame(kind, channel, frame_id, record[start:at]))
+        if size == end - head_bytes and kind == Kind.PART:
+            # Reassembly copies it anyway. A view of a shorter body would pin the whole record.
+            body = cast(bytes, memoryview(record)[start:])
+        else:
+            body = record[start:at]
+        found.append(Frame(kind, channel, frame_id, body))
     return found

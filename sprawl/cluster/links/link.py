@@ -141,7 +141,7 @@ class Link:
                 found.append(frame)
         return found
 
-    def take(self, *, allow_bulk: bool = True) -> bytes:
+    def take(self, *, allow_bulk: bool = True) -> bytes | bytearray:
         """Return the next encrypted record to write to the socket, or b"" if there is none.
 
         Without ``allow_bulk``, only control traffic is returned, such as Raft, acks and pings.

@@ -44,12 +44,15 @@ class Sealer:
     def __init__(self, key: bytes, records_max: int = LINK_KEY_RECORDS_MAX) -> None:
         self._key: Final = _Key(key, records_max)
 
-    def seal(self, plain: bytes) -> bytes:
+    def seal(self, plain: bytes) -> bytearray:
         """Encrypt ``plain`` as the next record."""
         assert 0 < len(plain) <= LINK_RECORD_BYTES_MAX, "the caller must split large records"
-        length = (len(plain) + OVERHEAD_BYTES).to_bytes(LENGTH_BYTES, "little")
+        size = len(plain) + OVERHEAD_BYTES
+        record = bytearray(LENGTH_BYTES + size)
+        record[:LENGTH_BYTES] = length = size.to_bytes(LENGTH_BYTES, "little")
         aead, nonce = self._key.next()
-        return length + aead.encrypt(nonce, plain, length)
+        aead.encrypt_into(nonce, plain, length, memoryview(record)[LENGTH_BYTES:])
+        return record
 
 
 class Opener:
@@ -65,20 +68,21 @@ class Opener:
 
         Raises LinkBroken if a record has an invalid length or fails authentication.
         """
-        buffer = self._buffer
-        if buffer:
-            buffer += data
-            if len(buffer) < self._wanted:
-                return []
-        with memoryview(buffer or data) as view:
-            plain, end = self._decrypt_complete(view)
-            rest = b"" if end == len(view) else bytes(view[end:])
-        self._buffer = bytearray(rest)
-        return plain
-
-    def _decrypt_complete(self, view: memoryview) -> tuple[list[bytes], int]:
-        """Return the plaintext of the complete records and the number of bytes consumed."""
         found: list[bytes] = []
+        view = memoryview(data)
+        # Copy only as much as completes the buffered record: first its length, then the rest.
+        while self._buffer and view:
+            missing = self._wanted - len(self._buffer)
+            self._buffer += view[:missing]
+            view = view[missing:]
+            if self._decrypt_complete(memoryview(self._buffer), found):
+                self._buffer = bytearray()
+        if view and (end := self._decrypt_complete(view, found)) < len(view):
+            self._buffer = bytearray(view[end:])
+        return found
+
+    def _decrypt_complete(self, view: memoryview, found: list[bytes]) -> int:
+        """Append the plaintext of the complete records to ``found``. Return the bytes consumed."""
         at, end = 0, len(view)
         while end - at >= LENGTH_BYTES:
             start = at + LENGTH_BYTES
@@ -90,7 +94,7 @@ class Opener:
                 )
             if end - start < size:
                 self._wanted = LENGTH_BYTES + size
-                return found, at
+                return at
             aead, nonce = self._key.next()
             try:
                 found.append(aead.decrypt(nonce, view[start : start + size], length))
@@ -98,4 +102,4 @@ class Opener:
                 raise LinkBroken("a record failed authentication") from error
             at = start + size
         self._wanted = LENGTH_BYTES
-        return found, at
+        return at

@@ -233,7 +233,7 @@ def test_unsolicited_response_closes_the_link() -> None:
 
 def test_keys_rotate_at_the_record_limit() -> None:
     sealer, opener = Sealer(bytes(32), records_max=3), Opener(bytes(32), records_max=3)
-    records = [sealer.seal(b"same") for _ in range(10)]
+    records = [bytes(sealer.seal(b"same")) for _ in range(10)]
     assert len(set(records)) == 10
     assert opener.open(b"".join(records)) == [b"same"] * 10
 
