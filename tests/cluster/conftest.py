@@ -87,7 +87,6 @@ def until_both_replicate(pair: Pair) -> None:
         try:
             members = ask(node, "/v1/cluster")["members"]
         except httpx.TransportError:
-            # The node is restarting to install a snapshot.
             return False
         return [(m["replicas"], m["voter"]) for m in members] == [(4_096, True)] * 2
 

@@ -42,7 +42,6 @@ class _Clients:
             try:
                 return self._http.post(url, content=number, headers=key).is_success
             except httpx.TransportError:
-                # The node is restarting to install a snapshot.
                 return False
 
         until(is_taken)

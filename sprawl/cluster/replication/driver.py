@@ -245,6 +245,8 @@ class Replication:
         )
         self._loop: Final = asyncio.get_running_loop()
         self._is_flushing = False
+        # The peers that have been sent a message since the last flush.
+        self._unflushed: set[str] = set()
         self._is_commit_timer_set = False
         self._leaders: Final = SubscriptionRpc(node_id, links, spawn)
         self._ownership_task: asyncio.Task[None] | None = None
@@ -454,6 +456,7 @@ class Replication:
         """Send a message to a peer. Return False if it was dropped."""
         if 2 * len(body) >= REPLICA_MESSAGE_BYTES and channel == Channel.REPLICATION:
             self._throttle(node_id)
+        self._unflushed.add(node_id)
         return self._links.send(node_id, channel, body)
 
     def propose(self, command: Command) -> None:
@@ -509,6 +512,9 @@ class Replication:
         # Replicas must learn of a retention hold before the messages that follow it.
         if self._replicator.flush(send_commits=self._held.ownership.holds_retention):
             self._changed()
+        # Otherwise the links would write after the next loop iteration has read more requests.
+        while self._unflushed:
+            self._links.flush(self._unflushed.pop())
         if self._replicator.streams.has_deferred_commits and not self._is_commit_timer_set:
             self._is_commit_timer_set = True
             self._loop.call_later(_COMMIT_DELAY_S, self._flush_commits)
