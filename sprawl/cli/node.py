@@ -53,8 +53,9 @@ def _run(argv: list[str], environment: Mapping[str, str]) -> int:
     if invocation.asks_print_config:
         return _print(config_lines(loaded.settings))
 
-    from sprawl.node.process import RESTART, collect_rarely, restart_process
+    from sprawl.node.process import RESTART, block_test_libraries, collect_rarely, restart_process
 
+    block_test_libraries()
     collect_rarely()
     from sprawl.node.launch import launch, launch_group
 

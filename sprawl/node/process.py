@@ -50,6 +50,15 @@ def shorten_gil_interval() -> None:
     sys.setswitchinterval(_SWITCH_S)
 
 
+def block_test_libraries() -> None:
+    """Make ``import hypothesis`` fail in this process.
+
+    If it is installed, the Kafka schema library registers test strategies for its types. That
+    blocks the event loop for a second at the first Kafka request, and wastes memory.
+    """
+    sys.modules.setdefault("hypothesis", None)  # type: ignore[arg-type]
+
+
 def collect_rarely() -> None:
     """Raise the GC thresholds. Call before imports, which trigger many useless collections."""
     gc.set_threshold(*_GC_THRESHOLDS)
