@@ -75,7 +75,11 @@ cdef class Port:
             # Consecutive writes wake an idle client or network stack once, not once per response.
             deferring, self.deferring = self.deferring, []
             for connection in deferring:
-                connection.flush()
+                try:
+                    connection.flush()
+                except Exception as error:
+                    self.loop.call_exception_handler({"message": "writing a response failed", "exception": error})
+                    connection.dismiss()
         cdef long long started = read_clock(CLOCK_MONOTONIC)
         cdef bint may_defer = started < self.defer_until_ns
         woken, created, has_commit = self.engine.end_tick(self.now(), may_defer)

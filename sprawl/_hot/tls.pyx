@@ -68,6 +68,8 @@ cdef class TlsConnection:
         if parts:
             self.protocol.data_received(parts[0] if len(parts) == 1 else b"".join(parts))
         if not is_open:
+            # The protocol may still hold a response that is ready.
+            self.protocol.eof_received()
             self.close()
         elif self.outgoing.pending:
             # OpenSSL responded to a control message. Reading does not pause for such output.

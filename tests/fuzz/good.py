@@ -122,7 +122,7 @@ def _links() -> dict[str, Mapping[str, bytes]]:
             "proof-4": proof,
             "refusal": link_refusal(Rejection.WRONG_CLUSTER),
         },
-        "record": {"frames": RecordSealer(RECORD_KEYS.opening).seal(b"".join(frames))},
+        "record": {"frames": bytes(RecordSealer(RECORD_KEYS.opening).seal(b"".join(frames)))},
         "frames": {"all": b"".join(frames)},
         "failure": {"no_leader": orjson.dumps(told)},
     }

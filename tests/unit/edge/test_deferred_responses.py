@@ -2,14 +2,18 @@
 
 import asyncio
 import re
+import ssl
+from contextlib import suppress
 from types import SimpleNamespace
 
 import pytest
 
 from sprawl._hot.listener import Listener
 from sprawl._hot.timing import NodeTime
+from sprawl._hot.tls import TlsConnection
 from sprawl._native import Engine
 from sprawl.edge.caps import ConnectionCaps
+from tests.tls import Authority
 
 PUBLISH = b"POST /v1/topics/t/messages HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n\r\nx"
 
@@ -99,3 +103,37 @@ async def test_nothing_is_written_to_a_lost_connection(listener):
     lost.protocol.connection_lost(ConnectionResetError())
     await asyncio.sleep(0)
     assert (lost.offsets, other.offsets) == ([], [2])
+
+
+async def test_a_failed_write_affects_only_its_connection(listener):
+    broken, other = deferred_client(listener), Client(listener)
+    other.protocol.data_received(PUBLISH)
+    errors = []
+    asyncio.get_running_loop().set_exception_handler(lambda _, context: errors.append(context))
+    broken.write = None
+    await asyncio.sleep(0)
+    assert (broken.is_closed, len(errors), other.offsets) == (True, 1, [2])
+
+
+async def test_a_deferred_response_precedes_the_reply_to_close_notify(listener, tmp_path):
+    authority, context = Authority(tmp_path), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(*authority.issue("server"))
+    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+    server = context.wrap_bio(to_server, to_client, server_side=True)
+    client = authority.context().wrap_bio(to_client, to_server, server_hostname="127.0.0.1")
+    for side in (client, server) * 3:
+        with suppress(ssl.SSLWantReadError):
+            side.do_handshake()
+    socket, protocol = Client(listener), listener.factory()
+    connection = TlsConnection(socket, protocol, server, to_server, to_client, None)
+    protocol.connection_made(connection)
+
+    Client(listener).protocol.data_received(PUBLISH)
+    client.write(PUBLISH)
+    with suppress(ssl.SSLWantReadError):
+        client.unwrap()
+    connection.data_received(to_server.read())
+
+    assert socket.is_closed
+    to_client.write(socket.received)
+    assert b'"offset":1' in client.read(4096)
