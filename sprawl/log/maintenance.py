@@ -312,7 +312,7 @@ class LogMaintenance:
         if forgotten := self._engine.take_forgotten():
             self._forgotten += forgotten
             await self.put_states(time_state(self._now_ns(), self._engine.lapses()))
-        # Under load, offsets change during every write. Take them all before waiting, and leave
+        # Under load, offsets change during every write. Stop at the first partial batch, and leave
         # later changes to the next call.
         writes: list[asyncio.Future[None]] = []
         has_more = True

@@ -26,6 +26,7 @@ class SnapshotSources:
         # The tick until which a (node, slot) is not asked again, and whether its copy is corrupt.
         self._rejections: dict[tuple[str, int], tuple[int, bool]] = {}
         self._repair_tick = 0
+        self._resumable: set[int] = set()
 
     def pause_repairs(self) -> None:
         """Start no repair until a pending removal of a member has had time to commit."""
@@ -65,8 +66,12 @@ class SnapshotSources:
             if committed <= noticed[slot][1]:
                 self.required[slot] = noticed[slot]
             else:
-                # The leader sends nothing after a notice until it gets a new fetch request.
-                self._log.refetch([slot])
+                self._resumable.add(slot)
+
+    def take_resumable(self) -> list[int]:
+        """Return and forget the slots whose entries arrived after all, despite a snapshot notice."""
+        slots, self._resumable = sorted(self._resumable), set()
+        return slots
 
     def are_led_elsewhere(self, slots: set[int]) -> bool:
         """Return whether other nodes lead all ``slots``, and none is about to leave them to us.
