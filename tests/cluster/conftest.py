@@ -87,6 +87,7 @@ def until_both_replicate(pair: Pair) -> None:
         try:
             members = ask(node, "/v1/cluster")["members"]
         except httpx.TransportError:
+            # A node may restart itself to replace its log.
             return False
         return [(m["replicas"], m["voter"]) for m in members] == [(4_096, True)] * 2
 

@@ -42,6 +42,7 @@ class _Clients:
             try:
                 return self._http.post(url, content=number, headers=key).is_success
             except httpx.TransportError:
+                # A node may restart itself to replace its log.
                 return False
 
         until(is_taken)

@@ -502,6 +502,30 @@ def test_a_corrupt_replica_resyncs(three: list[NodeProcess]) -> None:
     assert payloads(three[2], "other") == ["here it is damaged"]
 
 
+@pytest.mark.long
+def test_two_corrupt_logs_are_kept_when_the_third_replica_leads(three: list[NodeProcess]) -> None:
+    publish(three[0], "other", "here it is damaged")
+    for node in three:
+        until(lambda node=node: stored(node) == stored(three[0]))
+        until(lambda node=node: "Another node has all of this log" in node.log.read_text())
+    for node in three:
+        node.signal(signal.SIGSTOP)
+    for node in three:
+        node.kill()
+    for node in three[:2]:
+        damage(node)
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(NodeProcess.start, three))
+    for node in three[:2]:
+        until(lambda node=node: "Restored the corrupt log" in node.log.read_text())
+        (kept,) = node.directory.glob("log.damaged.*")
+        assert b"here it is Damaged" in b"".join(
+            file.read_bytes() for file in kept.iterdir() if file.is_file()
+        )
+        assert str(kept) in node.log.read_text()
+        assert payloads(node, "other") == ["here it is damaged"]
+
+
 def damage(node: NodeProcess) -> None:
     """Corrupt one byte of every copy of a message in a stopped node's log."""
     for name in ("journal", "data.mdb"):

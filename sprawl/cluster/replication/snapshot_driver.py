@@ -55,6 +55,9 @@ class SnapshotStorage(Protocol):
     async def install(self, page: Page) -> None:
         """Apply a peer's page."""
 
+    async def keep_corrupt_log(self) -> None:
+        """Prevent the automatic deletion of the corrupt log that was set aside, if there is one."""
+
     async def mark_restored(self) -> None:
         """Record that a lost log has been fetched again."""
 
@@ -123,6 +126,9 @@ class SnapshotDriver:
             self._receiver.sources.corrupt |= due
         if not self._storage.is_lost:
             return
+        if context.has_voted_without_log:
+            # The winner may lack acknowledged entries that only the corrupt log has.
+            await self._storage.keep_corrupt_log()
         if UNKNOWN_POSITION not in context.witnessed.values():
             await self._storage.mark_restored()
             _log.info("Restored the corrupt log from other replicas")
