@@ -99,7 +99,7 @@ _config_options = option_set(
         "--discard",
         type=Choice(["old", "new"]),
         default=None,
-        help="At a retention limit, drop old messages or reject new ones.",
+        help="When storage is full, drop old messages or reject new ones.",
     ),
     click.option(
         "--dedup-window",
