@@ -29,7 +29,7 @@ OPERATIONS = 2000
 SECONDS_MAX = 300
 HEADER = """\
 # Instructions per operation of the programs in native/core/examples/instr_*.rs, counted by callgrind.
-# `python perf/instructions.py` compares, `--update` rewrites this file. See docs/performance.md.
+# `python perf/instructions.py` compares, `--update` rewrites this file. See docs/benchmarks.md.
 """
 
 

@@ -1,4 +1,4 @@
-"""Measure the p99 of synced single publishes at rising rates: ``python -m bench.sustained.curve``.
+"""Measure synced single publishes at rising rates: ``python -m bench.sustained.curve``.
 
 The servers are those of the ``synced-single`` row. The load is open-loop on 64 connections, and
 latency counts from the scheduled send time. Each point uses a fresh server. A system's curve ends

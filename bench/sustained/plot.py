@@ -14,7 +14,8 @@ from bench.sustained.curve import ROW
 WIDTH, HEIGHT = 720, 420
 LEFT, RIGHT, TOP, BOTTOM = 64, 680, 96, 364
 SERIES = {"sprawl": ("Sprawl", "#0b63ce"), "redis-always": ("Redis, appendfsync always", "#c2410c")}
-TITLE = "Synced single publishes: p99 latency against throughput"
+DASHES = {"p99_us": "none", "p50_us": "5 4"}
+TITLE = "Synced single publishes: latency against throughput"
 
 
 class LogAxis:
@@ -36,6 +37,10 @@ def _text(x: float, y: float, text: str, anchor: str = "start", attributes: str 
     return f'<text x="{x}" y="{y}" text-anchor="{anchor}" {attributes}>{text}</text>'
 
 
+def _dot(x: float, y: float, color: str) -> str:
+    return f'<circle cx="{x}" cy="{y}" r="4" fill="{color}"/>'
+
+
 def _axes(rates: LogAxis, latencies: LogAxis) -> Iterator[str]:
     for tick in rates.ticks:
         x = rates.position(tick)
@@ -47,22 +52,24 @@ def _axes(rates: LogAxis, latencies: LogAxis) -> Iterator[str]:
         yield _text(LEFT - 8, y + 4, f"{tick:,g}", "end")
     yield _text((LEFT + RIGHT) / 2, BOTTOM + 44, "Messages per second (log scale)", "middle")
     yield _text(
-        -(TOP + BOTTOM) / 2, 20, "p99 in ms (log scale)", "middle", 'transform="rotate(-90)"'
+        -(TOP + BOTTOM) / 2, 20, "Latency in ms (log scale)", "middle", 'transform="rotate(-90)"'
     )
 
 
 def render(result: Mapping[str, Any]) -> str:
     """Return the SVG document for a curve result."""
     curves = {
-        name: [(point["offered"], point["p99_us"] / 1e3) for point in entry["points"]]
+        (name, quantile): [(point["offered"], point[quantile] / 1e3) for point in entry["points"]]
         for name, entry in result["systems"].items()
+        for quantile in DASHES
     }
     points = [point for curve in curves.values() for point in curve]
     if not points:
         raise SystemExit("the result has no points; measure again with lower --rates")
     rates = LogAxis([rate for rate, _ in points], LEFT, RIGHT)
-    latencies = LogAxis([p99_ms for _, p99_ms in points], BOTTOM, TOP)
+    latencies = LogAxis([ms for _, ms in points], BOTTOM, TOP)
     method = f"128 B messages, open loop on 64 connections, {result['seconds']:g} s per point"
+    method += ". Solid: p99. Dashed: median."
     parts = [
         (
             f'<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" height="{HEIGHT}"'
@@ -74,21 +81,19 @@ def render(result: Mapping[str, Any]) -> str:
         _text(LEFT, 48, method),
         *_axes(rates, latencies),
     ]
-    for index, (name, curve) in enumerate(curves.items()):
-        label, color = SERIES[name]
-        if limit := result["systems"][name].get("overloaded_at"):
-            label += f" ({limit:,}/s not sustained)"
-        pixels = [(rates.position(rate), latencies.position(p99_ms)) for rate, p99_ms in curve]
+    for (name, quantile), curve in curves.items():
+        color = SERIES[name][1]
+        pixels = [(rates.position(rate), latencies.position(ms)) for rate, ms in curve]
         line = " ".join(f"{x},{y}" for x, y in pixels)
-        legend_x = LEFT + 4 + 260 * index
-        parts += [
-            f'<polyline points="{line}" fill="none" stroke="{color}" stroke-width="2"/>',
-            *(
-                f'<circle cx="{x}" cy="{y}" r="4" fill="{color}"/>'
-                for x, y in [*pixels, (legend_x, 72)]
-            ),
-            _text(legend_x + 10, 76, label),
-        ]
+        stroke = f'stroke="{color}" stroke-width="2" stroke-dasharray="{DASHES[quantile]}"'
+        parts.append(f'<polyline points="{line}" fill="none" {stroke}/>')
+        parts += [_dot(x, y, color) for x, y in pixels]
+    for index, (name, entry) in enumerate(result["systems"].items()):
+        label, color = SERIES[name]
+        if limit := entry.get("overloaded_at"):
+            label += f" ({limit:,}/s not sustained)"
+        x = LEFT + 4 + 260 * index
+        parts += [_dot(x, 72, color), _text(x + 10, 76, label)]
     return "\n".join([*parts, "</svg>\n"])
 
 

@@ -62,7 +62,10 @@ def test_quantiles_pool_the_latencies_of_all_intervals() -> None:
 
 
 def test_plot_puts_higher_rates_to_the_right_and_higher_latencies_above() -> None:
-    points = [{"offered": 1000, "p99_us": 800}, {"offered": 8000, "p99_us": 3000}]
+    points = [
+        {"offered": 1000, "p50_us": 100, "p99_us": 800},
+        {"offered": 8000, "p50_us": 200, "p99_us": 3000},
+    ]
     svg = plot.render({"seconds": 30, "systems": {"sprawl": {"points": points}}})
     line = ET.fromstring(svg).find("{*}polyline")
     assert line is not None
