@@ -298,10 +298,10 @@ class Replicator:
         if context.is_participating:
             self._isolation.tick()
             self.snapshots.tick()
-            if resumable := self.snapshots.sources.take_resumable():
+            if slots := self.snapshots.sources.take_refetch_slots():
                 # After a notice, the leader waits for a new fetch request. Send it at once, because
                 # entries that are still in flight would make the stream look active again.
-                self._log.refetch(resumable)
+                self._log.refetch(slots)
                 self.streams.request_all_entries()
             self._fail_abandoned_requests()
             if repairs := self.snapshots.led_repairs():

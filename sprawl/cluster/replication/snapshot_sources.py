@@ -26,7 +26,7 @@ class SnapshotSources:
         # The tick until which a (node, slot) is not asked again, and whether its copy is corrupt.
         self._rejections: dict[tuple[str, int], tuple[int, bool]] = {}
         self._repair_tick = 0
-        self._resumable: set[int] = set()
+        self._refetch_slots: set[int] = set()
 
     def pause_repairs(self) -> None:
         """Start no repair until a pending removal of a member has had time to commit."""
@@ -66,11 +66,11 @@ class SnapshotSources:
             if committed <= noticed[slot][1]:
                 self.required[slot] = noticed[slot]
             else:
-                self._resumable.add(slot)
+                self._refetch_slots.add(slot)
 
-    def take_resumable(self) -> list[int]:
+    def take_refetch_slots(self) -> list[int]:
         """Return and forget the slots whose entries arrived after all, despite a snapshot notice."""
-        slots, self._resumable = sorted(self._resumable), set()
+        slots, self._refetch_slots = sorted(self._refetch_slots), set()
         return slots
 
     def are_led_elsewhere(self, slots: set[int]) -> bool:

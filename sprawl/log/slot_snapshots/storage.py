@@ -50,11 +50,12 @@ class DiskSnapshots:
 
         def keep() -> None:
             if has_quarantined_log(store.path.parent):
+                path = keep_quarantined_log(store.path.parent, last_boot_number(store))
                 _log.warning(
                     "Slot leaders were elected without this node's corrupt log, which is kept in "
                     "%s. If another replica was corrupt too, it may have the only copy of recent "
                     "messages; otherwise delete it",
-                    keep_quarantined_log(store.path.parent, last_boot_number(store)),
+                    path,
                 )
 
         await self._disk.pool.run(keep)
