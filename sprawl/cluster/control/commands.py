@@ -48,6 +48,8 @@ FEATURE_PRUNING: Final = 7
 FEATURE_SHARDING: Final = 8
 FEATURE_REDRIVE: Final = 8
 FEATURE_DELAYS: Final = 8
+# The level that this version advertises. Version 0.2.0 advertises 8.
+SUPPORTED_FEATURE_LEVEL: Final = 9
 
 
 class Member(Struct, frozen=True, array_like=True):

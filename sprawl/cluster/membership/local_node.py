@@ -6,7 +6,7 @@ from pathlib import Path
 
 import msgspec
 
-from sprawl.cluster.control.commands import FEATURE_SHARDING, Member
+from sprawl.cluster.control.commands import SUPPORTED_FEATURE_LEVEL, Member
 from sprawl.cluster.membership.interfaces import BootHistory
 
 
@@ -45,7 +45,7 @@ class LocalNode(msgspec.Struct, frozen=True, kw_only=True):
             self.port,
             self.http_port,
             self.boot_count,
-            feature_level=FEATURE_SHARDING,
+            feature_level=SUPPORTED_FEATURE_LEVEL,
             zone=self.zone,
             host_label=self.host_label,
             process_group=self.process_group,

@@ -190,7 +190,7 @@ def test_help_is_on_stdout_with_0(sprawl: Command, flag: str) -> None:
 
 
 def test_version_and_print_config_are_on_stdout_with_0(sprawl: Command) -> None:
-    assert sprawl.run("-version")[:2] == (0, "sprawl 0.1.0\n")
+    assert sprawl.run("-version")[:2] == (0, "sprawl 0.3.0\n")
     status, out, err = sprawl.run("-printConfig", "-bindPort=7950", MINIO_SECRET_KEY="hunter2")
     assert (status, err) == (0, "")
     assert "bindPort = 7950  # flag -bindPort\n" in out
