@@ -30,7 +30,8 @@ from sprawl.model import ALL_SLOTS, Absence, Slots, slot_bits, slots_of
 T = TypeVar("T")
 
 # These requests are msgpack arrays of one to four elements. Others on the channel are text.
-_ARRAYS: Final = (b"\x91", b"\x92", b"\x93", b"\x94")
+# The first byte of a MessagePack array of 1 to 15 elements, or of a longer one.
+_ARRAYS: Final = (*(bytes([first]) for first in range(0x91, 0xA0)), b"\xdc")
 
 
 class StoredLog(Protocol):
@@ -65,23 +66,23 @@ _Bitmap = Annotated[bytes, Meta(max_length=SLOTS_COUNT // 8)]
 _Many: Final = Meta(max_length=REMOTE_FETCH_BATCHES_MAX)
 
 
-class _GetStatus(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=1):
+class _GetStatus(msgspec.Struct, array_like=True, tag=1):
     pass
 
 
-class _Batches(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=2):
+class _Batches(msgspec.Struct, array_like=True, tag=2):
     asked: Annotated[
         list[tuple[Annotated[int, Meta(ge=0)], _Partition, Annotated[list[_Offset], _Many]]], _Many
     ]
 
 
-class _Stream(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=3):
+class _Stream(msgspec.Struct, array_like=True, tag=3):
     slot: SlotNumber
     first: Count
     end: Count
 
 
-class _PauseRepairs(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=4):
+class _PauseRepairs(msgspec.Struct, array_like=True, tag=4):
     pass
 
 

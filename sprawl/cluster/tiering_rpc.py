@@ -132,51 +132,51 @@ class Cloud(Protocol):
 _Number = Annotated[int, Meta(ge=0)]
 
 
-class _CallLeader(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=1):
+class _CallLeader(msgspec.Struct, array_like=True, tag=1):
     body: bytes
 
 
-class _GetWatermarks(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=2):
+class _GetWatermarks(msgspec.Struct, array_like=True, tag=2):
     pass
 
 
-class _Read(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=3):
+class _Read(msgspec.Struct, array_like=True, tag=3):
     topic_id: _Number
     # Internal topics have one partition per slot.
     partition: Annotated[int, Meta(ge=0, lt=SLOTS_COUNT)]
     offset: _Number
 
 
-class _RequestPermit(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=4):
+class _RequestPermit(msgspec.Struct, array_like=True, tag=4):
     slots: list[tuple[SlotNumber, Epoch, _Number]]
 
 
-class _Announce(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=5):
+class _Announce(msgspec.Struct, array_like=True, tag=5):
     number: _Number
     keys: list[str]
 
 
-class _Commit(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=6):
+class _Commit(msgspec.Struct, array_like=True, tag=6):
     number: _Number
 
 
-class _UploadNow(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=7):
+class _UploadNow(msgspec.Struct, array_like=True, tag=7):
     lasts: dict[SlotNumber, _Number]
 
 
-class _GetBucketStatus(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=8):
+class _GetBucketStatus(msgspec.Struct, array_like=True, tag=8):
     claim: Annotated[str, Meta(pattern=r"\A([0-9a-f]{64})?\Z")]
 
 
-class _SyncOwnership(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=9):
+class _SyncOwnership(msgspec.Struct, array_like=True, tag=9):
     body: bytes
 
 
-class _Revise(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=10):
+class _Revise(msgspec.Struct, array_like=True, tag=10):
     body: bytes
 
 
-class _Flush(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=11):
+class _Flush(msgspec.Struct, array_like=True, tag=11):
     pass
 
 
@@ -194,6 +194,11 @@ _Request = (
     | _Flush
 )
 _decoder: Final = msgspec.msgpack.Decoder(_Request)
+
+
+class _Permit(msgspec.Struct, array_like=True):
+    number: int
+    watermarks: dict[int, int]
 
 
 def _decode_response(body: bytes, kind: type[T]) -> T:
@@ -271,7 +276,8 @@ class TieringRpc:
         Return the permit number and the sequence up to which each slot is already uploaded.
         """
         request = _RequestPermit([(slot, epoch, lasts[slot]) for slot, epoch in epochs.items()])
-        return _decode_response(await self._call_coordinator(request), tuple[int, dict[int, int]])
+        permit = _decode_response(await self._call_coordinator(request), _Permit)
+        return permit.number, permit.watermarks
 
     async def announce(self, number: int, keys: Sequence[str]) -> bool:
         """Tell the coordinator which object ``keys`` will be uploaded, so that cleanup spares them.

@@ -1,7 +1,7 @@
 """The MessagePack requests between a subscription's owner and its shards, and the response.
 
 Every request names the revision and slots it is meant for. Numbers are range-checked while
-decoding. A malformed message closes the link.
+decoding. A malformed message fails the call.
 """
 
 from collections.abc import Sequence
@@ -82,7 +82,7 @@ class Address(Struct, frozen=True, array_like=True):
     directive: Directive | None = None
 
 
-class _Request(Struct, array_like=True, forbid_unknown_fields=True):
+class _Request(Struct, array_like=True):
     pass
 
 
@@ -253,8 +253,13 @@ class Response(Struct, array_like=True):
     inspected: MessageState | None = None
 
 
+class _AddressedRequest(Struct, array_like=True, gc=False):
+    address: Address
+    request: Request
+
+
 encode: Final = msgspec.msgpack.Encoder().encode
-_requests: Final = msgspec.msgpack.Decoder(tuple[Address, Request])
+_requests: Final = msgspec.msgpack.Decoder(_AddressedRequest)
 _responses: Final = msgspec.msgpack.Decoder(Response)
 _MALFORMED: Final = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError)
 
@@ -262,9 +267,10 @@ _MALFORMED: Final = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError)
 def decode_request(body: bytes) -> tuple[Address, Request]:
     """Decode a request and its shard address. Raises LinkBroken if it is malformed."""
     try:
-        return _requests.decode(body)
+        message = _requests.decode(body)
     except _MALFORMED as error:
         raise LinkBroken(f"malformed subscription shard request: {error}") from error
+    return message.address, message.request
 
 
 def decode_response(body: bytes) -> Response:

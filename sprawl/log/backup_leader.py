@@ -12,7 +12,7 @@ from sprawl._native import Engine
 from sprawl.errors import Conflict, InvalidRequest, LinkBroken, NotFound, Unavailable
 from sprawl.limits import SNAPSHOT_HOLD_S
 from sprawl.log.backup_export import SlotExport
-from sprawl.log.backup_protocol import BackupRequest, BatchPage, LedSlots
+from sprawl.log.backup_protocol import BackupRequest, BatchPage, LedSlots, RelayedRequest
 from sprawl.log.tier import DiskTier
 from sprawl.log.times import time_state
 from sprawl.log.windows import IndexDamaged
@@ -46,7 +46,7 @@ class LeaderBackup:
     async def handle(self, body: bytes) -> bytes:
         """Run an encoded step, and return its encoded response."""
         try:
-            request = msgspec.msgpack.decode(body, type=BackupRequest)
+            request = msgspec.msgpack.decode(body, type=RelayedRequest)
         except (msgspec.MsgspecError, UnicodeDecodeError) as error:
             raise LinkBroken(f"invalid backup request: {error}") from error
         return msgspec.msgpack.encode(await self._advance(request))

@@ -41,6 +41,10 @@ class BackupRequest(Struct, frozen=True, forbid_unknown_fields=True, omit_defaul
     node: Annotated[str, Meta(max_length=255)] = ""
 
 
+class RelayedRequest(BackupRequest, frozen=True, forbid_unknown_fields=False):
+    """A step as a leader receives it from a peer, which may run a later version."""
+
+
 class Origin(Struct, frozen=True):
     """The node that a backup is taken from."""
 

@@ -105,9 +105,12 @@ class Datagram(Struct, frozen=True):
     updates: tuple[Update, ...] = ()
 
 
-_Body: TypeAlias = tuple[
-    Annotated[str, Meta(max_length=_CLUSTER_ID_LENGTH_MAX)], Message, tuple[Update, ...]
-]
+class _Body(Struct, frozen=True, array_like=True):
+    cluster_id: Annotated[str, Meta(max_length=_CLUSTER_ID_LENGTH_MAX)]
+    message: Message
+    updates: tuple[Update, ...]
+
+
 _encoder: Final = msgspec.msgpack.Encoder()
 _decoder: Final = msgspec.msgpack.Decoder(_Body)
 
@@ -120,7 +123,7 @@ def encoded(datagram: Datagram) -> bytes:
 def decoded(sender: str, body: bytes) -> Datagram | None:
     """Decode a plaintext body. Return None if it is invalid."""
     try:
-        cluster_id, message, updates = _decoder.decode(body)
+        cluster_id, message, updates = msgspec.structs.astuple(_decoder.decode(body))
     # msgspec raises a plain UnicodeDecodeError for invalid UTF-8.
     except (msgspec.MsgspecError, UnicodeDecodeError):
         return None

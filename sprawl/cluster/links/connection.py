@@ -472,20 +472,28 @@ class Connection(asyncio.Protocol):
 _LOST: Final = "connection_lost"
 
 
-# The array that `Connection.fail` sends: code, detail, location, retry delay, extra fields.
-_failures: Final = msgspec.json.Decoder(
-    tuple[str, str, str, Annotated[int, Meta(ge=0)] | None, dict[str, Any]]
-)
+class _Failure(msgspec.Struct, array_like=True):
+    """The error response that ``Connection.fail`` sends."""
+
+    code: str
+    detail: str
+    location: str
+    retry_after_s: Annotated[int, Meta(ge=0)] | None
+    members: dict[str, Any]
+
+
+_failures: Final = msgspec.json.Decoder(_Failure)
 
 
 def _decode_error(body: bytes) -> SprawlError:
     try:
-        code, detail, location, retry_after_s, members = _failures.decode(body)
+        failure = _failures.decode(body)
     except ValueError as error:
         return _internal(error)
+    code, detail, location, retry_after_s, members = msgspec.structs.astuple(failure)
     if code in REGISTRY:
         return error_for(code, detail, location, retry_after_s=retry_after_s, members=members)
-    return InternalError(f"the peer returned the unknown error code {code!r}")
+    return InternalError(f"the peer returned the unknown error code {code!r}: {detail}")
 
 
 def _internal(error: Exception) -> InternalError:

@@ -45,6 +45,11 @@ _EVICT_TIMEOUT_S: Final = 30.0
 _REMOVAL_POLL_S: Final = 0.1
 
 
+class _TopicList(msgspec.Struct, array_like=True):
+    count: int
+    names: list[str]
+
+
 class Admin:
     """Runs operator requests.
 
@@ -90,7 +95,9 @@ class Admin:
             return self._handle_evict()
         if request == LOAD_REQUEST:
             return encode_load(self._monitor.local_load())
-        return msgspec.msgpack.encode(self._list_topics())
+        if request == _TOPICS:
+            return msgspec.msgpack.encode(self._list_topics())
+        raise LinkBroken(f"unknown status request {request[:16]!r}")
 
     async def loads(self) -> Mapping[str, Load]:
         """Return the current load of every member that responds, including this node."""
@@ -118,9 +125,10 @@ class Admin:
             detail = "the leader of slot 0 is not responding"
             raise Unavailable(detail, code="no_leader", retry_after_s=1) from error
         try:
-            return msgspec.msgpack.decode(data, type=tuple[int, list[str]])
+            topics = msgspec.msgpack.decode(data, type=_TopicList)
         except ValueError as error:
             raise LinkBroken("invalid topic list from the coordinator") from error
+        return topics.count, topics.names
 
     async def evict_peers(self) -> None:
         """Empty the memory tier of every connected storage node. Raises Unavailable on failure."""

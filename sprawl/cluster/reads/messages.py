@@ -52,7 +52,7 @@ _Targets = Annotated[list[Target], Meta(max_length=TARGETS_MAX)]
 
 
 class Read(Struct, frozen=True, array_like=True, tag=1):
-    """Requests a ``Result`` per target. With ``watch``, ``Changes`` messages follow."""
+    """Requests a ``Result`` per target. With ``watch``, lists of ``Change`` follow."""
 
     targets: _Targets
     watch: bool = False
@@ -84,12 +84,19 @@ class Result(Struct, frozen=True, array_like=True):
     page: tuple[bytes, _Offset, list[tuple[_Offset, _Offset]]] | None = None
 
 
+class Change(Struct, frozen=True, array_like=True):
+    """The new offsets of a watched partition."""
+
+    key: Key
+    offsets: Offsets
+
+
 REQUEST: Final[msgspec.msgpack.Decoder[Read | Describe | Search]] = msgspec.msgpack.Decoder(
     Read | Describe | Search
 )
 RESULTS: Final = msgspec.msgpack.Decoder(list[Result | None])
 DESCRIPTIONS: Final = msgspec.msgpack.Decoder(list[dict[str, object] | None])
-CHANGES: Final = msgspec.msgpack.Decoder(list[tuple[Key, Offsets]])
+CHANGES: Final = msgspec.msgpack.Decoder(list[Change])
 
 encode: Final = msgspec.msgpack.encode
 

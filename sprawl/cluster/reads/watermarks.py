@@ -60,8 +60,8 @@ class Watermarks:
 
     def receive(self, _node_id: str, body: bytes) -> None:
         """Apply a leader's notification."""
-        for key, offsets in decode(CHANGES, body):
-            self._native.apply(key, offsets)
+        for change in decode(CHANGES, body):
+            self._native.apply(change.key, change.offsets)
         self._listener.schedule_tick()
 
     def _watch(self, keys: Iterable[Key]) -> None:

@@ -22,6 +22,7 @@ from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.replication.admission import Admission
 from sprawl.cluster.replication.effects import ReadRange
 from sprawl.cluster.replication.lag import FollowerLag
+from sprawl.cluster.replication.messages import has_unknown_type
 from sprawl.cluster.replication.replicator import Replicator
 from sprawl.cluster.replication.snapshot_driver import SnapshotDriver, SnapshotStorage
 from sprawl.cluster.replication.snapshot_state import Progress, Step
@@ -528,7 +529,10 @@ class Replication:
         try:
             self._replicator.receive(node_id, body)
         except (ValueError, InvalidRequest) as error:
-            raise LinkBroken(str(error)) from error
+            if not has_unknown_type(body):
+                raise LinkBroken(str(error)) from error
+            what = f"Ignoring replication messages from node {short_id(node_id)}"
+            self._warn_once(f"type {body[1]}", what, f"this version does not know type {body[1]}")
         self._changed()
 
     async def _propose(self, command: Command) -> None:

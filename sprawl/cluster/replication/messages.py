@@ -15,6 +15,7 @@ ACK_HEADER: Final = b"\1\3\0\0"
 _POSITIONS_HEADER: Final = b"\1\4\0\0"
 _TRANSFER_HEADER: Final = b"\1\x0a\0\0"
 SNAPSHOT_NOTICE_HEADER: Final = b"\1\x10\0\0"
+_KNOWN_TYPES: Final = frozenset({1, 2, 3, 4, 5, 10, 12, 13, 14, 15, 16, 28, 29})
 
 _NOTICE: Final = struct.Struct("<H2xIQ")
 _POSITION: Final = struct.Struct("<HHIIIQ")
@@ -43,6 +44,11 @@ class LogPosition(NamedTuple):
         """Return the report of a replica that once had the (last epoch, end) ``former``."""
         last_epoch, end = max(former, (self.last_epoch, self.end))
         return self._replace(last_epoch=last_epoch, end=end, is_witness=True)
+
+
+def has_unknown_type(message: bytes) -> bool:
+    """Return whether a message has a valid header with a type that this version does not know."""
+    return len(message) >= len(ACK_HEADER) and message[0] == 1 and message[1] not in _KNOWN_TYPES
 
 
 def encode_positions(positions: Iterable[LogPosition]) -> bytes:

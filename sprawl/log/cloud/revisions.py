@@ -33,6 +33,11 @@ Obsolete = list[tuple[tuple[Annotated[int, msgspec.Meta(ge=0)], Slot], bytes]]
 """The offsets to remove from each (topic id, partition), packed as u64."""
 
 
+class _ReplaceRequest(msgspec.Struct, array_like=True):
+    key: str
+    obsolete: Obsolete
+
+
 class _Unfinished(NamedTuple):
     """A segment's committed revision, and the objects of lower and of uncommitted revisions."""
 
@@ -91,8 +96,8 @@ class Revisions:
 
     async def handle(self, body: bytes) -> bytes:
         """Serve a slot leader's encoded request for ``replace``."""
-        key, obsolete = decode_message(body, tuple[str, Obsolete])
-        await self.replace(key, obsolete, lambda: None)
+        request = decode_message(body, _ReplaceRequest)
+        await self.replace(request.key, request.obsolete, lambda: None)
         return b""
 
     async def replace(self, key: str, obsolete: Obsolete, confirm: Callable[[], None]) -> None:

@@ -14,7 +14,7 @@ _Number = Annotated[int, Meta(ge=0)]
 T = TypeVar("T")
 
 
-class _Message(Struct, array_like=True, forbid_unknown_fields=True):
+class _Message(Struct, array_like=True):
     pass
 
 

@@ -111,7 +111,6 @@ async def test_briefly_lagging_node_counts_as_a_copy(
     [
         [0],
         [5],
-        [1, 1],
         [3, SLOTS_COUNT, 0, 1],
         [2, [[9, 0, [-1]]]],
         [2, [[9, 0, [0] * REMOTE_FETCH_BATCHES_MAX], [9, 1, [0]]]],

@@ -728,7 +728,6 @@ _ADDRESS: Final = [1, 1, b"\1", False]
         [_ADDRESS],
         [_ADDRESS, [0]],
         [_ADDRESS, [9]],
-        [_ADDRESS, [4, "more"]],
         [[-1, 1, b"", False], [4]],
         [[1, 2**32, b"", False], [4]],
         [[1, 1, bytes(513), False], [4]],

@@ -20,7 +20,7 @@ from sprawl.cluster.control.commands import (
 from sprawl.cluster.links import Channel
 from sprawl.cluster.placement import PlacedNode
 from sprawl.cluster.replication import Replication, driver
-from sprawl.errors import Unavailable
+from sprawl.errors import LinkBroken, Unavailable
 from sprawl.limits import REPLICA_MESSAGE_BYTES, SLOTS_COUNT
 from tests.unit.cluster.links.nodes import Node, spawn, until
 
@@ -250,5 +250,24 @@ async def test_leader_changes_update_served_slots_and_suspend_retention() -> Non
         # Without assignments, the node no longer receives subscription records.
         assert agree(range(0), 6, (1, 2, 3)) == ["suspend retention"]
         await until(lambda: ownership.run.await_count == 1)
+    finally:
+        await node.links.stop()
+
+
+async def test_unknown_message_type_is_ignored_but_a_malformed_message_is_not(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    node = await Node("a").start()
+    try:
+        replication = replication_of(
+            node, is_replica=False, take_over=Mock(), on_replicated=Mock(), give_up=Mock()
+        )
+        table = SlotTable(["a", "b"], [(0, 1, [0, 1], 0b11)] * SLOTS_COUNT, 1)
+        replication.learn(state_of(table), ())
+        for _ in range(2):
+            replication._receive("b", b"\1\xc8\0\0from a later version")
+        assert caplog.text.count("does not know type 200") == 1
+        with pytest.raises(LinkBroken):
+            replication._receive("b", b"\1\3\0\0truncated")
     finally:
         await node.links.stop()
