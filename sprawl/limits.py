@@ -270,7 +270,8 @@ TLS_HANDSHAKE_BURST_MS: Final = 5
 TLS_HELLO_BYTES_MAX: Final = 16_384
 # Highest configurable publish rate, in messages per second.
 PUBLISH_RATE_MAX: Final = 1_000_000_000
-# Connections to the health port, counted separately so that it responds under overload.
+# Connections to the health port, counted separately so that it responds under overload. One more
+# closes an idle one.
 HEALTH_CONNECTIONS_MAX: Final = 200
 # Connections waiting in the kernel to be accepted (the kernel cuts it to its own bound).
 LISTEN_BACKLOG_MAX: Final = 4_096
@@ -286,6 +287,18 @@ PENDING_INPUT_BYTES_MAX: Final = 64 * KIB
 STREAM_PULL_BYTES: Final = 64 * KIB
 # Time that a response waits for fsync; then 504 `publish_timeout` with an unknown outcome.
 PUBLISH_TIMEOUT_S: Final = 15
+# Time that a new connection has to start its first request; then closed.
+FIRST_REQUEST_TIMEOUT_S: Final = 30
+# Time without a request after which a connection may be closed to admit a new one at a limit.
+CONNECTION_EVICTABLE_S: Final = 10
+# TCP keepalive: idle time before the first probe, the interval, and the unanswered probes after
+# which a connection is closed.
+TCP_KEEPALIVE_IDLE_S: Final = 60
+TCP_KEEPALIVE_INTERVAL_S: Final = 10
+TCP_KEEPALIVE_PROBES_MAX: Final = 6
+# Longest time that the rest of a rejected request is read and discarded, so that the client gets
+# the response instead of a reset.
+LINGER_S_MAX: Final = 30
 # Seconds from the first byte of a request head to its last; then 408 and closed.
 HEAD_TIMEOUT_S: Final = 10
 # Time that a client has to read the last responses of a closing connection.
@@ -404,10 +417,15 @@ GROUP_INITIAL_DELAY_S: Final = 0.5
 GROUP_IDLE_S: Final = 600
 # Bytes of a Kafka consumer's subscription, and of its assignment.
 GROUP_MEMBER_BYTES_MAX: Final = MIB
+# Assignors, or other protocols, that a Kafka consumer offers.
+GROUP_PROTOCOLS_MAX: Final = 16
 # Memory for the members of one Kafka group.
 GROUP_STATE_BYTES_MAX: Final = 16 * MIB
 # Memory for the members of a node's Kafka groups, and separately for their commit metadata.
 GROUPS_STATE_BYTES_MAX: Final = 128 * MIB
+# The last part of that memory for members, of which the groups of one credential get only a share.
+GROUPS_RESERVE_BYTES: Final = 32 * MIB
+GROUPS_RESERVE_SHARE_BYTES: Final = 2 * MIB
 # Bytes of the metadata that a Kafka consumer commits with one offset.
 OFFSET_METADATA_BYTES_MAX: Final = 4 * KIB
 # Request paths whose handler is cached.

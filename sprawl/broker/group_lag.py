@@ -7,6 +7,7 @@ from typing import Final
 
 from sprawl.broker.engine import Engine
 from sprawl.broker.group_report import GroupReport, fetch_bounds, report_group
+from sprawl.broker.pacing import paced
 from sprawl.cluster.reads.partitions import Partitions
 from sprawl.delivery.groups import Groups
 from sprawl.limits import SUBSCRIPTION_SERIES_MAX
@@ -47,10 +48,8 @@ class GroupLag:
         names = sorted(self._groups.names())
         found: dict[str, GroupValues] = {}
         for first in range(0, len(names), _GROUPS_AT_ONCE):
-            some = names[first : first + _GROUPS_AT_ONCE]
-            found |= await self._measure(
-                [report_group(self._engine, self._groups, n) for n in some]
-            )
+            some = paced(names[first : first + _GROUPS_AT_ONCE])
+            found |= await self._measure([report_group(self._groups, one) async for one in some])
         # A group may be named like the shared label.
         ranked = sorted(
             (name for name in found if name != OTHER), key=found.__getitem__, reverse=True

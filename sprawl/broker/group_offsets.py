@@ -1,4 +1,4 @@
-"""Commit, reset and delete the offsets of consumer groups.
+"""Commit and reset the offsets of consumer groups.
 
 These functions append to the log. Wait for ``DiskWaits.synced`` before reporting success.
 """
@@ -7,8 +7,6 @@ from sprawl.broker.subscription_admin import flush_dead_letters, seek_subscripti
 from sprawl.delivery.groups import Committed, Groups, Place, subscription_of
 from sprawl.delivery.positions import Offsets
 from sprawl.delivery.subscriptions import Subscriptions
-from sprawl.security import rights
-from sprawl.security.principal import Principal
 
 
 async def commit_offset(
@@ -50,10 +48,3 @@ async def reset_offset(
     if name in delivery and delivery.table.get(name).native.reads(topic, partition):
         await seek_subscription(delivery, name, offsets)
     return committed
-
-
-def delete_group(principal: Principal | None, groups: Groups, name: str) -> None:
-    """Delete a group and its offsets, if the caller may use it and read all of its topics."""
-    if not rights.may_consume(principal, name, groups.all_topics(name)):
-        raise rights.forbidden(principal, f"delete the offsets of consumer group {name[:256]!r}")
-    groups.delete(name)

@@ -6,16 +6,15 @@ from contextlib import suppress
 from typing import Final, Literal
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from sprawl.broker.engine import Engine, TopicInfo
+from sprawl.broker.pacing import paced
 from sprawl.broker.topic_stats import current_topic
 from sprawl.cluster.reads.partitions import Partitions
 from sprawl.delivery.consumer_protocol import CONSUMER, assigned_partitions
 from sprawl.delivery.groups import Committed, Groups
-from sprawl.delivery.memberships import Membership
 from sprawl.errors import SprawlError
-from sprawl.security import rights
-from sprawl.security.principal import Principal
 
 _LOOKUPS_AT_ONCE: Final = 8
 _LOOKUPS_TIMEOUT_S: Final = 3
@@ -76,34 +75,53 @@ class GroupReport(Struct, frozen=True, kw_only=True):
         return sum(one.lag(bounds) or 0 for one in committed)
 
 
-def may_describe_group(principal: Principal | None, groups: Groups, name: str) -> bool:
-    """Return True if the caller may see the group, which includes seeing all of its topics."""
-    return rights.is_admin(principal) or rights.may_describe_subscription(
-        principal, name, groups.all_topics(name)
-    )
-
-
-def report_group(engine: Engine, groups: Groups, name: str) -> GroupReport:
-    """Describe a group that this node coordinates."""
+def report_group(groups: Groups, name: str) -> GroupReport:
+    """Describe a group that this node coordinates, without its assignments."""
     membership, legacy = groups.memberships.current(name), groups.definition(name)
-    members, generation = _kafka_members(membership), membership.generation
+    generation = membership.generation
+    members = [
+        MemberReport(one.member_id, (), one.instance_id, one.client_id, one.client_host)
+        for one in membership.members
+    ]
     if legacy is not None and not members:
         generation = legacy.generation
-        assigned = legacy.partitions_by_member(
-            lambda topic: len(_bounds_of(engine.topic_get(topic))) or 1
-        )
-        members = [MemberReport(*item) for item in assigned.items()]
-    owners = {place: one.member_id for one in members for place in one.partitions}
-    by_topic = groups.offsets_of(name)
-    offsets = {(topic, at): one for topic in by_topic for at, one in by_topic[topic].items()}
+        members = [MemberReport(member_id, ()) for member_id in legacy.members]
+    offsets = groups.offsets_of(name)
     is_settled = membership.state in ("Empty", "Stable")
     return GroupReport(
         name=name,
         state=("stable" if members else "empty") if is_settled else "rebalancing",
         generation=generation,
         assignor=membership.protocol or None,
-        topics=sorted(membership.topics.union(by_topic, groups.topics_of(name))),
+        topics=sorted(membership.topics.union(offsets, groups.topics_of(name))),
         members=members,
+        partitions=[
+            PartitionReport(topic, number, None, committed)
+            for topic, by_partition in offsets.items()
+            for number, committed in by_partition.items()
+        ],
+    )
+
+
+async def report_with_assignments(engine: Engine, groups: Groups, name: str) -> GroupReport:
+    """Like ``report_group``, with each member's partitions and each partition's member."""
+    report = report_group(groups, name)
+    membership, legacy = groups.memberships.current(name), groups.definition(name)
+    counts = {one: len(_bounds_of(engine.topic_get(one))) async for one in paced(report.topics)}
+    assigned: dict[str, list[tuple[str, int]]] = {}
+    if legacy is not None and not membership.members:
+        assigned = legacy.partitions_by_member(lambda topic: counts[topic] or 1)
+    elif membership.protocol_type == CONSUMER:
+        async for one in paced(membership.members):
+            subscribed = {topic: counts[topic] for topic in one.topics}
+            assigned[one.member_id] = assigned_partitions(one.assignment, subscribed)
+    owners = {place: member_id for member_id, places in assigned.items() for place in places}
+    offsets = {(one.topic, one.partition): one.committed for one in report.partitions}
+    return replace(
+        report,
+        members=[
+            replace(one, partitions=assigned.get(one.member_id, ())) for one in report.members
+        ],
         partitions=[
             PartitionReport(*place, owners.get(place), offsets.get(place))
             for place in sorted(owners.keys() | offsets.keys())
@@ -132,15 +150,3 @@ async def fetch_bounds(
 
 def _bounds_of(topic: TopicInfo | None) -> list[tuple[int, int]]:
     return [(one["low_offset"], one["high_offset"]) for one in topic["partitions"]] if topic else []
-
-
-def _kafka_members(membership: Membership) -> list[MemberReport]:
-    members = []
-    for one in membership.members:
-        places = assigned_partitions(one.assignment) if membership.protocol_type == CONSUMER else []
-        # An assignment is unchecked client input; only the subscribed topics are validated.
-        places = sorted({place for place in places if place[0] in one.topics})
-        members.append(
-            MemberReport(one.member_id, places, one.instance_id, one.client_id, one.client_host)
-        )
-    return members

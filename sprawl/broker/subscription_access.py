@@ -1,4 +1,4 @@
-"""The access rules that depend on the current settings of a subscription or consumer group.
+"""The access rules that depend on the current settings of a subscription.
 
 The checks run on the node that owns the subscription. Their errors never name its topics. A missing
 subscription passes if its name is allowed, so that the operation can report that it is missing.
@@ -9,9 +9,9 @@ from dataclasses import replace
 from sprawl._native import pattern_covers
 from sprawl.broker.engine import Engine
 from sprawl.delivery.config import DEAD_LETTER_SUFFIX, PushConfig, SubscriptionConfig
-from sprawl.delivery.groups import Groups, is_shared
+from sprawl.delivery.groups import is_shared
 from sprawl.delivery.live import LiveSubscription
-from sprawl.delivery.redrive_topics import redrive_topics
+from sprawl.delivery.redrive_topics import is_redrive_topic, redrive_topics
 from sprawl.delivery.subscriptions import Subscriptions
 from sprawl.errors import Conflict
 from sprawl.security import rights
@@ -76,9 +76,12 @@ def require_put(
     delivery: Subscriptions,
     name: str,
     config: SubscriptionConfig,
+    *,
+    is_generated_name: bool = False,
 ) -> None:
     """Raise NotAllowed unless the caller may create or replace a subscription with ``config``.
 
+    ``is_generated_name`` means that the broker chose the name, at random or for a consumer group.
     Raises Conflict if the change would expose redriven messages to further readers.
     """
     require_consume(principal, delivery, name)
@@ -88,6 +91,9 @@ def require_put(
     require_manage(principal, delivery, name)
     rights.require_read(principal, *config.topics)
     _require_ordinary(principal, config)
+    adds_topics = current is None or not set(current.topics).issuperset(config.topics)
+    if principal is not None and adds_topics and not is_generated_name:
+        _require_unreserved_name(principal, rules, name)
     if principal is not None and current is not None:
         _check_removed_topics(engine, delivery.table.by_name[name], config.topics)
     target = config.dead_letter
@@ -97,14 +103,6 @@ def require_put(
         raise rights.forbidden(principal, "publish to the subscription's dead-letter topic")
     if current is None or current.dead_letter != target:
         _require_unclaimed_dead_letter(principal, rules, engine, name)
-
-
-def require_group(principal: Principal | None, groups: Groups, name: str) -> None:
-    """Raise NotAllowed unless the caller may use the consumer group and read all its topics."""
-    if rights.is_admin(principal):
-        return
-    if not rights.may_consume(principal, name, groups.all_topics(name)):
-        raise rights.forbidden(principal, f"use consumer group {name[:256]!r}")
 
 
 def visible_config(
@@ -130,6 +128,21 @@ def _check_removed_topics(engine: Engine, live: LiveSubscription, topics: tuple[
             "settle them first",
             code="subscription_conflict",
         )
+
+
+def _require_unreserved_name(
+    principal: Principal, rules: RuleAuthenticator | None, name: str
+) -> None:
+    """Raise NotAllowed if the caller's topics could lock the name's rightful user out."""
+    if principal.admin:
+        return
+    if is_shared(name) or is_redrive_topic(name):
+        reason = "the broker uses such names internally; choose another name"
+    elif rules is not None and rules.is_granted_to_others(principal, name):
+        reason = "the name was granted to another credential; choose another or get the same grant"
+    else:
+        return
+    raise rights.forbidden(principal, f"create or add topics to subscription {name!r}: {reason}")
 
 
 def _require_unclaimed_dead_letter(

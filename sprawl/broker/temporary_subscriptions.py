@@ -2,6 +2,7 @@
 
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Final
 
 from sprawl.broker import subscription_access
@@ -13,7 +14,8 @@ from sprawl.delivery.groups import Groups, is_shared
 from sprawl.delivery.live import not_leader_error
 from sprawl.delivery.push.manager import PushManager
 from sprawl.delivery.subscriptions import Subscriptions
-from sprawl.errors import NotAllowed, NotFound
+from sprawl.errors import InvalidRequest, NotAllowed, NotFound
+from sprawl.limits import SUBSCRIPTION_TOPICS_MAX
 from sprawl.security.authenticator import RuleAuthenticator
 from sprawl.security.principal import Principal
 
@@ -42,11 +44,13 @@ class TemporarySubscriptions:
         """
         if name:
             self.delivery.check_here(name)
+        is_generated_name = not name or group is not None
         name = name or self._new_name()
-        self._authorized_config(name, topics)
+        authorized_config = partial(self._authorized_config, name, topics, is_generated_name)
+        authorized_config()
         self.logged.subscribe(topics, name)
         while True:
-            config = self._authorized_config(name, topics)
+            config = authorized_config()
             before = self._topics_of(name)
             added = set(config.topics) - set(before)
             committed = self.groups.committed_in(group, added) if group else ()
@@ -54,7 +58,7 @@ class TemporarySubscriptions:
             resolve = self.delivery.positions.resolve
             positions = await resolve(name, config, config.start, offsets) if added else None
             # Another request may have changed the subscription during the waits.
-            if (self._authorized_config(name, topics), self._topics_of(name)) == (config, before):
+            if (authorized_config(), self._topics_of(name)) == (config, before):
                 break
         self.delivery.put(
             name,
@@ -86,15 +90,30 @@ class TemporarySubscriptions:
         with suppress(NotFound):
             self.logged.unsubscribe(name)
 
-    def _authorized_config(self, name: str, topics: list[str]) -> SubscriptionConfig:
+    def _authorized_config(
+        self, name: str, topics: list[str], is_generated_name: bool
+    ) -> SubscriptionConfig:
         """Return the subscription's settings with ``topics`` added. Raises NotAllowed."""
         merged = tuple(dict.fromkeys((*self._topics_of(name), *topics)))
+        if len(merged) > max(SUBSCRIPTION_TOPICS_MAX, len(self._topics_of(name))):
+            raise InvalidRequest(
+                f"subscription {name!r} would have {len(merged)} topics, more than "
+                f"{SUBSCRIPTION_TOPICS_MAX}; use a pattern or another subscription",
+                code="invalid_member",
+                location="/topics",
+            )
         if name in self.delivery:
             config = replace(self.delivery.table.get(name).config, topics=merged)
         else:
             config = read_config(name, {"topics": merged, **_DEFAULTS})
         subscription_access.require_put(
-            self.principal, self.rules, self.engine, self.delivery, name, config
+            self.principal,
+            self.rules,
+            self.engine,
+            self.delivery,
+            name,
+            config,
+            is_generated_name=is_generated_name,
         )
         return config
 

@@ -25,7 +25,12 @@ from sprawl._native import topic_id_parse
 from sprawl.delivery.memberships import Memberships, is_membership, slot_of_membership
 from sprawl.delivery.records import Records, slot_of_subscription
 from sprawl.errors import Conflict, InvalidRequest, NotFound, RateLimited
-from sprawl.limits import GROUP_OFFSETS_MAX, GROUPS_MAX, GROUPS_STATE_BYTES_MAX
+from sprawl.limits import (
+    GROUP_OFFSETS_MAX,
+    GROUPS_MAX,
+    GROUPS_STATE_BYTES_MAX,
+    SUBSCRIPTION_TOPICS_MAX,
+)
 
 _GROUP: Final = b"g"
 # Partition counts, topic ids and commit metadata are separate records, which older versions ignore.
@@ -273,11 +278,15 @@ class Groups:
             self._keep(group, self._counted(topics))
         return "created" if known is None else "replaced"
 
-    def delete(self, name: str) -> None:
-        """Delete a group and its offsets. Raises NotFound, or Conflict if it has Kafka members."""
+    def delete(self, name: str, *, force: bool = False) -> None:
+        """Delete a group and its offsets.
+
+        Raises NotFound, or Conflict if it has Kafka members and ``force`` is not set.
+        """
         if not self.exists(name):
             raise group_not_found(name)
-        self.require_no_members(name)
+        if not force:
+            self.require_no_members(name)
         for place in self._places(name):
             self.delete_offset(place)
         self.memberships.delete(name)
@@ -337,23 +346,28 @@ class Groups:
         """Return the topics in which a group has an offset."""
         return set(self._partitions.get(group, ()))
 
+    def listed_topics(self, name: str) -> set[str]:
+        """Return the topics that a group's definition lists or its Kafka members subscribe to."""
+        return self.memberships.current(name).topics.union(self.topics_of(name))
+
     def all_topics(self, name: str) -> set[str]:
         """Return the topics that a group lists, subscribes to or has an offset in."""
-        subscribed = self.memberships.current(name).topics
-        return subscribed.union(self.topics_of(name), self.committed_topics(name))
+        return self.listed_topics(name) | self.committed_topics(name)
 
     def offsets_of(self, name: str) -> dict[str, dict[int, Committed]]:
         """Return a group's offsets by topic and partition, without those of deleted topics."""
-        found: dict[str, dict[int, Committed]] = {}
-        for topic, numbers in sorted(self._partitions.get(name, {}).items()):
-            topic_id = self._topic_id(topic)
-            # A node that is catching up cannot tell a deleted topic from one that it lacks.
-            is_unsure = not topic_id and not self._topics.has_all_metadata
-            for number in sorted(numbers):
-                committed = self._offsets[name, topic, number]
-                if is_unsure or committed.topic_id in (0, topic_id):
-                    found.setdefault(topic, {})[number] = committed
-        return found
+        topics = sorted(self._partitions.get(name, ()))
+        return {topic: found for topic in topics if (found := self.offsets_in(name, topic))}
+
+    def offsets_in(self, name: str, topic: str) -> dict[int, Committed]:
+        """Return a group's offsets in one topic by partition, or none if the topic was deleted."""
+        if not (numbers := self._partitions.get(name, {}).get(topic)):
+            return {}
+        topic_id = self._topic_id(topic)
+        # A node that is catching up cannot tell a deleted topic from one that it lacks.
+        is_unsure = not topic_id and not self._topics.has_all_metadata
+        offsets = ((number, self._offsets[name, topic, number]) for number in sorted(numbers))
+        return {at: one for at, one in offsets if is_unsure or one.topic_id in (0, topic_id)}
 
     def committed_in(self, group: str, topics: Container[str]) -> list[tuple[str, int, int]]:
         """Return (topic, partition, offset) for each of a group's commits in ``topics``."""
@@ -402,6 +416,7 @@ class Groups:
             (name, topic, partition): Committed(offset, at_ns, topic_id, metadata)
             for partition, (offset, metadata) in offsets.items()
         }
+        self.check_new_topics(name, (topic,))
         self._check_offset_limits(commits)
         records: list[tuple[bytes, bytes | None]] = []
         for place, committed in commits.items():
@@ -415,6 +430,23 @@ class Groups:
         self._write(name, records)
         for place, committed in commits.items():
             self._index(place, committed)
+
+    def check_new_topics(self, name: str, topics: Collection[str]) -> None:
+        """Raise RateLimited if offsets in ``topics`` would make too many groups or group topics."""
+        known = self._partitions.get(name, {})
+        if not (added_count := sum(topic not in known for topic in topics)):
+            return
+        if not known and len(self._partitions) >= GROUPS_MAX:
+            raise _too_many_groups()
+        if len(known) + added_count > SUBSCRIPTION_TOPICS_MAX:
+            for topic in [topic for topic in known if not self.offsets_in(name, topic)]:
+                for number in tuple(known[topic]):
+                    self.delete_offset((name, topic, number))
+        if len(known) + added_count > SUBSCRIPTION_TOPICS_MAX:
+            raise RateLimited(
+                f"consumer group {name[:64]!r} would have offsets in more than "
+                f"{SUBSCRIPTION_TOPICS_MAX} topics; delete some or use another group"
+            )
 
     def _check_offset_limits(self, commits: Mapping[Place, Committed]) -> None:
         if new_count := sum(place not in self._offsets for place in commits):

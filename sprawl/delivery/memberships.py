@@ -38,6 +38,8 @@ class Member(Struct, frozen=True, kw_only=True):
     topics: frozenset[str] = frozenset()
     """The topics that it subscribes to and may read."""
     assignment: bytes = b""
+    user: str = ""
+    """The name of the credential that it joined with, if authentication is on."""
 
 
 class Membership(Struct, frozen=True):
@@ -50,6 +52,8 @@ class Membership(Struct, frozen=True):
     protocol: str = ""
     leader_id: str = ""
     members: tuple[Member, ...] = ()
+    owner: str = ""
+    """The name of the first member's credential, if authentication is on."""
 
     @property
     def topics(self) -> set[str]:
@@ -107,6 +111,10 @@ class Memberships:
         """Return a group's live state. Without a coordinator, no member can be connected."""
         live = None if self._coordinator is None else self._coordinator.snapshot(name)
         return live or self.stored(name).without_members()
+
+    def members_count(self, name: str) -> int:
+        """Return the number of a group's live members."""
+        return len(self.current(name).members)
 
     def load(self, found: Mapping[bytes, bytes]) -> None:
         """Load the snapshots among the records of newly acquired slots."""

@@ -116,14 +116,7 @@ def _flatten(
         elif isinstance(value, str | int | float):
             yield key, value
         else:
-            yield key, _json(value)
-
-
-def _json(value: object) -> str:
-    try:
-        return orjson.dumps(value).decode()
-    except orjson.JSONEncodeError:
-        return "(nested too deeply)"
+            yield key, orjson.dumps(value).decode()
 
 
 def _origin(url: str) -> str:

@@ -5,7 +5,7 @@ or ``invalid_member`` with the JSON pointer (RFC 6901) of the field, its constra
 """
 
 from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
-from collections.abc import Iterator, Sized
+from collections.abc import Iterator, Sized, ValuesView
 from typing import Annotated, Any, Final, TypeGuard, TypeVar, get_args, get_origin
 
 import msgspec
@@ -13,6 +13,7 @@ import orjson
 from msgspec import UnsetType, inspect, structs
 
 from sprawl.errors import InvalidRequest
+from sprawl.limits import JSON_DEPTH_MAX
 
 _T = TypeVar("_T")
 
@@ -62,7 +63,22 @@ def parse(body: bytes) -> object:
         if body.startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
             raise InvalidRequest("the body is UTF-16; save it as UTF-8", code="bad_json") from error
         raise InvalidRequest(f"the body is not JSON: {error}", code="bad_json") from error
+    if body.count(b"[") + body.count(b"{") > JSON_DEPTH_MAX:
+        # orjson parses deeper documents than it can encode, or than an error message can show.
+        try:
+            orjson.dumps(document)
+        except orjson.JSONEncodeError as error:
+            detail = f"the body is nested deeper than json_depth_max {JSON_DEPTH_MAX}"
+            raise InvalidRequest(detail, code="bad_json") from error
     return document
+
+
+def nesting_depth(value: object) -> int:
+    """Return the number of levels of arrays and objects in a parsed document."""
+    children = value.values() if isinstance(value, dict) else value
+    if not isinstance(children, list | ValuesView):
+        return 0
+    return 1 + max(map(nesting_depth, children), default=0)
 
 
 def unknown_field(name: str, allowed: list[str], pointer: str = "") -> InvalidRequest:

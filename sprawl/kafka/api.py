@@ -33,6 +33,11 @@ class Call:
         """The caller, or None if authentication is off."""
         return self.login.principal
 
+    @property
+    def user(self) -> str:
+        """The name of the caller, or an empty string if authentication is off."""
+        return "" if self.principal is None else self.principal.name
+
     def deny(self, reason: str) -> None:
         """Write a denial to the audit log."""
         self.login.record_denial(type(self.request).__name__.removesuffix("Request"), reason)

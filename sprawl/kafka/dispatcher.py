@@ -13,7 +13,9 @@ from sprawl.kafka.errors import ErrorCode, ProtocolError
 from sprawl.kafka.login import Login
 
 _API_VERSIONS: Final = 18
-# A response with a longer array is encoded on a thread, so that it does not stall the event loop.
+# Larger requests are decoded, and larger responses encoded, on a thread, so that they do not stall
+# the event loop.
+_INLINE_BYTES_MAX: Final = 4_096
 _INLINE_ITEMS_MAX: Final = 256
 
 
@@ -48,11 +50,24 @@ class Dispatcher:
                 "api_keys": self._versions,
             }
             return encode_response(key, 0, correlation_id, fields)
-        call = Call(decoder.body(), version, client_id, login, self._node, self._brokers)
+        is_small = len(frame) <= _INLINE_BYTES_MAX
+        request = decoder.body() if is_small else await asyncio.to_thread(decoder.body)
+        call = Call(request, version, client_id, login, self._node, self._brokers)
         fields = await api.handler(call)
-        if any(isinstance(one, list) and len(one) > _INLINE_ITEMS_MAX for one in fields.values()):
+        if _is_large(fields):
             return await asyncio.to_thread(encode_response, key, version, correlation_id, fields)
         return encode_response(key, version, correlation_id, fields)
 
     async def _api_versions(self, _: Call) -> Fields:
         return {"api_keys": self._versions}
+
+
+def _is_large(fields: Fields) -> bool:
+    """Return True if a response has too many array items, at any depth, to encode inline."""
+    count, structs = 0, [fields]
+    while structs:
+        for array in (one for one in structs.pop().values() if isinstance(one, list)):
+            if (count := count + len(array)) > _INLINE_ITEMS_MAX:
+                return True
+            structs += (item for item in array if isinstance(item, dict))
+    return False

@@ -19,6 +19,7 @@ class Login:
     Attributes:
         mechanism: The SASL mechanism between a handshake and the authentication.
         has_failed: The connection must close after the current response.
+        group_member: The group and member id that the connection last acted as.
     """
 
     def __init__(
@@ -35,6 +36,7 @@ class Login:
         self.principal: Principal | None = None if sessions is None else ANONYMOUS
         self.mechanism: str | None = None
         self.has_failed = False
+        self.group_member: tuple[str, str] | None = None
         if sessions is None:
             native.set_grant(grant_for(NODE, QuotaUsage()))
 

@@ -1,13 +1,13 @@
 """Metadata and DescribeCluster: brokers, topics and partition leaders."""
 
 import asyncio
-from contextlib import suppress
 
 from sprawl._native import slot_of
 from sprawl.broker.find_topic import topics_page
 from sprawl.broker.topic_name import check_topic_name
 from sprawl.cluster.view import SlotView
-from sprawl.errors import NotFound, PreconditionFailed, SprawlError
+from sprawl.errors import NotFound, SprawlError
+from sprawl.kafka.admin.topic_client import TopicClient
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.brokers import broker_id
 from sprawl.kafka.errors import ErrorCode, error_code
@@ -105,7 +105,5 @@ async def _find_or_create(call: Call, name: str) -> int:
             is_wanted and node.view.auto_create_topics and rights.may_publish(call.principal, name)
         ):
             raise
-    # Another client may create the topic first, with its own settings.
-    with suppress(PreconditionFailed):
-        await node.api.put(f"{path}?mode=create", {"partitioner": "murmur2"})
+    await TopicClient(call, name, is_authorized=True).auto_create()
     return len((await node.api.get(path))["partitions"])

@@ -1,8 +1,10 @@
 """ListOffsets: the earliest offset, the latest offset, or the first one at or after a time."""
 
 import asyncio
+from collections import Counter
 
 from sprawl._native import KafkaOffsetSearch
+from sprawl.broker.pacing import paced
 from sprawl.errors import Unavailable
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.errors import ErrorCode
@@ -10,13 +12,20 @@ from sprawl.security import rights
 
 
 async def list_offsets(call: Call) -> Fields:
-    """Resolve a timestamp in each requested partition."""
+    """Resolve a timestamp in each requested partition. As in Kafka, a repeated one is an error."""
+    counts = Counter(
+        (topic.name, one.partition_index)
+        for topic in call.request.topics
+        for one in topic.partitions
+    )
     topics = []
-    for topic in call.request.topics:
+    async for topic in paced(call.request.topics):
         partitions = []
-        for partition in topic.partitions:
+        async for partition in paced(topic.partitions):
             number = partition.partition_index
-            found = await _search(call, topic.name, number, partition.timestamp)
+            found: Fields = {"error_code": ErrorCode.invalid_request}
+            if counts[topic.name, number] == 1:
+                found = await _search(call, topic.name, number, partition.timestamp)
             partitions.append(found | {"partition_index": number})
         topics.append({"name": topic.name, "partitions": partitions})
     return {"topics": topics}

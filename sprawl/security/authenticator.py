@@ -6,10 +6,10 @@ from typing import TYPE_CHECKING, Final
 
 from sprawl.clock import SECOND_NS, Clock
 from sprawl.errors import InvalidRequest, NotAllowed
-from sprawl.security.claims import matches, merge_rights
-from sprawl.security.namespaces import reserves
+from sprawl.security.claims import JWT_PREFIX, matches, merge_rights
+from sprawl.security.namespaces import ReservedNames, reserves
 from sprawl.security.principal import Principal
-from sprawl.security.rights import may_consume, may_read
+from sprawl.security.rights import is_granted_name, may_consume, may_read
 from sprawl.security.rules import NO_SUBSCRIPTIONS, Rule, hash_token, rules_digest
 from sprawl.security.tickets import Identity, Ticket, sign_ticket, verify_ticket
 
@@ -48,6 +48,9 @@ class RuleAuthenticator:
         self._rules = {(rule.kind, rule.name): rule for rule in rules}
         self._tokens = {rule.sha256: rule for rule in rules if rule.kind == "token"}
         self._conditions = [rule.name for rule in rules if rule.kind == "jwt"]
+        self._reserved = ReservedNames(
+            pattern for rule in rules for pattern in rule.principal.subscriptions
+        )
         issuer = () if self._jwts is None else (self._jwts.issuer, self._jwts.audience)
         self.digest = rules_digest(rules, *issuer)
         self.notify_change()
@@ -116,11 +119,20 @@ class RuleAuthenticator:
 
     def is_read_by_others(self, caller: Principal, topic: str) -> bool:
         """Return True if a dead-letter topic is in a namespace that another credential reads."""
-        own = ("token", caller.name)
-        if caller.name.startswith(_CERTIFICATE):
-            own = ("certificate", caller.name.removeprefix(_CERTIFICATE))
+        own = _rule_key(caller.name)
         others = (rule for key, rule in self._rules.items() if key != own)
         return any(reserves(pattern, topic) for rule in others for pattern in rule.principal.read)
+
+    def is_granted_to_others(self, caller: Principal, name: str) -> bool:
+        """Return True if a subscription or group name was granted, but not to the caller."""
+        return name in self._reserved and not is_granted_name(caller, name)
+
+    def is_revoked(self, user: str) -> bool:
+        """Return True if the token or certificate of a principal's name has no valid rule.
+
+        The rules cannot tell this for the subject of a JWT.
+        """
+        return not user.startswith(JWT_PREFIX) and self._active_rule(*_rule_key(user)) is None
 
     def _identify(self, token: str) -> Identity | None:
         if rule := self._tokens.get(hash_token(token)):
@@ -156,6 +168,13 @@ class RuleAuthenticator:
 
     def _has_passed(self, time_s: float | None) -> bool:
         return time_s is not None and self._clock.now_ns() / SECOND_NS >= time_s
+
+
+def _rule_key(user: str) -> tuple[str, str]:
+    """Return the kind and name of the rule that defines a token's or certificate's principal."""
+    if user.startswith(_CERTIFICATE):
+        return "certificate", user.removeprefix(_CERTIFICATE)
+    return "token", user
 
 
 def _fingerprint(rule: Rule) -> str:

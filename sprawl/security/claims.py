@@ -10,6 +10,9 @@ from sprawl.limits import TOPIC_BYTES_MAX
 from sprawl.security.principal import Principal, Quotas
 from sprawl.security.rules import NO_SUBSCRIPTIONS, SUBJECT
 
+JWT_PREFIX: Final = "jwt:"
+"""Precedes the subject in the name of a JWT's principal."""
+
 _SPACE_SEPARATED: Final = ("scope", "scp")
 _NAME_TOKEN: Final = re.compile(r"[\w~-]+", re.ASCII)
 
@@ -35,7 +38,7 @@ def merge_rights(subject: str, expires_at_s: float, rules: Sequence[Principal]) 
     subscriptions = [pattern for rule in rules for pattern in rule.subscriptions]
     quotas = zip(*(astuple(rule.quotas) for rule in rules), strict=True)
     return Principal(
-        name=f"jwt:{subject}",
+        name=JWT_PREFIX + subject,
         admin=any(rule.admin for rule in rules),
         monitor=any(rule.monitor for rule in rules),
         publish=_expand((pattern for rule in rules for pattern in rule.publish), subject),

@@ -1,9 +1,30 @@
-"""Decide whether a read pattern keeps other applications' dead letters out of its topics."""
+"""Decide which topic, subscription and group names a rule reserves for its credential."""
 
+from collections.abc import Iterable
 from fnmatch import fnmatchcase
+from typing import Final
 
 from sprawl._native import pattern_covers
 from sprawl.security.rules import SUBJECT
+
+
+class ReservedNames:
+    """The subscription and group names that match any of the granted patterns.
+
+    A pattern without a letter or digit, such as ``*`` or ``{sub}-*``, reserves nothing.
+    """
+
+    def __init__(self, patterns: Iterable[str]) -> None:
+        # Indexed by the text before the first wildcard, so that a lookup does not scan all rules.
+        self._by_prefix: Final[dict[str, set[str]]] = {}
+        for pattern in (one.replace(SUBJECT, "*") for one in patterns):
+            if any(map(str.isalnum, pattern)):
+                self._by_prefix.setdefault(pattern.partition("*")[0], set()).add(pattern)
+        self._lengths: Final = {len(prefix) for prefix in self._by_prefix}
+
+    def __contains__(self, name: str) -> bool:
+        candidates = (self._by_prefix.get(name[:length], ()) for length in self._lengths)
+        return any(fnmatchcase(name, pattern) for found in candidates for pattern in found)
 
 
 def reserves(pattern: str, topic: str) -> bool:

@@ -58,6 +58,13 @@ def owns_subscription(principal: Principal | None, name: str) -> bool:
     return any(_matches_name(pattern, name) for pattern in principal.subscriptions)
 
 
+def is_granted_name(principal: Principal, name: str) -> bool:
+    """Like ``owns_subscription``, but ``*``, which allows any name, grants none in particular."""
+    return principal.admin or any(
+        _matches_name(pattern, name) for pattern in principal.subscriptions if pattern.strip("*")
+    )
+
+
 def may_consume(principal: Principal | None, name: str, topics: Iterable[str]) -> bool:
     """Return True if the caller may use the subscription or group ``name`` over ``topics``."""
     if principal is None or principal.admin:

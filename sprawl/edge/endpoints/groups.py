@@ -45,9 +45,10 @@ def endpoints() -> Iterator[Endpoint]:
         method="DELETE",
         path=one,
         name="delete_group",
-        summary="Delete a consumer group and its offsets. It must have no Kafka consumers.",
+        summary="Delete a consumer group and its offsets.",
         permission="consume",
         handler=groups.delete,
+        parameters=(Parameter("force", bool, "Delete it even if it has Kafka consumers."),),
         responses={204: None},
-        errors=("group_not_found", "group_not_empty"),
+        errors=("group_not_found", "group_not_empty", "invalid_parameter"),
     )

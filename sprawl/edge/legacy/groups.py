@@ -1,9 +1,14 @@
 """Handlers for ``/consumer-groups`` and ``/offsets``. Changes are durable before the response."""
 
+from collections.abc import Collection
+
+import orjson
 from starlette.responses import Response
 
 from sprawl.broker import subscription_access
-from sprawl.broker.group_offsets import commit_offset, delete_group, reset_offset
+from sprawl.broker.group_access import require_group
+from sprawl.broker.group_offsets import commit_offset, reset_offset
+from sprawl.broker.pacing import paced
 from sprawl.broker.topic_name import check_topic_name
 from sprawl.delivery.groups import Committed, Group, Groups, Place, subscription_of
 from sprawl.edge.call import Call
@@ -12,11 +17,13 @@ from sprawl.edge.formats import json_response, rfc3339
 from sprawl.edge.legacy.bodies import invalid_body, missing, parse_fields, text_field
 from sprawl.edge.query import integer
 from sprawl.edge.schemas.legacy import OriginalCommit, OriginalPutGroup
+from sprawl.edge.validation import nesting_depth
 from sprawl.errors import InvalidRequest
 from sprawl.limits import (
     GROUP_MEMBERS_MAX,
     GROUP_METADATA_BYTES_MAX,
     GROUP_NAME_LENGTH_MAX,
+    JSON_DEPTH_MAX,
     OFFSET_MAX,
     PARTITIONS_MAX,
     SUBSCRIPTION_TOPICS_MAX,
@@ -35,6 +42,8 @@ async def put(call: Call) -> Response:
         topics.append(single)
     if not topics:
         raise missing("Missing required field: topic")
+    if len(topics) > SUBSCRIPTION_TOPICS_MAX:
+        raise _invalid_field("topics", f"at most {SUBSCRIPTION_TOPICS_MAX} items", len(topics))
     for topic in topics:
         check_topic_name(topic)
     rights.require_read(call.principal, *topics)
@@ -44,10 +53,14 @@ async def put(call: Call) -> Response:
         raise _invalid_field(
             "the body", f"at most {GROUP_METADATA_BYTES_MAX} bytes", len(call.body)
         )
+    if (depth := nesting_depth(metadata)) > JSON_DEPTH_MAX:
+        raise _invalid_field("metadata", f"nested at most {JSON_DEPTH_MAX} levels deep", depth)
     if (response := await reroute_on_first_use(call)) is not None:
         return response
     count = call.context.delivery.registry.groups_count
-    outcome = _groups(call, name).put(name, topics, consumers, metadata, registered_count=count)
+    outcome = _groups(call, name, topics).put(
+        name, topics, consumers, metadata, registered_count=count
+    )
     # Build the response first: the group may change, move or be deleted during the wait.
     shown = _describe(call, _groups(call, name).get(name))
     await call.wait_propagated()
@@ -60,23 +73,23 @@ def get(call: Call) -> Response:
     return json_response(_describe(call, _groups(call, name).get(name)))
 
 
-def page(call: Call) -> Response:
+async def page(call: Call) -> Response:
     """List all consumer groups, ordered by name."""
     delivery = call.context.delivery
     found = (*call.context.groups, *delivery.registry.groups(delivery.table.slots))
-    visible = (
-        group
-        for group in found
+    # Groups are encoded one by one, because stored metadata may be as deep as the encoder allows.
+    groups = [
+        orjson.Fragment(orjson.dumps(_describe(call, group)))
+        async for group in paced(sorted(found, key=lambda group: group.name))
         if rights.may_describe_subscription(call.principal, group.name, group.topics)
-    )
-    groups = [_describe(call, group) for group in sorted(visible, key=lambda group: group.name)]
+    ]
     return json_response({"count": len(groups), "groups": groups})
 
 
 async def delete(call: Call) -> Response:
     """Delete a consumer group."""
     name = call.path["group"]
-    delete_group(call.principal, _groups(call, name), name)
+    _groups(call, name).delete(name)
     await call.wait_propagated()
     return json_response({"group_id": name, "id": name, "status": "deleted"})
 
@@ -96,7 +109,7 @@ async def commit(call: Call) -> Response:
     generation = _number(fields, "generation", OFFSET_MAX)
     delivery, groups = call.context.delivery, call.context.groups
     rights.require_read(call.principal, topic)
-    subscription_access.require_group(call.principal, groups, group)
+    require_group(call.principal, call.context.authenticator, groups, group, (topic,))
     if generation is None:
         if subscription_of(group) in delivery:
             subscription_access.require_manage(call.principal, delivery, subscription_of(group))
@@ -121,10 +134,12 @@ def offset(call: Call) -> Response:
     return json_response(_offset(place, _groups(call, place[0]).committed(place)))
 
 
-def _groups(call: Call, name: str) -> Groups:
+def _groups(call: Call, name: str, added_topics: Collection[str] = ()) -> Groups:
     """Return this node's consumer groups. Raises unless it leads ``name`` and the caller may use it."""
     call.context.delivery.check_here(subscription_of(name))
-    subscription_access.require_group(call.principal, call.context.groups, name)
+    require_group(
+        call.principal, call.context.authenticator, call.context.groups, name, added_topics
+    )
     return call.context.groups
 
 

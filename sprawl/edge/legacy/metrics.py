@@ -5,7 +5,7 @@ from functools import partial
 
 from starlette.responses import Response
 
-from sprawl.broker.group_report import may_describe_group
+from sprawl.broker.group_access import may_describe_group
 from sprawl.broker.store_report import store_report
 from sprawl.edge.accept import best
 from sprawl.edge.call import Call

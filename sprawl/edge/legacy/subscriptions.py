@@ -5,7 +5,7 @@ from typing import Final
 
 from starlette.responses import Response
 
-from sprawl.broker import subscription_access
+from sprawl.broker.group_access import require_group
 from sprawl.broker.legacy_subscriptions import Delivery
 from sprawl.broker.temporary_subscriptions import TemporarySubscriptions
 from sprawl.broker.topic_name import check_topic_name, is_pattern
@@ -43,7 +43,9 @@ async def subscribe(call: Call) -> Response:
     topics = _topics(fields)
     rights.require_read(call.principal, *topics)
     if group:
-        subscription_access.require_group(call.principal, call.context.groups, group)
+        require_group(
+            call.principal, call.context.authenticator, call.context.groups, group, topics
+        )
     for topic in topics:
         if _needs_remote_creation(call, topic) and call.context.make_topic is not None:
             await call.context.make_topic(topic)

@@ -3,26 +3,26 @@
 import asyncio
 from base64 import b64decode, urlsafe_b64encode
 from functools import partial
-from itertools import islice
 
 from starlette.responses import Response
 
 from sprawl.broker.cluster_api import ClusterApi
-from sprawl.broker.group_offsets import delete_group
+from sprawl.broker.group_access import may_describe_group, require_describe_group, require_group
 from sprawl.broker.group_report import (
     Bounds,
     GroupReport,
     MemberReport,
     PartitionReport,
     fetch_bounds,
-    may_describe_group,
     report_group,
+    report_with_assignments,
 )
+from sprawl.broker.pacing import paced
 from sprawl.delivery.groups import group_not_found, subscription_of
 from sprawl.delivery.live import not_leader_error
 from sprawl.edge.call import Call
 from sprawl.edge.formats import json_response, rfc3339
-from sprawl.edge.query import integer
+from sprawl.edge.query import flag, integer
 from sprawl.edge.schemas.groups import (
     ConsumerGroup,
     GroupMember,
@@ -32,7 +32,6 @@ from sprawl.edge.schemas.groups import (
 )
 from sprawl.errors import InvalidRequest
 from sprawl.limits import SLOTS_COUNT, TOPICS_PAGE_DEFAULT, TOPICS_PAGE_MAX
-from sprawl.security import rights
 
 
 async def page(call: Call) -> Response:
@@ -58,11 +57,10 @@ async def get(call: Call) -> Response:
     """Return a group with its members and offsets."""
     name, groups = call.path["group"], call.context.groups
     call.context.delivery.check_here(subscription_of(name))
-    if not may_describe_group(call.principal, groups, name):
-        raise rights.forbidden(call.principal, f"see consumer group {name[:256]!r}")
+    require_describe_group(call.principal, groups, name)
     if not groups.exists(name):
         raise group_not_found(name)
-    report = report_group(call.engine, groups, name)
+    report = await report_with_assignments(call.engine, groups, name)
     bounds = await fetch_bounds(call.engine, call.context.partitions, [report])
     details: ConsumerGroup = {
         **_summary(call, report, bounds),
@@ -78,7 +76,8 @@ async def delete(call: Call) -> Response:
     """Delete a group and its offsets."""
     name = call.path["group"]
     call.context.delivery.check_here(subscription_of(name))
-    delete_group(call.principal, call.context.groups, name)
+    require_group(call.principal, call.context.authenticator, call.context.groups, name)
+    call.context.groups.delete(name, force=flag(call.query, "force"))
     await call.wait_durable()
     return Response(status_code=204)
 
@@ -87,12 +86,15 @@ async def _local_page(call: Call, limit: int) -> GroupPage:
     groups, prefix = call.context.groups, call.query.get("prefix", "")
     after = _decode_token(call.query.get("page_token", ""))
     ordered = sorted(name for name in groups.names() if name > after and name.startswith(prefix))
-    visible = filter(partial(may_describe_group, call.principal, groups), ordered)
-    names = list(islice(visible, limit + 1))
-    reports = [report_group(call.engine, groups, name) for name in names[:limit]]
-    bounds = await fetch_bounds(call.engine, call.context.partitions, reports)
-    found = [_summary(call, report, bounds) for report in reports]
-    return _page(call, found, has_more=len(names) > limit)
+    reports: list[GroupReport] = []
+    async for name in paced(ordered):
+        if groups.exists(name) and may_describe_group(call.principal, groups, name):
+            reports.append(report_group(groups, name))
+            if len(reports) > limit:
+                break
+    bounds = await fetch_bounds(call.engine, call.context.partitions, reports[:limit])
+    found = [_summary(call, report, bounds) async for report in paced(reports[:limit])]
+    return _page(call, found, has_more=len(reports) > limit)
 
 
 async def _remote_pages(call: Call, served: frozenset[int]) -> list[GroupPage]:

@@ -1,8 +1,11 @@
 """Handle DescribeConfigs, AlterConfigs and IncrementalAlterConfigs."""
 
-from typing import Any, Final
+from collections import Counter
+from collections.abc import Collection
+from typing import Any, Final, NamedTuple
 
 from sprawl import limits
+from sprawl.broker.pacing import paced
 from sprawl.kafka.admin import topic_configs
 from sprawl.kafka.admin.topic_client import TopicClient, topic_outcome
 from sprawl.kafka.admin.topic_configs import POLICY, ConfigType, config_entry, list_items
@@ -16,37 +19,68 @@ _BROKER: Final = 4
 _SET, _DELETE, _APPEND, _SUBTRACT = range(4)
 
 
+class _Resource(NamedTuple):
+    resource_type: int
+    resource_name: str
+
+
 async def describe_configs(call: Call) -> Fields:
     """Return the configuration of topics, and the fixed defaults and limits of brokers."""
-    resources = call.request.resources
-    return {"results": [_key(one) | await topic_outcome(_describe(call, one)) for one in resources]}
+    # Clients look results up by resource, so a repeated one is described once.
+    keys: dict[_Resource, set[str] | None] = {}
+    for one in call.request.resources:
+        known = keys.setdefault(resource := _resource(one), set())
+        if known is not None and one.configuration_keys:
+            known.update(one.configuration_keys)
+        else:
+            keys[resource] = None
+    results = [
+        resource._asdict() | await topic_outcome(_describe(call, resource, wanted))
+        async for resource, wanted in paced(keys.items())
+    ]
+    return {"results": results}
 
 
 async def alter_configs(call: Call, *, is_incremental: bool) -> Fields:
     """Change topics' configuration. Unless ``is_incremental``, omitted values are reset."""
     base = {} if is_incremental else topic_configs.DEFAULTS
-    resources = call.request.resources
-    results = [_key(one) | await topic_outcome(_alter(call, one, base)) for one in resources]
+    counts = Counter(map(_resource, call.request.resources))
+
+    async def alter(request: Any) -> None:
+        if counts[_resource(request)] > 1:
+            detail = "the request names the resource more than once"
+            raise Rejected(ErrorCode.invalid_request, detail)
+        await _alter(call, request, base)
+
+    requests = {_resource(one): one for one in call.request.resources}
+    results = [
+        resource._asdict() | await topic_outcome(alter(one))
+        async for resource, one in paced(requests.items())
+    ]
     return {"responses": results}
 
 
-def _key(resource: Any) -> Fields:
-    return {"resource_type": resource.resource_type, "resource_name": resource.resource_name}
+def _resource(request: Any) -> _Resource:
+    return _Resource(request.resource_type, request.resource_name)
 
 
-async def _describe(call: Call, resource: Any) -> Fields:
+async def _describe(call: Call, resource: _Resource, wanted: Collection[str] | None) -> Fields:
     if resource.resource_type == _TOPIC:
         settings = await TopicClient(call, resource.resource_name).config()
         entries = topic_configs.describe(settings, settings["replicas"])
-    elif resource.resource_type == _BROKER:
-        # An empty name asks for the cluster-wide overrides.
-        entries = _broker_entries(call) if resource.resource_name else []
-    else:
+    elif resource.resource_type != _BROKER:
         raise Rejected(ErrorCode.invalid_request, "only topics and brokers have a configuration")
+    elif not resource.resource_name:
+        # An empty name asks for the cluster-wide overrides.
+        entries = []
+    elif any(resource.resource_name == str(one.id) for one in call.brokers.live()):
+        entries = _broker_entries(call)
+    else:
+        detail = f"no broker has the id {resource.resource_name[:64]!r}"
+        raise Rejected(ErrorCode.invalid_request, detail)
     if call.request.include_synonyms:
         entries = [one | {"synonyms": [one | {"source": one["config_source"]}]} for one in entries]
-    wanted = resource.configuration_keys
-    return {"configs": [one for one in entries if not wanted or one["name"] in wanted]}
+    return {"configs": [one for one in entries if wanted is None or one["name"] in wanted]}
 
 
 def _broker_entries(call: Call) -> list[Fields]:

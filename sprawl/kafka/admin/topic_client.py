@@ -2,6 +2,8 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from typing import Final, Literal
 
@@ -12,7 +14,7 @@ from sprawl.broker.engine import TopicInfo
 from sprawl.broker.topic_name import check_topic_name
 from sprawl.edge.schemas.requests import TopicConfig
 from sprawl.edge.validation import decode_fields
-from sprawl.errors import NotFound, SprawlError
+from sprawl.errors import NotFound, PreconditionFailed, SprawlError
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.rejection import Rejected, outcome
@@ -47,11 +49,16 @@ def _code_of(error: SprawlError) -> ErrorCode:
 
 
 class TopicClient:
-    """The operations on one topic. Raises InvalidRequest if the name is invalid."""
+    """The operations on one topic. Raises InvalidRequest if the name is invalid.
 
-    def __init__(self, call: Call, name: str) -> None:
+    With ``is_authorized``, they skip the access rules but are still audited as the caller's.
+    """
+
+    def __init__(self, call: Call, name: str, *, is_authorized: bool = False) -> None:
         assert call.node.connect_as is not None, "the HTTP port always has a loopback connector"
-        guard = None if call.principal is None else _Caller(call, call.principal)
+        guard = None
+        if (principal := call.principal) is not None:
+            guard = _Caller(call, replace(principal, admin=True) if is_authorized else principal)
         self._api: Final = ClusterApi(partial(call.node.connect_as, (call.client_host, 0), guard))
         self._call: Final = call
         self._name: Final = check_topic_name(name)
@@ -87,6 +94,11 @@ class TopicClient:
             lambda local: local is not None and len(local["partitions"]) >= stored["partitions"]
         )
         return stored
+
+    async def auto_create(self) -> None:
+        """Create the topic with default settings, unless another client has just done so."""
+        with suppress(PreconditionFailed):
+            await self._api.put(f"{self._path}?mode=create", {"partitioner": "murmur2"})
 
     async def delete(self) -> None:
         """Delete the topic. Raises NotFound."""

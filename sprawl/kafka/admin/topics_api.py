@@ -4,6 +4,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
+from sprawl.broker.pacing import paced
 from sprawl.kafka.admin import topic_configs
 from sprawl.kafka.admin.topic_client import TopicClient, topic_outcome
 from sprawl.kafka.api import Call, Fields
@@ -31,8 +32,10 @@ async def delete_topics(call: Call) -> Fields:
     async def delete(name: str) -> None:
         await TopicClient(call, name).delete()
 
-    names = dict.fromkeys(call.request.topic_names)
-    return {"responses": [{"name": name} | await topic_outcome(delete(name)) for name in names]}
+    names = paced(dict.fromkeys(call.request.topic_names))
+    return {
+        "responses": [{"name": name} | await topic_outcome(delete(name)) async for name in names]
+    }
 
 
 async def delete_records(call: Call) -> Fields:
@@ -72,7 +75,10 @@ async def _for_each_topic(
         return await change(call, topic, request)
 
     requests = {topic.name: topic for topic in call.request.topics}
-    return [{"name": name} | await topic_outcome(apply(one)) for name, one in requests.items()]
+    return [
+        {"name": name} | await topic_outcome(apply(one))
+        async for name, one in paced(requests.items())
+    ]
 
 
 async def _create(call: Call, topic: TopicClient, request: Any) -> Fields:

@@ -1,10 +1,9 @@
 """The checks, error codes and audit records that all consumer group requests share."""
 
-from collections.abc import Awaitable, Mapping
+from collections.abc import Awaitable, Iterable, Mapping
 from typing import Final
 
-from sprawl.broker.group_report import may_describe_group
-from sprawl.broker.subscription_access import require_group
+from sprawl.broker.group_access import may_participate, require_describe_group
 from sprawl.errors import SprawlError
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.errors import ErrorCode
@@ -38,16 +37,23 @@ async def group_outcome(call: Call, operation: Awaitable[Fields | None]) -> Fiel
 def require_visible(coordinator: GroupCoordinator, call: Call, name: str) -> None:
     """Raise unless this node coordinates the group and the caller may see it."""
     coordinator.require_serving(name)
-    if not may_describe_group(call.principal, call.node.groups, name):
-        raise rights.forbidden(call.principal, f"see consumer group {name[:256]!r}")
+    require_describe_group(call.principal, call.node.groups, name)
 
 
-def require_usable(coordinator: GroupCoordinator, call: Call, name: str) -> None:
-    """Raise unless this node coordinates the group and the caller may read all of its topics."""
+def may_use(call: Call, name: str, topics: Iterable[str] = ()) -> bool:
+    """Return True if the caller may use the group, and add ``topics`` to it."""
+    return may_participate(call.principal, call.node.authenticator, call.node.groups, name, topics)
+
+
+def require_usable(
+    coordinator: GroupCoordinator, call: Call, name: str, topics: Iterable[str] = ()
+) -> None:
+    """Raise unless this node coordinates the group and ``may_use`` is true."""
     if not 0 < len(name) <= GROUP_NAME_LENGTH_MAX or "/" in name:
         raise Rejected(ErrorCode.invalid_group_id)
     coordinator.require_serving(name)
-    require_group(call.principal, call.node.groups, name)
+    if not may_use(call, name, topics):
+        raise rights.forbidden(call.principal, f"use consumer group {name!r}")
 
 
 async def prepare_write(coordinator: GroupCoordinator, call: Call, name: str) -> None:
@@ -63,9 +69,8 @@ async def wait_and_audit(
     coordinator: GroupCoordinator, call: Call, action: str, name: str, details: Mapping[str, object]
 ) -> None:
     """Wait until a change to a group is durable, and record it whatever the outcome."""
-    user = None if call.principal is None else call.principal.name
     api = type(call.request).__name__.removesuffix("Request")
-    fields = audit.request_fields(user, call.client_host, "KAFKA", api)
+    fields = audit.request_fields(call.user, call.client_host, "KAFKA", api)
     result = "unknown"
     try:
         await coordinator.wait_durable()

@@ -2,8 +2,8 @@
 
 from typing import Final
 
-from sprawl.broker.group_offsets import delete_group
-from sprawl.broker.group_report import may_describe_group
+from sprawl.broker.group_access import may_describe_group, require_group
+from sprawl.broker.pacing import paced
 from sprawl.delivery.groups import group_not_found
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.errors import ErrorCode
@@ -28,17 +28,14 @@ async def list_groups(call: Call) -> Fields:
     states = {state.strip().lower() for state in getattr(call.request, "states_filter", ())}
     types = {kind.strip().lower() for kind in getattr(call.request, "types_filter", ())}
     names = sorted(groups.names()) if not types or _GROUP_TYPE in types else []
-    visible = (name for name in names if may_describe_group(call.principal, groups, name))
-    listed = [
-        {
-            "group_id": one.name,
-            "protocol_type": one.protocol_type,
-            "group_state": one.state,
-            "group_type": _GROUP_TYPE,
-        }
-        for one in map(groups.memberships.current, visible)
-        if not states or one.state.lower() in states
-    ]
+    listed = []
+    async for name in paced(names):
+        if not (groups.exists(name) and may_describe_group(call.principal, groups, name)):
+            continue
+        group = groups.memberships.current(name)
+        if not states or group.state.lower() in states:
+            fields = {"protocol_type": group.protocol_type, "group_state": group.state}
+            listed.append({"group_id": name, "group_type": _GROUP_TYPE, **fields})
     return {"error_code": ErrorCode.none, "groups": listed}
 
 
@@ -47,7 +44,7 @@ async def describe_groups(coordinator: GroupCoordinator, call: Call) -> Fields:
     described = [
         {"group_id": name, "group_state": "Dead"}
         | await group_outcome(call, _describe(coordinator, call, name))
-        for name in dict.fromkeys(call.request.groups)
+        async for name in paced(dict.fromkeys(call.request.groups))
     ]
     return {"groups": described}
 
@@ -57,11 +54,12 @@ async def delete_groups(coordinator: GroupCoordinator, call: Call) -> Fields:
 
     async def delete(name: str) -> None:
         require_usable(coordinator, call, name)
-        delete_group(call.principal, call.node.groups, name)
+        require_group(call.principal, call.node.authenticator, call.node.groups, name)
+        call.node.groups.delete(name)
         await wait_and_audit(coordinator, call, "delete_group", name, {})
 
-    names = dict.fromkeys(call.request.groups_names)
-    results = [{"group_id": name} | await group_outcome(call, delete(name)) for name in names]
+    names = paced(dict.fromkeys(call.request.groups_names))
+    results = [{"group_id": name} | await group_outcome(call, delete(name)) async for name in names]
     return {"results": results}
 
 

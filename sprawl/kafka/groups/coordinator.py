@@ -9,20 +9,30 @@ import asyncio
 import logging
 import time
 import uuid
+from collections import Counter
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from math import inf
 from typing import Final
 
+from sprawl.broker.pacing import paced
 from sprawl.delivery.groups import subscription_of
-from sprawl.delivery.memberships import Membership
+from sprawl.delivery.memberships import Member, Membership
 from sprawl.edge.call import Context
 from sprawl.errors import SprawlError
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.groups.state_machine import ClassicGroup, Identity, Join, Reply
 from sprawl.kafka.rejection import Rejected
-from sprawl.limits import GROUP_IDLE_S, GROUPS_STATE_BYTES_MAX, KAFKA_HEARTBEAT_LEASE_S
+from sprawl.limits import (
+    GROUP_IDLE_S,
+    GROUPS_RESERVE_BYTES,
+    GROUPS_RESERVE_SHARE_BYTES,
+    GROUPS_STATE_BYTES_MAX,
+    KAFKA_HEARTBEAT_LEASE_S,
+    SESSION_CHECK_S,
+)
+from sprawl.security import audit
 
 _log: Final = logging.getLogger("sprawl.kafka")
 
@@ -34,6 +44,7 @@ class _Active:
     group: _Group
     timer: asyncio.TimerHandle | None = None
     charged_bytes: int = 0
+    charged_owner: str = ""
 
 
 class GroupCoordinator:
@@ -45,12 +56,21 @@ class GroupCoordinator:
         self._loop: Final = asyncio.get_running_loop()
         self._active: Final[dict[str, _Active]] = {}
         self._spare_bytes = GROUPS_STATE_BYTES_MAX
+        self._bytes_by_owner: Final = Counter[str]()
+        # Set when a member's credential may have been revoked.
+        self._needs_recheck: Final = asyncio.Event()
 
     async def run(self) -> None:
         """Coordinate groups until cancelled."""
         self._store.attach(self)
+        if self._node.authenticator is not None:
+            self._node.authenticator.on_change(self._needs_recheck.set)
         try:
-            await self._loop.create_future()
+            while await self._needs_recheck.wait():
+                await asyncio.sleep(SESSION_CHECK_S)
+                self._needs_recheck.clear()
+                async for name in paced(tuple(self._active)):
+                    self._remove_revoked_members(name)
         finally:
             for name in tuple(self._active):
                 self.unload(name)
@@ -77,12 +97,13 @@ class GroupCoordinator:
         """Wait until everything appended so far is synced on a majority. Raises Timeout."""
         await self._node.disk.synced(self._node.engine.mark())
 
-    async def join(self, name: str, request: Join) -> Reply:
-        """Add or update a member, and wait for its generation to start."""
+    async def join(self, name: str, request: Join, owner: str = "") -> Reply:
+        """Add or update a member, set the group's owner, and wait for the generation to start."""
         self._node.groups.require_capacity(name)
         waiter: asyncio.Future[Reply] = self._loop.create_future()
         with self._changing(name) as group:
-            group.join(request, waiter, self._loop.time(), self._spare_bytes)
+            group.join(request, waiter, self._loop.time(), self._spare_bytes_of(owner))
+            group.set_owner(owner)
         return await self._durable_reply(name, waiter)
 
     async def sync(
@@ -98,7 +119,8 @@ class GroupCoordinator:
             # A stale member must be told to rejoin; a protocol mismatch is fatal to clients.
             group.heartbeat(identity, self._loop.time())
             group.check_protocol(*protocol)
-            group.sync(identity, assignments, waiter, self._loop.time(), self._spare_bytes)
+            spare_bytes = self._spare_bytes_of(group.owner)
+            group.sync(identity, assignments, waiter, self._loop.time(), spare_bytes)
         return await self._durable_reply(name, waiter)
 
     def heartbeat(self, name: str, identity: Identity) -> None:
@@ -109,16 +131,22 @@ class GroupCoordinator:
         """Raise Rejected unless the sender may commit offsets now."""
         self._group(name).check_commit(identity, self._loop.time())
 
-    def leave(self, name: str, identity: Identity) -> None:
-        """Remove a member. Raises Rejected if it is unknown or fenced."""
+    def leave(self, name: str, identity: Identity) -> Member | None:
+        """Remove and return a member. Raises Rejected if it is unknown or fenced."""
         with self._changing(name) as group:
-            group.leave(identity, self._loop.time())
+            return group.leave(identity, self._loop.time())
+
+    def set_owner(self, name: str, owner: str) -> None:
+        """Set the owner of a group that has members."""
+        with self._changing(name) as group:
+            group.set_owner(owner)
 
     def load(self, stored: Membership) -> None:
         """Resume a group, giving each member a full session to find this node."""
         self.unload(stored.name)
         if stored.members or not self._node.groups.committed_topics(stored.name):
             self._schedule(self._group(stored.name))
+            self._needs_recheck.set()
 
     def unload(self, name: str) -> None:
         """Drop a group's state machine and send its waiting members to find the coordinator."""
@@ -126,7 +154,7 @@ class GroupCoordinator:
             return
         if active.timer is not None:
             active.timer.cancel()
-        self._spare_bytes += active.charged_bytes
+        self._charge(active, 0)
         for waiter in active.group.waiters():
             _resolve(waiter, Reply(ErrorCode.not_coordinator))
 
@@ -166,14 +194,43 @@ class GroupCoordinator:
     def _schedule(self, group: _Group) -> None:
         """Register a group as active, account for its memory and set its timer."""
         active = self._active.setdefault(group.name, _Active(group))
-        self._spare_bytes += active.charged_bytes - group.size_bytes
-        active.charged_bytes = group.size_bytes
+        self._charge(active, group.size_bytes)
         if active.timer is not None:
             active.timer.cancel()
         deadline_s = group.next_deadline_s
         # Timers have millisecond resolution and must not fire early.
         delay_s = GROUP_IDLE_S if deadline_s == inf else deadline_s - self._loop.time() + 0.002
         active.timer = self._loop.call_later(delay_s, self._on_timer, group)
+
+    def _charge(self, active: _Active, size_bytes: int) -> None:
+        """Replace a group's part of the memory use of the node and of its owner."""
+        self._spare_bytes += active.charged_bytes - size_bytes
+        self._bytes_by_owner[active.charged_owner] -= active.charged_bytes
+        if not self._bytes_by_owner[active.charged_owner]:
+            del self._bytes_by_owner[active.charged_owner]
+        active.charged_bytes, active.charged_owner = size_bytes, active.group.owner
+        if size_bytes:
+            self._bytes_by_owner[active.charged_owner] += size_bytes
+
+    def _spare_bytes_of(self, owner: str) -> int:
+        """Return the memory that an owner's groups may add. No single owner can use it all up."""
+        share_bytes = GROUPS_RESERVE_SHARE_BYTES - self._bytes_by_owner[owner] if owner else inf
+        unreserved_bytes = self._spare_bytes - GROUPS_RESERVE_BYTES
+        return int(min(self._spare_bytes, max(unreserved_bytes, share_bytes)))
+
+    def _remove_revoked_members(self, name: str) -> None:
+        """Remove the members whose credential is gone. They cannot leave by themselves."""
+        rules, current = self._node.authenticator, self.snapshot(name)
+        if rules is None or current is None:
+            return
+        for member in current.members:
+            if member.user and rules.is_revoked(member.user):
+                # If this fails, the group is reloaded here or elsewhere and checked again.
+                with suppress(Rejected, SprawlError):
+                    self.leave(name, Identity(member.member_id))
+                    fields = {"user": member.user, "node": self._node.view.node_id, "group": name}
+                    details = {"member_id": member.member_id, "reason": "revoked"}
+                    audit.record("remove_group_member", "ok", fields | details)
 
     def _on_timer(self, group: _Group) -> None:
         try:

@@ -4,6 +4,7 @@ import asyncio
 from contextlib import suppress
 from typing import Final
 
+from sprawl.broker.pacing import paced
 from sprawl.delivery.groups import slot_of_group
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.brokers import Broker
@@ -22,7 +23,9 @@ async def find_coordinator(call: Call) -> Fields:
     await call.brokers.refresh()
     if hasattr(call.request, "key"):
         return await _result(call, call.request.key)
-    return {"coordinators": [await _result(call, key) for key in call.request.coordinator_keys]}
+    keys = call.request.coordinator_keys
+    found = {key: await _result(call, key) async for key in paced(dict.fromkeys(keys))}
+    return {"coordinators": [found[key] for key in keys]}
 
 
 async def _result(call: Call, key: str) -> Fields:

@@ -4,6 +4,8 @@ import time
 from contextlib import suppress
 from typing import Any, Final
 
+from sprawl.broker.group_access import next_owner
+from sprawl.broker.pacing import paced
 from sprawl.broker.topic_name import check_topic_name
 from sprawl.delivery.consumer_protocol import CONSUMER, subscribed_topics
 from sprawl.delivery.memberships import Member
@@ -14,7 +16,13 @@ from sprawl.kafka.groups.access import group_outcome, prepare_write, require_usa
 from sprawl.kafka.groups.coordinator import GroupCoordinator
 from sprawl.kafka.groups.state_machine import Identity, Join, Reply
 from sprawl.kafka.rejection import Rejected
-from sprawl.limits import GROUP_MEMBER_BYTES_MAX, GROUP_NAME_LENGTH_MAX, KAFKA_HEARTBEAT_LEASE_S
+from sprawl.limits import (
+    GROUP_MEMBER_BYTES_MAX,
+    GROUP_NAME_LENGTH_MAX,
+    GROUP_PROTOCOLS_MAX,
+    KAFKA_HEARTBEAT_LEASE_S,
+    SUBSCRIPTION_TOPICS_MAX,
+)
 from sprawl.security import rights
 
 _REQUIRES_ID_VERSION: Final = 4
@@ -27,13 +35,18 @@ async def join_group(coordinator: GroupCoordinator, call: Call) -> Fields:
 
     async def join() -> Fields:
         await prepare_write(coordinator, call, request.group_id)
+        member = _member(call)
+        require_usable(coordinator, call, request.group_id, member.topics)
         wanted = Join(
-            _member(call),
+            member,
             request.protocol_type,
             requires_id=call.version >= _REQUIRES_ID_VERSION,
             can_skip_assignment=call.version >= _SKIP_ASSIGNMENT_VERSION,
         )
-        return _reply_fields(await coordinator.join(request.group_id, wanted))
+        reply = await coordinator.join(request.group_id, wanted, _owner(call))
+        if reply.member_id:
+            call.login.group_member = request.group_id, reply.member_id
+        return _reply_fields(reply)
 
     fields = _reply_fields(Reply()) | await group_outcome(call, join())
     return fields | {"member_id": fields["member_id"] or request.member_id}
@@ -64,9 +77,13 @@ async def heartbeat(coordinator: GroupCoordinator, call: Call) -> Fields:
     async def renew() -> None:
         require_usable(coordinator, call, request.group_id)
         since_s = time.monotonic() - KAFKA_HEARTBEAT_LEASE_S
+        call.login.group_member = request.group_id, request.member_id
+        identity = identity_of(request, request.generation_id)
         try:
             # Renew first, so that a slow confirmation does not expire the session.
-            coordinator.heartbeat(request.group_id, identity_of(request, request.generation_id))
+            coordinator.heartbeat(request.group_id, identity)
+            if call.user and not call.node.groups.memberships.stored(request.group_id).owner:
+                coordinator.set_owner(request.group_id, _owner(call))
         finally:
             await coordinator.require_current(request.group_id, since_s)
 
@@ -78,25 +95,29 @@ async def leave_group(coordinator: GroupCoordinator, call: Call) -> Fields:
     request, name = call.request, call.request.group_id
 
     async def leave(identity: Identity) -> None:
-        require_usable(coordinator, call, name)
-        coordinator.leave(name, identity)
-        if identity.member_id:
+        coordinator.require_serving(name)
+        member = coordinator.leave(name, identity)
+        if member is None or _is_own_member(call, member):
             await coordinator.wait_durable()
-        else:
-            details = {"instance_id": identity.instance_id}
-            await wait_and_audit(coordinator, call, "remove_group_member", name, details)
+            return
+        details = {"member_id": member.member_id, "client_id": member.client_id}
+        if member.instance_id is not None:
+            details["instance_id"] = member.instance_id
+        await wait_and_audit(coordinator, call, "remove_group_member", name, details)
 
-    async def leave_all() -> Fields:
+    async def leave_all() -> Fields | None:
         require_usable(coordinator, call, name)
+        if not hasattr(request, "members"):
+            await leave(identity_of(request))
+            return None
         members = [
             {"member_id": one.member_id, "group_instance_id": one.group_instance_id}
             | await group_outcome(call, leave(identity_of(one)))
-            for one in request.members
+            async for one in paced(request.members)
         ]
         return {"members": members}
 
-    is_batch = hasattr(request, "members")
-    return await group_outcome(call, leave_all() if is_batch else leave(identity_of(request)))
+    return await group_outcome(call, leave_all())
 
 
 def identity_of(request: Any, generation: int = -1) -> Identity:
@@ -105,15 +126,28 @@ def identity_of(request: Any, generation: int = -1) -> Identity:
     return Identity(request.member_id, instance_id, generation)
 
 
+def _owner(call: Call) -> str:
+    node = call.node
+    return next_owner(call.principal, node.authenticator, node.groups, call.request.group_id)
+
+
+def _is_own_member(call: Call, member: Member) -> bool:
+    """Return True if a member is leaving by itself, rather than being removed by another client."""
+    is_same_connection = call.login.group_member == (call.request.group_id, member.member_id)
+    return is_same_connection and member.user in ("", call.user)
+
+
 def _member(call: Call) -> Member:
     request = call.request
     protocols = {one.name: one.metadata for one in request.protocols}
     if sum(map(len, protocols.values())) > GROUP_MEMBER_BYTES_MAX:
         raise Rejected(ErrorCode.message_too_large)
-    if len(request.protocol_type) > GROUP_NAME_LENGTH_MAX:
+    if len(request.protocol_type) > GROUP_NAME_LENGTH_MAX or len(protocols) > GROUP_PROTOCOLS_MAX:
         raise Rejected(ErrorCode.inconsistent_group_protocol)
     subscriptions = protocols.values() if request.protocol_type == CONSUMER else ()
     topics = {topic for metadata in subscriptions for topic in subscribed_topics(metadata)}
+    if len(topics) > SUBSCRIPTION_TOPICS_MAX:
+        raise Rejected(ErrorCode.policy_violation)
     rebalance_timeout = getattr(request, "rebalance_timeout", request.session_timeout)
     return Member(
         member_id=request.member_id,
@@ -125,6 +159,7 @@ def _member(call: Call) -> Member:
         protocols=protocols,
         # Metadata and Fetch reject the others. Recording them would lock members out of the group.
         topics=frozenset(topic for topic in topics if _is_readable(call, topic)),
+        user=call.user,
     )
 
 

@@ -6,6 +6,7 @@ from functools import partial
 from typing import Any
 
 from sprawl.broker.group_offsets import reset_offset
+from sprawl.broker.pacing import paced
 from sprawl.broker.subscription_access import require_manage
 from sprawl.delivery.consumer_protocol import CONSUMER
 from sprawl.delivery.groups import Committed, group_not_found, subscription_of
@@ -13,6 +14,7 @@ from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.groups.access import (
     group_outcome,
+    may_use,
     prepare_write,
     require_usable,
     require_visible,
@@ -38,9 +40,13 @@ async def offset_commit(coordinator: GroupCoordinator, call: Call) -> Fields:
         coordinator.check_commit(name, identity)
         errors.update(_partition_errors(call))
         commits = _valid_commits(request.topics, errors)
+        require_usable(coordinator, call, name, commits)
+        call.node.groups.check_new_topics(name, commits)
         changes = ""
         if identity.generation < 0:
-            changes = _describe_changes(call.node.groups.offsets_of(name), commits)
+            # A seek moves the shared subscription even if the stored offset stays the same.
+            seeks = subscription_of(name) in call.node.delivery
+            changes = _describe_changes({} if seeks else call.node.groups.offsets_of(name), commits)
             await _seek_shared_subscription(call, name, commits)
             # A member may have joined during the seek.
             coordinator.require_serving(name)
@@ -61,7 +67,7 @@ async def offset_fetch(coordinator: GroupCoordinator, call: Call) -> Fields:
     fetch = partial(_fetch_group, coordinator, call, time.monotonic())
     if hasattr(call.request, "groups"):
         wanted = {one.group_id: one for one in call.request.groups}
-        return {"groups": [await fetch(one) for one in wanted.values()]}
+        return {"groups": [await fetch(one) async for one in paced(wanted.values())]}
     return await fetch(call.request)
 
 
@@ -139,7 +145,7 @@ async def _seek_shared_subscription(call: Call, name: str, commits: _Commits) ->
     if subscription_of(name) in node.delivery:
         require_manage(call.principal, node.delivery, subscription_of(name))
         for topic, offsets in commits.items():
-            for partition, (offset, _) in offsets.items():
+            async for partition, (offset, _) in paced(offsets.items()):
                 place = name, topic, partition
                 await reset_offset(node.delivery, node.groups, place, offset)
 
@@ -164,11 +170,12 @@ async def _fetch_group(
 
     async def read() -> None:
         await coordinator.require_current(request.group_id, received_s)
-        require_visible(coordinator, call, request.group_id)
+        if not may_use(call, request.group_id):
+            require_visible(coordinator, call, request.group_id)
         found = call.node.groups.offsets_of(request.group_id)
         # A commit that is still in flight could be lost in a failover.
         await coordinator.wait_durable()
-        stored.update(found)
+        stored.update({one: found[one] for one in rights.visible_topics(call.principal, found)})
 
     result = await group_outcome(call, read())
     wanted = {topic: set(stored[topic]) for topic in stored} if request.topics is None else {}

@@ -80,6 +80,7 @@ class ClassicGroup(Generic[Waiter]):
     def __init__(self, stored: Membership, now_s: float, new_id: Callable[[], str]) -> None:
         self.name: Final = stored.name
         self.state = stored.state
+        self.owner = stored.owner
         self.replies: Final[list[tuple[Waiter, Reply]]] = []
         self.is_dirty = False
         self._new_id: Final = new_id
@@ -121,6 +122,7 @@ class ClassicGroup(Generic[Waiter]):
             self._protocol,
             self._leader_id,
             tuple(session.member for session in self._sessions.values()),
+            self.owner,
         )
 
     def join(self, request: Join, waiter: Waiter, now_s: float, spare_bytes: float = inf) -> None:
@@ -197,11 +199,19 @@ class ClassicGroup(Generic[Waiter]):
         if self.state == "CompletingRebalance":
             raise Rejected(ErrorCode.rebalance_in_progress)
 
-    def leave(self, identity: Identity, now_s: float) -> None:
-        """Remove a member. An administrator may name only its instance id."""
+    def leave(self, identity: Identity, now_s: float) -> Member | None:
+        """Remove and return a member, or None for an unused id. The instance id alone suffices."""
         member_id = identity.member_id or self._instances.get(identity.instance_id or "", "")
-        if self._issued.pop(member_id, None) is None:
-            self._evict([self._session(member_id, identity.instance_id)], now_s)
+        if self._issued.pop(member_id, None) is not None:
+            return None
+        session = self._session(member_id, identity.instance_id)
+        self._evict([session], now_s)
+        return session.member
+
+    def set_owner(self, owner: str) -> None:
+        """Record the name of the credential that the group belongs to."""
+        self.is_dirty |= owner != self.owner
+        self.owner = owner
 
     def expire(self, now_s: float) -> None:
         """Remove the members that have timed out, and end a join phase that is due."""
@@ -261,6 +271,11 @@ class ClassicGroup(Generic[Waiter]):
         is_new = known is None and not member.member_id
         if is_new and len(self._sessions) + len(self._issued) >= limits.GROUP_MEMBERS_MAX:
             raise Rejected(ErrorCode.group_max_size_reached)
+        if known is None or member.topics != known.topics:
+            others = (one.member for one in self._sessions.values() if one.member is not known)
+            topics = member.topics.union(*(other.topics for other in others))
+            if len(topics) > limits.SUBSCRIPTION_TOPICS_MAX:
+                raise Rejected(ErrorCode.policy_violation)
         freed = 0 if known is None else _size_bytes(known) - len(known.assignment)
         self._check_growth(_size_bytes(member) - freed, spare_bytes)
 

@@ -3,6 +3,7 @@
 import httpx
 import pytest
 
+from sprawl.delivery.groups import subscription_of
 from tests.cluster.access.conftest import Secured
 from tests.cluster.conftest import until
 
@@ -23,7 +24,7 @@ def changes(name):
 
 @pytest.mark.parametrize(("creator", "manager"), [("admin", "owner"), ("app", "app")])
 def test_another_reader_may_consume_a_subscription_but_not_change_it(secured, creator, manager):
-    name = f"team-of-{creator}"
+    name = f"team-of-{creator}" if manager == "owner" else f"jobs-of-{creator}"
     assert secured.subscribe(creator, name, "orders.eu").status_code == 201
     for node in secured.nodes:
         for method, path, body in changes(name):
@@ -32,6 +33,23 @@ def test_another_reader_may_consume_a_subscription_but_not_change_it(secured, cr
     assert secured.ok("consumer", "POST", f"{SUB}{name}:pull", json={"wait_s": 30})["messages"]
     for method, path, body in changes(name):
         secured.ok(manager, method, path, json=body)
+
+
+@pytest.mark.parametrize(("role", "topic"), [("consumer", "orders.eu"), ("outsider", "other.a")])
+def test_granted_and_internal_names_cannot_be_taken(secured, role, topic):
+    shared = subscription_of("team-new")
+    for path, body in (
+        *((SUB + name, {"topics": [topic]}) for name in ("team-new", shared)),
+        *(("/subscribe", {"topic": topic, "id": name}) for name in ("team-new", shared)),
+        ("/subscribe", {"topic": topic, "id": "~redrive." + "0" * 19}),
+        ("/subscribe", {"topic": topic, "group_id": "team-new"}),
+        ("/consumer-groups/team-new", {"topic": topic}),
+        (f"/offsets/{topic}/team-new", {"offset": 0}),
+    ):
+        method = "POST" if path == "/subscribe" else "PUT"
+        assert secured.call(role, method, path, json=body).status_code == 403, (path, body)
+    assert secured.subscribe("owner", "team-new", "orders.eu").status_code == 201
+    secured.ok("owner", "DELETE", SUB + "team-new")
 
 
 def test_only_an_admin_changes_a_retention_hold(secured):

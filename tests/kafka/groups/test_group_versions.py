@@ -5,12 +5,26 @@ from datetime import timedelta
 import pytest
 
 from sprawl.kafka.errors import ErrorCode
+from tests.kafka.groups.client import (
+    COMMIT,
+    CREATE_PARTITIONS,
+    CREATE_TOPICS,
+    DELETE_GROUPS,
+    DELETE_OFFSETS,
+    DELETE_TOPICS,
+    DESCRIBE,
+    DESCRIBE_CONFIGS,
+    FETCH,
+    FIND,
+    HEARTBEAT,
+    JOIN,
+    LEAVE,
+    LIST,
+    SYNC,
+    Client,
+)
 from tests.kafka.groups.deployment import deploy, eventually, unique
-from tests.kafka.wire import Wire
 
-COMMIT, FETCH, FIND, JOIN, HEARTBEAT, LEAVE, SYNC, DESCRIBE, LIST = range(8, 17)
-API_VERSIONS, CREATE_TOPICS, DELETE_TOPICS, DESCRIBE_CONFIGS = 18, 19, 20, 32
-CREATE_PARTITIONS, DELETE_GROUPS, DELETE_OFFSETS = 37, 42, 47
 VERSIONS = range(10)
 
 
@@ -18,33 +32,6 @@ VERSIONS = range(10)
 def memory_node(tmp_path_factory):
     with deploy(tmp_path_factory.mktemp("versions"), 1, storageType="memory") as deployment:
         yield deployment
-
-
-class Client(Wire):
-    """Uses the advertised version of each API that is nearest to ``version``."""
-
-    def __init__(self, sprawl, version, **fields):
-        super().__init__(sprawl.nodes[0].settings["kafkaPort"])
-        apis = self.call(API_VERSIONS, 0, {}).api_keys
-        self.versions = {a.api_key: max(a.min_version, min(version, a.max_version)) for a in apis}
-        self.fields = {
-            "group_id": unique("g"),
-            "protocol_type": "custom",
-            "protocols": [{"name": "p", "metadata": b"opaque"}],
-            "session_timeout": timedelta(seconds=60),
-            "rebalance_timeout": timedelta(seconds=60),
-            **fields,
-        }
-
-    def ask(self, key, /, **fields):
-        return self.call(key, self.versions[key], self.fields | fields)
-
-    def start_join(self):
-        if self.versions[JOIN] >= 4 and "group_instance_id" not in self.fields:
-            response = self.ask(JOIN)
-            assert response.error_code == ErrorCode.member_id_required
-            self.fields["member_id"] = response.member_id
-        return self.send(JOIN, self.versions[JOIN], self.fields)
 
 
 def test_group_lifecycle_in_every_version(memory_node):

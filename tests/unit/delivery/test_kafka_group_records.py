@@ -72,7 +72,7 @@ def test_all_records_move_with_the_slot_and_are_deleted_with_the_group():
     "data", [b"", b"\0\0\xff\xff\xff\xff", b"\0\0\0\0\0\1\0\5ab", b"\0\0\0\0\0\1\0\1\xff"]
 )
 def test_unknown_consumer_formats_yield_nothing(data):
-    assert subscribed_topics(data) == assigned_partitions(data) == []
+    assert subscribed_topics(data) == assigned_partitions(data, {"ab": 1}) == []
 
 
 async def test_groups_with_the_least_lag_share_a_metric_label():

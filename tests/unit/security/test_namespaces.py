@@ -2,7 +2,7 @@
 
 import pytest
 
-from sprawl.security.namespaces import reserves
+from sprawl.security.namespaces import ReservedNames, reserves
 
 
 @pytest.mark.parametrize(
@@ -24,3 +24,9 @@ from sprawl.security.namespaces import reserves
 )
 def test_reserves(pattern, topic, expected):
     assert reserves(pattern, topic) is expected
+
+
+def test_only_specific_patterns_reserve_names():
+    reserved = ReservedNames(["*", "{sub}-*", "team-*", "*.audit", "user-{sub}", "exact"])
+    assert all(name in reserved for name in ("team-", "team-a", "x.audit", "user-ann", "exact"))
+    assert not any(name in reserved for name in ("", "team", "ann-a", "exactly", "x.audits"))

@@ -1,0 +1,143 @@
+"""The access rules of consumer groups. The checks run on the group's coordinator.
+
+A group's topics decide who may use it. A group without topics, such as Kafka Connect's, is limited
+to its owner and to the credentials that were granted its name. Offsets in deleted topics do not
+count as topics of the group.
+"""
+
+from collections.abc import Callable, Collection, Iterable
+
+from sprawl.delivery.consumer_protocol import CONSUMER
+from sprawl.delivery.groups import Groups
+from sprawl.security import rights
+from sprawl.security.authenticator import RuleAuthenticator
+from sprawl.security.principal import Principal
+
+
+def may_describe_group(principal: Principal | None, groups: Groups, name: str) -> bool:
+    """Return True if the caller may see the group, which includes seeing all of its topics."""
+    if principal is None or principal.admin:
+        return True
+
+    def may_see(*topics: str) -> bool:
+        return rights.may_describe_subscription(principal, name, topics)
+
+    if not may_see():
+        return False
+    is_covered = _covers_topics(groups, name, may_see)
+    if is_covered is None:
+        return _is_owner_or_grantee(principal, groups, name) or may_see(">")
+    return is_covered
+
+
+def require_describe_group(principal: Principal | None, groups: Groups, name: str) -> None:
+    """Raise NotAllowed unless the caller may see the group, or the name is unused."""
+    if may_describe_group(principal, groups, name):
+        return
+    if not (rights.may_describe_subscription(principal, name, ()) and _is_unused(groups, name)):
+        raise rights.forbidden(principal, f"see consumer group {name[:256]!r}")
+
+
+def may_use_group(
+    principal: Principal | None,
+    rules: RuleAuthenticator | None,
+    groups: Groups,
+    name: str,
+    topics: Iterable[str] = (),
+) -> bool:
+    """Return True if the caller may use the group, and add ``topics`` to it."""
+    if principal is None or principal.admin:
+        return True
+    if not rights.may_consume(principal, name, ()):
+        return False
+    is_covered = _covers_topics(groups, name, lambda topic: rights.may_read(principal, topic))
+    owner = groups.memberships.stored(name).owner
+    if rules is not None and rules.is_granted_to_others(principal, name):
+        # The caller may have used the group since before the name was granted. A further topic
+        # could lock the grantee out.
+        is_unchanged = groups.all_topics(name).issuperset(topics)
+        return bool(is_covered) and owner in ("", principal.name) and is_unchanged
+    if is_covered is None:
+        # A group that formed without authentication gets its owner with the next heartbeat.
+        return (
+            not owner or _is_owner_or_grantee(principal, groups, name) or _is_unused(groups, name)
+        )
+    return is_covered
+
+
+def require_group(
+    principal: Principal | None,
+    rules: RuleAuthenticator | None,
+    groups: Groups,
+    name: str,
+    topics: Collection[str] = (),
+) -> None:
+    """Raise NotAllowed unless the caller may use the group, and add ``topics`` to it.
+
+    Without ``topics``, a missing group passes, so that the operation can report that it is missing.
+    """
+    if not topics and not groups.exists(name) and rights.may_consume(principal, name, ()):
+        return
+    if not may_use_group(principal, rules, groups, name, topics):
+        raise rights.forbidden(principal, f"use consumer group {name[:256]!r}")
+
+
+def may_participate(
+    principal: Principal | None,
+    rules: RuleAuthenticator | None,
+    groups: Groups,
+    name: str,
+    topics: Iterable[str] = (),
+) -> bool:
+    """Like ``may_use_group``, for the Kafka APIs, which check each topic of a request separately.
+
+    The owner keeps its group if it loses the right to a topic, or another member adds one.
+    """
+    is_owner = (
+        principal is not None
+        and groups.memberships.stored(name).owner == principal.name
+        and rights.may_consume(principal, name, ())
+        and not (rules is not None and rules.is_granted_to_others(principal, name))
+    )
+    return is_owner or may_use_group(principal, rules, groups, name, topics)
+
+
+def next_owner(
+    principal: Principal | None, rules: RuleAuthenticator | None, groups: Groups, name: str
+) -> str:
+    """Return the owner that the group has once the caller is a member."""
+    owner = groups.memberships.stored(name).owner
+    if principal is None or owner == principal.name:
+        return owner
+    if rules is not None and rules.is_granted_to_others(principal, name):
+        return owner
+    return principal.name if not owner or _is_unused(groups, name) else owner
+
+
+def _covers_topics(groups: Groups, name: str, is_allowed: Callable[[str], bool]) -> bool | None:
+    """Return whether all topics of the group are allowed, or None if it has no topics."""
+    listed, is_covered = groups.listed_topics(name), None
+    for topic in listed | groups.committed_topics(name):
+        if is_allowed(topic):
+            is_covered = True
+        elif topic in listed or groups.offsets_in(name, topic):
+            return False
+    return is_covered
+
+
+def _is_owner_or_grantee(principal: Principal, groups: Groups, name: str) -> bool:
+    owner = groups.memberships.stored(name).owner
+    return owner == principal.name or rights.is_granted_name(principal, name)
+
+
+def _is_unused(groups: Groups, name: str) -> bool:
+    """Return True if the group has no state to protect.
+
+    A group of another protocol keeps its name while its members restart.
+    """
+    return (
+        groups.memberships.stored(name).protocol_type in ("", CONSUMER)
+        and not groups.memberships.members_count(name)
+        and groups.definition(name) is None
+        and not any(groups.offsets_in(name, topic) for topic in groups.committed_topics(name))
+    )

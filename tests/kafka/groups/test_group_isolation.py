@@ -1,0 +1,255 @@
+"""One credential cannot see, block or slow down another team's consumer groups."""
+
+import re
+import struct
+
+import pytest
+
+from sprawl import limits
+from sprawl.kafka.errors import ErrorCode
+from sprawl.security.auth_file import create_token, revoke_token
+from sprawl.security.principal import Principal
+from tests.kafka.groups import client as api
+from tests.kafka.groups.deployment import deploy, eventually, unique
+from tests.kafka.wire import LIST_OFFSETS
+
+ORDERS = ("orders.*",)
+PRINCIPALS = (
+    Principal("root", admin=True),
+    Principal("app", read=ORDERS, publish=ORDERS),
+    Principal("wide", read=("orders.*", "secret.*")),
+    Principal("any-name", read=("other.*",), subscriptions=("*",)),
+    Principal("team", read=ORDERS, subscriptions=("team-*",)),
+    Principal("leaver", read=ORDERS),
+)
+DENIED = ErrorCode.group_authorization_failed
+
+
+@pytest.fixture(scope="module", params=[1, pytest.param(4, marks=pytest.mark.long)])
+def shared(request, tmp_path_factory):
+    folder = tmp_path_factory.mktemp("isolation")
+    auth = folder / "auth"
+    tokens = {one.name: create_token(auth, one) for one in PRINCIPALS}
+    (secret := folder / "secret").touch(0o600)
+    secret.write_text("s" * 32)
+    with deploy(folder, request.param, authFile=auth, clusterSecretFile=secret) as sprawl:
+        sprawl.auth, sprawl.tokens = auth, tokens
+        sprawl.http.headers.update(bearer(sprawl, "root"))
+        for topic in ("orders.eu", "secret.pay"):
+            create(sprawl, topic)
+        # The first group moves all groups to the leaders of their own slots.
+        sprawl.call("PUT", "/offsets/orders.eu/first", json={"offset": 0}).raise_for_status()
+        yield sprawl
+
+
+@pytest.fixture
+def sprawl(shared):
+    with shared.clients:
+        yield shared
+
+
+def bearer(sprawl, user):
+    return {"Authorization": f"Bearer {sprawl.tokens[user]}"}
+
+
+def create(sprawl, topic):
+    sprawl.call("PUT", f"/v1/topics/{topic}", json={}).raise_for_status()
+    await_listing(sprawl, topic, is_listed=True)
+
+
+def await_listing(sprawl, topic, *, is_listed):
+    def is_current(node):
+        names = [one["name"] for one in sprawl.get("/v1/topics", node)["topics"]]
+        return (topic in names) == is_listed
+
+    eventually(lambda: all(map(is_current, sprawl.nodes)))
+
+
+def connect(sprawl, user, group, **fields):
+    """Log in at the group's coordinator."""
+
+    def attempt():
+        for node in sprawl.nodes:
+            client = sprawl.clients.enter_context(
+                api.Client(sprawl, 9, node, group_id=group, **fields)
+            )
+            assert not client.login(sprawl.tokens[user]).error_code
+            if client.ask(api.HEARTBEAT).error_code != ErrorCode.not_coordinator:
+                return client
+        return None
+
+    return eventually(attempt)
+
+
+def string(text):
+    return struct.pack(">H", len(text)) + text.encode()
+
+
+def consumer(*topics):
+    metadata = struct.pack(">HI", 0, len(topics)) + b"".join(map(string, topics))
+    return {"protocol_type": "consumer", "protocols": [{"name": "range", "metadata": metadata}]}
+
+
+def join(client, assignment=b""):
+    joined = client.receive(*client.start_join())
+    assert not joined.error_code
+    me, generation = {"member_id": joined.member_id}, joined.generation_id
+    client.fields |= me | {"generation_id": generation, "generation_id_or_member_epoch": generation}
+    assert not client.ask(api.SYNC, assignments=[me | {"assignment": assignment}]).error_code
+    return me
+
+
+def commit(client, topic):
+    topics = [{"name": topic, "partitions": [{"committed_offset": 0}]}]
+    fields = {"generation_id_or_member_epoch": -1} | client.fields | {"topics": topics}
+    return client.ask(api.COMMIT, **fields).topics[0].partitions[0].error_code
+
+
+def fetched_topics(client):
+    wanted = [{"group_id": client.fields["group_id"], "topics": None}]
+    (group,) = client.ask(api.FETCH, groups=wanted).groups
+    assert not group.error_code
+    return [topic.name for topic in group.topics]
+
+
+def listed(client):
+    return [one.group_id for one in client.ask(api.LIST).groups]
+
+
+def audited(sprawl, pattern):
+    return any(re.search(pattern, node.log) for node in sprawl.nodes)
+
+
+@pytest.mark.parametrize("user", ["wide", "any-name"])
+def test_a_group_without_topics_belongs_to_its_owner(sprawl, user):
+    name = unique("connect-")
+    worker, other = connect(sprawl, "app", name), connect(sprawl, user, name)
+    me, path = join(worker), f"/v1/consumer-groups/{name}"
+    for _ in ("with a member", "empty"):
+        assert name in listed(worker)
+        assert name not in listed(other)
+        assert other.ask(api.DESCRIBE, groups=[name]).groups[0].error_code == DENIED
+        assert other.ask(api.JOIN).error_code == DENIED
+        assert other.ask(api.LEAVE, members=[me]).error_code == DENIED
+        assert commit(other, "secret.pay") == DENIED
+        for method in ("GET", "DELETE"):
+            assert sprawl.call(method, path, headers=bearer(sprawl, user)).status_code == 403
+        assert not worker.ask(api.LEAVE, members=[me]).error_code
+    assert sprawl.call("DELETE", path, headers=bearer(sprawl, "app")).status_code == 204
+
+
+def test_a_granted_name_cannot_be_taken(sprawl):
+    name = unique("team-")
+    for user in ("wide", "any-name"):
+        other = connect(sprawl, user, name, **consumer("secret.pay"))
+        assert other.ask(api.JOIN).error_code == commit(other, "secret.pay") == DENIED
+    assert not commit(connect(sprawl, "team", name), "orders.eu")
+    assert commit(connect(sprawl, "wide", name), "secret.pay") == DENIED
+    join(connect(sprawl, "team", name, **consumer("orders.eu")))
+
+
+def test_another_readers_topic_does_not_lock_the_owner_out(sprawl):
+    name = unique("g")
+    owner = connect(sprawl, "app", name, **consumer("orders.eu"))
+    me = join(owner)
+    assert not commit(owner, "orders.eu")
+    owner.ask(api.LEAVE, members=[me])
+    assert not commit(connect(sprawl, "wide", name), "secret.pay")
+    join(connect(sprawl, "app", name, **consumer("orders.eu")))
+    assert fetched_topics(owner) == ["orders.eu"]
+
+
+def test_an_offset_in_a_deleted_topic_does_not_lock_the_group(sprawl):
+    name, topic = unique("g"), unique("secret.t")
+    create(sprawl, topic)
+    assert not commit(connect(sprawl, "wide", name), topic)
+    client = connect(sprawl, "app", name)
+    assert commit(client, "orders.eu") == DENIED
+    sprawl.call("DELETE", f"/v1/topics/{topic}").raise_for_status()
+    eventually(lambda: not commit(client, "orders.eu"))
+    assert fetched_topics(client) == ["orders.eu"]
+    assert not client.ask(api.DELETE_GROUPS, groups_names=[name]).results[0].error_code
+
+
+def test_partitions_that_do_not_exist_are_not_reported(sprawl):
+    name, count = unique("g"), 260_000
+    numbers = struct.pack(f">{count + 1}I", count, *range(count))
+    client = connect(sprawl, "leaver", name, **consumer("orders.eu"))
+    client.fields["session_timeout"] *= 30
+    join(client, struct.pack(">HI", 0, 1) + string("orders.eu") + numbers)
+    group = sprawl.group(name)
+    assert [one["partition"] for one in group["partitions"]] == [0]
+    assert group["members"][0]["partitions_count"] == 1
+    revoke_token(sprawl.auth, "leaver")
+    eventually(lambda: sprawl.group(name)["state"] == "empty")
+    eventually(lambda: audited(sprawl, f"remove_group_member .*group={name} .*reason=revoked"))
+    assert sprawl.call("DELETE", f"/v1/consumer-groups/{name}").status_code == 204
+
+
+def test_a_forced_deletion_removes_the_members(sprawl):
+    name = unique("g")
+    join(client := connect(sprawl, "app", name))
+    assert sprawl.call("DELETE", f"/v1/consumer-groups/{name}").status_code == 409
+    assert sprawl.call("DELETE", f"/v1/consumer-groups/{name}?force=true").status_code == 204
+    assert client.ask(api.HEARTBEAT).error_code == ErrorCode.unknown_member_id
+
+
+def test_an_eviction_is_audited_but_leaving_is_not(sprawl):
+    left, evicted = unique("g"), unique("g")
+    client = connect(sprawl, "app", left)
+    assert not client.ask(api.LEAVE, members=[join(client)]).members[0].error_code
+    member = join(connect(sprawl, "app", evicted))
+    connect(sprawl, "app", evicted).ask(api.LEAVE, members=[member])
+    record = f"remove_group_member outcome=ok user=app .*group={evicted} .*{member['member_id']}"
+    eventually(lambda: audited(sprawl, record))
+    assert not audited(sprawl, f"remove_group_member .*group={left}")
+
+
+def test_an_automatically_created_topic_is_audited_with_its_user(sprawl):
+    topic = unique("orders.t")
+    client = connect(sprawl, "app", "unused")
+    eventually(lambda: client.metadata(topic, allow_auto_topic_creation=True).topics[0].partitions)
+    eventually(lambda: audited(sprawl, f"put_topic outcome=ok user=app .*{topic}"))
+
+
+def test_members_cannot_exceed_the_topic_and_protocol_limits(sprawl):
+    name = unique("g")
+    topics = [f"orders.{number}" for number in range(limits.SUBSCRIPTION_TOPICS_MAX + 1)]
+    client = connect(sprawl, "app", name, **consumer(*topics[1:]))
+    protocols = [{"name": str(number)} for number in range(limits.GROUP_PROTOCOLS_MAX + 1)]
+    assert client.ask(api.JOIN, **consumer(*topics)).error_code == ErrorCode.policy_violation
+    rejected = client.ask(api.JOIN, protocols=protocols)
+    assert rejected.error_code == ErrorCode.inconsistent_group_protocol
+    join(client)
+    second = connect(sprawl, "app", name, **consumer(topics[0]))
+    assert second.ask(api.JOIN).error_code == ErrorCode.policy_violation
+
+
+def test_repeated_items_are_not_served_repeatedly(sprawl):
+    client = connect(sprawl, "app", "unused")
+    topic = {"resource_type": 2, "resource_name": "orders.eu"}
+    keys = ["cleanup.policy", "retention.ms"]
+    resources = [topic | {"configuration_keys": [key]} for key in keys] * 500
+    resources.append({"resource_type": 4, "resource_name": "no-broker"})
+    described, broker = client.ask(api.DESCRIBE_CONFIGS, resources=resources).results
+    assert [one.name for one in described.configs] == keys
+    assert broker.error_code == ErrorCode.invalid_request
+    topics = [{"name": "orders.eu", "partitions": [{"timestamp": 1}] * 2}]
+    found = client.call(LIST_OFFSETS, 6, {"topics": topics}).topics[0].partitions
+    assert {one.error_code for one in found} == {ErrorCode.invalid_request}
+
+
+@pytest.mark.parametrize("depth", [limits.JSON_DEPTH_MAX, limits.JSON_DEPTH_MAX + 1, 253, 1_000])
+def test_nested_metadata_cannot_break_the_listing(sprawl, depth):
+    body = f'{{"topic":"orders.eu","metadata":{"[" * depth}{"]" * depth}}}'
+    response = sprawl.call("PUT", f"/consumer-groups/{unique('g')}", content=body)
+    assert response.status_code == (201 if depth == limits.JSON_DEPTH_MAX else 400)
+    assert "groups" in sprawl.get("/consumer-groups")
+
+
+def test_subscribe_cannot_grow_a_subscription_beyond_the_topic_limit(sprawl):
+    name = unique("s")
+    patterns = [f"p{number}.*" for number in range(limits.SUBSCRIPTION_TOPICS_MAX)]
+    sprawl.call("PUT", f"/v1/subscriptions/{name}", json={"topics": patterns}).raise_for_status()
+    response = sprawl.call("POST", "/subscribe", json={"id": name, "topic": "orders.eu"})
+    assert response.status_code == 400
