@@ -42,6 +42,11 @@ def curl() -> str | None:
     return _working("curl")
 
 
+def openssl() -> str | None:
+    """Path of the openssl command, which generates test certificates."""
+    return shutil.which("openssl")
+
+
 def nginx() -> str | None:
     """Path of nginx, which Debian installs outside an ordinary user's PATH."""
     return shutil.which("nginx") or shutil.which("/usr/sbin/nginx")
@@ -410,6 +415,7 @@ def slow_disk() -> str | None:
 FINDERS: dict[str, tuple[Callable[[], str | None], str]] = {
     "chromium": (chromium, "no working chromium on PATH (Debian: apt install chromium)"),
     "curl": (curl, "no curl on PATH (Debian: apt install curl)"),
+    "openssl": (openssl, "no openssl on PATH (Debian: apt install openssl)"),
     "nginx": (nginx, "no nginx (Debian: apt install nginx-light)"),
     "prometheus": (prometheus, "no prometheus on PATH (Debian: apt install prometheus)"),
     "promtool": (promtool, "no promtool on PATH (Debian: apt install prometheus)"),

@@ -16,7 +16,16 @@ from setuptools.command.sdist import sdist
 HERE = Path(__file__).resolve().parent
 IS_SDIST = (HERE / "PKG-INFO").exists()
 SOURCE = (HERE if IS_SDIST else HERE.parent.parent) / "sprawl"
-SHARED_FILES = ("__init__.py", "errors.py", "limits.py", "py.typed", "text.py", "units.py")
+SHARED_FILES = (
+    "__init__.py",
+    "errors.py",
+    "limits.py",
+    "pem.py",
+    "py.typed",
+    "text.py",
+    "tls.py",
+    "units.py",
+)
 PRIVATE_DIRECTORY = "_sprawl_client"
 
 

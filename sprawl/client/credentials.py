@@ -8,9 +8,10 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 
-from sprawl.client.pem import PemError, load_authorities, load_key_pair
 from sprawl.errors import InvalidRequest
+from sprawl.pem import PemError
 from sprawl.text import clean_path, clean_value
+from sprawl.tls import client_context
 
 FilePath = str | os.PathLike[str]
 
@@ -27,16 +28,9 @@ class Credentials:
     def tls_context(self) -> ssl.SSLContext:
         """Build a context that verifies the node. Raise ``InvalidRequest`` for an unusable file."""
         try:
-            if self.ca_file:
-                context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-                load_authorities(context, self.ca_file)
-            else:
-                context = ssl.create_default_context()
-            if self.cert_file:
-                load_key_pair(context, self.cert_file, self.key_file or self.cert_file)
+            return client_context(self.ca_file, self.cert_file, self.key_file)
         except PemError as error:
             raise _invalid(str(error)) from None
-        return context
 
     def reject_downgrade(self, urls: Sequence[str]) -> None:
         """Raise ``InvalidRequest`` if TLS is configured but a URL would expose the token."""

@@ -2,8 +2,8 @@
 
 import ssl
 
-from sprawl.client.pem import describe
 from sprawl.errors import ConnectionFailed
+from sprawl.pem import describe
 
 # OpenSSL's X509_V_ERR codes for a chain that does not lead to a trusted CA.
 _UNTRUSTED = frozenset({2, 7, 18, 19, 20, 21})

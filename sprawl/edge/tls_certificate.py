@@ -7,9 +7,11 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
 
-from sprawl.client.pem import PemError, load_authorities, load_key_pair
 from sprawl.clock import SECOND_NS, rfc3339
+from sprawl.pem import PemError
 from sprawl.security.certificates import Validity, read_validity
+from sprawl.security.handshake import allows_server_auth
+from sprawl.tls import server_context
 
 _log: Final = logging.getLogger("sprawl.edge")
 
@@ -38,25 +40,26 @@ class ServerCertificate:
         self.requires_client: Final = requires_client
         self._now_ns: Final = now_ns
         self._versions = self._file_versions()
-        self.context, self._validity = self._load()
+        self.context, self._validity, self._usage_problem = self._load()
 
     def reload(self) -> bool:
         """Load the files if they changed. On PemError, the previous context stays in use."""
         versions = self._file_versions()
         if versions == self._versions:
             return False
-        context, validity = self._load()
-        problem = self._validity_problem(validity)
-        if problem and not self._validity_problem(self._validity):
+        context, validity, usage_problem = self._load()
+        problem = usage_problem or self._validity_problem(validity)
+        if problem and not (self._usage_problem or self._validity_problem(self._validity)):
             raise PemError(problem)
-        self.context, self._validity, self._versions = context, validity, versions
+        self.context, self._validity, self._usage_problem = context, validity, usage_problem
+        self._versions = versions
         return True
 
     async def watch(self) -> None:
-        """Reload renewed files, and warn daily about expiry. Run until cancelled."""
+        """Reload renewed files, and warn daily about problems. Run until cancelled."""
         last_error, last_warning = "", ("", 0)
         while True:
-            warning = (self._expiry_warning(), self._now_ns() // _DAY_NS)
+            warning = (self._usage_problem or self._expiry_warning(), self._now_ns() // _DAY_NS)
             if warning[0] and warning != last_warning:
                 _log.warning("%s; replace the file, which needs no restart", warning[0])
             last_warning = warning
@@ -70,20 +73,20 @@ class ServerCertificate:
                     _log.error("keeping the previous TLS certificate: %s", error)
                 last_error = str(error)
 
-    def _load(self) -> tuple[ssl.SSLContext, Validity | None]:
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        context.minimum_version = ssl.TLSVersion.TLSv1_2
-        # Renegotiation would bypass the handshake limits.
-        context.options |= ssl.OP_NO_RENEGOTIATION
-        context.set_alpn_protocols(["http/1.1"])
-        chain = load_key_pair(context, self._cert_file, self._key_file)
-        if self._client_ca_file:
-            load_authorities(context, self._client_ca_file)
-            context.verify_mode = ssl.CERT_REQUIRED if self.requires_client else ssl.CERT_OPTIONAL
-            # A resumed session would skip the check of the client certificate's expiry.
-            context.options |= ssl.OP_NO_TICKET
-            context.num_tickets = 0
-        return context, read_validity(chain.encode())
+    def _load(self) -> tuple[ssl.SSLContext, Validity | None, str]:
+        """Return the context, its validity and, if it is not a server certificate, an error."""
+        context, chain = server_context(
+            self._cert_file,
+            self._key_file,
+            self._client_ca_file,
+            requires_client=self.requires_client,
+        )
+        problem = ""
+        if not allows_server_auth(context, chain):
+            problem = (
+                f"certificate {self._cert_file} does not allow serverAuth, so clients reject it"
+            )
+        return context, read_validity(chain.encode()), problem
 
     def _file_versions(self) -> list[tuple[int, int, int]]:
         paths = filter(None, (self._cert_file, self._key_file, self._client_ca_file))

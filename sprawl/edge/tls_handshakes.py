@@ -15,7 +15,6 @@ from typing import Final, cast
 import orjson
 
 from sprawl._hot.tls import TlsConnection
-from sprawl.client.pem import describe
 from sprawl.edge.caps import ConnectionCaps
 from sprawl.edge.handshake_queue import HandshakeQueue
 from sprawl.edge.tls_certificate import ServerCertificate, client_name
@@ -27,6 +26,7 @@ from sprawl.limits import (
     TLS_HANDSHAKES_MAX,
     TLS_HELLO_BYTES_MAX,
 )
+from sprawl.pem import describe
 
 _log: Final = logging.getLogger("sprawl.edge")
 

@@ -23,8 +23,8 @@ def load_certificate(settings: Settings, clock: Clock) -> "ServerCertificate | N
             "-corsOrigins=* cannot be combined with -tlsClientCA, because any website could use a "
             "browser's client certificate; list the origins"
         )
-    from sprawl.client.pem import PemError
     from sprawl.edge.tls_certificate import ServerCertificate
+    from sprawl.pem import PemError
 
     try:
         return ServerCertificate(

@@ -15,6 +15,7 @@ from aiohttp import web
 
 from sprawl.operator.node_api import origin, tls_options
 from sprawl.security.rules import hash_token
+from sprawl.tls import server_context
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,8 +40,9 @@ class _Proxy:
             return web.json_response({"detail": "the node does not respond"}, status=502)
 
     def server_context(self) -> ssl.SSLContext:
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        context.load_cert_chain(self.secrets / "server-tls.crt", self.secrets / "server-tls.key")
+        context, _ = server_context(
+            str(self.secrets / "server-tls.crt"), str(self.secrets / "server-tls.key")
+        )
         return context
 
     def reload_certificate(self, connection: ssl.SSLObject, *_: object) -> None:

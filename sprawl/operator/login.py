@@ -1,8 +1,4 @@
-"""Connect kopf and lightkube to the API server.
-
-Python 3.13 rejects certificates that lack certain extensions, such as those of older EKS clusters,
-which kubectl accepts. Only that check is disabled: the chain, dates and host name are verified.
-"""
+"""Connect kopf and lightkube to the API server, verifying its certificate as kubectl does."""
 
 import ssl
 from dataclasses import asdict
@@ -13,12 +9,12 @@ import kopf
 from lightkube import AsyncClient, ConfigError, KubeConfig
 from lightkube.config.client_adapter import verify_cluster
 
+from sprawl.tls import normalize_verification
+
 
 class _ConnectionInfo(kopf.ConnectionInfo):
     def as_ssl_context(self) -> ssl.SSLContext:
-        context = super().as_ssl_context()
-        context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-        return context
+        return normalize_verification(super().as_ssl_context())
 
 
 def watch_credentials(kubeconfig: str | None, **arguments: Any) -> kopf.ConnectionInfo | None:
@@ -34,6 +30,5 @@ def api_client(kubeconfig: str | None) -> AsyncClient:
     config = source.get()
     if config is None or config.user is None:
         raise ConfigError("the current context has no user")
-    context = verify_cluster(config.cluster, config.user, config.abs_file)
-    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    context = normalize_verification(verify_cluster(config.cluster, config.user, config.abs_file))
     return AsyncClient(config, transport=httpx2.AsyncHTTPTransport(verify=context))

@@ -11,6 +11,7 @@ from cryptography import x509
 from sprawl.operator.credentials import dns_names
 from sprawl.operator.kube import Kube
 from sprawl.operator.model import Cluster, Json, ReconcileError
+from sprawl.tls import client_context
 
 _READ_TIMEOUT_S: Final = 10
 # Longer than a leadership transfer may take.
@@ -27,11 +28,7 @@ class NodeError(ReconcileError):
 
 @functools.lru_cache(maxsize=256)
 def _trust(ca: bytes) -> ssl.SSLContext:
-    context = ssl.create_default_context(cadata=ca.decode("ascii", "ignore") or None)
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
-    # Private CAs often lack the extensions that Python 3.13 requires by default.
-    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-    return context
+    return client_context(ca_pem=ca.decode("ascii", "ignore"))
 
 
 def tls_options(files: Mapping[str, bytes]) -> Json:

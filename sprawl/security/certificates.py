@@ -2,15 +2,20 @@
 
 The directory contains ``tls.crt``, ``tls.key`` and ``ca.crt``, as written by Kubernetes and
 cert-manager. TLS 1.3 is required. Each new connection uses the most recently loaded files; if a
-reload fails, the previous ones stay in use.
+reload fails, the previous ones stay in use. A certificate is loaded only if a peer with the same
+``ca.crt`` would accept it, both as a server and as a client.
 """
 
 import ssl
+import time
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from sprawl.clock import SECOND_NS
+from sprawl.clock import SECOND_NS, rfc3339
 from sprawl.errors import StartError
+from sprawl.pem import PemError, load_authorities, load_key_pair
+from sprawl.security import handshake
+from sprawl.tls import peer_context
 
 _CHAIN, _KEY, _AUTHORITY = "tls.crt", "tls.key", "ca.crt"
 # Warn this long before expiry, or for the last fifth of the validity period if that is shorter.
@@ -31,21 +36,21 @@ class Certificates:
         self._warn_at_ns = 0
         self._folder: Final = folder
         self._file_stats = self._stat_files()
-        self._server_context, self.dialing = self._load()
+        # An expired certificate awaits renewal. The node warns, and joins once it is replaced.
+        self._server_context, self.dialing = self._load(may_be_expired=True)
         # A CA cannot be removed from an SSLContext. This context therefore trusts none, and
         # switches each connection to the most recently loaded context.
-        self.accepting: Final = _context(ssl.PROTOCOL_TLS_SERVER)
+        self.accepting: Final = peer_context(is_server=True)
         self.accepting.sni_callback = self._select_context
-        # Disable session resumption, which would skip certificate verification.
-        self.accepting.num_tickets = 0
 
     def renew(self) -> bool:
         """Reload the files and return True if they changed. Raises StartError if unusable."""
         found = self._stat_files()
         if found == self._file_stats:
             return False
+        self._server_context, self.dialing = self._load(may_be_expired=False)
+        # Rejected files are retried, because a certificate may become valid later.
         self._file_stats = found
-        self._server_context, self.dialing = self._load()
         return True
 
     def is_near_end(self, now_ns: int) -> bool:
@@ -64,19 +69,38 @@ class Certificates:
             raise _unusable(error) from error
         return tuple((state.st_mtime_ns, state.st_ino) for state in states)
 
-    def _load(self) -> tuple[ssl.SSLContext, ssl.SSLContext]:
+    def _load(self, *, may_be_expired: bool) -> tuple[ssl.SSLContext, ssl.SSLContext]:
         """Load the server and client contexts. Fails if the files are only partly replaced."""
-        contexts = _context(ssl.PROTOCOL_TLS_SERVER), _context(ssl.PROTOCOL_TLS_CLIENT)
-        for context in contexts:
-            try:
-                # Reject an encrypted key instead of prompting for its passphrase.
-                context.load_cert_chain(self.chain, self._folder / _KEY, lambda: "")
-                context.load_verify_locations(self._folder / _AUTHORITY)
-                chain = self.chain.read_bytes()
-            except OSError as error:
-                raise _unusable(error) from error
-        _, self._warn_at_ns, self.end_ns = read_validity(chain) or (0, 0, 0)
+        contexts = peer_context(is_server=True), peer_context(is_server=False)
+        try:
+            for context in contexts:
+                chain = load_key_pair(context, str(self.chain), str(self._folder / _KEY))
+                load_authorities(context, str(self._folder / _AUTHORITY))
+        except PemError as error:
+            raise _unusable(error) from error
+        validity = read_validity(chain.encode())
+        rejection = handshake.try_handshake(*contexts)
+        if rejection and not (may_be_expired and rejection.code == handshake.EXPIRED):
+            raise _unusable(self._explain(rejection, validity))
+        _, self._warn_at_ns, self.end_ns = validity or (0, 0, 0)
         return contexts
+
+    def _explain(self, rejection: handshake.Rejection, validity: "Validity | None") -> str:
+        if rejection.code == handshake.INVALID_PURPOSE:
+            usage = "clientAuth" if rejection.by_server else "serverAuth"
+            return (
+                f"{self.chain} does not allow {usage}, so other nodes would reject it; "
+                "issue it with the extended key usages serverAuth and clientAuth"
+            )
+        # OpenSSL uses the system clock, not node time.
+        if validity and validity.end_ns <= time.time_ns():
+            return f"{self.chain} expired at {rfc3339(validity.end_ns)}"
+        if validity and time.time_ns() < validity.start_ns:
+            return f"{self.chain} is not valid until {rfc3339(validity.start_ns)}; check the clock"
+        return (
+            f"other nodes would reject {self.chain}: {rejection.reason}; check that it includes "
+            f"its intermediate CAs and that {_AUTHORITY} has its issuer's current certificate"
+        )
 
 
 class Validity(NamedTuple):
@@ -102,16 +126,7 @@ def read_validity(chain: bytes) -> Validity | None:
     return Validity(start_ns, end_ns - min(_EXPIRY_WARNING_NS, (end_ns - start_ns) // 5), end_ns)
 
 
-def _context(protocol: int) -> ssl.SSLContext:
-    context = ssl.SSLContext(protocol)
-    # Node addresses change, so peers are authenticated by the CA and the cluster secret instead.
-    context.check_hostname = False
-    context.verify_mode = ssl.CERT_REQUIRED
-    context.minimum_version = ssl.TLSVersion.TLSv1_3
-    return context
-
-
-def _unusable(error: OSError) -> StartError:
+def _unusable(error: Exception | str) -> StartError:
     return StartError(
         f"cannot use the cluster's certificates: {error}", code="directory_unreadable"
     )

@@ -4,16 +4,17 @@ import asyncio
 import json
 import time
 from concurrent.futures import Future
-from http.client import HTTPException
+from http.client import HTTPException, HTTPResponse, HTTPSConnection
 from ipaddress import ip_address
 from pathlib import Path
 from threading import Thread
 from typing import IO, Any, Final
 from urllib.error import HTTPError
 from urllib.parse import urlsplit
-from urllib.request import HTTPRedirectHandler, ProxyHandler, Request, build_opener
+from urllib.request import HTTPRedirectHandler, HTTPSHandler, ProxyHandler, Request, build_opener
 
 from sprawl.limits import MIB
+from sprawl.tls import client_context
 
 DOCUMENT_BYTES_MAX: Final = MIB
 TIMEOUT_S: Final = 5.0
@@ -87,9 +88,16 @@ class _CheckedRedirects(HTTPRedirectHandler):
         return request
 
 
+class _VerifiedHttps(HTTPSHandler):
+    def https_open(self, req: Request) -> HTTPResponse:
+        # A new context for each request picks up a changed SSL_CERT_FILE.
+        return self.do_open(HTTPSConnection, req, context=client_context())
+
+
 def _download(url: str) -> bytes:
     check_url(url)
-    opener = build_opener(_CheckedRedirects, ProxyHandler({} if _is_loopback(url) else None))
+    proxies = ProxyHandler({} if _is_loopback(url) else None)
+    opener = build_opener(_CheckedRedirects, _VerifiedHttps, proxies)
     opener.addheaders = [("User-Agent", "sprawl")]
     deadline_s, data = time.monotonic() + 2 * TIMEOUT_S, bytearray()
     try:

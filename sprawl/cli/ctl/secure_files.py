@@ -11,8 +11,8 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import Final
 
-from sprawl.client.pem import read_pem
 from sprawl.errors import Conflict, InvalidRequest, NotFound
+from sprawl.pem import read_pem
 from sprawl.security.auth_file import create_token, replace_private
 from sprawl.security.authority import KeyPair, create_authority, issue, reissue
 from sprawl.security.principal import Principal

@@ -5,9 +5,7 @@ rebinding. A connection is reused for at most ``PUSH_CONNECTION_S``.
 """
 
 import asyncio
-import os
 import socket
-import ssl
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
@@ -18,6 +16,8 @@ from sprawl.delivery.push.secret import read_secrets
 from sprawl.delivery.push.target import Guard, Target, read_target, url_error
 from sprawl.errors import ConnectionFailed, Timeout
 from sprawl.limits import PUSH_CONNECT_TIMEOUT_S, PUSH_CONNECTION_S
+from sprawl.pem import PemError
+from sprawl.tls import service_context
 
 # A server may send this status when it closes an idle connection.
 _REQUEST_TIMEOUT: Final = 408
@@ -41,7 +41,6 @@ class Connector:
         self._guard = Guard(allowed)
         self._secrets_dir = secrets_dir
         self._resolve = resolve
-        self._tls: ssl.SSLContext | None = None
 
     async def check(self, push: PushConfig) -> None:
         """Raise InvalidRequest unless the headers, secret and URL are all usable."""
@@ -56,14 +55,11 @@ class Connector:
     async def connect(self, target: Target) -> Connection:
         """Check a target and connect to it. Raises InvalidRequest or ConnectionFailed."""
         addresses = await self._addresses(target)
-        if target.is_tls and self._tls is None:
+        try:
             # Loading hundreds of certificates would block the event loop.
-            try:
-                self._tls = await asyncio.get_running_loop().run_in_executor(None, _trust)
-            except OSError as error:
-                detail = f"the certificates of SSL_CERT_FILE cannot be read: {error}"
-                raise ConnectionFailed(detail) from error
-        tls = self._tls if target.is_tls else None
+            tls = await asyncio.to_thread(service_context) if target.is_tls else None
+        except PemError as error:
+            raise ConnectionFailed(str(error)) from error
         return await connect(target, addresses, tls, PUSH_CONNECT_TIMEOUT_S)
 
     async def _addresses(self, target: Target) -> Sequence[str]:
@@ -133,10 +129,3 @@ class ReusableConnection:
             return kept
         self.close()
         return None
-
-
-def _trust() -> ssl.SSLContext:
-    # Imported lazily, because it loads a dozen modules that nothing else needs.
-    import certifi
-
-    return ssl.create_default_context(cafile=os.environ.get("SSL_CERT_FILE") or certifi.where())

@@ -5,10 +5,10 @@ import textwrap
 import pytest
 from cryptography.hazmat.primitives import serialization
 
-from sprawl.client.pem import PemError
 from sprawl.clock import SystemClock
 from sprawl.errors import SettingsError
 from sprawl.node.tls import exposure_warning, load_certificate
+from sprawl.pem import PemError
 from sprawl.settings import Settings, load, parse_flags
 from tests.tls import Authority
 

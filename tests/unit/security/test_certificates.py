@@ -155,5 +155,7 @@ def test_expiry_warning_starts_days_in_advance(tmp_path: Path, old: Authority) -
     assert not known.is_near_end(time.time_ns())
     assert near(timedelta(days=89)) == timedelta(days=7)
     assert near(timedelta(days=9)) == timedelta(days=2)
-    near(timedelta(hours=-1))
-    assert known.is_near_end(time.time_ns())
+    with pytest.raises(StartError, match=r"tls\.crt expired at "):
+        near(timedelta(hours=-1))
+    assert not known.is_near_end(time.time_ns())
+    assert Certificates(tmp_path / "own").is_near_end(time.time_ns())

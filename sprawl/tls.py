@@ -1,0 +1,102 @@
+"""Build every TLS context of the node, the client and the operator.
+
+Verification does not depend on the Python version. The chain, dates, purpose and host name are
+checked as curl and Go check them:
+
+- Python 3.13 enables ``VERIFY_X509_STRICT``, which rejects a CA without a key usage extension and
+  a certificate without key identifiers. openssl generates both by default, so the flag is off.
+- Any certificate in a CA file is a trust anchor, including an intermediate CA.
+
+Functions that load files raise ``PemError``.
+"""
+
+import os
+import ssl
+import threading
+from contextlib import suppress
+from functools import lru_cache
+from pathlib import Path
+from typing import Final
+
+from sprawl.pem import PemError, load_authorities, load_key_pair
+
+_service_lock: Final = threading.Lock()
+
+
+def normalize_verification(context: ssl.SSLContext) -> ssl.SSLContext:
+    """Apply this module's verification rules to a context that a library built, and return it."""
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    return context
+
+
+def client_context(
+    ca_file: str = "", cert_file: str = "", key_file: str = "", *, ca_pem: str = ""
+) -> ssl.SSLContext:
+    """Build a client context that trusts ``ca_file`` or ``ca_pem``, or else the system's CAs."""
+    if ca_file:
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        load_authorities(context, ca_file)
+    else:
+        context = ssl.create_default_context(cadata=ca_pem or None)
+    if cert_file:
+        load_key_pair(context, cert_file, key_file or cert_file)
+    return normalize_verification(context)
+
+
+def service_context() -> ssl.SSLContext:
+    """Return the shared client context for the object store, STS and webhooks.
+
+    It trusts ``SSL_CERT_FILE``, or else certifi's bundle, and is rebuilt when that file changes.
+    Rebuilding blocks for tens of milliseconds.
+    """
+    # Imported lazily: it is slow to import, and the standalone client does not depend on it.
+    import certifi
+
+    path = os.environ.get("SSL_CERT_FILE") or certifi.where()
+    version = None
+    with suppress(OSError):  # Loading reports the cause.
+        stat = Path(path).stat()
+        version = stat.st_ino, stat.st_ctime_ns, stat.st_size
+    try:
+        with _service_lock:
+            return _cached_client_context(path, version)
+    except PemError as error:
+        raise PemError(f"invalid SSL_CERT_FILE: {error}") from None
+
+
+@lru_cache(maxsize=1)
+def _cached_client_context(ca_file: str, _version: object) -> ssl.SSLContext:
+    return client_context(ca_file)
+
+
+def server_context(
+    cert_file: str, key_file: str, client_ca_file: str = "", *, requires_client: bool = False
+) -> tuple[ssl.SSLContext, str]:
+    """Build the context of a port that serves clients. Also return its certificate chain as PEM."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.minimum_version = ssl.TLSVersion.TLSv1_2
+    # Renegotiation would bypass the handshake limits.
+    context.options |= ssl.OP_NO_RENEGOTIATION
+    context.set_alpn_protocols(["http/1.1"])
+    chain = load_key_pair(context, cert_file, key_file)
+    if client_ca_file:
+        load_authorities(context, client_ca_file)
+        context.verify_mode = ssl.CERT_REQUIRED if requires_client else ssl.CERT_OPTIONAL
+        # A resumed session would skip the check of the client certificate's expiry.
+        context.options |= ssl.OP_NO_TICKET
+        context.num_tickets = 0
+    return normalize_verification(context), chain
+
+
+def peer_context(*, is_server: bool) -> ssl.SSLContext:
+    """Build a context for mutual TLS 1.3 between nodes. It has no certificate and trusts no CA."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if is_server else ssl.PROTOCOL_TLS_CLIENT)
+    # Node addresses change, so peers are authenticated by the CA and the cluster secret instead.
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_REQUIRED
+    context.minimum_version = ssl.TLSVersion.TLSv1_3
+    if is_server:
+        # Disable session resumption, which would skip certificate verification.
+        context.num_tickets = 0
+    return normalize_verification(context)
