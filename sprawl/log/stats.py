@@ -5,6 +5,7 @@ Collecting them never blocks. Values that need disk access are at most a second 
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from typing import Final
 
 from msgspec import Struct
 
@@ -61,6 +62,12 @@ class DiskStats(Struct, frozen=True, kw_only=True):
     """Bytes fetched from peers since startup, for reads or backfill."""
 
 
+NON_ATOMIC_FENCING: Final = (
+    "bucket fencing is not atomic, because the object store does not support conditional writes "
+    "(If-None-Match); never run a copy of this cluster against the same bucket"
+)
+
+
 class CloudStats(Struct, frozen=True, kw_only=True):
     """Statistics of the cloud tier.
 
@@ -94,6 +101,7 @@ class CloudStats(Struct, frozen=True, kw_only=True):
     is_fenced: bool = False
     is_forking: bool = False
     fork_status: str = ""
+    is_fencing_atomic: bool | None = None
 
     @property
     def state(self) -> str:

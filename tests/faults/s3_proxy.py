@@ -18,14 +18,19 @@ from dataclasses import dataclass, field
 from typing import Self
 
 _HEAD_BYTES_MAX = 64 * 1024
+_CONDITION = re.compile(rb"(?im)^if-none-match:[^\r]*\r\n")
 
 
 @dataclass
 class Exchange:
-    """One request. ``forward`` sends it upstream and returns the response head and body."""
+    """One request. ``forward`` sends it upstream and returns the response head and body.
+
+    A fault may change ``head`` first.
+    """
 
     method: str
     path: str
+    head: bytes
     body: bytes
     writer: asyncio.StreamWriter
     forward: Callable[[], Awaitable[tuple[bytes, bytes]]]
@@ -70,6 +75,33 @@ def status(code: int, s3_code: str = "", headers: str = "") -> Fault:
         )
 
     return answer
+
+
+def page(code: int, content_type: str, body: bytes) -> Fault:
+    """Return a gateway's own page without forwarding."""
+
+    async def respond(exchange: Exchange) -> None:
+        exchange.writer.write(
+            f"HTTP/1.1 {code} Gateway\r\nContent-Type: {content_type}\r\n"
+            f"Content-Length: {len(body)}\r\nConnection: close\r\n\r\n".encode()
+            + (b"" if exchange.method == "HEAD" else body)
+        )
+
+    return respond
+
+
+async def condition_ignored(exchange: Exchange) -> None:
+    """Forward the request without ``If-None-Match``, which Google Cloud Storage ignores on writes."""
+    exchange.head = _CONDITION.sub(b"", exchange.head)
+    exchange.writer.write(b"".join(await exchange.forward()))
+
+
+async def condition_not_implemented(exchange: Exchange) -> None:
+    """Return 501 for a request with ``If-None-Match``, and forward any other."""
+    if _CONDITION.search(exchange.head):
+        await status(501, "NotImplemented")(exchange)
+    else:
+        exchange.writer.write(b"".join(await exchange.forward()))
 
 
 def stall(seconds: float = 3600) -> Fault:
@@ -258,7 +290,7 @@ class S3Proxy:
 
         async def forward() -> tuple[bytes, bytes]:
             there, out = await asyncio.open_connection(*self._target, limit=_HEAD_BYTES_MAX)
-            sent = re.sub(rb"(?im)^connection:[^\r]*\r\n", b"", head)
+            sent = re.sub(rb"(?im)^connection:[^\r]*\r\n", b"", exchange.head)
             try:
                 out.write(sent.replace(b"\r\n\r\n", b"\r\nConnection: close\r\n\r\n", 1) + body)
                 whole = await there.read()
@@ -267,7 +299,7 @@ class S3Proxy:
             answer, _, rest = whole.partition(b"\r\n\r\n")
             return answer + b"\r\n\r\n", rest
 
-        exchange = Exchange(method, path, body, writer, forward)
+        exchange = Exchange(method, path, head, body, writer, forward)
         for rule in self._rules:
             if rule.takes(method, path):
                 await rule.fault(exchange)

@@ -108,6 +108,10 @@ class Bucket:
         self._may_fail()
         return self.head(key, deadline)
 
+    def supports_conditional_put(self, key: str, deadline: Deadline) -> bool:
+        del key, deadline
+        return True
+
     def get(
         self, key: str, deadline: Deadline, *, start: int = 0, length: int | None = None
     ) -> bytes:

@@ -8,6 +8,7 @@ from msgspec import Struct
 
 from sprawl.cli.ctl import exits
 from sprawl.cli.ctl import output as out
+from sprawl.cli.ctl.fencing_check import fencing_warning
 from sprawl.cli.ctl.options import nodes_option, output_option
 from sprawl.cli.ctl.responses import read
 from sprawl.cli.ctl.rules_check import compare_rules
@@ -102,6 +103,11 @@ class _Report:
         else:
             self._add(url, check, body.get("status", "ok") if isinstance(body, dict) else "ok")
 
+    async def check_fencing(self, url: str, client: Client) -> None:
+        # This is a property of the store that no operator can repair, so it does not fail the run.
+        if warning := await fencing_warning(client):
+            self._add(url, "fencing", "warning", warning)
+
     async def check_cluster(self, url: str, client: Client) -> None:
         try:
             response = await client.get("/v1/cluster?load=true")
@@ -173,6 +179,7 @@ async def _run_checks(nodes: tuple[str, ...], output: str, *, is_thorough: bool)
             if is_thorough:
                 for check, path in _PATHS.items():
                     await report.check_endpoint(url, check, client.get(path))
+                await report.check_fencing(url, client)
                 await report.check_cluster(url, client)
     report.print(output)
     return report.status

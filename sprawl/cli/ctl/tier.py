@@ -48,9 +48,9 @@ def status(nodes: tuple[str, ...], output: str) -> None:
         out.rows(_table_rows(rows) if output == "table" else rows, output)
         if output == "table":
             # Too long for a cell, and usually the same on every node.
-            for error in dict.fromkeys(row.get("last_error") for row in rows):
-                if error:
-                    out.line(f"\ncloud tier: {out.escaped(str(error))}")
+            notes = (row.get(name) for name in ("last_error", "warning") for row in rows)
+            for note in filter(None, dict.fromkeys(notes)):
+                out.line(f"\ncloud tier: {out.escaped(str(note))}")
         return status
 
     run(work())

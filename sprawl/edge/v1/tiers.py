@@ -7,7 +7,7 @@ from sprawl.broker.store_report import TierReport, store_report
 from sprawl.edge.call import Call
 from sprawl.edge.formats import json_response, rfc3339_or_none
 from sprawl.errors import NotAvailable
-from sprawl.log.stats import CloudStats, DiskStats
+from sprawl.log.stats import NON_ATOMIC_FENCING, CloudStats, DiskStats
 from sprawl.metrics.registry import gauge
 
 
@@ -45,6 +45,8 @@ def get(call: Call) -> Response:
                 "prefix": cloud_stats.prefix,
                 "state": cloud_stats.state,
                 "fork_status": cloud_stats.fork_status or None,
+                "atomic_fencing": cloud_stats.is_fencing_atomic,
+                "warning": NON_ATOMIC_FENCING if cloud_stats.is_fencing_atomic is False else None,
                 "last_error": cloud_stats.error or None,
                 "segments": cloud_stats.segments_count,
                 "waiting_windows": cloud_stats.waiting_windows,

@@ -49,7 +49,7 @@ def resolve_role(options: AuthOptions) -> Role | None:
     if mode not in ("web-identity", "instance-role"):
         detail = f"invalid {_MODE} {mode!r}: expected static, web-identity or instance-role"
         raise SettingsError(detail, location=_MODE)
-    if not _is_url(options.endpoint):
+    if not is_url(options.endpoint):
         service = "STS" if mode == "web-identity" else "the metadata service"
         detail = f"{_MODE}={mode} requires {_ENDPOINT}: the http(s) URL of {service}"
         raise SettingsError(detail, location=_ENDPOINT)
@@ -93,7 +93,8 @@ def is_header_text(text: str) -> bool:
     return text.isascii() and text.isprintable()
 
 
-def _is_url(text: str) -> bool:
+def is_url(text: str) -> bool:
+    """Return True for an http(s) URL without credentials, a query or a fragment."""
     try:
         url = urlsplit(text)
         return bool(_URL.fullmatch(text) and url.hostname and url.port != 0)

@@ -15,11 +15,18 @@ from sprawl.errors import InvalidRequest, SprawlError
 from sprawl.log.cloud.generations import Location
 from sprawl.log.cloud.history import put_history
 from sprawl.log.cloud.interfaces import Peers
-from sprawl.log.cloud.layout import DATA_PREFIX, cluster_prefix, locate_objects, object_name
+from sprawl.log.cloud.layout import (
+    CONDITIONAL_PUT_KEY,
+    DATA_PREFIX,
+    cluster_prefix,
+    locate_objects,
+    object_name,
+)
 from sprawl.log.cloud.ownership import POLL_S
 from sprawl.log.cloud.recorder import Recorder, names_of
 from sprawl.log.cloud.slot_requests import ListSegments, decode_message
 from sprawl.log.owner_record import OwnerRecord
+from sprawl.log.stats import NON_ATOMIC_FENCING
 
 _log: Final = logging.getLogger("sprawl.log")
 
@@ -65,11 +72,15 @@ class Fencing:
         self.is_forking = False
         self.fork_status = ""
         """Progress of the running fork, or why the last one failed."""
+        self.is_atomic: bool | None = None
+        """Whether the store enforces conditional puts. None until this node has tested it."""
 
     async def run(self) -> None:
         """Check bucket ownership periodically and run requested forks, until cancelled."""
         # Separate loops: waiting for a commit must not delay the response to a probe.
-        await asyncio.gather(_repeat(self._poll), _repeat(self._reconcile))
+        await asyncio.gather(
+            _repeat(self._poll), _repeat(self._reconcile), self._test_conditional_put()
+        )
 
     async def start_fork(self) -> None:
         """Start copying all objects to a new prefix. Raises InvalidRequest unless fenced."""
@@ -152,6 +163,20 @@ class Fencing:
     async def _reconcile(self) -> None:
         if self._recorder.epoch is not None and self._ownership.is_owner and self._is_bound():
             await self._recorder.reconcile()
+
+    async def _test_conditional_put(self) -> None:
+        """Set ``is_atomic`` as soon as this cluster may write to the prefix."""
+        prefix = self._recorder.prefix
+        while self.is_atomic is None:
+            await asyncio.sleep(POLL_S)
+            if self._ownership.is_owner and self._is_bound():
+                try:
+                    key = prefix.path + CONDITIONAL_PUT_KEY
+                    self.is_atomic = await prefix.remote.supports_conditional_put(key)
+                except SprawlError as error:
+                    _log.debug("conditional put test failed: %s", error.detail)
+        if not self.is_atomic:
+            _log.warning("%s", NON_ATOMIC_FENCING)
 
     async def _fork(self) -> None:
         """Copy every object that the log references, then commit the new prefix."""

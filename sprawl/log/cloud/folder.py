@@ -99,6 +99,11 @@ class FolderStore:
             sync_folder(path.parent)
             return _info(key, path.stat())
 
+    def supports_conditional_put(self, key: str, deadline: Deadline) -> bool:
+        """Return True: ``put`` creates a file with a hard link, which is atomic."""
+        del key, deadline
+        return True
+
     def get(
         self, key: str, deadline: Deadline, *, start: int = 0, length: int | None = None
     ) -> bytes:

@@ -27,6 +27,7 @@ INVENTORY_PREFIX: Final = "_sprawl/inventory/"
 TRASH_PREFIX: Final = "_sprawl/trash/"
 OWNER_PREFIX: Final = "_sprawl/owner/"
 PROBE_KEY: Final = OWNER_PREFIX + "probe"
+CONDITIONAL_PUT_KEY: Final = OWNER_PREFIX + "conditional-put"
 
 _SEGMENT: Final = re.compile(
     r"data/(?P<day>day=\d{4}-\d\d-\d\d)/(?P<cover>[0-9a-f]{32})-"

@@ -123,6 +123,9 @@ class Store(ObjectStore, UnfinishedUploads, Protocol):
         A directory store changes nothing. S3 can only find out by creating the bucket.
         """
 
+    def supports_conditional_put(self, key: str, deadline: Deadline) -> bool:
+        """Return whether ``create_only`` is atomic. May leave an empty object at ``key``."""
+
     def close(self) -> None:
         """Close all connections. No call may be in progress."""
 

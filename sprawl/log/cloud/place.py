@@ -80,7 +80,7 @@ def parse_place(
         raise _invalid_endpoint(scheme, "must start with http://, https:// or file://")
     host, auth = _parse_host(endpoint, rest), auth or AuthOptions()
     prefers_tls = host.endswith(":443")
-    if (aws := _AWS_S3.fullmatch(host.lower())) and ".elb." not in aws["name"]:
+    if aws := _match_aws(host):
         fallback = auth.environment.get("AWS_REGION") or auth.environment.get("AWS_DEFAULT_REGION")
         host, region = _resolve_aws(aws, region, fallback or "")
         prefers_tls = not host.endswith(":80")
@@ -109,6 +109,16 @@ def parse_place(
         session_token=token,
         role=role,
     )
+
+
+def is_amazon_s3(host: str) -> bool:
+    """Return True if ``host[:port]`` is an endpoint of Amazon S3."""
+    return _match_aws(host) is not None
+
+
+def _match_aws(host: str) -> re.Match[str] | None:
+    match = _AWS_S3.fullmatch(host.lower())
+    return match if match and ".elb." not in match["name"] else None
 
 
 def _parse_host(endpoint: str, rest: str) -> str:

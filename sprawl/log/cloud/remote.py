@@ -63,6 +63,11 @@ class RemoteStore:
         response = await self._call("put", {"key": key, "create_only": create_only}, data)
         return msgspec.convert(response.members, ObjectInfo)
 
+    async def supports_conditional_put(self, key: str) -> bool:
+        """Return whether ``create_only`` is atomic. May leave an empty object at ``key``."""
+        response = await self._call("conditional", {"key": key})
+        return response.members["is_supported"] is True
+
     async def get(
         self, key: str, *, start: int = 0, length: int | None = None, is_urgent: bool = True
     ) -> Body:

@@ -1,7 +1,7 @@
 """The S3 object store. It imports minio, so a node loads it only in the worker process.
 
-- Transient failures (connection errors, 429, 5xx, truncated bodies) are retried with jittered
-  backoff until the deadline.
+- Transient failures (connection errors, malformed responses, and those that ``is_transient`` lists)
+  are retried with jittered backoff until the deadline.
 - Every network wait is bounded by ``STORE_IDLE_TIMEOUT_S`` and the deadline.
 - A put whose ETag is not the MD5 of its body is verified by reading it back.
 - Every connection returns to the pool, and credentials never appear in errors or logs.
@@ -17,15 +17,15 @@ import hashlib
 import http.client
 import io
 import logging
-import os
 import random
 import threading
 import time
 from collections.abc import Callable, Iterator
+from http import HTTPStatus
 from itertools import islice
 from typing import Any, Final, TypeVar
+from xml.etree.ElementTree import ParseError
 
-import certifi
 import urllib3
 from minio import Minio
 from minio.datatypes import Object
@@ -65,14 +65,11 @@ from sprawl.log.cloud.objects import (
 )
 from sprawl.log.cloud.place import StorePlace
 from sprawl.log.cloud.s3_credentials import RoleProvider
+from sprawl.log.cloud.s3_transport import VerifiedPool, is_transient
 
 _log: Final = logging.getLogger("sprawl.log.cloud")
 _T = TypeVar("_T")
 _SUCCESS: Final = frozenset({200, 204, 206})
-_TRANSIENT: Final = frozenset({408, 429, 500, 502, 503, 504})
-_TRANSIENT_CODES: Final = frozenset(
-    {"SlowDown", "InternalError", "RequestTimeout", "IncompleteBody"}
-)
 _KEY_CODES: Final = frozenset(
     {"InvalidAccessKeyId", "SignatureDoesNotMatch", "InvalidToken", "InvalidTokenId"}
 )
@@ -81,7 +78,6 @@ _REGION_CODES: Final = frozenset(
     {"PermanentRedirect", "AuthorizationHeaderMalformed", "IllegalLocationConstraintException"}
 )
 _ABSENT_CODES: Final = frozenset({"NoSuchKey", "NoSuchObject", "NotFound"})
-_EXISTS_CODES: Final = frozenset({"PreconditionFailed", "ConditionalRequestConflict"})
 _FULL_CODES: Final = frozenset({"XMinioStorageFull", "InsufficientStorage", "QuotaExceeded"})
 # OpenSSL's messages for a non-TLS response (before and since 3.2) and a rejected certificate.
 _NO_TLS: Final = ("wrong version number", "record layer failure", "certificate verify failed")
@@ -125,21 +121,14 @@ class _Attempt(threading.local):
     deadline: Deadline
     create_only = False
     status = 0
-    """HTTP status of the last response."""
+    """HTTP status of the last response, or 0 if the attempt has had none."""
 
 
-class _Pool(urllib3.PoolManager):
+class _Pool(VerifiedPool):
     """A connection pool that enforces deadlines, bandwidth and response size limits."""
 
     def __init__(self, attempt: _Attempt, bandwidth: Bandwidth) -> None:
-        super().__init__(
-            num_pools=1,
-            maxsize=STORE_CONNECTIONS_MAX,
-            block=True,
-            retries=False,
-            cert_reqs="CERT_REQUIRED",
-            ca_certs=_ca_file(),
-        )
+        super().__init__(num_pools=1, maxsize=STORE_CONNECTIONS_MAX, block=True, retries=False)
         self._attempt = attempt
         self._bandwidth = bandwidth
 
@@ -231,7 +220,7 @@ class S3Store:
         self._pool = _Pool(self._attempt, Bandwidth(upload_bytes_per_s, clock, sleep))
         self._role: RoleProvider | None = None
         if place.role:
-            self._role = RoleProvider(place.role, clock, lambda: self._attempt.deadline, _ca_file())
+            self._role = RoleProvider(place.role, clock, lambda: self._attempt.deadline)
         try:
             self._client = _Client(
                 endpoint=place.host,
@@ -293,18 +282,7 @@ class S3Store:
             tries += 1
             if create_only:
                 self._require_absent(key)
-            self._attempt.create_only = create_only
-            try:
-                response = self._client.put_object(
-                    bucket_name=self._bucket,
-                    object_name=key,
-                    data=io.BytesIO(data),
-                    length=len(data),
-                    part_size=_PART_BYTES,
-                )
-            finally:
-                self._attempt.create_only = False
-            return response.etag or ""
+            return self._put_object(key, data, create_only=create_only)
 
         own_etag = hashlib.md5(data, usedforsecurity=False).hexdigest()
         try:
@@ -320,6 +298,21 @@ class S3Store:
                 "but stored different bytes"
             )
         return ObjectInfo(key, len(data), etag, self._clock.now_ns())
+
+    def supports_conditional_put(self, key: str, deadline: Deadline) -> bool:
+        """Return whether the server rejects a conditional put of an existing object."""
+        require_key(key)
+
+        def put() -> str:
+            return self._put_object(key, b"", create_only=True)
+
+        try:
+            # The first put may create the object.
+            for _ in range(2):
+                self._call(f"put {key}", deadline, put)
+        except ObjectExists:
+            return True
+        return False
 
     def get(
         self, key: str, deadline: Deadline, *, start: int = 0, length: int | None = None
@@ -407,6 +400,25 @@ class S3Store:
         """Close all connections."""
         self._pool.clear()
 
+    def _put_object(self, key: str, data: Bytes, *, create_only: bool) -> str:
+        """Send a put and return its ETag. Omit the condition if the server does not implement it."""
+        self._attempt.create_only = create_only
+        try:
+            response = self._client.put_object(
+                bucket_name=self._bucket,
+                object_name=key,
+                data=io.BytesIO(data),
+                length=len(data),
+                part_size=_PART_BYTES,
+            )
+        except MinioException:
+            if not create_only or self._attempt.status != HTTPStatus.NOT_IMPLEMENTED:
+                raise
+            return self._put_object(key, data, create_only=False)
+        finally:
+            self._attempt.create_only = False
+        return response.etag or ""
+
     def _stat(self, key: str) -> Object:
         try:
             return self._client.stat_object(bucket_name=self._bucket, object_name=key)
@@ -462,7 +474,7 @@ class S3Store:
                 raise why or StoreUnreachable(
                     f"the object store {self._shown} cannot {what}: deadline exceeded"
                 )
-            self._attempt.deadline = deadline
+            self._attempt.deadline, self._attempt.status = deadline, 0
             try:
                 return attempt()
             except (MinioException, HTTPError, http.client.HTTPException, OSError) as error:
@@ -470,8 +482,15 @@ class S3Store:
                 if not is_retryable or (needs_listener and _has_no_listener(error)):
                     raise why from error
                 why.__cause__ = error
+            except (ParseError, ValueError) as error:
+                # minio cannot parse the response, which may come from a proxy.
+                if not self._attempt.status:
+                    raise
+                why, is_retryable = self._translate_status(what)
+                if not is_retryable:
+                    raise why from error
             except StoreUnreachable as error:
-                why = error  # from the credentials endpoint
+                why = error  # from the credentials endpoint or the CA file
             except _BadResponse as error:
                 why = ObjectDamaged(f"the object store {self._shown} cannot {what}: {error}")
             except _DeadlineExceeded:
@@ -488,12 +507,15 @@ class S3Store:
         if isinstance(error, S3Error):
             return self._signing_error(here, error) or self._translate_s3_error(what, here, error)
         if isinstance(error, InvalidResponseError | ServerError):
-            status = self._attempt.status
-        else:
-            how = " over https" if isinstance(error, SSLError) else ""
-            return StoreUnreachable(
-                f"{here} cannot be reached{how}: {self._root_cause(error)}"
-            ), True
+            return self._translate_status(what)
+        how = " over https" if isinstance(error, SSLError) else ""
+        return StoreUnreachable(f"{here} cannot be reached{how}: {self._root_cause(error)}"), True
+
+    def _translate_status(self, what: str) -> tuple[SprawlError, bool]:
+        """Translate a response that has no valid S3 document, like ``_translate``."""
+        here, status = f"the object store {self._shown}", self._attempt.status
+        if status in _SUCCESS:
+            return StoreUnreachable(f"{here} cannot {what}: the response is malformed"), True
         if status == 412:
             return ObjectExists(f"{here} cannot {what}: it exists"), False
         if status == 404:
@@ -501,7 +523,7 @@ class S3Store:
         if status == 507:
             return StorageFull(f"{here} cannot {what}: it is full"), False
         detail = f"{here} cannot {what}: HTTP {status} without an error code"
-        if status in _TRANSIENT:
+        if is_transient(status):
             return StoreUnreachable(detail), True
         return StoreRefused(detail), False
 
@@ -534,7 +556,7 @@ class S3Store:
         status = error.response.status
         if code in _ABSENT_CODES:
             return ObjectNotFound(f"{here} cannot {what}: not found"), False
-        if code in _EXISTS_CODES or status == 412:
+        if code == "PreconditionFailed" or status == 412:
             return ObjectExists(f"{here} cannot {what}: it exists"), False
         if code == "NoSuchBucket":
             return StoreRefused(f"{here} is gone: it has no bucket {self._bucket}"), False
@@ -542,10 +564,11 @@ class S3Store:
             return StoreRefused(f"{here} does not allow these keys to {what}"), False
         if code == "RequestTimeTooSkewed":
             return StoreRefused(f"{here} reports clock skew: {self._skew(error)}"), False
-        detail = f"{here} cannot {what}: {code} {self._scrubbed(error.message or '')}".rstrip()
-        if code in _FULL_CODES:
+        reason = self._scrubbed(f"{code or f'HTTP {status}'} {error.message or ''}")
+        detail = f"{here} cannot {what}: {reason}"
+        if code in _FULL_CODES or status == 507:
             return StorageFull(detail), False
-        if code in _TRANSIENT_CODES or status in _TRANSIENT:
+        if is_transient(status, code):
             return StoreUnreachable(detail), True
         return StoreRefused(detail), False
 
@@ -575,10 +598,6 @@ class S3Store:
         for secret in self._role.secrets if self._role else static:
             text = text.replace(secret, "***") if secret else text
         return " ".join(text.split())[:_MESSAGE_CHARS_MAX]
-
-
-def _ca_file() -> str:
-    return os.environ.get("SSL_CERT_FILE") or certifi.where()
 
 
 def _has_no_listener(error: Exception) -> bool:

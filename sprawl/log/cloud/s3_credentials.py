@@ -25,6 +25,7 @@ from sprawl.errors import StoreRefused, StoreUnreachable
 from sprawl.limits import KIB
 from sprawl.log.cloud.auth import Role, is_header_text
 from sprawl.log.cloud.objects import Deadline
+from sprawl.log.cloud.s3_transport import VerifiedPool, is_transient
 
 _log: Final = logging.getLogger("sprawl.log.cloud")
 _REFRESH_AHEAD_NS: Final = 300 * SECOND_NS
@@ -32,20 +33,15 @@ _REFRESH_RETRY_NS: Final = 30 * SECOND_NS
 _TIMEOUT_S: Final = 3.0
 _RESPONSE_BYTES_MAX: Final = 256 * KIB
 _ERROR_CODE: Final = re.compile(rb"<Code>([A-Za-z]{1,64})</Code>")
-# STS reports these with status 400.
-_TRANSIENT_CODES: Final = frozenset({"Throttling", "IDPCommunicationError"})
 
 
 class RoleProvider(Provider):
     """Caches a role's credentials. ``deadline`` returns the deadline of the calling thread."""
 
-    def __init__(
-        self, role: Role, clock: Clock, deadline: Callable[[], Deadline], ca_file: str
-    ) -> None:
+    def __init__(self, role: Role, clock: Clock, deadline: Callable[[], Deadline]) -> None:
         self._role = role
         self._clock = clock
         self._deadline = deadline
-        self._ca_file = ca_file
         self._lock = threading.Lock()
         self._credentials: Credentials | None = None
         self._refresh_ns = self._expiry_ns = 0
@@ -87,7 +83,7 @@ class RoleProvider(Provider):
     def _fetch(self) -> tuple[Credentials, int]:
         invalid = StoreRefused(_failure(self._role, "the response has no valid credentials"))
         try:
-            with _Pool(self._role, self._deadline(), self._ca_file) as pool:
+            with _Pool(self._role, self._deadline()) as pool:
                 fresh = self._new_provider(pool).retrieve()
             is_valid = is_header_text(fresh.access_key + (fresh.session_token or ""))
         except OSError as error:
@@ -115,11 +111,11 @@ class RoleProvider(Provider):
         )
 
 
-class _Pool(urllib3.PoolManager):
+class _Pool(VerifiedPool):
     """Sends a provider's requests within a deadline, and only to the configured endpoint."""
 
-    def __init__(self, role: Role, deadline: Deadline, ca_file: str) -> None:
-        super().__init__(retries=False, cert_reqs="CERT_REQUIRED", ca_certs=ca_file)
+    def __init__(self, role: Role, deadline: Deadline) -> None:
+        super().__init__(retries=False)
         self._role = role
         self._deadline = deadline
 
@@ -152,7 +148,7 @@ class _Pool(urllib3.PoolManager):
             return HTTPResponse(body=data, status=status)
         code = match[1].decode() if (match := _ERROR_CODE.search(data)) else ""
         detail = _failure(self._role, f"HTTP {status} {code}".rstrip())
-        if status >= 500 or status in (408, 429) or code in _TRANSIENT_CODES:
+        if is_transient(status, code):
             raise StoreUnreachable(detail)
         raise StoreRefused(detail)
 

@@ -369,6 +369,7 @@ class CloudTier:
             is_fenced=bool(fence_reason),
             is_forking=self.fencing.is_forking,
             fork_status=self.fencing.fork_status,
+            is_fencing_atomic=self.fencing.is_atomic,
             segments_count=self.catalogue.segments_count,
             stored_bytes=self.catalogue.stored_bytes,
             oldest_ns=oldest_ns,

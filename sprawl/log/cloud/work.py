@@ -49,6 +49,7 @@ class ObjectWork:
             "objects.open": self.open,
             "objects.try": self.check_creatable,
             "objects.put": self.put,
+            "objects.conditional": self.supports_conditional_put,
             "objects.get": self.get,
             "objects.copy": self.copy,
             "objects.head": self.head,
@@ -95,6 +96,11 @@ class ObjectWork:
         create_only = call.members["create_only"] is True
         deadline = self._deadline(call)
         return _info(self.store.put(_key(call), call.body, deadline, create_only=create_only))
+
+    def supports_conditional_put(self, call: Call) -> Response:
+        """Test conditional puts on the object ``key``."""
+        is_supported = self.store.supports_conditional_put(_key(call), self._deadline(call))
+        return Response({"is_supported": is_supported})
 
     def get(self, call: Call) -> Response:
         """Respond with ``length`` bytes of ``key``, beginning at ``start``."""

@@ -5,6 +5,7 @@ import random
 import socket
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from dataclasses import replace
 
 import pytest
@@ -28,9 +29,12 @@ from tests.faults.s3_proxy import (
     S3Proxy,
     StaleAnswers,
     answer_lost,
+    condition_ignored,
+    condition_not_implemented,
     flipped_byte,
     half_body,
     hang_after_head,
+    page,
     reset_at,
     stall,
     status,
@@ -124,6 +128,65 @@ def test_persistent_fault_fails_at_the_deadline(
     assert caught.value.retryable
     took_s = (clock.monotonic_ns() - began_ns) / 1e9
     assert 0.9 < took_s < 1 + IDLE_S + 2
+
+
+@pytest.mark.parametrize(
+    "fault",
+    [
+        pytest.param(status(520), id="520"),
+        pytest.param(status(522, "Unknown"), id="522 with a document"),
+        pytest.param(status(499), id="499"),
+        pytest.param(status(409), id="409"),
+        pytest.param(status(409, "OperationAborted"), id="409 with a document"),
+        pytest.param(page(502, "application/xml", b"<html><hr></html>"), id="malformed XML"),
+        pytest.param(page(520, "text/html", b"\x1f\x8b\xff"), id="binary page"),
+    ],
+)
+def test_every_request_of_a_first_start_retries_gateway_errors(
+    minio_place: StorePlace, proxy: S3Proxy, fault: Fault
+) -> None:
+    place = replace(through(minio_place, proxy.endpoint), bucket=new_bucket())
+    rules = [proxy.add(Rule(fault, method=verb)) for verb in ("GET", "PUT", "HEAD", "DELETE")]
+    rules += [proxy.add(Rule(fault, method=verb, path=f".*/{KEY}")) for verb in ("GET", "PUT")]
+    with closing(_store(place, sleep=lambda _: None)) as store:
+        store.prepare(soon())
+        store.put(KEY, b"new", soon(), create_only=True)
+        assert store.get(KEY, soon()) == b"new"
+        store.delete(KEY, soon())
+    assert [rule.hits for rule in rules] == [1] * 6
+
+
+def test_listing_replaced_by_a_web_page_is_retried(store: S3Store, proxy: S3Proxy) -> None:
+    proxy.add(Rule(page(200, "text/html", b"<p>Down for maintenance")))
+    assert [info.key for info in store.page("", soon())] == [KEY]
+
+
+def test_conditional_request_conflict_is_retried(store: S3Store, proxy: S3Proxy) -> None:
+    conflict = status(409, "ConditionalRequestConflict")
+    proxy.add(Rule(conflict, method="PUT", count=2))
+    store.put("new", b"ours", soon(), create_only=True)
+    assert store.get("new", soon()) == b"ours"
+
+    # A competitor creates the key after this store has found it absent.
+    proxy.add(Rule(status(404), method="HEAD"))
+    rule = proxy.add(Rule(conflict, method="PUT"))
+    with pytest.raises(ObjectExists):
+        store.put(KEY, b"ours", soon(), create_only=True)
+    assert rule.hits == 1 and store.get(KEY, soon()) == DATA
+
+
+@pytest.mark.parametrize("fault", [None, condition_ignored, condition_not_implemented])
+def test_support_for_conditional_puts_is_detected(
+    store: S3Store, proxy: S3Proxy, fault: Fault | None
+) -> None:
+    if fault:
+        proxy.add(Rule(fault, method="PUT", count=None))
+    # The test object exists the second time.
+    for _ in range(2):
+        assert store.supports_conditional_put("test", soon()) is (fault is None)
+    store.put("new", b"first", soon(), create_only=True)
+    with pytest.raises(ObjectExists):
+        store.put("new", b"second", soon(), create_only=True)
 
 
 def test_slow_body_fails_at_the_deadline(store: S3Store, proxy: S3Proxy) -> None:
@@ -228,6 +291,8 @@ def test_wrong_credentials_give_a_one_line_error_without_secrets(minio_place: St
         ),
         (status(404, "NoSuchBucket"), StoreRefused, "it has no bucket"),
         (status(507, "XMinioStorageFull"), StorageFull, "XMinioStorageFull"),
+        (status(409, "BucketAlreadyExists"), StoreRefused, "BucketAlreadyExists"),
+        (status(501, "NotImplemented"), StoreRefused, "NotImplemented"),
         (status(400, "EntityTooLarge"), StoreRefused, "EntityTooLarge"),
     ],
 )

@@ -1,0 +1,61 @@
+"""TLS and retry rules shared by the requests to the object store and to credential endpoints."""
+
+from typing import Any, Final
+
+import urllib3
+
+from sprawl.errors import StoreUnreachable
+from sprawl.pem import PemError
+from sprawl.tls import service_context
+
+# 409 reports a concurrent operation, and 499 a request that a gateway cancelled.
+_TRANSIENT_CLIENT_ERRORS: Final = frozenset({408, 409, 429, 499})
+# Not Implemented, HTTP Version Not Supported and Insufficient Storage. Every other 5xx is
+# transient, including the nonstandard ones of gateways and CDNs, such as 520.
+_PERMANENT_SERVER_ERRORS: Final = frozenset({501, 505, 507})
+_TRANSIENT_CODES: Final = frozenset(
+    {
+        # Concurrent operations on the key or the bucket.
+        "ConditionalRequestConflict",
+        "OperationAborted",
+        # The request was interrupted or corrupted in transit.
+        "BadDigest",
+        "IncompleteBody",
+        "RequestTimeout",
+        "XAmzContentSHA256Mismatch",
+        # The DNS record of a new bucket has not propagated yet.
+        "TemporaryRedirect",
+        "InternalError",
+        "SlowDown",
+        # STS reports these with status 400.
+        "IDPCommunicationError",
+        "Throttling",
+    }
+)
+
+
+def is_transient(status: int, code: str = "") -> bool:
+    """Return whether to retry a response with this HTTP status and S3 error code, if any."""
+    if code in _TRANSIENT_CODES:
+        return True
+    if status == 409 and code:
+        # Other conflicts, such as BucketAlreadyExists, are permanent.
+        return False
+    if status >= 500:
+        return status not in _PERMANENT_SERVER_ERRORS
+    return status in _TRANSIENT_CLIENT_ERRORS
+
+
+class VerifiedPool(urllib3.PoolManager):
+    """A pool whose HTTPS connections use the current ``service_context``."""
+
+    def connection_from_context(
+        self, request_context: dict[str, Any]
+    ) -> urllib3.HTTPConnectionPool:
+        """Return the connections to a host. Raises StoreUnreachable if the CA file is unusable."""
+        if request_context["scheme"] == "https":
+            try:
+                request_context["ssl_context"] = service_context()
+            except PemError as error:
+                raise StoreUnreachable(str(error)) from None
+        return super().connection_from_context(request_context)
