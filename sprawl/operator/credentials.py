@@ -6,30 +6,39 @@ are validated and then copied, so that a bad edit never reaches a node.
 """
 
 import secrets
+import ssl
 from collections.abc import Mapping
 from contextlib import suppress
 from datetime import datetime, timedelta
+from functools import cache
 from typing import Final
 
+import certifi
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
 from sprawl.operator.model import MANAGER, Cluster, ReconcileError
+from sprawl.pem import PemError, parse_pem, read_pem
 from sprawl.security.authority import KeyPair, create_authority, issue, renew_authority
 from sprawl.security.rules import TOKEN_PREFIX, hash_token, parse_rules
 from sprawl.text import clean_secret, decode_file
+from sprawl.tls import client_context
 
 Secrets = Mapping[str, Mapping[str, bytes]]
 """Secret data by Secret name and key. A missing Secret is empty."""
 
 CLOUD_KEYS: Final = {"SPRAWL_S3_ACCESS_KEY": "accessKey", "SPRAWL_S3_SECRET_KEY": "secretKey"}
+CA_BUNDLE: Final = "ca-bundle.crt"
+"""The key in the node Secret of the CAs to trust for the object store, JWKS and webhooks."""
 
 
 def input_names(cluster: Cluster) -> list[str]:
     """Return the names of the Secrets that this module needs to read."""
     sections = (cluster.spec.get(name, {}) for name in ("tls", "authentication", "cloud"))
     supplied = [section["secretName"] for section in sections if "secretName" in section]
+    if "caSecretName" in cluster.spec:
+        supplied.append(cluster.spec["caSecretName"])
     return [cluster.operator_secret, cluster.node_secret, cluster.admin_secret, *supplied]
 
 
@@ -64,6 +73,9 @@ def desired_secrets(cluster: Cluster, found: Secrets, now: datetime) -> dict[str
         files |= peer | {f"server-{key}": value for key, value in server.items()}
         if "ca.crt" in server:
             public["ca.crt"] = server["ca.crt"]
+    # Once the option is removed, pods keep reading the file until they restart.
+    if "caSecretName" in cluster.spec or CA_BUNDLE in node:
+        files[CA_BUNDLE] = _private_authorities(cluster, found) + _public_authorities()
     return {
         cluster.operator_secret: private,
         cluster.node_secret: files,
@@ -109,6 +121,26 @@ def _auth_file(cluster: Cluster, found: Secrets, tokens: Mapping[str, str]) -> s
                 "InvalidSecret", f"auth.conf in Secret {supplied}: {error}"
             ) from None
     return text
+
+
+def _private_authorities(cluster: Cluster, found: Secrets) -> str:
+    if not (name := cluster.spec.get("caSecretName")):
+        return ""
+    source = f"ca.crt in Secret {name}"
+    try:
+        certificates = parse_pem(_required(found, name, "ca.crt"), "CERTIFICATE", source)
+        client_context(ca_pem=certificates)
+    except PemError as error:
+        raise ReconcileError("InvalidSecret", str(error)) from None
+    except ssl.SSLError:
+        raise ReconcileError("InvalidSecret", f"{source} contains an invalid certificate") from None
+    return certificates
+
+
+@cache
+def _public_authorities() -> str:
+    """Return the public CAs. ``SSL_CERT_FILE`` replaces them, so the bundle must repeat them."""
+    return read_pem(certifi.where(), "CERTIFICATE")
 
 
 def _is_due(certificate: x509.Certificate, now: datetime) -> bool:

@@ -2,7 +2,8 @@
 
 from typing import Final
 
-from sprawl.operator.credentials import CLOUD_KEYS
+from sprawl.operator.cloud import TOKEN_MOUNT, TOKEN_VOLUME, cloud_variables, needs_token
+from sprawl.operator.credentials import CA_BUNDLE, CLOUD_KEYS
 from sprawl.operator.model import (
     GROUP,
     RESTART_ANNOTATION,
@@ -96,6 +97,7 @@ def pod_template(cluster: Cluster, cloud_digest: str) -> Json:
                         else {"emptyDir": {}}
                     ),
                 },
+                *([TOKEN_VOLUME] if needs_token(cluster) else []),
             ],
         },
     }
@@ -161,6 +163,7 @@ def _node(cluster: Cluster) -> Json:
             {"name": "tmp", "mountPath": _TMP},
             {"name": "push", "mountPath": _PUSH_SECRETS, "readOnly": True},
             _SECRETS_MOUNT,
+            *([TOKEN_MOUNT] if needs_token(cluster) else []),
         ],
     }
 
@@ -211,14 +214,12 @@ def _variables(cluster: Cluster) -> list[Json]:
     if spec["kafka"]["enabled"]:
         values["SPRAWL_KAFKA_PORT"] = ports["kafka"]
         values["SPRAWL_KAFKA_ADVERTISE_ADDR"] = f"$(POD).{cluster.peer_domain}"
-    if cloud := spec.get("cloud"):
-        values["SPRAWL_STORAGE_CLOUD_ENABLED"] = "true"
-        for key in ("endpoint", "bucket", "region", "credentials"):
-            if key in cloud:
-                values[f"SPRAWL_S3_{key.upper()}"] = cloud[key]
-        if "secretName" in cloud:
-            for variable, key in CLOUD_KEYS.items():
-                sources[variable] = {"secretKeyRef": {"name": cloud["secretName"], "key": key}}
+    if "caSecretName" in spec:
+        values["SSL_CERT_FILE"] = f"{_SECRETS}/{CA_BUNDLE}"
+    values |= cloud_variables(cluster)
+    if keys_secret := spec.get("cloud", {}).get("secretName"):
+        for variable, key in CLOUD_KEYS.items():
+            sources[variable] = {"secretKeyRef": {"name": keys_secret, "key": key}}
     managed: list[Json] = [
         *({"name": name, "valueFrom": source} for name, source in sources.items()),
         *({"name": name, "value": str(value)} for name, value in values.items()),

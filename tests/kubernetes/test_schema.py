@@ -5,9 +5,10 @@ import re
 import httpx
 import pytest
 
-from tests.kubernetes.resources import CHART, ROOT, Resource
+from tests.kubernetes.resources import CHART, CORE, ROOT, Resource
 
 pytestmark = [pytest.mark.long, pytest.mark.needs("kubernetes"), pytest.mark.timeout(900)]
+STATIC = {"endpoint": "127.0.0.1:1", "bucket": "data", "secretName": "keys"}
 
 
 @pytest.mark.parametrize(
@@ -19,6 +20,8 @@ pytestmark = [pytest.mark.long, pytest.mark.needs("kubernetes"), pytest.mark.tim
         ("resources.limits.memory", {"resources": {"limits": {"memory": "lots"}}}),
         ("autoscaling.maxReplicas", {"autoscaling": {"minReplicas": 5, "maxReplicas": 4}}),
         ("cloud.secretName", {"cloud": {"endpoint": "127.0.0.1:1", "bucket": "data"}}),
+        ("cloud.roleArn", {"cloud": STATIC | {"roleArn": "arn:aws:iam::1:role/a"}}),
+        ("cloud.credentialsEndpoint", {"cloud": STATIC | {"credentialsEndpoint": "http://a.test"}}),
         ("tls.secretName", {"tls": {"enabled": False, "secretName": "mine"}}),
         ("env[0].name", {"env": [{"name": "SPRAWL_NODE_ID", "value": "a"}]}),
         ("env[0].name", {"env": [{"name": "SPRAWL_PROCESSES", "value": "2"}]}),
@@ -28,6 +31,15 @@ pytestmark = [pytest.mark.long, pytest.mark.needs("kubernetes"), pytest.mark.tim
 def test_invalid_cluster_names_the_field(create_cluster, field, spec):
     with pytest.raises(httpx.HTTPStatusError, match=re.escape(f"spec.{field}:")):
         create_cluster("invalid", **{"image": "sprawl:absent"} | spec)
+
+
+def test_web_identity_pod_meets_the_restricted_standard(plane, create_cluster):
+    cloud = {"endpoint": "127.0.0.1:1", "bucket": "data", "credentials": "web-identity"}
+    plane.request("POST", f"{CORE}/serviceaccounts", {"metadata": {"name": "role"}})
+    pod = {"serviceAccountName": "role"}
+    create_cluster("role", image="sprawl:absent", cloud=cloud, pod=pod).wait("ImagePullBackOff")
+    volumes = plane.request("GET", f"{CORE}/pods/role-0")["spec"]["volumes"]
+    assert any("projected" in volume for volume in volumes)
 
 
 def test_unsafe_changes_are_rejected(plane, create_cluster):

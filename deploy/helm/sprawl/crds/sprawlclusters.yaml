@@ -118,11 +118,25 @@ spec:
                     - rule: has(self.secretName) == (self.credentials == 'static')
                       fieldPath: .secretName
                       message: is required with static credentials and not allowed with others
+                    - rule: self.credentials != 'static' || !has(self.credentialsEndpoint)
+                      fieldPath: .credentialsEndpoint
+                      message: is not allowed with static credentials
+                    - rule: self.credentials == 'web-identity' || !has(self.roleArn)
+                      fieldPath: .roleArn
+                      message: requires web-identity credentials
                   properties:
                     endpoint: { type: string, minLength: 1 }
                     bucket: *name
                     region: { type: string }
                     credentials: { type: string, enum: [static, web-identity, instance-role], default: static }
+                    credentialsEndpoint:
+                      description: URL of STS (web-identity) or of the metadata service (instance-role).
+                      type: string
+                      pattern: '^https?://[^\s@?#]+$'
+                    roleArn:
+                      description: The role to assume with the pod's service account token.
+                      type: string
+                      pattern: '^arn:\S+$'
                     secretName: *name
                 kafka:
                   type: object
@@ -142,6 +156,11 @@ spec:
                     maxReplicas: { type: integer, maximum: 1024 }
                     cooldownSeconds: { type: integer, minimum: 1, default: 1800 }
                 pushSecretName: *name
+                caSecretName:
+                  description: A Secret whose ca.crt has additional CAs to trust for the bucket, JWKS and webhooks.
+                  type: string
+                  maxLength: 253
+                  pattern: '^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$'
                 service:
                   type: object
                   default: {}

@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import ssl
 import threading
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
@@ -120,8 +121,13 @@ class _Handler(BaseHTTPRequestHandler):
 
 
 @contextlib.contextmanager
-def credentials_server(credentials: Credentials, folder: Path) -> Iterator[CredentialsServer]:
+def credentials_server(
+    credentials: Credentials, folder: Path, tls: ssl.SSLContext | None = None
+) -> Iterator[CredentialsServer]:
     with CredentialsServer(credentials, folder / "token") as server:
+        if tls:
+            server.socket = tls.wrap_socket(server.socket, server_side=True)
+            server.url = server.url.replace("http", "https")
         thread = threading.Thread(target=server.serve_forever, args=(0.01,))
         thread.start()
         try:
