@@ -4,7 +4,8 @@
 #   curl -d hello http://localhost:18080/v1/topics/my-topic/messages
 #   curl http://localhost:18082/v1/topics/my-topic/messages
 #
-# HTTP is on ports 18080 to 18082 of this host. `down` keeps the data, `down --volumes` does not.
+# HTTP is on ports 18080 to 18082 of this host, on loopback only because clients are not
+# authenticated. `down` keeps the data, `down --volumes` does not.
 x-node: &node
   image: sprawl
   depends_on:
@@ -35,19 +36,19 @@ services:
     <<: *node
     build: ..
     environment: { <<: *environment, SPRAWL_NODE_ID: node1 }
-    ports: ["18080:8080", "17946:7946", "17946:7946/udp"]
+    ports: ["127.0.0.1:18080:8080", "127.0.0.1:17946:7946", "127.0.0.1:17946:7946/udp"]
     volumes: ["data1:/data", "secret:/secret:ro"]
 
   sprawl2:
     <<: *node
     environment: { <<: *environment, SPRAWL_NODE_ID: node2 }
-    ports: ["18081:8080", "17947:7946", "17947:7946/udp"]
+    ports: ["127.0.0.1:18081:8080", "127.0.0.1:17947:7946", "127.0.0.1:17947:7946/udp"]
     volumes: ["data2:/data", "secret:/secret:ro"]
 
   sprawl3:
     <<: *node
     environment: { <<: *environment, SPRAWL_NODE_ID: node3 }
-    ports: ["18082:8080", "17948:7946", "17948:7946/udp"]
+    ports: ["127.0.0.1:18082:8080", "127.0.0.1:17948:7946", "127.0.0.1:17948:7946/udp"]
     volumes: ["data3:/data", "secret:/secret:ro"]
 
   # Generates the cluster secret on the first start.

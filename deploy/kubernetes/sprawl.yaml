@@ -5,6 +5,12 @@
 #
 # Build `image` from the Dockerfile and push it to your registry. Raise `replicas` for more nodes.
 # For fewer than three, also remove the missing pods from SPRAWL_CLUSTER_SEEDS.
+#
+# Clients are not authenticated, so the services are reachable only inside Kubernetes. Before you
+# expose `sprawl-lb`, create this secret and enable the commented variables below:
+#
+#   sprawlctl token create admin --admin --file auth.conf
+#   kubectl -n sprawl create secret generic sprawl-access --from-file=auth.conf,tls.crt,tls.key
 apiVersion: v1
 kind: Namespace
 metadata:
@@ -36,7 +42,8 @@ metadata:
   namespace: sprawl
   labels: { app: sprawl }
 spec:
-  type: LoadBalancer
+  # Change this to LoadBalancer only with authentication and TLS.
+  type: ClusterIP
   selector: { app: sprawl }
   ports:
     - { name: http, port: 8080, targetPort: http }
@@ -115,13 +122,18 @@ spec:
                 sprawl-2.sprawl.sprawl.svc.cluster.local:7946
             - { name: SPRAWL_DATA_DIR, value: /data }
             - { name: SPRAWL_CLUSTER_SECRET_FILE, value: /secret/cluster }
+            # - { name: SPRAWL_AUTH_FILE, value: /access/auth.conf }
+            # With TLS, also change the scheme of the two /status probes to HTTPS.
+            # - { name: SPRAWL_TLS_CERT, value: /access/tls.crt }
+            # - { name: SPRAWL_TLS_KEY, value: /access/tls.key }
           lifecycle:
             # Let the services remove this endpoint before it stops accepting connections.
             preStop: { exec: { command: [sleep, "5"] } }
           startupProbe:
             # Startup reads the whole log index, which takes minutes for hundreds of gigabytes.
-            httpGet: { path: /metrics, port: health }
+            httpGet: { path: /status, port: http, scheme: HTTP }
             periodSeconds: 5
+            timeoutSeconds: 5
             failureThreshold: 720
           readinessProbe:
             httpGet: { path: /ready, port: health }
@@ -129,7 +141,7 @@ spec:
             timeoutSeconds: 3
           livenessProbe:
             # Responds even at the connection limit.
-            httpGet: { path: /status, port: http }
+            httpGet: { path: /status, port: http, scheme: HTTP }
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
@@ -144,6 +156,7 @@ spec:
             - { name: data, mountPath: /data }
             # No `subPath`, which would not receive secret updates.
             - { name: secret, mountPath: /secret, readOnly: true }
+            - { name: access, mountPath: /access, readOnly: true }
       volumes:
         - name: secret
           secret:
@@ -151,6 +164,8 @@ spec:
             # Readable only by `fsGroup`.
             defaultMode: 0440
             items: [{ key: secret, path: cluster }]
+        - name: access
+          secret: { secretName: sprawl-access, defaultMode: 0440, optional: true }
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -53,7 +53,10 @@ def test_compose_file_matches_schema() -> None:
 @pytest.mark.parametrize("number", [1, 2, 3])
 def test_compose_file_has_expected_nodes_and_ports(number: int) -> None:
     service = COMPOSE.services[f"sprawl{number}"]
-    assert service["ports"][:2] == [f"{18_079 + number}:8080", f"{17_945 + number}:7946"]
+    assert service["ports"][:2] == [
+        f"127.0.0.1:{18_079 + number}:8080",
+        f"127.0.0.1:{17_945 + number}:7946",
+    ]
     settings = settings_of(COMPOSE.environment(f"sprawl{number}"))
     assert (settings.node_id, settings.seeds) == (f"node{number}", SEEDS)
     assert (settings.http_port, settings.bind_port) == (8080, 7946)
@@ -119,6 +122,13 @@ def test_services_select_the_pods() -> None:
     ]
 
 
+def test_unauthenticated_nodes_are_not_exposed() -> None:
+    types = {r["spec"].get("type", "ClusterIP") for r in RESOURCES if r["kind"] == "Service"}
+    assert types == {"ClusterIP"}
+    ports = [port for service in COMPOSE.services.values() for port in service.get("ports", ())]
+    assert {port.partition(":")[0] for port in ports} == {"127.0.0.1"}
+
+
 def test_pods_discover_each_other() -> None:
     stateful = one("StatefulSet")
     (container,) = stateful["spec"]["template"]["spec"]["containers"]
@@ -138,7 +148,7 @@ def test_pods_discover_each_other() -> None:
     )
     assert (settings.bind_addr, settings.advertise_addr) == ("10.1.2.3", "10.1.2.3")
     mounts = {mount["name"]: mount["mountPath"] for mount in container["volumeMounts"]}
-    (volume,) = stateful["spec"]["template"]["spec"]["volumes"]
+    volume, _ = stateful["spec"]["template"]["spec"]["volumes"]
     (item,) = volume["secret"]["items"]
     # The nodes read it through their group. Other users have no access.
     assert volume["secret"]["defaultMode"] == 0o440
