@@ -10,17 +10,9 @@ checked as curl and Go check them:
 Functions that load files raise ``PemError``.
 """
 
-import os
 import ssl
-import threading
-from contextlib import suppress
-from functools import lru_cache
-from pathlib import Path
-from typing import Final
 
-from sprawl.pem import PemError, load_authorities, load_key_pair
-
-_service_lock: Final = threading.Lock()
+from sprawl.pem import load_authorities, load_key_pair
 
 
 def normalize_verification(context: ssl.SSLContext) -> ssl.SSLContext:
@@ -42,32 +34,6 @@ def client_context(
     if cert_file:
         load_key_pair(context, cert_file, key_file or cert_file)
     return normalize_verification(context)
-
-
-def service_context() -> ssl.SSLContext:
-    """Return the shared client context for the object store, STS and webhooks.
-
-    It trusts ``SSL_CERT_FILE``, or else certifi's bundle, and is rebuilt when that file changes.
-    Rebuilding blocks for tens of milliseconds.
-    """
-    # Imported lazily: it is slow to import, and the standalone client does not depend on it.
-    import certifi
-
-    path = os.environ.get("SSL_CERT_FILE") or certifi.where()
-    version = None
-    with suppress(OSError):  # Loading reports the cause.
-        stat = Path(path).stat()
-        version = stat.st_ino, stat.st_ctime_ns, stat.st_size
-    try:
-        with _service_lock:
-            return _cached_client_context(path, version)
-    except PemError as error:
-        raise PemError(f"invalid SSL_CERT_FILE: {error}") from None
-
-
-@lru_cache(maxsize=1)
-def _cached_client_context(ca_file: str, _version: object) -> ssl.SSLContext:
-    return client_context(ca_file)
 
 
 def server_context(

@@ -17,7 +17,7 @@ from sprawl.delivery.push.target import Guard, Target, read_target, url_error
 from sprawl.errors import ConnectionFailed, Timeout
 from sprawl.limits import PUSH_CONNECT_TIMEOUT_S, PUSH_CONNECTION_S
 from sprawl.pem import PemError
-from sprawl.tls import service_context
+from sprawl.security.service_trust import service_context
 
 # A server may send this status when it closes an idle connection.
 _REQUEST_TIMEOUT: Final = 408

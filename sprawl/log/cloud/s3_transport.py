@@ -6,7 +6,7 @@ import urllib3
 
 from sprawl.errors import StoreUnreachable
 from sprawl.pem import PemError
-from sprawl.tls import service_context
+from sprawl.security.service_trust import service_context
 
 # 409 reports a concurrent operation, and 499 a request that a gateway cancelled.
 _TRANSIENT_CLIENT_ERRORS: Final = frozenset({408, 409, 429, 499})
