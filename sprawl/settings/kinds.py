@@ -12,7 +12,7 @@ from typing import Final, Literal
 from sprawl.errors import SettingsError
 from sprawl.limits import HOST_BYTES_MAX, NODE_ID_BYTES_MAX, SETTING_BYTES_MAX
 from sprawl.settings.origins import normalize_origin
-from sprawl.text import BOOLEANS, clean_path, clean_secret, clean_value
+from sprawl.text import BOOLEANS, clean_path, clean_secret, clean_value, is_quoted
 from sprawl.units import parse_bytes, parse_integer, parse_seconds
 
 Value = str | int | float | bool | tuple[str, ...]
@@ -109,6 +109,9 @@ class Setting:
         if isinstance(value, int | float):
             return str(value)
         text = ",".join(value) if isinstance(value, tuple) else value
+        if is_quoted(text):
+            # Parsing removes one pair of quotes.
+            text = f'"{text}"' if text[0] == "'" else f"'{text}'"
         return '"' + "".join(_escape(c) for c in text) + '"'
 
     def _check_bounds(self, value: Value, source: str) -> None:

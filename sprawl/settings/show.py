@@ -1,12 +1,19 @@
 """Format settings for ``-help``, ``-printConfig`` and the startup log, with secrets masked.
 
-The output of ``-printConfig`` is a valid settings file.
+The output of ``-printConfig`` is a settings file that configures the same node, except for secrets.
 """
+
+from typing import Final
 
 from sprawl.settings.kinds import Setting
 from sprawl.settings.table import TABLE, Settings
 
 USAGE = "usage: sprawl [-name=value ...]    sprawl -help lists every setting"
+
+UNSET_DIFFERS: Final = frozenset(
+    {"connections_max", "disk_enabled", "disk_max_size", "health_port", "s3_region"}
+)
+"""Settings that behave differently when unset than when set to their default value."""
 
 
 def help_lines() -> list[str]:
@@ -29,11 +36,16 @@ def help_lines() -> list[str]:
 
 
 def config_lines(settings: Settings) -> list[str]:
-    """Format each setting as ``name = value  # origin``, commenting out empty and secret ones."""
+    """Format each setting as ``name = value  # origin``.
+
+    A line is commented out if it is empty or secret, or if loading it would change behaviour.
+    """
     lines = []
     for name, row in TABLE.items():
         value = getattr(settings, name)
-        mark = "# " if value in ("", ()) or (row.secret and value) or name == "settings" else ""
+        must_stay_unset = name in UNSET_DIFFERS and not settings.is_given(name)
+        is_comment = value in ("", ()) or row.secret or name == "settings" or must_stay_unset
+        mark = "# " if is_comment else ""
         lines.append(f"{mark}{row.key} = {row.show(value)}  # {settings.origin(name)}")
     return lines
 

@@ -169,7 +169,7 @@ def test_precedence_is_flag_environment_file_default(sprawl: Run, tmp_path: Path
     assert "bindPort = 1  # flag -bindPort" in lines
     assert "httpPort = 2  # environment SPRAWL_HTTP_PORT" in lines
     assert any(line.startswith('s3Bucket = "file"  # file s.toml') for line in lines)
-    assert 's3Region = "us-east-1"  # default' in lines
+    assert '# s3Region = "us-east-1"  # default' in lines
     _, from_variable, _ = sprawl("-printConfig", SPRAWL_SETTINGS_FILE="s.toml")
     assert "bindPort = 3  # file" in from_variable
 

@@ -226,7 +226,7 @@ SETTINGS: dict[str, Check] = {
     "-httpAddr string": has_default('httpAddr = "0.0.0.0"'),
     "-httpPort int": has_default("httpPort = 8080"),
     "-seeds string": has_default('# seeds = ""'),
-    "SPRAWL_HEALTH_PORT": has_default("healthPort = 8081"),
+    "SPRAWL_HEALTH_PORT": has_default("# healthPort = 8081"),
 }
 
 
