@@ -33,6 +33,7 @@ from sprawl.edge.ignored_input import (
 from sprawl.edge.interfaces import Guard
 from sprawl.edge.openapi import document
 from sprawl.edge.origin import SAFE_METHODS, check_local, check_origin
+from sprawl.edge.paths import decode_parameters, normalize_path
 from sprawl.edge.permissions import authorize
 from sprawl.edge.problems import ErrorFormat, error_response, request_ids
 from sprawl.errors import InternalError, InvalidRequest, NotAllowed, NotFound, SprawlError, TooLarge
@@ -77,9 +78,10 @@ class Application:
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Handle one request (ASGI 3.0)."""
-        path: str = scope["path"]
+        path = normalize_path(scope["raw_path"])
         if path.endswith("/") and len(path) > 1 and not path.startswith("/v1"):
-            path = scope["path"] = path.rstrip("/") or "/"
+            path = path.rstrip("/") or "/"
+        scope["path"] = path
         known = self._route_cache.get(path)
         if known is None:
             await self._router(scope, receive, send)
@@ -205,12 +207,13 @@ def _login_error(request: Request) -> SprawlError | None:
 
 async def _read(endpoint: Endpoint, request: Request, context: Context, request_id: str) -> Call:
     peer = request.client.host if request.client is not None else ""
+    parameters = decode_parameters(request.path_params)
     if request.method not in SAFE_METHODS:
         check_origin(request.headers, context.cors_origins)
     if (guard := _guard(request)) is not None:
         if guard.error is not None and endpoint.permission != "public":
             raise guard.error
-        authorize(guard.principal, endpoint.permission, request.path_params, context.delivery)
+        authorize(guard.principal, endpoint.permission, parameters, context.delivery)
     elif endpoint.guard == "local":
         check_local(peer, request.headers)
     body = await request.body()
@@ -222,7 +225,7 @@ async def _read(endpoint: Endpoint, request: Request, context: Context, request_
         context=context,
         method=request.method,
         url_path=request.scope["path"],
-        path=dict(request.path_params),
+        path=parameters,
         query=request.query_params,
         raw_query=request.scope["query_string"],
         headers=request.headers,

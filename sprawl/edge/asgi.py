@@ -63,7 +63,7 @@ class AsgiHost:
     def ended(self, protocol: Connection) -> None:
         """Handle a half-close: cancel a pull, which would lease messages, but finish others."""
         running = self._running.get(protocol)
-        if running is not None and ":pull" in running[1].path:
+        if running is not None and running[1].path.partition("?")[0].endswith(":pull"):
             self.disconnected(protocol)
 
     def _forget(self, protocol: Connection, task: asyncio.Task[None]) -> None:

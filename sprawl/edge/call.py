@@ -113,7 +113,8 @@ class Context:
 class Call(Struct, frozen=True, kw_only=True):
     """A fully read HTTP request.
 
-    ``path`` contains the path parameters. ``peer`` is the client's address, or empty if unknown.
+    ``url_path`` is percent-encoded, and ``path`` contains its decoded parameters. ``peer`` is the
+    client's address, or empty if unknown.
     ``response_body`` allows direct writes to a streaming response once it has started. Handlers
     add to ``warnings`` when they ignore part of the request.
     """

@@ -3,6 +3,8 @@
 The HTTP handlers, the pull fast path and the subscription WebSocket share these functions.
 """
 
+from functools import lru_cache
+
 import orjson
 from msgspec import UNSET
 
@@ -52,9 +54,22 @@ def ack_command(request: Ack, default_lease_s: float, pointer: str = "") -> AckC
     return AckCommand("ack", ack_ids)
 
 
-def encode_pull_response(batch: PulledBatch | None, ack_results: bytes = b"") -> bytes:
-    """Encode the body of a pull response. ``ack_results`` is empty or ``,"results":[...]``."""
+def encode_pull_response(
+    batch: PulledBatch | None, topics: tuple[str, ...], ack_results: bytes = b""
+) -> bytes:
+    """Encode the response to a pull from a subscription to ``topics``.
+
+    ``ack_results`` is empty or ``,"results":[...]``.
+    """
     if batch is None:
         return b'{"messages":[]%b}\n' % ack_results
     gaps = b',"gaps":' + orjson.dumps(batch.gaps) if batch.gaps else b""
-    return b'{"messages":[%b]%b%b}\n' % (batch.data, gaps, ack_results)
+    return b'{"messages":[%b]%b%b%b}\n' % (batch.data, _topic_field(topics), gaps, ack_results)
+
+
+@lru_cache(maxsize=4_096)
+def _topic_field(topics: tuple[str, ...]) -> bytes:
+    """Name a subscription's only topic, which its messages omit and an edit can change."""
+    if len(topics) != 1 or "*" in topics[0] or ">" in topics[0]:
+        return b""
+    return b',"topic":' + orjson.dumps(topics[0])

@@ -1,7 +1,6 @@
 """Switch a cluster to per-slot subscription storage when its first subscription is created."""
 
 from typing import Final
-from urllib.parse import quote
 
 from starlette.responses import Response
 
@@ -29,7 +28,7 @@ async def reroute_on_first_use(call: Call) -> Response | None:
     if upgrade is None or connect is None or not await upgrade.begin_if_unused():
         return None
     # The request was routed here because this node is the coordinator.
-    target = f"{quote(call.url_path)}?{call.raw_query.decode('latin-1')}"
+    target = f"{call.url_path}?{call.raw_query.decode('latin-1')}"
     fields = [("Content-Type", "application/json")]
     if call.guard is None and (credential := call.headers.get("authorization")):
         # The leader may have authentication on while this node does not yet.

@@ -183,7 +183,8 @@ class _HttpPull(PendingPull):
 
     def send(self, batch: PulledBatch | None) -> None:
         self._path.waiting.pop(self._connection, None)
-        self._path.respond(self._connection, encode_pull_response(batch, self._ack_results))
+        body = encode_pull_response(batch, self._live.config.topics, self._ack_results)
+        self._path.respond(self._connection, body)
 
     def send_error(self, error: SprawlError) -> None:
         self._path.waiting.pop(self._connection, None)

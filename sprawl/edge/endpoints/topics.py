@@ -33,6 +33,7 @@ _READ: Final = (
         "Seconds to wait; also `500ms` or `2m`.",
     ),
     Parameter("key", str, "Return only messages with this key."),
+    Parameter("key_base64", str, "Like `key`, in base64 or base64url, for a binary or long key."),
     Parameter("value", Literal["json"], "Return JSON payloads in a `json` field."),
     Parameter(
         "read",

@@ -2,8 +2,9 @@
 
 from starlette.responses import Response
 
+from sprawl.client.timestamps import format_timestamp
 from sprawl.edge.call import Call
-from sprawl.edge.formats import json_response, rfc3339, text_or_base64
+from sprawl.edge.formats import json_response, text_or_base64
 
 
 async def get(call: Call) -> Response:
@@ -16,7 +17,7 @@ async def get(call: Call) -> Response:
             "id": asked,
             "topic": stored["topic"],
             **text_or_base64(stored["payload"]),
-            "timestamp": rfc3339(stored["timestamp_ms"] * 1_000_000),
+            "timestamp": format_timestamp(stored["timestamp_ms"]),
             "ttl": stored["ttl_s"] or 0,
             "partition": found.partition,
             "offset": found.offset,

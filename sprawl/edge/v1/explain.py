@@ -9,9 +9,10 @@ from sprawl.broker.explain_delivery import Delivery, DeliveryExplainer
 from sprawl.broker.explain_message import expiry_of, subscribers_of
 from sprawl.broker.find_topic import find_topic
 from sprawl.broker.redrive.headers import origin_of
+from sprawl.client.timestamps import format_timestamp
 from sprawl.delivery.config import check_name
 from sprawl.edge.call import Call
-from sprawl.edge.formats import json_response, rfc3339, rfc3339_or_none
+from sprawl.edge.formats import json_response, rfc3339_or_none
 from sprawl.edge.schemas.explain import DeliveryExplanation, Explanation
 from sprawl.errors import NotFound, SprawlError
 from sprawl.limits import EXPLAIN_SUBSCRIPTIONS_MAX
@@ -31,7 +32,7 @@ async def message(call: Call) -> Response:
         "topic": origin_of(found)[1],
         "partition": found.partition,
         "offset": found.offset,
-        "timestamp": rfc3339(found.stored["timestamp_ms"] * 1_000_000),
+        "timestamp": format_timestamp(found.stored["timestamp_ms"]),
         "tier": found.tier,
         "leader": slot.leader,
         "replicas": list(slot.replicas),

@@ -6,8 +6,9 @@ import orjson
 from starlette.responses import Response
 
 from sprawl.broker.find_message import FoundMessage
+from sprawl.client.timestamps import format_timestamp
 from sprawl.edge.call import Call
-from sprawl.edge.formats import json_response, rfc3339, text_or_base64
+from sprawl.edge.formats import json_response, text_or_base64
 from sprawl.edge.query import choice
 
 
@@ -26,15 +27,17 @@ def head(call: Call) -> Response:
 
 def _describe(found: FoundMessage, form: str) -> dict[str, object]:
     stored = found.stored
-    key = stored["key"]
+    key, headers = stored["key"], _headers(stored["headers"])
     return {
         "id": found.message_id,
         "topic": stored["topic"],
         "partition": found.partition,
         "offset": found.offset,
-        "timestamp": rfc3339(stored["timestamp_ms"] * 1_000_000),
-        "key": None if key is None else _text(key),
-        "headers": _headers(stored["headers"]),
+        "timestamp": format_timestamp(stored["timestamp_ms"]),
+        **({"key": None, "key_base64": _base64(key)} if isinstance(key, bytes) else {"key": key}),
+        # As in a topic read, the first of duplicate names wins.
+        "headers": dict(reversed(headers)),
+        **({"header_list": headers} if len(dict(headers)) < len(headers) else {}),
         "content_type": stored["content_type"],
         "ttl_s": stored["ttl_s"] or 0,
         **_value(stored["payload"], form),
@@ -42,19 +45,24 @@ def _describe(found: FoundMessage, form: str) -> dict[str, object]:
     }
 
 
-def _headers(headers: list[tuple[str | bytes, str | bytes]]) -> dict[str, str]:
-    """Convert headers to a dict. As in a topic read, the first of duplicate names wins."""
-    pairs = [(_text(name), _text(value)) for name, value in reversed(headers)]
-    return dict(pairs)
+def _headers(headers: list[tuple[str | bytes, str | bytes]]) -> list[tuple[str, object]]:
+    """Convert headers to JSON values. The engine returns bytes only for what is not UTF-8."""
+    return [
+        (
+            name if isinstance(name, str) else name.decode("utf-8", "replace"),
+            value if isinstance(value, str) else {"base64": _base64(value)},
+        )
+        for name, value in headers
+    ]
 
 
-def _text(value: str | bytes) -> str:
-    return value.decode("utf-8", "replace") if isinstance(value, bytes) else value
+def _base64(data: bytes) -> str:
+    return b64encode(data).decode("ascii")
 
 
 def _value(payload: bytes, form: str) -> dict[str, object]:
     if form == "base64":
-        return {"base64": b64encode(payload).decode("ascii")}
+        return {"base64": _base64(payload)}
     if form == "json":
         try:
             orjson.loads(payload)

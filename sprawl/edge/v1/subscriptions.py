@@ -134,7 +134,7 @@ async def pull(call: Call) -> Response:
         results = await call.context.acks.execute(live.name, AckCommand("ack", request.ack_ids))
     ack_results = b"" if request.ack_ids is UNSET else b',"results":' + orjson.dumps(results)
     batch = await pulls.pull(live, ask, request.wait_s, has_acked=bool(request.ack_ids))
-    body = encode_pull_response(batch, ack_results)
+    body = encode_pull_response(batch, live.config.topics, ack_results)
     if not batch or live.config.ack != "auto":
         return Response(body, media_type="application/json")
 

@@ -67,6 +67,12 @@ fn boolean(name: &str, value: &str) -> Result<bool, Problem> {
     }
 }
 
+/// Decodes base64 or base64url. An unescaped `+` in a query string arrives as a space.
+fn base64_key(name: &str, value: &str) -> Result<Vec<u8>, Problem> {
+    let standard = value.replace([' ', '-'], "+").replace('_', "/");
+    crate::json::base64::decode(&standard).ok_or_else(|| bad(name, value, "base64"))
+}
+
 /// Parses the `from` parameter.
 ///
 /// # Errors
@@ -134,6 +140,7 @@ impl Fetch {
                 }
                 "wait" => fetch.wait_ns = Some(seconds(value)?),
                 "key" => fetch.filter.key = Some(value.as_bytes().to_vec()),
+                "key_base64" => fetch.filter.key = Some(base64_key(name, value)?),
                 "value" if value == "json" => fetch.json_values = true,
                 "value" => return Err(bad(name, value, "json")),
                 "cursors" => fetch.reports_cursors = boolean(name, value)?,

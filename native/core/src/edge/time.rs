@@ -45,9 +45,9 @@ impl Default for Clock {
 }
 
 impl Clock {
-    /// `2026-11-23T12:34:56.789Z` for milliseconds since the Unix epoch. Years outside 0 to 9999 are clamped.
+    /// `2026-11-23T12:34:56.789Z` for milliseconds since the Unix epoch. Years outside 1 to 9999 are clamped.
     pub fn timestamp(&mut self, ms: i64) -> &[u8; 24] {
-        let ms = ms.clamp(-62_167_219_200_000, 253_402_300_799_999);
+        let ms = ms.clamp(-62_135_596_800_000, 253_402_300_799_999);
         let second = ms.div_euclid(1000);
         if second != self.second {
             self.second = second;
@@ -232,6 +232,7 @@ mod tests {
         assert_eq!(stamp(1_795_437_296_789), "2026-11-23T12:34:56.789Z");
         assert_eq!(stamp(951_782_400_001), "2000-02-29T00:00:00.001Z");
         assert_eq!(stamp(i64::MAX), "9999-12-31T23:59:59.999Z");
+        assert_eq!(stamp(i64::MIN), "0001-01-01T00:00:00.000Z");
         assert_eq!(stamp(-1), "1969-12-31T23:59:59.999Z");
     }
 

@@ -1,0 +1,36 @@
+"""Convert message timestamps, which are milliseconds since the Unix epoch.
+
+A Kafka producer may set any 64-bit value. Text and ``datetime`` cover the years 1 to 9999, so other
+values are clamped.
+"""
+
+from datetime import UTC, datetime, timedelta
+from typing import Final
+
+_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+_MS_MIN: Final = -62_135_596_800_000
+_MS_MAX: Final = 253_402_300_799_999
+
+
+def to_datetime(timestamp_ms: int) -> datetime:
+    """Return the nearest datetime in UTC."""
+    return _EPOCH + timedelta(milliseconds=min(max(timestamp_ms, _MS_MIN), _MS_MAX))
+
+
+def format_timestamp(timestamp_ms: int) -> str:
+    """Format a timestamp as topic reads do.
+
+    >>> format_timestamp(-1), format_timestamp(-(2**63))
+    ('1969-12-31T23:59:59.999Z', '0001-01-01T00:00:00.000Z')
+    """
+    return to_datetime(timestamp_ms).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+
+
+def milliseconds(timestamp: str) -> int:
+    """Convert an RFC 3339 timestamp to milliseconds since the Unix epoch."""
+    try:
+        return round(datetime.fromisoformat(timestamp).timestamp() * 1000)
+    except ValueError:
+        if timestamp.startswith("0000-"):  # Nodes before 0.3.0 clamp to the year 0.
+            return _MS_MIN
+        raise

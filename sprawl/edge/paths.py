@@ -1,0 +1,37 @@
+"""Normalize request paths for routing, and decode their parameters afterwards.
+
+A path is matched while it is still percent-encoded, so ``%2F`` is part of a name instead of a
+separator (RFC 3986, section 2.2).
+"""
+
+from collections.abc import Mapping
+from typing import Final
+from urllib.parse import quote, unquote, unquote_to_bytes
+
+_UNESCAPED: Final = "!$&'()*+,;=@>"
+_MESSAGES: Final = [b"", b"v1", b"messages"]
+
+
+def normalize_path(raw_path: bytes) -> str:
+    """Return the path with only the escapes that affect routing or are not safe in a URL.
+
+    Some HTTP libraries escape the colon of ``name:verb``. It stays escaped only in a message id,
+    where ``a%3Aexplain`` and ``a:explain`` are both valid.
+
+    >>> normalize_path(b"/v1/%6Dessages/a%2fb%3Aexplain"), normalize_path(b"/v1/topics/a%3Apurge")
+    ('/v1/messages/a%2Fb%3Aexplain', '/v1/topics/a:purge')
+    """
+    if b"%" not in raw_path:
+        return raw_path.decode("utf-8", "replace")
+    segments = raw_path.split(b"/")
+    is_message = list(map(unquote_to_bytes, segments[:3])) == _MESSAGES
+    safe = _UNESCAPED if is_message else f"{_UNESCAPED}:"
+    return "/".join(
+        ":".join(quote(unquote_to_bytes(part), safe=safe) for part in segment.split(b":"))
+        for segment in segments
+    )
+
+
+def decode_parameters(parameters: Mapping[str, str]) -> dict[str, str]:
+    """Decode the parameters that a route matched in a normalized path."""
+    return {name: unquote(value) for name, value in parameters.items()}
