@@ -39,6 +39,8 @@ class AckBatcher:
         self._retry = retry
         self._queued: dict[_Operation, list[tuple[str, asyncio.Future[Effect]]]] = {}
         self._sending: asyncio.Task[None] | None = None
+        # Requests that found a lease expired or revoked.
+        self.stale_count = 0
         # The loop on which the subscription was opened.
         self.loop: asyncio.AbstractEventLoop | None = None
 
@@ -115,6 +117,8 @@ class AckBatcher:
             return [error] * len(ack_ids)
         # Extending never settles a message, so "stale" always means that the lease expired.
         is_unknown = response.is_repeat and verb != "extend"
+        if not is_unknown and "stale" in results:
+            self.stale_count += 1
         known = {"ok": True, "stale": None if is_unknown else False}
         rejected = BadAnswer(f"the node rejected an ack id as invalid for {self._path}")
         return [known.get(result, rejected) for result in results]

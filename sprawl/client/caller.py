@@ -21,6 +21,7 @@ from sprawl.client.node_warnings import NodeWarnings
 from sprawl.client.pool import Pool, is_hop_error
 from sprawl.client.problem import error_of
 from sprawl.client.retry import Retry
+from sprawl.client.seeks import Seeks
 from sprawl.errors import Closed, SprawlError
 
 
@@ -40,6 +41,7 @@ class Caller:
         self.rng: Final = rng
         self.answer_timeout_s: Final = answer_timeout_s
         self.addresses: Final[tuple[Address, ...]] = parse_all(urls, credentials)
+        self.seeks: Final = Seeks()
         self.is_closing = False
         self.is_closed = False
         self._states: dict[asyncio.AbstractEventLoop, LoopState] = {}
@@ -174,6 +176,8 @@ class Caller:
                     raise
                 if loop.time() + wait_s >= deadline_s:
                     raise
+                if retry.on_retry is not None:
+                    retry.on_retry(error, tries)
                 await asyncio.sleep(wait_s)
             else:
                 response.is_repeat = is_unknown

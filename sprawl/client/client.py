@@ -320,7 +320,7 @@ class Client:
         partition: int | None = None,
         follow: bool = True,
         limit: int | None = None,
-        key: str | None = None,
+        key: bytes | str | None = None,
         headers: Mapping[str, str] | None = None,
         on_gap: OnGap = "raise",
     ) -> Reader:

@@ -1,11 +1,12 @@
 """The result of ``Client.explain``."""
 
-from urllib.parse import quote, urlencode
+from urllib.parse import urlencode
 
 import msgspec
 
 from sprawl.client.caller import Caller
 from sprawl.client.http import Request
+from sprawl.client.urls import path_segment
 from sprawl.errors import BadAnswer
 
 
@@ -62,7 +63,7 @@ class Explanation(msgspec.Struct, frozen=True):
 async def explain_message(caller: Caller, message_id: str, subscription: str | None) -> Explanation:
     """Request and decode the explanation of a message."""
     query = "" if subscription is None else f"?{urlencode({'subscription': subscription})}"
-    target = f"/v1/messages/{quote(message_id, safe='')}:explain{query}"
+    target = f"/v1/messages/{path_segment(message_id, 'message id')}:explain{query}"
     response = await caller.call_alone(Request("GET", target))
     try:
         return msgspec.json.decode(response.body, type=Explanation)

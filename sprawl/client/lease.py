@@ -20,12 +20,13 @@ class Lease:
     """A consumer's exclusive claim on one message. Times use the event loop's clock.
 
     ``is_lost`` is set when a node reports that the lease has expired. ``is_confidential`` is set
-    for a message that was end-to-end encrypted.
+    for a message that was end-to-end encrypted. ``is_interrupted`` is set when a stopping worker
+    cancels the message's handler. ``seeks`` is the subscription's ``SeekCounter`` at delivery.
     """
 
     __slots__ = (
-        "__weakref__", "_acks", "ack_id", "is_confidential", "is_lost", "is_settled", "since_s",
-        "until_s",
+        "__weakref__", "_acks", "ack_id", "is_confidential", "is_interrupted", "is_lost",
+        "is_settled", "seeks", "since_s", "until_s",
     )  # fmt: skip
 
     def __init__(
@@ -38,6 +39,8 @@ class Lease:
         self.is_settled = is_settled
         self.is_lost = False
         self.is_confidential = False
+        self.is_interrupted = False
+        self.seeks = 0
 
     @property
     def is_foreign(self) -> bool:
@@ -99,7 +102,17 @@ class Lease:
 
 def reason_of(error: BaseException) -> str:
     """Format a handler's exception as a nack reason."""
-    return _truncate(f"{type(error).__name__}: {error}")
+    try:
+        return _truncate(f"{type(error).__name__}: {error}")
+    except Exception:  # noqa: BLE001 - a broken __str__ must not prevent the nack
+        return type(error).__name__
+
+
+def is_failure(error: BaseException) -> bool:
+    """Return whether ``error`` reports failed work, rather than a request to stop."""
+    return not isinstance(
+        error, asyncio.CancelledError | GeneratorExit | KeyboardInterrupt | SystemExit
+    )
 
 
 def _truncate(reason: object) -> str:
@@ -196,7 +209,9 @@ class LeasedMessage(Message, frozen=True, gc=False, kw_only=True):
             return
         if error is None:
             await self.ack()
-        elif isinstance(error, Exception):
+        elif self.lease.is_interrupted:
+            self.nack(untried=True)
+        elif is_failure(error):
             await self.nack(reason=self.lease.reason_for(error))
         else:
             self.nack(0)  # Cancelled or interrupted: release it without waiting.

@@ -6,10 +6,13 @@ Timestamps are integer milliseconds since the Unix epoch.
 import base64
 import json
 from collections.abc import Mapping, Sequence
-from datetime import UTC, datetime
+from datetime import datetime
 from typing import Any, Final
 
 import msgspec
+
+from sprawl.client.timestamps import milliseconds as milliseconds  # noqa: PLC0414 - re-exported
+from sprawl.client.timestamps import to_datetime
 
 ENVELOPE_MAGIC: Final = b"\xffSPRAWLE"
 """The start of every end-to-end encrypted payload. No UTF-8 text starts with it."""
@@ -113,8 +116,8 @@ class Message(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def timestamp(self) -> datetime:
-        """``timestamp_ms`` as a datetime in UTC."""
-        return datetime.fromtimestamp(self.timestamp_ms / 1000, UTC)
+        """``timestamp_ms`` as a datetime in UTC, clamped to the years 1 to 9999."""
+        return to_datetime(self.timestamp_ms)
 
     @property
     def text(self) -> str:
@@ -174,11 +177,6 @@ class _Page(msgspec.Struct, frozen=True):
 
 
 _PAGE = msgspec.json.Decoder(_Page)
-
-
-def milliseconds(timestamp: str) -> int:
-    """Convert an RFC 3339 timestamp to milliseconds since the Unix epoch."""
-    return round(datetime.fromisoformat(timestamp).timestamp() * 1000)
 
 
 def _decode_bytes(text: str | None, binary: str | None) -> bytes | None:

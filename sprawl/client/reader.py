@@ -28,6 +28,7 @@ from sprawl.client.message import Gap, Message, page_of
 from sprawl.client.partitions import Partitions
 from sprawl.client.pure.compression import MissingCodec
 from sprawl.client.topics import Topics
+from sprawl.client.urls import key_filter
 from sprawl.errors import BadAnswer, Expired, InvalidRequest, LogDamaged, NotFound, SprawlError
 
 OnGap = Literal["raise", "skip"]
@@ -73,7 +74,7 @@ class Reader:
         partition: int | None,
         follow: bool,
         limit: int | None,
-        key: str | None,
+        key: bytes | str | None,
         headers: Mapping[str, str] | None,
         on_gap: OnGap,
         encryption: Encryption | None = None,
@@ -89,9 +90,7 @@ class Reader:
         self._is_following = follow
         self._remaining = limit
         self._on_gap = on_gap
-        self._filters: dict[str, str] = {}
-        if key is not None:
-            self._filters["key"] = key
+        self._filters = {} if key is None else key_filter(key)
         for name, value in (headers or {}).items():
             self._filters[f"header.{name}"] = value
         self._retry = caller.retry
@@ -335,7 +334,8 @@ class Reader:
             query["partition"] = self._partition
         accept = _BATCH if self._is_binary else "application/json"
         headers = [("Accept", accept)]
-        if from_.startswith("cursor:") and len(from_) > _QUERY_CURSOR_LENGTH_MAX:
+        length = len(from_) + len(urlencode(self._filters))
+        if from_.startswith("cursor:") and length > _QUERY_CURSOR_LENGTH_MAX:
             del query["from"]
             headers.append(("Last-Event-ID", from_.removeprefix("cursor:")))
         request = Request(

@@ -3,6 +3,7 @@
 import os
 import signal
 import threading
+import traceback
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from types import FrameType
@@ -33,6 +34,19 @@ def on_stop_signal(callback: Callable[[], None]) -> Iterator[None]:
             _callbacks.remove(callback)
         if not _callbacks:
             _restore()
+
+
+def is_raised_by_signal(error: BaseException) -> bool:
+    """Return whether a signal handler of the application may have raised ``error``.
+
+    Python raises such an exception in whichever code the main thread is running.
+    """
+    if isinstance(error, KeyboardInterrupt):
+        return signal.getsignal(signal.SIGINT) is not _dispatch
+    handlers = {getattr(signal.getsignal(n), "__code__", None) for n in signal.valid_signals()}
+    return isinstance(error, SystemExit) and any(
+        frame.f_code in handlers for frame, _ in traceback.walk_tb(error.__traceback__)
+    )
 
 
 def _dispatch(_number: int, _frame: FrameType | None) -> None:

@@ -2,7 +2,8 @@
 
 A lease is extended while its message is buffered or referenced by the application. If a node
 redelivers a message that is still held, the existing lease continues and the application does not
-see the message twice.
+see the message twice. Prefetched messages are released when their leases may have been revoked:
+after a seek by this client, or when a node reports a stale ack id.
 """
 
 import asyncio
@@ -21,9 +22,15 @@ from sprawl.client.caller import Caller
 from sprawl.client.decrypting import decrypt_or_nack
 from sprawl.client.encryption import Encryption
 from sprawl.client.http import Request
-from sprawl.client.lease import Lease, LeasedMessage
+from sprawl.client.lease import Lease, LeasedMessage, is_failure
 from sprawl.client.message import Wire, members_of
-from sprawl.client.subscriptions import SubscriptionOptions, Subscriptions, path_of
+from sprawl.client.outage_log import OutageLog
+from sprawl.client.subscriptions import (
+    SubscriptionConfig,
+    SubscriptionOptions,
+    Subscriptions,
+    path_of,
+)
 from sprawl.errors import BadAnswer, Closed, InvalidRequest
 
 
@@ -35,6 +42,7 @@ class _PulledMessage(Wire, frozen=True, kw_only=True):
 class _Page(msgspec.Struct, frozen=True):
     messages: list[_PulledMessage]
     gaps: list[msgspec.Raw] = []
+    topic: str | None = None
 
 
 _PAGE: Final = msgspec.json.Decoder(_Page)
@@ -52,6 +60,7 @@ class Subscription:
         gaps_count: Number of offset ranges that were removed before they were settled.
         undecryptable_count: Number of deliveries that were logged and nacked, instead of being
             returned, because they could not be decrypted.
+        outage_retry: How pulls and acknowledgements are retried while no node is reachable.
     """
 
     def __init__(
@@ -85,8 +94,16 @@ class Subscription:
         self._options = options
         self._prefetch = prefetch
         self._path = path_of(name)
-        self._retry = replace(caller.retry, tries_max=1_000_000, timeout_s=bounds.RECONNECT_S_MAX)
-        self._acks = AckBatcher(caller, self._path, self._retry)
+        self.outage_retry: Final = replace(
+            caller.retry,
+            tries_max=1_000_000,
+            timeout_s=bounds.RECONNECT_S_MAX,
+            on_retry=OutageLog(name).record_retry,
+        )
+        self._acks = AckBatcher(caller, self._path, self.outage_retry)
+        self._seeks = caller.seeks.counter(name)
+        # The values of ``_revocations`` when the pulls of the page and of ``_pulling`` started.
+        self._page_revocations = self._pull_revocations = 0
         self._leases: WeakValueDictionary[str, Lease] = WeakValueDictionary()
         self._lease_s = 0.0
         self._topic = ""
@@ -110,10 +127,14 @@ class Subscription:
             config = (await admin.get(self.name)).config
         else:
             config = (await admin.put(self.name, topics=self._topics, **self._options)).config
+        return self.open_with(config)
+
+    def open_with(self, config: SubscriptionConfig) -> Self:
+        """Open the subscription without a request, given its current settings."""
         if self._encryption is not None:
             self._encryption.check_consumer(config.ack)
         self._lease_s = config.lease_s
-        # Responses omit the topic name when the subscription has only one.
+        # Nodes before 0.3.0 do not name the topic in a response when there is only one.
         self._topic = config.topics[0]
         self._is_explicit = config.ack == "explicit"
         if not self._is_explicit:
@@ -139,7 +160,7 @@ class Subscription:
             await self.drain()
             # The remaining leases belong to messages that the application has received.
             received = list(self._leases.values())
-            if received and isinstance(error, Exception):
+            if received and error is not None and is_failure(error):
                 await self._release(received, reason=received[0].reason_for(error))
             else:
                 await self._release(received, delay_s=0)
@@ -169,8 +190,7 @@ class Subscription:
             await asyncio.wait([pulling])
             if not pulling.cancelled() and pulling.exception() is None:
                 self._page.extend(pulling.result())
-        left, self._page = self._page, deque()
-        await self._release([message.lease for message in left], untried=True)
+        await self._release_page()
 
     def __aiter__(self) -> Self:
         return self
@@ -189,6 +209,8 @@ class Subscription:
         while self._is_open:
             if not self._page:
                 await self._load_page()
+            elif self._page_revocations != self._revocations:
+                await self._release_page()
             elif not (message := self._page.popleft()).lease.is_lost:
                 return message
         raise StopAsyncIteration
@@ -223,6 +245,12 @@ class Subscription:
 
     # Pulling.
 
+    @property
+    def _revocations(self) -> int:
+        """A number that grows whenever prefetched messages may have lost their leases."""
+        # Without explicit acks, a pulled message is settled and would not be delivered again.
+        return self._seeks.value + self._acks.stale_count if self._is_explicit else 0
+
     async def _load_page(self) -> None:
         """Wait for the current pull, buffer its messages and start the next one."""
         if self._pulling is None:
@@ -235,10 +263,17 @@ class Subscription:
             return
         self._pulling = None
         self._page.extend(pulling.result())
-        if self._prefetch and self._page:
+        self._page_revocations = self._pull_revocations
+        if self._prefetch and self._page and self._page_revocations == self._revocations:
             self._pull_ahead()
 
+    async def _release_page(self) -> None:
+        """Return the buffered messages without counting an attempt. Revoked ones are ignored."""
+        left, self._page = self._page, deque()
+        await self._release([message.lease for message in left], untried=True)
+
     def _pull_ahead(self) -> None:
+        self._pull_revocations = self._revocations
         self._pulling = asyncio.get_running_loop().create_task(
             self._pull(max(self._prefetch, 1), bounds.FOLLOW_WAIT_S), name=f"pull of {self.name}"
         )
@@ -249,14 +284,15 @@ class Subscription:
         headers = (("Content-Type", "application/json"),)
         response = await self._caller.call_alone(
             Request("POST", f"{self._path}:pull", headers, body),
-            retry=self._retry,
+            retry=self.outage_retry,
             answer_timeout_s=wait_s + self._caller.answer_timeout_s,
         )
         try:
             page = _PAGE.decode(response.body)
             self.gaps_count += len(page.gaps)
+            topic = page.topic or self._topic
             messages = [
-                LeasedMessage(**members_of(wire, self._topic), attempt=wire.attempt, lease=lease)
+                LeasedMessage(**members_of(wire, topic), attempt=wire.attempt, lease=lease)
                 for wire in page.messages
                 if (lease := self._track_lease(wire)) is not None
             ]
@@ -274,17 +310,18 @@ class Subscription:
         """Start tracking a pulled message's lease and return it.
 
         If the message is a redelivery of one that this consumer still holds, renew that lease and
-        return None.
+        return None, unless this client has asked for the redelivery with a seek.
         """
         now_s = asyncio.get_running_loop().time()
         until_s = now_s + self._lease_s
         held = self._leases.get(pulled.id)
-        if held is not None and held.is_kept(now_s):
+        if held is not None and held.is_kept(now_s) and held.seeks == self._seeks.value:
             held.renew(pulled.ack_id, until_s)
             return None
         lease = self._leases[pulled.id] = Lease(
             self._acks, pulled.ack_id, now_s, until_s, is_settled=not self._is_explicit
         )
+        lease.seeks = self._seeks.value
         return lease
 
     async def _extend_leases(self) -> None:

@@ -2,12 +2,14 @@
 
 from collections.abc import AsyncIterator, Mapping, Sequence
 from typing import Literal, TypedDict, Unpack
-from urllib.parse import quote, urlencode
+from urllib.parse import urlencode
 
 import msgspec
 
 from sprawl.client.caller import Caller
 from sprawl.client.http import Request, Response
+from sprawl.client.retry import Retry
+from sprawl.client.urls import path_segment
 from sprawl.errors import BadAnswer, NotFound
 
 
@@ -141,8 +143,13 @@ _PAGE = msgspec.json.Decoder(_Page)
 class Subscriptions:
     """Subscription administration, returned by ``Client.subscriptions``."""
 
-    def __init__(self, caller: Caller) -> None:
+    def __init__(self, caller: Caller, retry: Retry | None = None) -> None:
         self._caller = caller
+        self._retry = retry
+
+    def with_retry(self, retry: Retry) -> "Subscriptions":
+        """Return the same API with other retry limits than the client's."""
+        return Subscriptions(self._caller, retry)
 
     async def put(
         self,
@@ -224,7 +231,8 @@ class Subscriptions:
             NotFound: The subscription does not exist.
         """
         try:
-            await self._call(Request("DELETE", path_of(name)))
+            with self._caller.seeks.revoking(name):
+                await self._call(Request("DELETE", path_of(name)))
         except NotFound as error:
             # With an unknown outcome, an earlier attempt deleted it and the response was lost.
             if error.outcome == "none":
@@ -234,6 +242,8 @@ class Subscriptions:
         self, name: str, from_: str | Mapping[tuple[str, int], int]
     ) -> SubscriptionDetails:
         """Move a subscription's position, revoking leases in the affected partitions.
+
+        This client's consumers of the subscription release their prefetched messages.
 
         Args:
             name: Subscription name.
@@ -254,9 +264,9 @@ class Subscriptions:
                 "offsets": [{"topic": t, "partition": p, "offset": o} for (t, p), o in places]
             }
         body = msgspec.json.encode(members)
-        return _decode_details(
-            await self._call(Request("POST", f"{path_of(name)}:seek", headers, body))
-        )
+        with self._caller.seeks.revoking(name):
+            response = await self._call(Request("POST", f"{path_of(name)}:seek", headers, body))
+        return _decode_details(response)
 
     async def pause(self, name: str) -> SubscriptionDetails:
         """Suspend delivery until ``resume`` is called.
@@ -287,12 +297,12 @@ class Subscriptions:
         return _decode_details(await self._call(Request("POST", f"{path_of(name)}:resume")))
 
     async def _call(self, request: Request) -> Response:
-        return await self._caller.call_alone(request)
+        return await self._caller.call_alone(request, retry=self._retry)
 
 
 def path_of(name: str) -> str:
     """Return the URL path of a subscription."""
-    return f"/v1/subscriptions/{quote(name, safe='')}"
+    return f"/v1/subscriptions/{path_segment(name, 'subscription name')}"
 
 
 def _decode_details(response: Response) -> SubscriptionDetails:

@@ -244,6 +244,8 @@ class Subscriptions:
     def seek(self, name: str, from_: str | Mapping[tuple[str, int], int]) -> SubscriptionDetails:
         """Move a subscription's position, revoking leases in the affected partitions.
 
+        This client's consumers of the subscription release their prefetched messages.
+
         Args:
             name: Subscription name.
             from_: A position as in ``Client.read``, or offsets by (topic, partition). Offsets and

@@ -2,13 +2,14 @@
 
 from collections.abc import AsyncIterator
 from typing import Any, Literal
-from urllib.parse import quote, urlencode
+from urllib.parse import urlencode
 
 import msgspec
 
 from sprawl.client.caller import Caller
 from sprawl.client.http import Request, Response
 from sprawl.client.partitions import Partitions
+from sprawl.client.urls import path_segment
 from sprawl.errors import BadAnswer, NotFound
 
 
@@ -238,7 +239,7 @@ class Topics:
 
 
 def _path(name: str) -> str:
-    return f"/v1/topics/{quote(name, safe='')}"
+    return f"/v1/topics/{path_segment(name, 'topic name')}"
 
 
 def _decode_details(response: Response) -> TopicDetails:

@@ -14,7 +14,7 @@ import msgspec
 
 from sprawl.client import bounds
 from sprawl.client.lease import LeasedMessage
-from sprawl.client.stop_signals import on_stop_signal
+from sprawl.client.stop_signals import is_raised_by_signal, on_stop_signal
 from sprawl.client.subscription import Subscription
 from sprawl.client.subscriptions import SubscriptionConfig, SubscriptionOptions, Subscriptions
 from sprawl.errors import InvalidRequest, NotFound, SprawlError
@@ -62,14 +62,15 @@ class Worker:
         _check_ack_mode(options.get("ack", "explicit"))
         self.name: Final = subscription.name
         self._subscription = subscription
-        self._admin = admin
+        self._admin = admin.with_retry(subscription.outage_retry)
         self._handler = handler
         self._topics = topics
         self._options = options
         self._concurrency = concurrency
         self._drain_timeout_s = drain_timeout_s
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._running: set[asyncio.Task[None]] = set()
+        self._run_task: asyncio.Task[Any] | None = None
+        self._running: dict[asyncio.Task[None], LeasedMessage] = {}
         self._changed = asyncio.Event()
         self._is_stopping = False
         self._signals_count = 0
@@ -77,7 +78,9 @@ class Worker:
     async def run(self, *, handle_signals: bool = True) -> None:
         """Process messages until ``stop`` or a signal, then wait for the running handlers.
 
-        Cancelling this call cancels the handlers and releases their messages.
+        It waits for a broker that is not up yet. Any exception from the handler, including
+        ``SystemExit``, fails only that attempt. Cancelling this call cancels the handlers and
+        releases their messages without counting an attempt.
 
         Args:
             handle_signals: Stop on SIGTERM and SIGINT, if this is the main thread. A second signal
@@ -86,19 +89,23 @@ class Worker:
         Raises:
             NotFound: The subscription does not exist or was deleted.
             Conflict: It exists with settings that differ from the given ones.
-            ConnectionFailed: No node was reachable at startup, or later for five minutes.
+            ConnectionFailed: No node was reachable for five minutes.
             InvalidRequest: The worker is already running, or the ack mode is not ``explicit``.
         """
         if self._loop is not None:
             raise _invalid(f"the worker of {self.name} is already running")
         self._changed = asyncio.Event()
         self._loop = asyncio.get_running_loop()
+        self._run_task = asyncio.current_task()
         try:
             async with AsyncExitStack() as stack:
                 if handle_signals:
                     stack.enter_context(on_stop_signal(self._on_signal))
-                _check_ack_mode((await self._ensure_subscription()).ack)
-                await stack.enter_async_context(self._subscription)
+                if (config := await self._connect()) is None:
+                    return
+                _check_ack_mode(config.ack)
+                self._subscription.open_with(config)
+                stack.push_async_exit(self._subscription)
                 handler = self._handler
                 if not _is_async(handler):
                     # Imported here because it loads uvloop, which slows the start of sprawlctl.
@@ -109,7 +116,7 @@ class Worker:
                     handler = threads.handle
                 await self._consume(handler)
         finally:
-            self._loop = None
+            self._loop = self._run_task = None
 
     def stop(self) -> None:
         """Stop pulling permanently, and make ``run`` return once the running handlers finish.
@@ -124,6 +131,17 @@ class Worker:
     def _on_signal(self) -> None:
         self._signals_count += 1
         self.stop()
+
+    async def _connect(self) -> SubscriptionConfig | None:
+        """Wait for the subscription's settings. Return None if the worker is stopped first."""
+        connecting = asyncio.create_task(self._ensure_subscription(), name=f"start of {self.name}")
+        connecting.add_done_callback(lambda _: self._changed.set())
+        try:
+            await self._wait_until(lambda: self._is_stopping or connecting.done())
+        finally:
+            connecting.cancel()
+            await asyncio.wait([connecting])
+        return None if connecting.cancelled() else connecting.result()
 
     async def _ensure_subscription(self) -> SubscriptionConfig:
         """Create the subscription, or check the given settings against the existing one."""
@@ -154,10 +172,17 @@ class Worker:
                 _log.warning(
                     "Worker %s: releasing %d unfinished message(s)", self.name, len(self._running)
                 )
-            tasks = [puller, *self._running]
+            tasks, unfinished = [puller, *self._running], list(self._running.values())
+            for message in unfinished:
+                message.lease.is_interrupted = True
             for task in tasks:
                 task.cancel()
-            await asyncio.wait(tasks, timeout=bounds.DRAIN_S_MAX)
+            try:
+                await asyncio.wait(tasks, timeout=bounds.DRAIN_S_MAX)
+            finally:
+                # A handler may not have started, or may ignore its cancellation.
+                for message in unfinished:
+                    _release(message)
         if not puller.cancelled():
             puller.result()
 
@@ -172,7 +197,7 @@ class Worker:
             await self._changed.wait()
 
     def _on_task_done(self, task: "asyncio.Task[None]") -> None:
-        self._running.discard(task)
+        self._running.pop(task, None)
         self._changed.set()
 
     async def _pull(self, handler: _AsyncHandler) -> None:
@@ -186,21 +211,26 @@ class Worker:
 
     def _start(self, handler: _AsyncHandler, message: LeasedMessage) -> None:
         if self._is_stopping:
-            # Closing the subscription waits for this request. If it fails, the lease expires.
-            message.nack(untried=True).add_done_callback(asyncio.Future.exception)
+            _release(message)
             return
         task = asyncio.create_task(self._process(handler, message), name=f"message {message.id}")
-        self._running.add(task)
+        self._running[task] = message
         task.add_done_callback(self._on_task_done)
 
     async def _process(self, handler: _AsyncHandler, message: LeasedMessage) -> None:
         failure = None
+        loop, task = asyncio.get_running_loop(), asyncio.current_task()
         try:
             await handler(message)
-        except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001 - logged and retried
+        except BaseException as error:
+            if asyncio.current_task(loop) is not task:
+                raise  # The garbage collector is closing this coroutine.
+            if is_raised_by_signal(error):
+                _release(message)
+                raise
             # A handler can also get CancelledError from something that it awaits.
-            if (task := asyncio.current_task()) is not None and task.cancelling():
-                message.nack(0).add_done_callback(asyncio.Future.exception)
+            if message.lease.is_interrupted or self._is_cancelled(error):
+                _release(message)
                 return
             _log.exception(
                 "Worker %s: message %s failed on attempt %d", self.name, message.id, message.attempt
@@ -208,6 +238,11 @@ class Worker:
             failure = message.lease.reason_for(error)
         if not message.lease.is_settled:
             await self._settle(message, failure)
+
+    def _is_cancelled(self, error: BaseException) -> bool:
+        """Return whether ``run`` was cancelled along with a handler, as ``asyncio.run`` does."""
+        is_cancelling = self._run_task is not None and self._run_task.cancelling() > 0
+        return is_cancelling and isinstance(error, asyncio.CancelledError)
 
     async def _settle(self, message: LeasedMessage, failure: str | None) -> None:
         try:
@@ -238,6 +273,12 @@ class BlockingWorker:
     def stop(self) -> None:
         """Make ``run`` return once the running handlers finish. See ``Worker.stop``."""
         self._worker.stop()
+
+
+def _release(message: LeasedMessage) -> None:
+    """Return an unsettled message without counting an attempt."""
+    # Closing the subscription waits for this request. If it fails, the lease expires.
+    message.nack(untried=True).add_done_callback(asyncio.Future.exception)
 
 
 def _invalid(detail: str) -> InvalidRequest:

@@ -5,16 +5,18 @@ import signal
 import sys
 import threading
 import uuid
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing, nullcontext
 
 import pytest
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
-from sprawl.client import Client
+from sprawl.client import Client, sync
 from sprawl.client.encryption import Encryption
 from sprawl.client.keys import to_pem
 from sprawl.errors import Conflict, InvalidRequest, NotFound
-from sprawl.testing import Cluster
+from sprawl.testing import Cluster, Node
+from tests.kafka.programs import wait_for
+from tests.ports import free_port
 
 
 @pytest.fixture
@@ -83,18 +85,110 @@ async def test_earlier_messages_are_acked_retried_or_dead_lettered(client, name,
     assert reasons == {"ValueError: no disk", "bad input"}
 
 
-@pytest.mark.parametrize("error", [OSError, StopIteration, asyncio.CancelledError])
-async def test_failed_message_waits_for_the_retry_schedule(client, name, error, caplog):
-    def handle(message):
+class Abort(BaseException):
+    pass
+
+
+class Unprintable(Exception):
+    def __str__(self):
+        raise ValueError
+
+
+FAILURES = [
+    OSError,
+    StopIteration,
+    asyncio.CancelledError,
+    Abort,
+    SystemExit,
+    KeyboardInterrupt,
+    GeneratorExit,
+    Unprintable,
+]
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize("error", FAILURES)
+async def test_failed_message_waits_for_the_retry_schedule(client, name, error, is_async, caplog):
+    def plain(message):
+        if message.text == "fails":
+            raise error
         worker.stop()
-        raise error
+
+    async def coroutine(message):
+        plain(message)
+
+    await client.publish_batch(name, ["fails", "succeeds"])
+    worker = client.worker(name, coroutine if is_async else plain, topics=[name], retry=[600])
+    await asyncio.wait_for(worker.run(), 60)
+    assert await remaining(client, name) == {}
+    details = await client.subscriptions().get(name)
+    assert (details.backlog, details.in_flight) == (1, 0)
+    assert "failed on attempt 1" in caplog.text
+
+
+def test_exit_in_a_handler_does_not_end_a_blocking_worker(node, name):
+    def handle(message):
+        if message.text == "exits":
+            sys.exit(0)
+        worker.stop()
+
+    with sync.Client(node.url) as client:
+        client.publish_batch(name, ["exits", "succeeds"])
+        worker = client.worker(name, handle, topics=[name], max_attempts=1)
+        worker.run()
+        letter = wait_for(lambda: list(client.dead_letters(name).list()), "a dead letter")[0]
+    assert letter.headers["dead-letter-reason"] == "SystemExit: 0"
+
+
+def test_exit_in_a_signal_handler_of_the_application_ends_the_worker(node, name):
+    async def handle(message):
+        signal.raise_signal(signal.SIGUSR1)
+
+    previous = signal.signal(signal.SIGUSR1, lambda *_: sys.exit(3))
+    try:
+        with sync.Client(node.url) as client:
+            client.publish(name, "job")
+            with pytest.raises(SystemExit, match="3"):
+                client.worker(name, handle, topics=[name]).run(handle_signals=False)
+    finally:
+        signal.signal(signal.SIGUSR1, previous)
+
+
+async def until_logged(caplog, text):
+    while text not in caplog.text:
+        await asyncio.sleep(0.02)
+
+
+async def test_worker_that_waits_for_the_broker_can_be_stopped(caplog):
+    client = Client(f"http://127.0.0.1:{free_port()}", tries_max=1)
+    async with client, running(client.worker("jobs", print, topics=["jobs"])):
+        await until_logged(caplog, "Subscription jobs: waiting for the broker")
+
+
+@pytest.mark.long
+async def test_worker_waits_for_a_broker_that_starts_later(tmp_path, caplog):
+    handled = asyncio.Queue()
+    with closing(Node(tmp_path)) as node:
+        client = Client(node.url, tries_max=1, timeout_s=0.5)
+        async with client, running(client.worker("jobs", handled.put, topics=["jobs"])):
+            await until_logged(caplog, "waiting for the broker")
+            await asyncio.to_thread(node.start)
+            async with Client(node.url) as publisher:
+                await publisher.publish("jobs", "job")
+            assert (await handled.get()).text == "job"
+
+
+@pytest.mark.parametrize("uses_block", [False, True])
+async def test_drain_timeout_does_not_use_the_last_attempt(client, name, uses_block):
+    async def handle(message):
+        worker.stop()
+        async with message if uses_block else nullcontext():
+            await asyncio.Event().wait()
 
     await client.publish(name, "job")
-    worker = client.worker(name, handle, topics=[name], retry=[600])
+    worker = client.worker(name, handle, topics=[name], max_attempts=1, drain_timeout_s=0)
     await worker.run()
-    assert await remaining(client, name) == {}
-    assert (await client.subscriptions().get(name)).backlog == 1
-    assert "failed on attempt 1" in caplog.text
+    assert await remaining(client, name) == {"job": 1}
 
 
 async def test_workers_lease_only_what_they_can_start(client, name):
@@ -153,7 +247,7 @@ async def test_cancellation_releases_the_running_message(client, name):
     task = asyncio.create_task(client.worker(name, handle, topics=[name]).run())
     with pytest.raises(asyncio.CancelledError):
         await task
-    assert await remaining(client, name) == {"job": 2}
+    assert await remaining(client, name) == {"job": 1}
 
 
 PROGRAM = """
@@ -176,8 +270,8 @@ with Client(url) as client:
     ("arguments", "expected"),
     [
         ((600, 0.2, signal.SIGTERM), {"second": 1}),
-        ((0.1, 600, signal.SIGTERM), {"first": 2, "second": 1}),
-        ((600, 600, signal.SIGTERM, signal.SIGINT), {"first": 2, "second": 1}),
+        ((0.1, 600, signal.SIGTERM), {"first": 1, "second": 1}),
+        ((600, 600, signal.SIGTERM, signal.SIGINT), {"first": 1, "second": 1}),
     ],
     ids=["drained", "drain timeout", "second signal"],
 )

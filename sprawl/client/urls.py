@@ -1,0 +1,28 @@
+"""Encode names and keys for the URL of a request."""
+
+from base64 import urlsafe_b64encode
+from contextlib import suppress
+from urllib.parse import quote, quote_plus
+
+from sprawl.client.validation import to_bytes
+from sprawl.errors import InvalidRequest
+from sprawl.limits import KEY_BYTES_MAX
+
+
+def path_segment(name: str, what: str) -> str:
+    """Escape ``name`` as one path segment. ``what`` describes it in an error message."""
+    if not name:
+        raise InvalidRequest(f"{what} must not be empty", code="invalid_parameter")
+    return quote(name, safe="")
+
+
+def key_filter(key: bytes | str) -> dict[str, str]:
+    """Return the query parameter that selects the messages with ``key``.
+
+    Base64 is for a key that is not UTF-8, or whose escapes could overflow the request line.
+    """
+    raw = to_bytes(key, "key")
+    if len(quote_plus(raw)) <= KEY_BYTES_MAX:
+        with suppress(UnicodeDecodeError):
+            return {"key": raw.decode()}
+    return {"key_base64": urlsafe_b64encode(raw).decode()}
