@@ -1,5 +1,6 @@
 """Build the command tree and convert errors to one-line messages and exit statuses."""
 
+import io
 import sys
 from collections.abc import Sequence
 
@@ -68,6 +69,9 @@ root.add_section("Help", help_, completion)
 def main(argv: Sequence[str] | None = None) -> int:
     """Run ``sprawlctl`` and return its exit status. ``argv`` excludes the program name."""
     arguments = list(sys.argv[1:] if argv is None else argv)
+    if isinstance(sys.stdout, io.TextIOWrapper):
+        # The terminal's encoding may lack a character of a name.
+        sys.stdout.reconfigure(errors="backslashreplace")
     try:
         status = root.main(
             normalize_arguments(root, arguments), prog_name="sprawlctl", standalone_mode=False
@@ -83,6 +87,13 @@ def main(argv: Sequence[str] | None = None) -> int:
     except SprawlError as error:
         print_stderr(f"sprawlctl: {error.detail}")
         return exits.status_of(error)
+    except UnicodeEncodeError as error:
+        # Python represents the invalid bytes of an argument as surrogates.
+        print_stderr(
+            f"sprawlctl: {error.object[:256]} is not valid UTF-8; "
+            "only the payloads, keys and header values of pub, and sub --key, may be binary"
+        )
+        return exits.USAGE
     except KeyboardInterrupt:
         return exits.INTERRUPTED
     return status if isinstance(status, int) else exits.OK

@@ -14,6 +14,7 @@ from sprawl.cli.ctl.message import fetch_message, get
 from sprawl.cli.ctl.options import Range, confirm, nodes_option, output_option, yes_options
 from sprawl.cli.ctl.run import run
 from sprawl.client import Client, Message
+from sprawl.client.timestamps import format_timestamp
 from sprawl.errors import InvalidRequest, NotFound
 
 _PREFIX = "dead-letter-"
@@ -145,7 +146,7 @@ def row_of(letter: Message) -> dict[str, object]:
     headers = letter.headers
     return {
         "id": letter.id,
-        "timestamp": letter.timestamp.isoformat(timespec="milliseconds").replace("+00:00", "Z"),
+        "timestamp": format_timestamp(letter.timestamp_ms),
         "cause": headers.get(f"{_PREFIX}cause"),
         "reason": headers.get(f"{_PREFIX}reason"),
         "attempts": int(headers.get(f"{_PREFIX}attempts", "0")),

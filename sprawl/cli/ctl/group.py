@@ -1,7 +1,7 @@
 """``sprawlctl group``: inspect and delete consumer groups."""
 
 from typing import Any, Final
-from urllib.parse import quote, urlencode
+from urllib.parse import urlencode
 
 import click
 
@@ -10,6 +10,7 @@ from sprawl.cli.ctl.options import confirm, nodes_option, output_option, yes_opt
 from sprawl.cli.ctl.responses import list_field, read
 from sprawl.cli.ctl.run import run_with
 from sprawl.client import Client
+from sprawl.client.urls import path_segment
 
 _PATH: Final = "/v1/consumer-groups"
 
@@ -74,4 +75,4 @@ def delete(name: str, yes: bool, dry_run: bool, nodes: tuple[str, ...], output: 
 
 
 def _path(name: str) -> str:
-    return f"{_PATH}/{quote(name, safe='')}"
+    return f"{_PATH}/{path_segment(name, 'group name')}"

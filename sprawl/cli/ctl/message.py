@@ -1,18 +1,18 @@
 """``sprawlctl message``: fetch or explain a message in any storage tier."""
 
-from urllib.parse import quote
-
 import click
 import msgspec
 
 from sprawl.cli.ctl import output as out
 from sprawl.cli.ctl.encryption import MessageDecoder, decrypt_options
+from sprawl.cli.ctl.escapes import escape_line
 from sprawl.cli.ctl.options import nodes_option, output_option
 from sprawl.cli.ctl.run import run, run_with
 from sprawl.cli.ctl.sub import message_row, show
 from sprawl.client import Client, Message
 from sprawl.client import message as wire
 from sprawl.client.encryption import Encryption
+from sprawl.client.urls import path_segment
 from sprawl.errors import BadAnswer
 
 
@@ -63,14 +63,14 @@ def explain(name: str, subscription: str | None, nodes: tuple[str, ...], output:
         for one in found.subscriptions:
             facts = {"attempts": one.attempts, "until": one.until, "dead letter": one.dead_letter}
             known = "".join(f", {label} {value}" for label, value in facts.items() if value)
-            out.line(f"\n{one.subscription}: {one.state}{known}\n  {out.escaped(one.reason)}")
+            out.line(f"\n{one.subscription}: {one.state}{known}\n  {escape_line(one.reason)}")
 
     run_with(nodes, work)
 
 
 async def fetch_message(client: Client, name: str) -> Message:
     """Fetch a message by id. Raise NotFound or Expired if it is unavailable."""
-    response = await client.get(f"/v1/messages/{quote(name, safe='')}")
+    response = await client.get(f"/v1/messages/{path_segment(name, 'message id')}")
     try:
         return Message(**wire.members_of(msgspec.convert(response, wire.Wire)))
     except (msgspec.ValidationError, ValueError) as error:

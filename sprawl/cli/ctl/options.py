@@ -9,6 +9,7 @@ from typing import Any, Final, TypeVar, cast
 import click
 
 from sprawl.cli.ctl.credentials import credential_options
+from sprawl.cli.ctl.escapes import escape_line
 from sprawl.client.address import parse_all
 from sprawl.client.credentials import Credentials
 from sprawl.errors import SprawlError
@@ -208,4 +209,4 @@ def confirm(prompt: str) -> bool:
     """Prompt for confirmation. Raise UsageError if stdin is not a terminal."""
     if not sys.stdin.isatty():
         raise click.UsageError("cannot prompt without a terminal; use --yes or --dry-run")
-    return click.confirm(prompt, err=True)
+    return click.confirm(escape_line(prompt), err=True)

@@ -1,7 +1,7 @@
 """Print results as a table, JSON, NDJSON or raw values.
 
 JSON preserves field names and types. ``raw`` prints the first field of each row. Styling is used
-only when stdout is a terminal.
+only when stdout is a terminal. Control characters are escaped in every format.
 """
 
 import shutil
@@ -13,6 +13,9 @@ from typing import TYPE_CHECKING, TypeGuard
 import click
 import msgspec
 
+from sprawl.cli.ctl.escapes import escape_json, escape_line
+from sprawl.cli.ctl.escapes import escaped as escaped  # noqa: PLC0414 - re-exported
+
 if TYPE_CHECKING:
     from rich.console import Group
 
@@ -21,17 +24,17 @@ Row = Mapping[str, object]
 
 def line(text: str) -> None:
     """Print and flush one line to stdout."""
-    click.echo(text)
+    click.echo(escaped(text))
 
 
 def print_stderr(text: str) -> None:
     """Print one line to stderr."""
-    click.echo(text, err=True)
+    click.echo(escape_line(text), err=True)
 
 
 def encoded(value: object) -> str:
     """Return ``value`` as compact JSON."""
-    return msgspec.json.encode(value).decode()
+    return escape_json(msgspec.json.encode(value).decode())
 
 
 def rows(found: Sequence[Row], output: str) -> None:
@@ -78,9 +81,9 @@ def record(row: Row, output: str) -> None:
 
 
 def _print_fields(row: Row) -> None:
-    width = max(map(len, row), default=0)
+    width = max(map(len, map(escape_line, row)), default=0)
     for name, value in row.items():
-        line(f"{name:<{width}}  {_format_cell(value)}")
+        line(f"{escape_line(name):<{width}}  {_format_cell(value)}")
 
 
 def _flatten(row: Row, prefix: str = "") -> Iterator[tuple[str, object]]:
@@ -89,7 +92,7 @@ def _flatten(row: Row, prefix: str = "") -> Iterator[tuple[str, object]]:
         if isinstance(value, Mapping) and value:
             yield from _flatten(value, f"{prefix}{name}.")
         else:
-            yield escaped(f"{prefix}{name}"), value
+            yield escape_line(f"{prefix}{name}"), value
 
 
 def _is_table(value: object) -> TypeGuard[list[Row]]:
@@ -101,23 +104,15 @@ def _format_cell(value: object) -> str:
         return encoded(value)
     if isinstance(value, bool):
         return "yes" if value else "no"
-    return "-" if value is None else escaped(str(value))
-
-
-def escaped(text: str) -> str:
-    """Escape control characters in ``text`` if stdout is a terminal."""
-    if not sys.stdout.isatty() or text.isprintable():
-        return text
-    return "".join(
-        char if char.isprintable() or char in "\n\t" else char.encode("unicode_escape").decode()
-        for char in text
-    )
+    return "-" if value is None else escape_line(str(value))
 
 
 def _cells(found: Sequence[Row]) -> tuple[list[str], list[list[str]]]:
     """Return the column names and the formatted cells of each row."""
     names = list(dict.fromkeys(name for row in found for name in row))
-    return names, [[_format_cell(row.get(name)) for name in names] for row in found]
+    return list(map(escape_line, names)), [
+        [_format_cell(row.get(name)) for name in names] for row in found
+    ]
 
 
 def _rich_table(found: Sequence[Row]) -> "Group":
@@ -143,4 +138,4 @@ def _table(found: Sequence[Row]) -> None:
 
 def status_line(text: str, output: str) -> None:
     """Print a status line: to stdout in the table format, otherwise to stderr."""
-    click.echo(text, err=output != "table")
+    click.echo(escape_line(text), err=output != "table")

@@ -5,7 +5,12 @@ it is stored once.
 """
 
 import asyncio
+import fcntl
 import os
+import select
+import shlex
+import sys
+import termios
 import uuid
 from collections.abc import Sequence
 from typing import Final
@@ -13,6 +18,7 @@ from urllib.parse import quote
 
 import click
 import msgspec
+from click.core import ParameterSource
 
 from sprawl.cli.ctl import exits, output
 from sprawl.cli.ctl.encryption import encrypt_option
@@ -23,6 +29,7 @@ from sprawl.cli.ctl.options import (
     output_option,
     topic_option,
 )
+from sprawl.cli.ctl.output import print_stderr
 from sprawl.cli.ctl.run import run
 from sprawl.client.address import parse
 from sprawl.client.encryption import Encryption
@@ -67,6 +74,12 @@ def publish(
     output: str,
 ) -> None:
     """Publish messages to a topic, round robin over the nodes."""
+    source = click.get_current_context().get_parameter_source("payload")
+    if source is ParameterSource.DEFAULT and _has_piped_input():
+        print_stderr(
+            f'warning: publish ignores standard input and sends "{payload}"; '
+            f"pass --payload, or pipe into `sprawlctl pub {shlex.quote(topic)}`"
+        )
     body: dict[str, object] = {"topic": topic}
     if ttl is not None:
         body["ttl"] = ttl
@@ -82,6 +95,20 @@ def publish(
         encryption=encryption,
     )
     run(job.run())
+
+
+def _has_piped_input() -> bool:
+    """Return whether standard input is a file or pipe that has not ended, without reading it.
+
+    Reading could block a script, or consume input that is meant for its next command.
+    """
+    try:
+        if sys.stdin is None or sys.stdin.isatty():
+            return False
+        is_open_and_idle = not select.select([sys.stdin], [], [], 0)[0]
+        return is_open_and_idle or any(fcntl.ioctl(sys.stdin, termios.FIONREAD, bytes(4)))
+    except (OSError, ValueError):
+        return False  # It is closed, or a device such as /dev/null.
 
 
 class _Job:

@@ -1,16 +1,19 @@
 """``sprawlctl sub``: read and print messages from a topic or pattern."""
 
 import base64
+import os
 import sys
 
 import click
 
 from sprawl.cli.ctl import output
 from sprawl.cli.ctl.encryption import MessageDecoder, decrypt_options
+from sprawl.cli.ctl.escapes import escape_line
 from sprawl.cli.ctl.options import Range, nodes_option, output_option
 from sprawl.cli.ctl.run import run
 from sprawl.client import Client, LeasedMessage, Message
 from sprawl.client.encryption import Encryption
+from sprawl.client.timestamps import format_timestamp
 from sprawl.errors import Expired, LogDamaged
 
 
@@ -67,7 +70,7 @@ def sub(
                 partition=partition,
                 follow=not end,
                 limit=limit,
-                key=key,
+                key=None if key is None else os.fsencode(key),
                 on_gap="skip" if skip_gaps else "raise",
             )
             printer = Printer(output)
@@ -114,7 +117,7 @@ def message_row(message: Message) -> dict[str, object]:
         "topic": message.topic,
         "partition": message.partition,
         "offset": message.offset,
-        "timestamp": message.timestamp.isoformat(timespec="milliseconds").replace("+00:00", "Z"),
+        "timestamp": format_timestamp(message.timestamp_ms),
     }
     if message.key is not None:
         fields |= _text_or_base64("key", "key_base64", message.key)
@@ -158,7 +161,7 @@ def show(message: Message, form: str) -> None:
         sys.stdout.buffer.write(message.data + b"\n")
         sys.stdout.buffer.flush()
     else:
-        key = f" {message.key.decode(errors='replace')}" if message.key is not None else ""
+        key = "" if message.key is None else f" {message.key.decode(errors='backslashreplace')}"
         text = message.data.decode(errors="replace")
         place = f"{message.topic}/{message.partition}@{message.offset}"
-        output.line(output.escaped(f"[{place}{key}] {text}"))
+        output.line(f"[{place}{escape_line(key)}] {text}")

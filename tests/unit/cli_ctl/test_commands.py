@@ -40,6 +40,13 @@ async def test_publish_sends_one_payload_exactly(node: FlakyServer) -> None:
     assert "ttl" not in json.loads(node.asked[0].body)
 
 
+async def test_publish_warns_that_it_ignores_piped_input(node: FlakyServer) -> None:
+    status, _, err = await ctl("-n", node.url, "publish", "-t", "t", stdin=b"hello\n")
+    assert (status, node.values("t")) == (0, [b"test message"])
+    assert err.startswith("warning: publish ignores standard input")
+    assert "`sprawlctl pub t`" in err
+
+
 async def test_publish_numbers_payloads_and_uses_nodes_round_robin(
     node: FlakyServer,
 ) -> None:
