@@ -38,6 +38,6 @@ export const clock = (date) => date.toTimeString().slice(0, 8);
 /** Format an RFC 3339 time in the browser's time zone. */
 export const time = orNone((text) => {
   const date = new Date(text);
-  const day = `${date.getFullYear()}-${pad(date.getMonth() + 1)}-${pad(date.getDate())}`;
+  const day = `${pad(date.getFullYear(), 4)}-${pad(date.getMonth() + 1)}-${pad(date.getDate())}`;
   return `${day} ${clock(date)}.${pad(date.getMilliseconds(), 3)}`;
 });

@@ -4,9 +4,20 @@ import { get, request, topicPath } from "./api.js";
 export const PAGE_SIZE = 50;
 const REQUESTS_MAX = 50;
 const NEWEST_BYTES_MAX = 8 << 20;
+const KEY_ESCAPED_MAX = 4096;
+
+const urlSafe = (base64) => base64.replaceAll("+", "-").replaceAll("/", "_");
+
+/** Select a key as tables show it. Base64 also keeps a long key within the request line limit. */
+function keyFilter(key) {
+  if (/^base64:[A-Za-z0-9+/]+=*$/.test(key ?? "")) return { key_base64: urlSafe(key.slice("base64:".length)) };
+  if (encodeURIComponent(key).length <= KEY_ESCAPED_MAX) return { key };
+  return { key_base64: urlSafe(btoa(String.fromCharCode(...new TextEncoder().encode(key)))) };
+}
 
 /** Read one response. A cursor goes in a header, because it can exceed the request line limit. */
-export function read(topic, { from, ...query }, signal) {
+export function read(topic, { from, key, ...rest }, signal) {
+  const query = { ...rest, ...keyFilter(key) };
   const position = from.startsWith("cursor:")
     ? { query, headers: { "Last-Event-ID": from.slice("cursor:".length) } }
     : { query: { ...query, from } };

@@ -10,6 +10,8 @@ import { html } from "../lib/preact.js";
 import { useResource } from "../lib/resource.js";
 import { link, navigate, queryString } from "../lib/router.js";
 
+// Any other ID is an idempotency key, whose spaces are significant.
+const BROKER_ID = /^[a-z2-7]{13}-\d+-\d+$/;
 const TONES = { acknowledged: "good", dead_lettered: "bad", blocked: "warn", delayed: "warn" };
 const related = (id, label) => id && html` · <a href=${link("messages", id)}>${label}</a>`;
 const COLUMNS = [
@@ -42,7 +44,7 @@ function Explanation({ id, subscription }) {
             <${Empty} title="No subscription reads this topic" />
           <//>
         <//>
-        <${Content} path=${path} />
+        <${Content} path=${`v1/messages/${message.id}`} />
         <${Card} title="Storage">
           <${Facts} items=${[
             ["Topic", html`<a href=${link("topics", message.topic)}>${message.topic}</a>`],
@@ -58,7 +60,7 @@ function Explanation({ id, subscription }) {
 
 export function Explain({ name, query }) {
   const search = ({ id, subscription }) =>
-    navigate(link("messages", id.trim()) + queryString({ subscription: subscription.trim() }));
+    navigate(link("messages", BROKER_ID.test(id.trim()) ? id.trim() : id) + queryString({ subscription: subscription.trim() }));
   return html`
     <${Header} title="Find message" />
     <${Card}>

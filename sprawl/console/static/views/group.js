@@ -46,6 +46,14 @@ function Details({ group }) {
 }
 
 export function Group({ name }) {
+  // A browser resolves these path segments even when they are escaped.
+  if (name !== "." && name !== "..") return html`<${GroupPage} name=${name} />`;
+  return html`
+    <${Header} section="groups" title=${name} />
+    <${Empty} title="A browser cannot request this name">Use <code>sprawlctl group show ${name}</code>.<//>`;
+}
+
+function GroupPage({ name }) {
   const path = `v1/consumer-groups/${encodeURIComponent(name)}`;
   const resource = useResource((signal) => get(path, {}, signal), [name], POLL_MS);
   const group = resource.data;
