@@ -581,11 +581,11 @@ class Replicas:
 
     def handle_message(
         self, peer: int, message: _Buffer, now_ns: int
-    ) -> tuple[list[int], bool, bool, list[tuple[int, str]]]:
+    ) -> tuple[list[int], bool, bool, list[tuple[int, str, bool]]]:
         """Handle a replication message. Raises InvalidRequest if it is malformed.
 
         Returns the partitions to wake, whether to report positions, whether memory was full, and
-        (slot, reason) for rejected envelopes.
+        (slot, reason, whether committed entries diverge) for rejected envelopes.
         """
 
     def take_wants(self, peer: int) -> list[tuple[int, int, int]]:

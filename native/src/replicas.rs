@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Slot, current epoch, last envelope's epoch, end sequence, synced sequence and high watermark.
 type PyPosition = (u16, u32, u32, u64, u64, u64);
 /// Partitions to wake, whether to report positions, whether memory was full, and errors by slot.
-type PyOutcome = (Vec<u32>, bool, bool, Vec<(u16, String)>);
+type PyOutcome = (Vec<u32>, bool, bool, Vec<(u16, String, bool)>);
 type PyWant = (u16, u64, u64);
 /// A record's key and value. `None` is a tombstone.
 type PyState = (Py<PyBytes>, Option<Py<PyBytes>>);
@@ -91,7 +91,9 @@ impl Replicas {
             self.engine.get().lock().edge.log.handle_message(peer, &message, now_ns).map_err(to_py)?;
         // A batch that arrives before its topic record is resent, so it is not an error.
         let faults = heard.faults.into_iter().filter(|(_, problem)| problem.code != Code::TopicNotFound);
-        let faults = faults.map(|(slot, problem)| (slot, problem.detail)).collect();
+        let faults = faults
+            .map(|(slot, problem)| (slot, problem.detail, problem.code == Code::CursorDiverged))
+            .collect();
         Ok((heard.woken, heard.asks, heard.is_full, faults))
     }
 

@@ -1,10 +1,13 @@
 """The cluster operations that handlers use. ``sprawl.node`` supplies the implementations."""
 
 from collections.abc import Mapping, Sequence
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from sprawl.cluster.balance import Plan
 from sprawl.cluster.load import Load, Reports
+
+if TYPE_CHECKING:
+    from sprawl.cluster.membership.removal import Removal
 
 
 class Peers(Protocol):
@@ -42,13 +45,12 @@ class Peers(Protocol):
     def follower_lags(self) -> Mapping[str, int]:
         """Return the number of this node's log entries that each connected follower lacks."""
 
-    async def remove(self, node_id: str, *, is_forced: bool = False) -> None:
+    async def remove(self, node_id: str, *, is_forced: bool = False) -> "Removal":
         """Remove a member permanently.
 
         Raises NotFound, Conflict, or Unavailable without a quorum.
 
-        ``is_forced`` removes the lost peer of a two-voter cluster, so that this node continues
-        alone.
+        ``is_forced`` removes an unreachable member even if that loses data or needs a new quorum.
         """
 
     async def drain(self, node_id: str) -> None:

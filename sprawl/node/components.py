@@ -46,6 +46,7 @@ from sprawl.settings.table import TABLE
 if TYPE_CHECKING:
     from sprawl._native import Engine
     from sprawl.cluster.membership import Cluster
+    from sprawl.cluster.membership.removal import Removal
     from sprawl.cluster.reads.partitions import Partitions
     from sprawl.cluster.tiering_rpc import TieringRpc
     from sprawl.delivery.subscriptions import Subscriptions
@@ -678,9 +679,11 @@ class _LazyCluster:
             return Plan("this node is alone")
         return self._cluster.admin.rebalance(is_dry=is_dry)
 
-    async def remove(self, node_id: str, *, is_forced: bool = False) -> None:
+    async def remove(self, node_id: str, *, is_forced: bool = False) -> "Removal":
         """Permanently remove a member."""
-        await self._require_cluster(node_id).admin.remove(node_id, is_forced=is_forced)
+        return await self._require_cluster(node_id).admin.remover.remove(
+            node_id, is_forced=is_forced
+        )
 
     async def drain(self, node_id: str) -> None:
         """Transfer leadership away from a member."""

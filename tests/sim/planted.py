@@ -295,9 +295,9 @@ def _withdrawal_skipped() -> None:
 def _forced_removal_unchecked() -> None:
     """A forced removal skips the check for missing messages."""
 
-    def buggy(self: Consensus, gone: str) -> str:
+    def buggy(self: Consensus, _gone: str) -> str:
         if self._engine.leader_id is None:
-            self._engine.force_sole_voter(gone)
+            self._engine.force_sole_voter()
         return ""
 
     Consensus.force_sole_voter = buggy  # type: ignore[method-assign]

@@ -18,14 +18,13 @@ from sprawl.errors import BadAnswer, NotFound
 from sprawl.limits import MIB
 
 _SPLIT_BRAIN_WARNING: Final = (
-    "This node will continue alone without contacting {0}, which cannot rejoin with its "
-    "data. Make sure that {0} is stopped, and never force removal on both nodes: their "
-    "logs would diverge and one node's messages would be lost"
+    "The cluster will continue without contacting {0}, which cannot rejoin with its data. Make "
+    "sure that {0} is stopped, and never force removal on both nodes or both sides of a network "
+    "partition: their logs would diverge and one side's messages would be lost"
 )
 _LAST_COPY_WARNING: Final = (
-    "If the cluster has had more than three storage nodes, old messages stored only on "
-    "{0} are lost permanently and readers see a gap. Run without --force to check for "
-    "such messages"
+    "Messages stored only on {0} and other lost nodes are lost permanently, and their offsets may "
+    "be reused. Run without --force to check for such messages"
 )
 
 
@@ -85,8 +84,8 @@ def _member_rows(members: Sequence[Member]) -> list[out.Row]:
     "--force",
     "is_forced",
     is_flag=True,
-    help="Remove a permanently lost node even if it is one of two, or has the last copy of "
-    "some messages.",
+    help="Remove a permanently lost node even if it has the last copy of some messages, or the "
+    "cluster has no majority. Repeat it for each lost node.",
 )
 @yes_options
 @nodes_option
@@ -108,11 +107,7 @@ def remove(
                 table = read(await client.get("/v1/slots"), _Slots).slots
                 effect = describe_removal(node_id, table)
                 if is_forced:
-                    storage_nodes = {replica for slots in table for replica in slots.replicas}
-                    warnings = [
-                        _LAST_COPY_WARNING,
-                        *([_SPLIT_BRAIN_WARNING] if len(storage_nodes) <= 2 else []),
-                    ]
+                    warnings = _LAST_COPY_WARNING, _SPLIT_BRAIN_WARNING
                     effect = ". ".join((effect, *(text.format(node_id) for text in warnings)))
                 if dry_run:
                     row = {"node_id": node_id, "status": "would be asked for", "effect": effect}
@@ -276,13 +271,13 @@ def describe_removal(node_id: str, table: Sequence[SlotRange]) -> str:
     if alone:
         return (
             f"{node_id} is the only replica of {alone} slots, so the cluster will reject "
-            "its removal"
+            "its removal unless it is forced"
         )
     if missing := {name for slots in assigned for name in _lagging_replicas(node_id, slots)}:
         return (
             f"{', '.join(sorted(missing))} is out of sync, and without {node_id} there would "
             "be no majority: the cluster rejects the removal while the lagging replica "
-            "is unreachable"
+            "is unreachable, unless it is forced"
         )
     left = min(len({*slots.isr} - {node_id}) for slots in assigned)
     others = "1 other node has" if left == 1 else f"{left} other nodes have"

@@ -48,6 +48,8 @@ FEATURE_PRUNING: Final = 7
 FEATURE_SHARDING: Final = 8
 FEATURE_REDRIVE: Final = 8
 FEATURE_DELAYS: Final = 8
+# `ForceRemove` raises a cluster to this level.
+FEATURE_FORCED_REMOVAL: Final = 9
 # The level that this version advertises. Version 0.2.0 advertises 8.
 SUPPORTED_FEATURE_LEVEL: Final = 9
 
@@ -185,6 +187,15 @@ class Decommission(Struct, frozen=True, array_like=True, tag=14):
     is_cancelled: bool = False
 
 
+class ForceRemove(Struct, frozen=True, array_like=True, tag=15):
+    """Removes permanently lost members, even if no other replica has their acknowledged entries.
+
+    A slot that has no replica left is assigned to another storage node, and starts empty.
+    """
+
+    node_ids: Annotated[tuple[NodeId, ...], Meta(max_length=MEMBERS_COUNT_MAX)]
+
+
 Command = (
     CreateCluster
     | Join
@@ -200,6 +211,7 @@ Command = (
     | Barrier
     | ChangePlacement
     | Decommission
+    | ForceRemove
 )
 
 

@@ -37,6 +37,7 @@ _RESEND_NS: Final = SECOND_NS // 2
 _TRANSFER_NS: Final = SECOND_NS // 4
 _FULL_RETRY_NS: Final = SECOND_NS
 _REPORT_NS: Final = 60 * SECOND_NS
+_HAS_LEADER: Final = "a majority of the voters can be reached again: repeat the request"
 
 
 class Output(NamedTuple):
@@ -186,23 +187,37 @@ class Consensus:
         """
         engine = self._engine
         if engine.leader_id is not None:
-            return "a majority of the voters can be reached: remove it without force"
+            return _HAS_LEADER
         named = ", ".join(sorted(engine.voters))
         if self._node_id not in engine.voters:
             return f"{named} continued without this node and may have messages that it lacks"
         if engine.voters != {self._node_id, gone}:
-            return (
-                f"forced removal applies only to one of two voters, but the voters are {named}: "
-                "restart a majority of them, then remove the node without force"
-            )
+            return f"the voters are {named}: restart them, or remove them by force"
         projected = Machine()
         projected.restore(self._machine.encode())
         for command in engine.unapplied_commands:
             projected.apply(command)
         if reason := projected.removal_error(gone):
             return f"this node may be missing messages: {reason}"
-        engine.force_sole_voter(gone)
+        engine.force_sole_voter()
         return ""
+
+    def force_quorum(self) -> str:
+        """Force this node to be the only voter, after a majority of the voters is lost.
+
+        Return an empty string on success, or else the reason for rejecting the request. The caller
+        must have checked that no surviving member has a later ``last_position``.
+        """
+        if self._engine.leader_id is not None:
+            return _HAS_LEADER
+        self._engine.force_sole_voter()
+        return ""
+
+    @property
+    def last_position(self) -> tuple[int, int]:
+        """The term and index of the last entry in the Raft log."""
+        _, index, term = self._journal[-1]
+        return term, index
 
     def tick(self, now_ns: int) -> None:
         """Run Raft timers, retry proposals, adjust the voters and compact the journal if needed."""
@@ -330,6 +345,7 @@ class Consensus:
                 "keys": metadata.keys,
                 "placement": metadata.placement,
                 "decommissioned": metadata.decommissioned,
+                "force_removed": metadata.force_removed,
             }
         state = dataclasses.replace(
             last,

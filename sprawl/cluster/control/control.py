@@ -167,20 +167,34 @@ class Control:
         Return an empty string once this node leads, or else the reason for rejecting the request.
         Raises Timeout and Closed.
         """
-        result: asyncio.Future[str] = self._future()
-        self._inbox.put(
-            lambda consensus: self._call(_resolve, result, consensus.force_sole_voter(gone))
-        )
-        try:
-            async with asyncio.timeout(CONTROL_TIMEOUT_S):
-                reason = await result
-        except TimeoutError:
-            raise Timeout(
-                "the Raft thread did not respond; the removal may still take effect"
-            ) from None
-        if not reason:
+        return await self._force(lambda consensus: consensus.force_sole_voter(gone))
+
+    async def force_quorum(self) -> str:
+        """Like ``force_sole_voter``, for any number of lost voters and without checking for loss."""
+        return await self._force(Consensus.force_quorum)
+
+    async def last_position(self) -> tuple[int, int]:
+        """Return the term and index of the last Raft log entry. Raises Timeout and Closed."""
+        return await self._run_on_thread(lambda consensus: consensus.last_position)
+
+    async def _force(self, force: Callable[[Consensus], str]) -> str:
+        if not (reason := await self._run_on_thread(force)):
             await self.wait(lambda state: state.is_leader)
         return reason
+
+    async def _run_on_thread(
+        self, work: Callable[[Consensus], _Value], timeout_s: float = CONTROL_TIMEOUT_S
+    ) -> _Value:
+        """Run ``work`` on the Raft thread and return its result. Raises Timeout and Closed."""
+        result: asyncio.Future[_Value] = self._future()
+        self._inbox.put(lambda consensus: self._call(_resolve, result, work(consensus)))
+        try:
+            async with asyncio.timeout(timeout_s):
+                return await result
+        except TimeoutError:
+            raise Timeout(
+                "the Raft thread did not respond; the request may still take effect"
+            ) from None
 
     async def wait(
         self, predicate: Callable[[ClusterState], bool], timeout_s: float = CONTROL_TIMEOUT_S
@@ -239,16 +253,9 @@ class Control:
 
     async def _query(self, query: Callable[[Consensus], bool], *, default: bool) -> bool:
         """Run ``query`` on the Raft thread and return its result, or ``default`` on timeout."""
-        result: asyncio.Future[bool] = self._future()
-
-        def run(consensus: Consensus) -> None:
-            self._call(_resolve, result, query(consensus))
-
-        self._inbox.put(run)
         try:
-            async with asyncio.timeout(_QUERY_TIMEOUT_S):
-                return await result
-        except TimeoutError:
+            return await self._run_on_thread(query, _QUERY_TIMEOUT_S)
+        except Timeout:
             return default
 
     def _deliver(self, output: Output) -> None:

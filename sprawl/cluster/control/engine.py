@@ -298,20 +298,21 @@ class Engine:
         }
         return frozenset(others | {self.node_id})
 
-    def force_sole_voter(self, gone: str) -> None:
-        """Remove the only other voter without a quorum, and become leader on the next tick.
+    def force_sole_voter(self) -> None:
+        """Remove all other voters without a quorum, and become leader on the next tick.
 
-        The change is written in a new term, in which no other log has entries. It takes effect once
-        the journal is synced.
+        The changes are written in a new term, in which no other log has entries. They take effect
+        once the journal is synced.
         """
         raft = self._raft
         self._adopt_term(self.term + 1)
         raft._SyncObj__setCurrentTerm(self.term, self.node_id)  # noqa: SLF001
-        change = ["rem", gone]
-        self._journal.add(
-            MEMBERSHIP + ChangeCodec.dumps(change), self._journal[-1][1] + 1, self.term
-        )
-        raft._SyncObj__doChangeCluster(change)  # noqa: SLF001
+        changes = [] if self._is_voter else [["add", self.node_id]]
+        changes += [["rem", name] for name in sorted(self.voters - {self.node_id})]
+        for change in changes:
+            index = self._journal[-1][1] + 1
+            self._journal.add(MEMBERSHIP + ChangeCodec.dumps(change), index, self.term)
+            raft._SyncObj__doChangeCluster(change)  # noqa: SLF001
         raft._SyncObj__raftElectionDeadline = -1  # noqa: SLF001
 
     @property

@@ -38,6 +38,7 @@ class ClusterState:
     is_writable: bool = True
     placement: tuple[PlacedNode, ...] = ()
     decommissioned: tuple[str, ...] = ()
+    force_removed: tuple[str, ...] = ()
 
     @property
     def is_leader(self) -> bool:

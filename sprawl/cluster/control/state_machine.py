@@ -6,7 +6,7 @@ nothing. A slot's epoch only increases, and each epoch has at most one leader.
 
 import logging
 from collections import Counter, OrderedDict
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from itertools import chain
 from operator import itemgetter
 from typing import Final, Literal
@@ -15,6 +15,7 @@ import msgspec
 from msgspec import Struct, structs
 
 from sprawl.cluster.control.commands import (
+    FEATURE_FORCED_REMOVAL,
     FEATURE_SHARDING,
     FEATURE_STORAGE_NODES,
     Barrier,
@@ -25,6 +26,7 @@ from sprawl.cluster.control.commands import (
     Command,
     CreateCluster,
     Decommission,
+    ForceRemove,
     Join,
     Leave,
     Mark,
@@ -37,7 +39,7 @@ from sprawl.cluster.control.commands import (
     TakeLeadership,
     decode_request,
 )
-from sprawl.cluster.placement import PlacedNode, replication_factor
+from sprawl.cluster.placement import PlacedNode, placement_of, replication_factor
 from sprawl.limits import (
     CONTROL_OUTCOMES_MAX,
     CONTROL_VOTERS_MAX,
@@ -93,6 +95,8 @@ class State(Struct, array_like=True):
     placement: tuple[PlacedNode, ...] = ()
     """The nodes that should store slots, by id. Empty until a second node is admitted."""
     decommissioned: tuple[str, ...] = ()
+    force_removed: tuple[str, ...] = ()
+    """Former members that may still form a majority of their own, and so must not connect."""
 
 
 _encoder: Final = msgspec.msgpack.Encoder()
@@ -229,6 +233,8 @@ class Machine:
                 return self._change_placement(added, removed)
             case Decommission():
                 return self._decommission(command)
+            case ForceRemove(node_ids):
+                return self._force_remove(node_ids)
 
     def _bootstrap(self, command: CreateCluster) -> Outcome:
         state = self.state
@@ -275,6 +281,7 @@ class Machine:
             return Outcome("stale_boot", f"{member.node_id} runs at {known.host}:{known.port}")
         started = structs.replace(member, state="active")
         state.members = {**state.members, member.node_id: started}
+        state.force_removed = tuple(name for name in state.force_removed if name != member.node_id)
         if member.node_id not in state.nodes:
             self._assign_index(member.node_id)
         if not state.placement:
@@ -386,13 +393,42 @@ class Machine:
                     "last_replica",
                     f"{what}: let it catch up before removing {node_id}, or remove {other} instead",
                 )
-        state.members = {name: kept for name, kept in state.members.items() if name != node_id}
-        state.nodes = ["" if name == node_id else name for name in state.nodes]
-        state.decommissioned = tuple(name for name in state.decommissioned if name != node_id)
+        self._drop_members({node_id}, slots)
+        return Outcome("ok", count=len(assigned))
+
+    def _force_remove(self, node_ids: Sequence[str]) -> Outcome:
+        state = self.state
+        lost = state.members.keys() & node_ids
+        for name, member in state.members.items():
+            if name not in lost and member.feature_level < FEATURE_FORCED_REMOVAL:
+                return Outcome("unsupported", f"{name} supports only level {member.feature_level}")
+        survivors = self._placed_ids() - lost or set(self._assigned_nodes()) - lost
+        if not survivors:
+            return Outcome("last_replica", "no storage node would remain: restore a backup instead")
+        targets = placement_of(self._placed_nodes(survivors)).targets
+        indexes = {state.nodes.index(name) for name in lost}
+        slots = list(state.slots)
+        changed = [slot for slot, entry in enumerate(slots) if indexes.intersection(entry[2])]
+        for slot in changed:
+            for index in sorted(indexes.intersection(slots[slot][2])):
+                slots[slot] = _without(slots[slot], index)
+            leader, epoch, replicas, _ = slots[slot]
+            if len(replicas) <= 1:
+                slots[slot] = leader, epoch, replicas or [state.nodes.index(targets[slot][0])], 1
+        state.feature_level = max(state.feature_level, FEATURE_FORCED_REMOVAL)
+        state.force_removed = (*state.force_removed, *sorted(lost))[-MEMBERS_COUNT_MAX:]
+        self._drop_members(lost, slots)
+        return Outcome("ok", count=len(changed))
+
+    def _drop_members(self, gone: Collection[str], slots: list[Entry]) -> None:
+        """Forget members, and install a slot table that does not name them."""
+        state = self.state
+        state.members = {name: kept for name, kept in state.members.items() if name not in gone}
+        state.nodes = ["" if name in gone else name for name in state.nodes]
+        state.decommissioned = tuple(name for name in state.decommissioned if name not in gone)
         self._set_table(slots)
         if state.placement:
-            self._set_placement(self._placed_ids() - {node_id})
-        return Outcome("ok", count=len(assigned))
+            self._set_placement(self._placed_ids().difference(gone))
 
     def _change_slots(self, nodes: Sequence[str], changes: Sequence[SlotChange]) -> Outcome:
         state = self.state

@@ -1,24 +1,21 @@
 """Cluster-wide operations of the admin API, and the peer requests that they use."""
 
 import asyncio
-import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Final
 
 import msgspec
 
-from sprawl.cluster.addresses import format_address
 from sprawl.cluster.balance import Balancing, Plan
-from sprawl.cluster.control.commands import Decommission, Leave, Member
-from sprawl.cluster.control.state_machine import Outcome
+from sprawl.cluster.control.commands import Decommission, Member
 from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.load import LOAD_REQUEST, Load, encode_load
 from sprawl.cluster.membership.drain import DRAIN_TIMEOUT_S, Drainer
 from sprawl.cluster.membership.interfaces import Log
-from sprawl.cluster.membership.join_protocol import query_cluster
 from sprawl.cluster.membership.peer_monitor import PeerMonitor
-from sprawl.cluster.membership.quorum import missing_majority, removal_blocker
-from sprawl.cluster.membership.raft_group import RaftGroup, no_cluster_error
+from sprawl.cluster.membership.quorum_recovery import is_recovery_request
+from sprawl.cluster.membership.raft_group import RaftGroup
+from sprawl.cluster.membership.removal import Remover
 from sprawl.cluster.slot_copies import SlotCopies, is_copies_request
 from sprawl.errors import (
     Conflict,
@@ -30,9 +27,6 @@ from sprawl.errors import (
     Timeout,
     Unavailable,
 )
-from sprawl.model import short_id
-
-_log: Final = logging.getLogger("sprawl.cluster")
 
 # Request bodies on the ``TABLE`` channel.
 _TOPICS: Final = b""
@@ -41,8 +35,6 @@ _EVICT: Final = b"let go"
 
 _TOPICS_TIMEOUT_S: Final = 2.0
 _EVICT_TIMEOUT_S: Final = 30.0
-# Well below the election timeout, after which a removed node notices its removal and stops.
-_REMOVAL_POLL_S: Final = 0.1
 
 
 class _TopicList(msgspec.Struct, array_like=True):
@@ -53,8 +45,7 @@ class _TopicList(msgspec.Struct, array_like=True):
 class Admin:
     """Runs operator requests.
 
-    ``list_topics()`` returns the local topic count and some names. ``is_removed()`` asks the other
-    members whether this node was removed.
+    ``list_topics()`` returns the local topic count and some names.
     """
 
     def __init__(
@@ -69,7 +60,7 @@ class Admin:
         drainer: Drainer,
         balancing: Balancing | None,
         list_topics: Callable[[], tuple[int, list[str]]],
-        is_removed: Callable[[], Awaitable[bool]],
+        remover: Remover,
     ) -> None:
         self._me: Final = me
         self._links: Final = links
@@ -80,7 +71,7 @@ class Admin:
         self._drainer: Final = drainer
         self._balancing: Final = balancing
         self._list_topics: Final = list_topics
-        self._is_removed: Final = is_removed
+        self.remover: Final = remover
 
     def handle(self, _: str, request: bytes) -> bytes | Awaitable[bytes]:
         """Serve a peer's request for history, load, topics, a drain or a memory-tier eviction.
@@ -89,6 +80,8 @@ class Admin:
         """
         if is_copies_request(request):
             return self._copies.handle(request)
+        if is_recovery_request(request):
+            return self.remover.recovery.handle(request)
         if request == _DRAIN:
             return self._handle_drain()
         if request == _EVICT:
@@ -140,39 +133,6 @@ class Admin:
             detail = f"another node did not move its copy: {error.detail}"
             raise Unavailable(detail, retry_after_s=1) from error
 
-    async def remove(self, node_id: str, *, is_forced: bool = False) -> None:
-        """Remove a member permanently. Raises NotFound, Conflict, Unavailable or Timeout.
-
-        ``is_forced`` removes the other of two voters without a quorum. In a larger cluster it
-        removes an unreachable node even if that has the only copy of some messages.
-        """
-        sole_count = 0
-        if node_id in self._raft.state.members:
-            sole_count = await self._copies.prepare_removal(node_id)
-        state, linked = self._raft.state, self._links.node_ids
-        if is_forced and not (sole_count and state.leader_id is not None):
-            await self._force_single_voter(node_id)
-        else:
-            # Without a majority, the proposal would be retried until the client times out.
-            reason = missing_majority(state, linked) if self._me.node_id in state.voters else ""
-            if reason := reason or removal_blocker(state, node_id, linked):
-                raise Conflict(reason, code="no_majority")
-            if sole_count and (not is_forced or node_id in (self._me.node_id, *linked)):
-                raise Conflict(
-                    f"no other reachable storage node has all messages of {sole_count} slots: "
-                    "retry once all nodes are up and show lacking_slots 0 in /v1/tiers. "
-                    f"If {node_id} is permanently lost, remove it by force",
-                    code="last_replica",
-                )
-        outcome = await self._propose_removal(node_id)
-        if outcome.code == "unknown_member":
-            if is_forced:
-                # The node was already removed, but died before it transferred Raft leadership.
-                return
-            raise NotFound(outcome.detail, code="member_not_found")
-        if not outcome.is_ok:
-            raise Conflict(outcome.detail, code="last_replica")
-
     async def drain(self, node_id: str) -> None:
         """Transfer all leadership away from a member, which stays draining until it restarts.
 
@@ -193,7 +153,7 @@ class Admin:
             raise NotAvailable(f"the version of {node_id} cannot drain: stop it instead")
 
     async def decommission(self, node_id: str, *, is_cancelled: bool) -> None:
-        """Start moving all replicas off a member, or cancel that. Raises like ``remove``."""
+        """Start moving all replicas off a member, or cancel that. Raises like ``drain``."""
         outcome = await self._raft.propose(Decommission(node_id, is_cancelled))
         if outcome.code == "unknown_member":
             raise NotFound(outcome.detail, code="member_not_found")
@@ -208,55 +168,6 @@ class Admin:
         if self._balancing is None:
             raise Unavailable("this node holds no slots", code="no_leader", retry_after_s=1)
         return self._balancing.rebalance(is_dry=is_dry)
-
-    async def _propose_removal(self, node_id: str) -> Outcome:
-        """Commit a removal. A node that removes itself may be disconnected before the outcome."""
-        if node_id != self._me.node_id:
-            return await self._raft.propose(Leave(node_id))
-        proposal = asyncio.create_task(self._raft.propose(Leave(node_id)), name="cluster.leave")
-        try:
-            while not proposal.done():
-                await asyncio.wait([proposal], timeout=_REMOVAL_POLL_S)
-                if not proposal.done() and await self._is_removed():
-                    return Outcome("ok")
-            return proposal.result()
-        finally:
-            proposal.cancel()
-
-    async def _force_single_voter(self, lost_id: str) -> None:
-        """Become the only Raft voter, provided the other is down and the local log is complete."""
-        state = self._raft.state
-        if not state.members:
-            raise no_cluster_error()
-        member = state.members.get(lost_id)
-        if member is None and lost_id not in state.voters:
-            raise NotFound(f"{lost_id} is not a member", code="member_not_found")
-        control = self._raft.control
-        if lost_id == self._me.node_id:
-            reason = f"{lost_id} is this node: send the request to the other node"
-        elif lost_id in self._links.node_ids or (member and await self._is_serving(member)):
-            where = f" at {format_address(member.host, member.port)}" if member else ""
-            reason = f"{lost_id} is reachable{where}: remove it without force"
-        elif self._log is not None and self._log.is_lost:
-            reason = (
-                f"this node's log was corrupt, and only {lost_id} has all data: start that node"
-            )
-        elif self._copies.incomplete():
-            reason = (
-                f"this node awaits a snapshot, and only {lost_id} has all data: start that node"
-            )
-        elif self._log is not None and self._log.has_lost_log:
-            reason = f"this node lost its memory, and only {lost_id} has all data: start that node"
-        else:
-            reason = await control.force_sole_voter(lost_id)
-        if reason:
-            raise Conflict(reason, code="cannot_force")
-        _log.warning("Continuing without node %s after a forced removal", short_id(lost_id))
-
-    async def _is_serving(self, member: Member) -> bool:
-        """Return True if a member is up and has a cluster; one that lost its disk has none."""
-        response = await query_cluster(self._links, (member.host, member.port), self._me)
-        return response is not None and bool(response.cluster_id)
 
     async def _evict_peer(self, node_id: str) -> None:
         await self._links.call(node_id, Channel.TABLE, _EVICT, _EVICT_TIMEOUT_S)

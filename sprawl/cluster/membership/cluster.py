@@ -39,6 +39,7 @@ from sprawl.cluster.membership.raft_group import RaftGroup, no_cluster_error
 from sprawl.cluster.membership.read_barrier import ReadBarrier
 from sprawl.cluster.membership.readiness import wait_for_replicas
 from sprawl.cluster.membership.registration import Registration
+from sprawl.cluster.membership.removal import Remover
 from sprawl.cluster.membership.resync import Resync
 from sprawl.cluster.membership.router import Router
 from sprawl.cluster.membership.seed_probe import SeedProber
@@ -231,7 +232,14 @@ class Cluster:
             drainer=self._drainer,
             balancing=self._balancing,
             list_topics=list_topics,
-            is_removed=self._registration.is_removed,
+            remover=Remover(
+                node.member,
+                links,
+                raft,
+                log,
+                copies=self._copies,
+                is_removed=self._registration.is_removed,
+            ),
         )
         joins = JoinHandler(
             node,

@@ -60,13 +60,13 @@ class Peers:
         # A removed Raft leader first transfers leadership, which may need its vote.
         members, before = state.voters.union(state.members), self._members
         self._members = members
-        self._removed = (self._removed | before) - members
+        self._removed = self._removed.union(before, state.force_removed) - members
         for node_id in before - members:
             self._links.forget(node_id)
             self._down.discard(node_id)
 
     def is_removed(self, node_id: str) -> bool:
-        """Return True if this process saw the node being removed and it has not rejoined."""
+        """Return True for a former member that was removed by force or during this run."""
         return node_id in self._removed
 
     def on_gossip_change(self, member: GossipMember) -> None:

@@ -65,7 +65,9 @@ def missing_majority(state: ClusterState, linked: Collection[str]) -> str:
     if state.leader_id is not None or count - len(missing) > count // 2:
         return ""
     advice = "Restart the missing nodes"
-    if count == 2 and state.node_id in state.voters:
+    if count > 2:
+        advice += " or, if they are permanently lost, remove each of them by force"
+    elif state.node_id in state.voters:
         advice = (
             f"Restart it or, if it is permanently lost, run on this host: sprawlctl cluster remove "
             f"{missing[0]} --force -n http://localhost:{state.members[state.node_id].http_port}"

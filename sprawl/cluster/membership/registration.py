@@ -13,6 +13,7 @@ from sprawl.cluster.addresses import format_address
 from sprawl.cluster.control import ClusterState
 from sprawl.cluster.control.commands import Barrier, Boot, Member
 from sprawl.cluster.links import Links
+from sprawl.cluster.links.hello import REASONS, Rejection
 from sprawl.cluster.links.log_throttle import LogThrottle
 from sprawl.cluster.membership.interfaces import Spawn
 from sprawl.cluster.membership.join_errors import removed_error
@@ -145,7 +146,8 @@ class Registration:
                 if self.is_registered:
                     self._spawn("cluster.silent", self._suspect_silent_members())
                     self._on_registered()
-            if self._raft.state.leader_id is None and await self.is_removed():
+            may_be_removed = self._raft.state.leader_id is None or self._rejecting_peers()
+            if may_be_removed and await self.is_removed():
                 self._on_fatal(removed_error(self._node.directory))
                 return
             await asyncio.sleep(_RETRY_S)
@@ -158,7 +160,9 @@ class Registration:
         """Ask the other members whether this node was removed; Raft does not notify it."""
         me = self._node.member
         request = JoinRequest(VERSION, me, is_member=True)
-        for member in self._raft.state.members.values():
+        # Members that were removed together can have a majority, and still list each other.
+        rejecting, members = self._rejecting_peers(), self._raft.state.members.values()
+        for member in sorted(members, key=lambda member: member.node_id not in rejecting):
             if member.node_id == me.node_id:
                 continue
             try:
@@ -168,6 +172,11 @@ class Registration:
             if response.cluster_id == self._raft.state.cluster_id:
                 return response.boot_count_of(me.node_id) is None
         return False
+
+    def _rejecting_peers(self) -> set[str]:
+        """Return the peers that reject links because they consider this node removed."""
+        reason = REASONS[Rejection.REMOVED]
+        return {name for name, text in self._links.rejections.items() if text.endswith(reason)}
 
     async def _register(self) -> bool:
         """Try once to commit this run's boot counter to Raft, and return whether that succeeded.

@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping
 from typing import Any, Final, Protocol
 
 from sprawl._native import Replicas, SlotTable
+from sprawl.clock import SECOND_NS
 from sprawl.cluster.control import ClusterState
 from sprawl.cluster.control.commands import (
     FEATURE_DELAYS,
@@ -224,6 +225,7 @@ class Replication:
     ) -> None:
         self._held: Final = log
         self._links: Final = links
+        self._now_ns: Final = now_ns
         self._agree: Final = agree
         self._spawn: Final = spawn
         self.route: Final = route
@@ -334,6 +336,10 @@ class Replication:
         ``link_reports`` lists the peers that each live node cannot reach, and ``stalled`` the nodes
         that cannot write.
         """
+        if state.force_removed != self._state.force_removed and state.force_removed:
+            # Offsets may be reused from here on. Readers check their cursors after any downtime.
+            now_ns = self._now_ns()
+            self._held.replicas.snapshots.install_downtime([(now_ns - SECOND_NS, now_ns)])
         before, self._state = self._state.table, state
         self._held.replicas.takes_quorum = state.feature_level >= FEATURE_QUORUM
         self._held.replicas.has_members_without_delays = any(

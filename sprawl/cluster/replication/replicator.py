@@ -256,7 +256,9 @@ class Replicator:
             context.quiet_ticks = 0
         self._fail_abandoned_requests()
         self._effects.notify_progress(woken)
-        for slot, reason in rejections:
+        for slot, reason, has_diverged in rejections:
+            if has_diverged:
+                self.snapshots.replace_diverged(slot)
             # Warn once: the same entries are fetched and rejected again until something changes.
             if node_id not in self._warned_peers:
                 self._warned_peers.add(node_id)

@@ -106,6 +106,11 @@ class SnapshotReceiver:
                     self._plan_tick = self._context.ticks + limits.SNAPSHOT_GATHER_TICKS
                 self.sources.required[slot] = epoch, first
 
+    def replace_diverged(self, slot: int) -> None:
+        """Fetch a snapshot of a slot whose leader lacks entries that are committed here."""
+        positions = self._replicas.positions([slot])
+        self.require((slot, epoch, committed) for _, epoch, *_, committed in positions)
+
     def admit(self, node_id: str, request: Request) -> Page | None:
         """On the source, prepare to serve a request, or return a page that rejects it."""
         context = self._context

@@ -130,10 +130,11 @@ def endpoints() -> Iterator[Endpoint]:
             Parameter(
                 "force",
                 bool,
-                "Remove the permanently lost peer of a two-node cluster and continue alone.",
+                "Remove a permanently lost member, even if that loses messages or there is no "
+                "Raft majority. 202 means that other unreachable members must be removed too.",
             ),
         ),
-        responses={200: responses.MemberMarked},
+        responses={200: responses.MemberMarked, 202: responses.MemberMarked},
         errors=(
             "invalid_parameter",
             "member_not_found",

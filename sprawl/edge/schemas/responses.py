@@ -362,10 +362,17 @@ class Upgrade(TypedDict):
 
 
 class MemberMarked(TypedDict):
-    """The status of a member after a drain, decommission or remove request."""
+    """The status of a member after a drain, decommission or remove request.
+
+    After a forced removal, `detail` says what may be lost and `affected_topics` names topics with a
+    partition in those slots.
+    """
 
     node_id: str
     status: str
+    detail: NotRequired[str]
+    affected_topics: NotRequired[list[str]]
+    affected_topics_count: NotRequired[Count]
 
 
 class Tier(TypedDict):

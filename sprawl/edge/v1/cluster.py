@@ -6,6 +6,7 @@ from itertools import chain, groupby
 
 from starlette.responses import Response
 
+from sprawl.broker.topics_in_slots import topics_in_slots
 from sprawl.cluster.load import Load
 from sprawl.cluster.view import ClusterView, Reassignment
 from sprawl.edge.call import Call
@@ -14,7 +15,7 @@ from sprawl.edge.formats import json_response
 from sprawl.edge.peers import Peers
 from sprawl.edge.query import flag
 from sprawl.errors import NotAvailable
-from sprawl.limits import SLOTS_COUNT
+from sprawl.limits import SLOTS_COUNT, TOPIC_NAMES_LISTED_MAX
 from sprawl.model import start_of
 from sprawl.security import rights
 
@@ -151,8 +152,16 @@ async def slots(call: Call) -> Response:
 async def remove(call: Call) -> Response:
     """Remove a member permanently. It can rejoin only as a new node."""
     node_id = call.path["id"]
-    await _peers(call).remove(node_id, is_forced=flag(call.query, "force"))
-    return json_response({"node_id": node_id, "status": "removed"})
+    removal = await _peers(call).remove(node_id, is_forced=flag(call.query, "force"))
+    status = "pending" if removal.is_pending else "removed"
+    fields: dict[str, object] = {"node_id": node_id, "status": status}
+    if removal.detail:
+        fields["detail"] = removal.detail
+    if slots := removal.loss.slots:
+        topics = await topics_in_slots(call.engine, slots)
+        fields["affected_topics"] = topics[:TOPIC_NAMES_LISTED_MAX]
+        fields["affected_topics_count"] = len(topics)
+    return json_response(fields, 202 if removal.is_pending else 200)
 
 
 async def drain(call: Call) -> Response:

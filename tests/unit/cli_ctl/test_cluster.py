@@ -21,7 +21,7 @@ def slot_range(*replicas: str, start: int = 0, end: int = 4096, lagging: str = "
         (
             "one",
             [slot_range("one")],
-            "one is the only replica of 4096 slots, so the cluster will reject its removal",
+            "one is the only replica of 4096 slots, so the cluster will reject its removal unless it is forced",
         ),
         (
             "two",
@@ -42,7 +42,7 @@ def slot_range(*replicas: str, start: int = 0, end: int = 4096, lagging: str = "
             [slot_range("one", "two", "three", lagging="three")],
             (
                 "three is out of sync, and without one there would be no majority: the "
-                "cluster rejects the removal while the lagging replica is unreachable"
+                "cluster rejects the removal while the lagging replica is unreachable, unless it is forced"
             ),
         ),
         (

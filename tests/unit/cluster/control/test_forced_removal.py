@@ -1,10 +1,19 @@
-"""Forced removal lets one of two voters continue after the other is permanently lost."""
+"""Forced removal lets the survivors continue after other voters are permanently lost."""
 
 import pytest
+from msgspec import structs
 
-from sprawl.cluster.control.commands import Barrier, Leave, SlotPlan, change_slots
+from sprawl.cluster.control.commands import (
+    FEATURE_FORCED_REMOVAL,
+    Barrier,
+    Boot,
+    ForceRemove,
+    Leave,
+    SlotPlan,
+    change_slots,
+)
 from sprawl.limits import SLOTS_COUNT
-from tests.unit.cluster.control.cluster import VOTERS_SLOT, Cluster
+from tests.unit.cluster.control.cluster import VOTERS_SLOT, Cluster, member
 
 
 def _all_slots(epoch: int, leader: str, *names: str) -> list[SlotPlan]:
@@ -69,10 +78,10 @@ def test_unsynced_forced_removal_is_lost_on_restart(pair: Cluster) -> None:
 
 
 def test_forced_removal_is_rejected_while_there_is_a_quorum(pair: Cluster) -> None:
-    assert "remove it without force" in pair.nodes["b"].force_sole_voter("a")
+    assert "a majority of the voters can be reached" in pair.nodes["b"].force_sole_voter("a")
 
 
-def test_forced_removal_is_rejected_with_three_voters(cluster: Cluster) -> None:
+def test_one_of_three_voters_cannot_continue_as_if_it_had_all_data(cluster: Cluster) -> None:
     cluster.form("a", "b", "c")
     cluster.kill("a")
     _lose(cluster, "b", "c")
@@ -97,3 +106,56 @@ def test_withdrawn_node_cannot_force_removal_of_the_other(pair: Cluster, *, is_k
     assert (
         "a continued without this node" if is_known else "a holds the only replica of slot 0"
     ) in reason
+
+
+def _members(cluster: Cluster, *names: str) -> Cluster:
+    """Form a cluster whose members all support a forced removal."""
+    cluster.form(*names)
+    for name in names:
+        upgraded = structs.replace(member(name, 2), feature_level=FEATURE_FORCED_REMOVAL)
+        assert cluster.do(names[0], Boot(upgraded)).is_ok
+    cluster.run(1)
+    return cluster
+
+
+def test_a_minority_recovers_and_adds_the_other_survivor_as_a_voter(cluster: Cluster) -> None:
+    _members(cluster, *"abcde")
+    for name in "abc":
+        cluster.kill(name)
+    cluster.until(lambda: all(cluster.states[name].leader_id is None for name in "de"))
+    chosen = max("de", key=lambda name: cluster.nodes[name].last_position)
+    assert cluster.nodes[chosen].force_quorum() == ""
+    assert cluster.do("e", ForceRemove(("a", "b", "c"))).is_ok
+    cluster.until(lambda: all(cluster.states[name].voters == {"d", "e"} for name in "de"))
+    state = cluster.states["e"]
+    assert (set(state.members), state.force_removed) == ({"d", "e"}, ("a", "b", "c"))
+    assert state.storage_nodes == {"d", "e"}
+
+
+def test_a_member_without_a_vote_can_recover_the_quorum(cluster: Cluster) -> None:
+    _members(cluster, *"abcd")
+    assert "d" not in cluster.states["d"].voters
+    for name in "abc":
+        cluster.kill(name)
+    cluster.until(lambda: cluster.states["d"].leader_id is None)
+    assert cluster.nodes["d"].force_quorum() == ""
+    assert cluster.do("d", ForceRemove(("a", "b", "c"))).is_ok
+    cluster.kill("d")
+    cluster.start("d")
+    assert cluster.do("d", Barrier()).is_ok
+    assert cluster.states["d"].voters == cluster.states["d"].storage_nodes == {"d"}
+
+
+def test_the_quorum_is_not_forced_while_there_is_a_leader(cluster: Cluster) -> None:
+    _members(cluster, *"abc")
+    assert "a majority of the voters can be reached" in cluster.nodes["c"].force_quorum()
+
+
+def test_a_survivor_of_an_earlier_version_blocks_the_command(cluster: Cluster) -> None:
+    cluster.form("a", "b", "c")
+    assert cluster.do("a", ForceRemove(("c",))).code == "unsupported"
+
+
+def test_the_last_storage_node_is_never_removed(cluster: Cluster) -> None:
+    _members(cluster, "a")
+    assert cluster.do("a", ForceRemove(("a",))).code == "last_replica"

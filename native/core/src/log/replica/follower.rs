@@ -355,13 +355,14 @@ impl Log {
         Ok(())
     }
 
-    /// Truncates a divergent suffix. Fails if that would remove committed envelopes.
+    /// Truncates a divergent suffix. Fails with `cursor_diverged` if that would remove committed
+    /// envelopes, which the leader can lack after a forced removal.
     fn truncate_divergent(&mut self, slot: u16, from: u64, committed: u64) -> Result<(), Problem> {
         if from < committed {
             let detail = format!(
                 "slot {slot}: sequence {from} differs from the leader's, below the high watermark {committed}"
             );
-            return Err(fault(detail));
+            return Err(Problem::new(Code::CursorDiverged, detail));
         }
         self.truncate(slot, from);
         Ok(())

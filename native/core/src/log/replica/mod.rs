@@ -668,6 +668,9 @@ impl Log {
         for slot in begun {
             self.begin_epoch(slot, now_ns);
         }
+        if matches!(duty, Duty::Lead(_)) {
+            self.append_lost_metadata(slots, now_ns);
+        }
         if matches!(duty, Duty::Unassigned) {
             self.discard_uncommitted(slots);
         }

@@ -83,6 +83,27 @@ impl Log {
         self.set_metadata_version(slot, version, false);
     }
 
+    /// Appends the metadata of newly led slots whose replicas lost the entries that contained it.
+    /// This node has it from the broadcast, but a node that stores every slot does not subscribe.
+    pub(in crate::log::replica) fn append_lost_metadata(&mut self, slots: &[(u16, u32)], now_ns: i64) {
+        for &(slot, epoch) in slots {
+            let known = self.metadata.slots.get(&slot).map_or(0, |state| state.version.sequence);
+            if known <= self.ends.next(slot) || self.ends.epoch(slot) == epoch {
+                continue;
+            }
+            for index in self.topics.in_slot(slot).collect::<Vec<_>>() {
+                self.note_change(index);
+                self.record_topic(index, now_ns);
+            }
+            let subscriptions = self.metadata.slot(slot).subscriptions.clone();
+            let records: Vec<_> =
+                subscriptions.iter().map(|(key, value)| (&key[..], Some(&value[..]))).collect();
+            if !records.is_empty() {
+                self.record_subscriptions(slot, &records, now_ns).expect("the records were valid before");
+            }
+        }
+    }
+
     pub(super) fn has_room_for(&self, records: &[State]) -> bool {
         let sizes = records
             .iter()

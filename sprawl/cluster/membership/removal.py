@@ -1,0 +1,221 @@
+"""Remove members from the cluster, by force if they are permanently lost."""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Collection
+from typing import Final, NamedTuple
+
+from sprawl.cluster.addresses import format_address
+from sprawl.cluster.control.commands import FEATURE_FORCED_REMOVAL, ForceRemove, Leave, Member
+from sprawl.cluster.control.state_machine import Outcome
+from sprawl.cluster.links import Links
+from sprawl.cluster.membership.data_loss import DataLoss, assess_loss
+from sprawl.cluster.membership.interfaces import Log
+from sprawl.cluster.membership.join_protocol import query_cluster
+from sprawl.cluster.membership.quorum import missing_majority, removal_blocker
+from sprawl.cluster.membership.quorum_recovery import QuorumRecovery
+from sprawl.cluster.membership.raft_group import RaftGroup, no_cluster_error
+from sprawl.cluster.slot_copies import SlotCopies
+from sprawl.errors import Conflict, NotFound
+from sprawl.model import short_id
+
+_log: Final = logging.getLogger("sprawl.cluster")
+
+# Well below the election timeout, after which a removed node notices its removal and stops.
+_REMOVAL_POLL_S: Final = 0.1
+# How long a forced removal waits for those of the other lost members.
+_PENDING_S: Final = 600
+
+
+class Removal(NamedTuple):
+    """The result of a removal. One that is pending has changed nothing; ``detail`` says why."""
+
+    is_pending: bool = False
+    detail: str = ""
+    loss: DataLoss = DataLoss()
+
+
+class Remover:
+    """Runs an operator's request to remove a member.
+
+    ``is_removed()`` asks the other members whether this node was removed.
+    """
+
+    def __init__(
+        self,
+        me: Member,
+        links: Links,
+        raft: RaftGroup,
+        log: Log | None,
+        *,
+        copies: SlotCopies,
+        is_removed: Callable[[], Awaitable[bool]],
+    ) -> None:
+        self.recovery: Final = QuorumRecovery(me.node_id, links, raft)
+        self._me: Final = me
+        self._links: Final = links
+        self._raft: Final = raft
+        self._log: Final = log
+        self._copies: Final = copies
+        self._is_removed: Final = is_removed
+        # The boot counter and request time of each member whose forced removal is pending.
+        self._pending: Final[dict[str, tuple[int, float]]] = {}
+
+    async def remove(self, node_id: str, *, is_forced: bool = False) -> Removal:
+        """Remove a member permanently. Raises NotFound, Conflict, Unavailable or Timeout.
+
+        ``is_forced`` removes an unreachable member even if that loses data or needs a new quorum.
+        """
+        sole_count = 0
+        if node_id in self._raft.state.members:
+            sole_count = await self._copies.prepare_removal(node_id)
+        if not is_forced:
+            await self._remove_safely(node_id, sole_count)
+            return Removal()
+        state = self._raft.state
+        if not state.members:
+            raise no_cluster_error()
+        if node_id in state.force_removed:
+            return Removal()
+        await self._require_unreachable(node_id)
+        if state.leader_id is None and len(state.voters) <= 2 and not self._can_elect():
+            return await self._continue_alone(node_id)
+        if not self._can_elect():
+            return await self._recover_quorum(node_id)
+        loss = assess_loss(state, [node_id])
+        if (await self._raft.propose(Leave(node_id))).code == "last_replica":
+            await self._force_remove([node_id])
+        elif sole_count:
+            detail = f"{sole_count} slots lose the messages that only {node_id} had"
+            return Removal(detail=detail)
+        return _completed([node_id], loss)
+
+    def _can_elect(self) -> bool:
+        return not missing_majority(self._raft.state, self._links.node_ids)
+
+    async def _remove_safely(self, node_id: str, sole_count: int) -> None:
+        state, linked = self._raft.state, self._links.node_ids
+        # Without a majority, the proposal would be retried until the client times out.
+        reason = missing_majority(state, linked) if self._me.node_id in state.voters else ""
+        if reason := reason or removal_blocker(state, node_id, linked):
+            raise Conflict(reason, code="no_majority")
+        advice = f"If {node_id} is permanently lost, remove it by force"
+        if sole_count:
+            raise Conflict(
+                f"no other reachable storage node has all messages of {sole_count} slots: "
+                f"retry once all nodes are up and show lacking_slots 0 in /v1/tiers. {advice}",
+                code="last_replica",
+            )
+        outcome = await self._propose_leave(node_id)
+        if outcome.code == "unknown_member":
+            raise NotFound(outcome.detail, code="member_not_found")
+        if not outcome.is_ok:
+            loss = assess_loss(state, [node_id]).describe()
+            is_down = node_id not in (self._me.node_id, *linked)
+            remedy = f". {advice}; then {loss}" if is_down and loss else ""
+            raise Conflict(outcome.detail + remedy, code="last_replica")
+
+    async def _propose_leave(self, node_id: str) -> Outcome:
+        """Commit a removal. A node that removes itself may be disconnected before the outcome."""
+        if node_id != self._me.node_id:
+            return await self._raft.propose(Leave(node_id))
+        proposal = asyncio.create_task(self._raft.propose(Leave(node_id)), name="cluster.leave")
+        try:
+            while not proposal.done():
+                await asyncio.wait([proposal], timeout=_REMOVAL_POLL_S)
+                if not proposal.done() and await self._is_removed():
+                    return Outcome("ok")
+            return proposal.result()
+        finally:
+            proposal.cancel()
+
+    async def _require_unreachable(self, node_id: str) -> None:
+        state = self._raft.state
+        member = state.members.get(node_id)
+        # A Raft leader that removed itself remains a voter until it has transferred leadership.
+        if member is None and node_id not in state.voters:
+            raise NotFound(f"{node_id} is not a member", code="member_not_found")
+        if node_id == self._me.node_id:
+            reason = f"{node_id} is this node: send the request to another node"
+        elif node_id in self._links.node_ids or (member and await self._is_serving(member)):
+            where = f" at {format_address(member.host, member.port)}" if member else ""
+            reason = f"{node_id} is reachable{where}: stop it, or remove it without force"
+        else:
+            return
+        raise Conflict(reason, code="cannot_force")
+
+    async def _is_serving(self, member: Member) -> bool:
+        """Return True if a member is up and has a cluster; one that lost its disk has none."""
+        response = await query_cluster(self._links, (member.host, member.port), self._me)
+        return response is not None and bool(response.cluster_id)
+
+    async def _continue_alone(self, lost_id: str) -> Removal:
+        """Remove the other of two voters, provided that this node has all acknowledged data."""
+        cause = ""
+        if self._log is not None and self._log.is_lost:
+            cause = "this node's log was corrupt"
+        elif self._copies.incomplete():
+            cause = "this node awaits a snapshot"
+        elif self._log is not None and self._log.has_lost_log:
+            cause = "this node lost its memory"
+        if cause:
+            reason = f"{cause}, and only {lost_id} has all data: start that node"
+        else:
+            reason = await self._raft.control.force_sole_voter(lost_id)
+        if reason:
+            raise Conflict(reason, code="cannot_force")
+        outcome = await self._raft.propose(Leave(lost_id))
+        if outcome.code == "last_replica":
+            raise Conflict(outcome.detail, code="last_replica")
+        return _completed([lost_id], DataLoss())
+
+    async def _recover_quorum(self, node_id: str) -> Removal:
+        """Remove the lost members together, once the operator has forced the removal of each."""
+        state, now_s = self._raft.state, asyncio.get_running_loop().time()
+        if node_id in state.members:
+            self._pending[node_id] = state.members[node_id].boot_count, now_s
+        lost = sorted(
+            name
+            for name, (boot_count, since_s) in self._pending.items()
+            if name in state.members and state.members[name].boot_count == boot_count
+            if now_s - since_s < _PENDING_S and name not in self._links.node_ids
+        )
+        if missing := self.recovery.missing(lost):
+            return Removal(
+                is_pending=True,
+                detail=f"nothing is removed yet, because the cluster has no Raft majority and "
+                f"{', '.join(missing)} cannot be reached either. Start each of them or, if it is "
+                f"permanently lost, remove it by force through this node within "
+                f"{_PENDING_S // 60} minutes; then repeat this request if {node_id} is still listed",
+            )
+        for name in lost:
+            await self._require_unreachable(name)
+        self._require_upgraded(lost)
+        await self.recovery.run(lost)
+        await self._force_remove(lost)
+        self._pending.clear()
+        return _completed(lost, assess_loss(state, lost))
+
+    async def _force_remove(self, lost: Collection[str]) -> None:
+        self._require_upgraded(lost)
+        outcome = await self._raft.propose(ForceRemove(tuple(lost)))
+        if not outcome.is_ok:
+            raise Conflict(outcome.detail, code="cannot_force")
+
+    def _require_upgraded(self, lost: Collection[str]) -> None:
+        for name, member in self._raft.state.members.items():
+            if name not in lost and member.feature_level < FEATURE_FORCED_REMOVAL:
+                raise Conflict(
+                    f"{name} last joined with version 0.2.0 or earlier, which cannot apply this "
+                    "removal: upgrade it or, if the cluster has no majority, restore a backup",
+                    code="cannot_force",
+                )
+
+
+def _completed(lost: Collection[str], loss: DataLoss) -> Removal:
+    detail = loss.describe()
+    names = ", ".join(map(short_id, lost))
+    _log.warning(
+        "Continuing without node %s after a forced removal%s", names, detail and f": {detail}"
+    )
+    return Removal(detail=detail, loss=loss)
