@@ -41,6 +41,10 @@ PROBLEMS: Final[Mapping[str, tuple[Severity, str]]] = {
         "critical",
         "Another cluster owns the bucket prefix. Retire this one, or run: sprawlctl tier fork",
     ),
+    "link_down": (
+        "warning",
+        "Check the network, firewall and peer certificates between these nodes (TCP cluster port).",
+    ),
     "node_stalled": ("warning", "Check the node's log, disk and clock."),
     "under_replicated_slots": (
         "warning",
@@ -99,9 +103,11 @@ def diagnose(cluster: ClusterView, reports: Reports, missing_quorum: str | None)
     loads = {name: load for name, load in reports.loads.items() if name in available}
     lagging = available & {name for load in loads.values() for name in load.lagging_followers}
     stalled = {name for name, load in loads.items() if load.is_stuck}
-    slots = _count_slots(cluster, available, available - lagging - stalled)
+    unlinked = _missing_links(cluster, available)
+    slots = _count_slots(cluster, available, available - lagging - stalled, unlinked)
     problems = [
         *outages.values(),
+        *_link_problems(unlinked),
         *(problem for name, load in loads.items() for problem in _node_problems(name, load)),
         *(_problem("replica_lagging", "the node is far behind a leader", name) for name in lagging),
     ]
@@ -131,6 +137,23 @@ def _outage(member: MemberView, reports: Reports) -> Problem | None:
     return None
 
 
+def _missing_links(cluster: ClusterView, available: set[str]) -> dict[str, set[str]]:
+    """Map each available node to the available peers without a link to it, as either reports."""
+    unlinked: dict[str, set[str]] = {name: set() for name in available}
+    for member in cluster.members:
+        for peer in member.unreachable & available if member.node_id in available else ():
+            unlinked[member.node_id].add(peer)
+            unlinked[peer].add(member.node_id)
+    return unlinked
+
+
+def _link_problems(unlinked: Mapping[str, set[str]]) -> Iterator[Problem]:
+    """Report each missing link once, on the node with the lower id."""
+    for name, peers in unlinked.items():
+        if later := sorted(peer for peer in peers if peer > name):
+            yield _problem("link_down", f"the node has no link to {', '.join(later)}", name)
+
+
 def _node_problems(node_id: str, load: Load) -> Iterator[Problem]:
     # A full disk also stops a node from leading, and has its own problem code.
     if load.is_stuck and load.disk_state not in ("refusing", "full"):
@@ -148,7 +171,9 @@ def _node_problems(node_id: str, load: Load) -> Iterator[Problem]:
         yield _problem(_BUCKET_STATES[load.bucket_state], load.bucket_error, node_id)
 
 
-def _count_slots(cluster: ClusterView, available: set[str], healthy: set[str]) -> SlotHealth:
+def _count_slots(
+    cluster: ClusterView, available: set[str], healthy: set[str], unlinked: Mapping[str, set[str]]
+) -> SlotHealth:
     if cluster.table is None:
         return SlotHealth(SLOTS_COUNT, 0, 0 if cluster.leader_id else SLOTS_COUNT)
     names, groups = cluster.table.members, cluster.table.groups()
@@ -157,6 +182,8 @@ def _count_slots(cluster: ClusterView, available: set[str], healthy: set[str]) -
     under_replicated = leaderless = 0
     for (leader, _, replicas, in_sync), slots in groups:
         synced = {names[index] for bit, index in enumerate(replicas) if in_sync >> bit & 1}
+        if leader is not None:
+            synced.difference_update(unlinked.get(names[leader], ()))
         if len(synced & healthy) < wanted:
             under_replicated += len(slots)
         if leader is None or names[leader] not in available:

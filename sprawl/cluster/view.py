@@ -36,6 +36,8 @@ class MemberView:
     is_decommissioned: bool = False
     is_outdated: bool = False
     """Whether its version lacks features that this version has."""
+    unreachable: frozenset[str] = frozenset()
+    """The live peers to which it reports, through gossip, that it has no link."""
 
 
 class SlotView(NamedTuple):

@@ -25,6 +25,7 @@ _REPLICATION_PROBLEMS: Final = frozenset(
         "leaderless_slots",
         "node_down",
         "node_unresponsive",
+        "link_down",
         "under_replicated_slots",
         "replica_lagging",
     }

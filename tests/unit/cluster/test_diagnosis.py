@@ -1,5 +1,7 @@
 """Slot health follows each slot's own replicas, and only available nodes' reports count."""
 
+from dataclasses import replace
+
 import pytest
 
 from sprawl._native import SlotTable
@@ -40,3 +42,19 @@ def test_reported_state(report, expected, under_replicated):
 def test_unresponsive_node_affects_only_its_slots():
     expected = [("leaderless_slots", None), ("node_unresponsive", "d"), DEGRADED]
     assert check("abc", disk_state="full") == (expected, (4_096, 96, 96))
+
+
+def test_missing_link_is_reported_once_and_degrades_the_slots_that_need_it():
+    def problems(responsive, **unreachable):
+        members = tuple(
+            replace(one, unreachable=frozenset(unreachable.get(one.node_id, "")))
+            for one in CLUSTER.members
+        )
+        found = diagnose(
+            replace(CLUSTER, members=members), Reports({}, frozenset(responsive)), None
+        )
+        return [(one.code, one.node_id) for one in found.problems], found.slots.under_replicated
+
+    assert problems("abcd", b="c", c="b") == ([("link_down", "b")], 0)
+    assert problems("abcd", d="b") == ([("link_down", "b"), DEGRADED], 96)
+    assert ("link_down", "b") not in problems("abd", b="c")[0]
