@@ -67,8 +67,9 @@ def _run(argv: list[str], environment: Mapping[str, str]) -> int:
 
 
 def _print(lines: list[str]) -> int:
-    sys.stdout.write("\n".join([*lines, ""]))
-    sys.stdout.flush()
+    # A settings file is UTF-8 in every locale.
+    sys.stdout.buffer.write("\n".join([*lines, ""]).encode())
+    sys.stdout.buffer.flush()
     return 0
 
 

@@ -197,6 +197,12 @@ def test_version_and_print_config_are_on_stdout_with_0(sprawl: Command) -> None:
     assert "hunter2" not in out
 
 
+def test_print_config_is_utf8_in_any_locale(sprawl: Command) -> None:
+    status, out, _ = sprawl.run("-printConfig", "-zone=Zürich", PYTHONIOENCODING="ascii")
+    assert status == 0
+    assert 'zone = "Zürich"' in out
+
+
 def test_a_hangup_reloads_the_settings_file(sprawl: Command, tmp_path: Path) -> None:
     file = tmp_path / "s.toml"
     file.write_text("drainTimeout = '5s'\n")
