@@ -91,7 +91,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         # Python represents the invalid bytes of an argument as surrogates.
         print_stderr(
             f"sprawlctl: {error.object[:256]} is not valid UTF-8; "
-            "only the payloads, keys and header values of pub, and sub --key, may be binary"
+            "only --key, and the payload and header values of pub, may be binary"
         )
         return exits.USAGE
     except KeyboardInterrupt:

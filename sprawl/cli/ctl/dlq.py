@@ -164,10 +164,11 @@ async def _republish(client: Client, letter: Message) -> dict[str, object]:
     }
     receipt = await client.publish(
         letter.headers[f"{_PREFIX}topic"],
-        letter.data,
+        None if letter.is_tombstone else letter.data,
         key=letter.key,
         headers=original_headers,
         content_type=letter.content_type,
+        tombstone=letter.is_tombstone,
         idempotency_key=f"replay/{letter.id}",
     )
     return {"id": receipt.id, "topic": receipt.topic, "duplicate": receipt.is_duplicate}

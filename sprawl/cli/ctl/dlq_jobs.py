@@ -1,20 +1,25 @@
 """``sprawlctl dlq redrive``, ``purge``, ``status`` and ``cancel``."""
 
+import os
+import re
 import sys
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 import click
 import msgspec
 
 from sprawl.cli.ctl import output as out
+from sprawl.cli.ctl.message import fetch_message
 from sprawl.cli.ctl.options import Choice, confirm, nodes_option, output_option, yes_options
 from sprawl.cli.ctl.pub import header
 from sprawl.cli.ctl.run import run_with
 from sprawl.client import Client
 from sprawl.client.dead_letters import DeadLetterJob, DeadLetters
+from sprawl.errors import NotFound
 
 _Command = TypeVar("_Command", bound=Callable[..., Any])
+_BROKER_ID: Final = re.compile(r"[a-z2-7]{13}-[0-9]+-[0-9]+")
 
 
 def _job_options(command: _Command) -> _Command:
@@ -52,7 +57,8 @@ def redrive(**arguments: Any) -> None:
     """Deliver dead letters again, to SUBSCRIPTION only.
 
     Redrives all dead letters unless IDs or filters are given. An ID is that of a dead letter or of
-    its original. The job runs on the server and continues if this command is interrupted.
+    its original, or the original's idempotency key. The job runs on the server and continues if
+    this command is interrupted.
     """
     _run_job("redrive", **arguments)
 
@@ -110,6 +116,9 @@ def _run_job(
 
     async def work(client: Client) -> None:
         letters = client.dead_letters(subscription)
+        if "ids" in options:
+            options["ids"] = [await _broker_id(client, name) for name in options["ids"]]
+        await _replace_binary_key(letters, options)
         if dry_run:
             count = await _count(letters, options)
             out.record({"subscription": subscription, f"would_{action}_messages": count}, output)
@@ -126,6 +135,29 @@ def _run_job(
             raise click.ClickException(f"{action} did not finish: {job.error or job.state}")
 
     run_with(nodes, work)
+
+
+async def _broker_id(client: Client, name: str) -> str:
+    """Look up an idempotency key, because a job selects only by broker-assigned ids."""
+    return name if _BROKER_ID.fullmatch(name) else (await fetch_message(client, name)).id
+
+
+async def _replace_binary_key(letters: DeadLetters, options: dict[str, Any]) -> None:
+    """Select by id instead of by a key that is not UTF-8, which a job's filter cannot hold."""
+    key = os.fsencode(options.get("key", ""))
+    try:
+        key.decode()
+    except UnicodeDecodeError:
+        wanted = options.get("ids")
+        options["ids"] = [
+            letter.id
+            async for letter in letters.list()
+            if letter.key == key
+            and (not wanted or {letter.id, letter.headers.get("dead-letter-origin")} & {*wanted})
+        ]
+        if not options["ids"]:
+            raise NotFound(f"no dead letter has the key {options['key']}") from None
+        del options["key"]
 
 
 async def _count(letters: DeadLetters, options: dict[str, Any]) -> int:

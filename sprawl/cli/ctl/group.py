@@ -54,10 +54,13 @@ def show(name: str, nodes: tuple[str, ...], output: str) -> None:
 
 @group.command("delete")
 @click.argument("name")
+@click.option("--force", is_flag=True, help="Delete it even if it has Kafka members.")
 @yes_options
 @nodes_option
 @output_option
-def delete(name: str, yes: bool, dry_run: bool, nodes: tuple[str, ...], output: str) -> None:
+def delete(
+    name: str, force: bool, yes: bool, dry_run: bool, nodes: tuple[str, ...], output: str
+) -> None:
     """Delete a group and its offsets. Stop its Kafka consumers first."""
 
     async def work(client: Client) -> None:
@@ -68,7 +71,7 @@ def delete(name: str, yes: bool, dry_run: bool, nodes: tuple[str, ...], output: 
             return
         if not yes and not confirm(f"Delete {name} and its offsets in {count} partitions?"):
             raise click.Abort
-        await client.delete(_path(name))
+        await client.delete(f"{_path(name)}?force=true" if force else _path(name))
         out.rows([{"group": name, "status": "deleted"}], output)
 
     run_with(nodes, work)

@@ -63,12 +63,12 @@ def run_with(nodes: tuple[str, ...], work: Callable[[Client], Coroutine[Any, Any
 
 
 def _first_expected_error(group: BaseExceptionGroup[BaseException]) -> BaseException | None:
-    """Return the first SprawlError or BrokenPipeError in a possibly nested group."""
+    """Return the first error that is reported without a traceback, in a possibly nested group."""
     for error in group.exceptions:
         if isinstance(error, BaseExceptionGroup):
             if (found := _first_expected_error(error)) is not None:
                 return found
-        elif isinstance(error, SprawlError | BrokenPipeError):
+        elif isinstance(error, SprawlError | BrokenPipeError | UnicodeEncodeError):
             return error
     return None
 

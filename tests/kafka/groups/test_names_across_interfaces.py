@@ -99,6 +99,38 @@ def test_timestamps(sprawl, client, ctl):
     eventually(lambda: len(ctl("dlq", "ls", topic).splitlines()) == 1 + len(texts))
 
 
+def test_dead_letters_by_id_and_key(sprawl, client, ctl):
+    topic, name = sprawl.topic(), unique("order/")
+    client.publish(topic, "by id", idempotency_key=name)
+    client.publish(topic, "by key", key=b"\xff")
+    client.publish(topic, key="deleted", tombstone=True)
+    with client.subscription(topic, topics=[topic], from_="earliest") as jobs:
+        assert all(next(jobs).term() for _ in range(3))
+        eventually(lambda: len(list(client.dead_letters(topic).list())) == 3)
+        for selection, text in [(name, "by id"), ("--key=\udcff", "by key")]:
+            assert json.loads(ctl("dlq", "redrive", topic, selection, "-ojson"))["messages"] == 1
+            with next(jobs) as message:
+                assert message.text == text
+        assert "no dead letter" in ctl("dlq", "purge", topic, "--key=\udcfe", "--yes", status=3)
+        ctl("dlq", "replay", topic, "--yes")
+        with next(jobs) as message:
+            assert (message.key, message.is_tombstone) == (b"deleted", True)
+
+
+def test_consumer_follows_a_seek_and_an_edit(sprawl, client):
+    first, second = sprawl.topic(), sprawl.topic()
+    client.publish_batch(first, list("0123456789"))
+    with client.subscription(first, topics=[first], from_="earliest") as jobs:
+        next(jobs).ack()
+        client.subscriptions().seek(first, "offset:8")
+        for expected in "89":
+            with next(jobs) as message:
+                assert (message.text, message.topic) == (expected, first)
+        client.subscriptions().put(first, topics=[second], from_="earliest", replace=True)
+        client.publish(second, "moved")
+        assert next(jobs).topic == second
+
+
 @pytest.mark.parametrize(
     "name",
     ["a b:c", "100%", "%2F", "a?b#c", "é日本", "..", "x\ny\x1b[2J\x9b", "😀" * 249],
@@ -130,6 +162,8 @@ def test_client_id_stays_in_its_field(sprawl, ctl):
     shown = json.loads(ctl("group", "show", group, "-o", "json"))
     assert shown["members"][0]["client_id"] == client_id
     assert len(ctl("group", "show", group).splitlines()) == len(shown)
+    ctl("group", "delete", group, "--yes", status=1)
+    assert "deleted" in ctl("group", "delete", group, "--yes", "--force")
 
 
 @pytest.mark.parametrize(
@@ -138,6 +172,7 @@ def test_client_id_stays_in_its_field(sprawl, ctl):
         (["message", "explain", ""], 1, "message id must not be empty"),
         (["group", "show", ""], 1, "group name must not be empty"),
         (["message", "get", "a\udcff"], 2, r"a\xff is not valid UTF-8"),
+        (["publish", "-p", "a\udcff"], 2, r"a\xff is not valid UTF-8"),
         (["pub", "jobs", "x", "--id", "a\udcff"], 2, r"a\xff is not valid UTF-8"),
     ],
 )
