@@ -3,11 +3,18 @@
 import asyncio
 import time
 from contextlib import suppress
+from typing import Final
 
 from sprawl._native import KafkaFetch
 from sprawl.edge.services import Services
 from sprawl.kafka.read_ahead import ReadAhead
 from sprawl.log.reads import Want
+
+# Checking a waiting request takes longer with many partitions or a high minimum size. A pause after
+# a slow check keeps it from being repeated for every publish.
+_CHEAP_CHECK_S: Final = 0.000_1
+_PAUSE_FACTOR: Final = 100
+_PAUSE_S_MAX: Final = 0.1
 
 
 async def complete_fetch(services: Services, pages: ReadAhead, fetch: KafkaFetch) -> memoryview:
@@ -47,7 +54,12 @@ async def _wait(services: Services, fetch: KafkaFetch) -> None:
     try:
         with suppress(TimeoutError):
             async with asyncio.timeout(fetch.wait_ms / 1000):
-                while await changed.wait() and not fetch.is_ready():
+                while await changed.wait():
+                    started_s = time.monotonic()
+                    if fetch.is_ready():
+                        break
                     changed.clear()
+                    if (check_s := time.monotonic() - started_s) > _CHEAP_CHECK_S:
+                        await asyncio.sleep(min(check_s * _PAUSE_FACTOR, _PAUSE_S_MAX))
     finally:
         services.listener.unwatch(fetch)

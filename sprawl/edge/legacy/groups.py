@@ -53,6 +53,9 @@ async def put(call: Call) -> Response:
         raise _invalid_field(
             "the body", f"at most {GROUP_METADATA_BYTES_MAX} bytes", len(call.body)
         )
+    # A number such as 1e15 is stored in a longer form.
+    if (size := len(orjson.dumps(metadata))) > GROUP_METADATA_BYTES_MAX:
+        raise _invalid_field("metadata", f"at most {GROUP_METADATA_BYTES_MAX} bytes", size)
     if (depth := nesting_depth(metadata)) > JSON_DEPTH_MAX:
         raise _invalid_field("metadata", f"nested at most {JSON_DEPTH_MAX} levels deep", depth)
     if (response := await reroute_on_first_use(call)) is not None:

@@ -253,3 +253,8 @@ def test_subscribe_cannot_grow_a_subscription_beyond_the_topic_limit(sprawl):
     sprawl.call("PUT", f"/v1/subscriptions/{name}", json={"topics": patterns}).raise_for_status()
     response = sprawl.call("POST", "/subscribe", json={"id": name, "topic": "orders.eu"})
     assert response.status_code == 400
+
+
+def test_the_size_of_metadata_is_checked_as_stored(sprawl):
+    body = f'{{"topic":"orders.eu","metadata":[{",".join(["1e15"] * 3_000)}]}}'
+    assert sprawl.call("PUT", f"/consumer-groups/{unique('g')}", content=body).status_code == 400

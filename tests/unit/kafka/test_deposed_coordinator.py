@@ -10,7 +10,7 @@ from sprawl.delivery.memberships import Member
 from sprawl.kafka.groups.coordinator import GroupCoordinator
 from sprawl.kafka.groups.state_machine import Identity, Join
 from sprawl.kafka.rejection import Rejected
-from tests.unit.delivery.test_kafka_group_records import Log
+from tests.unit.delivery.group_log import Log
 
 
 async def test_a_reply_is_withheld_if_the_slot_is_lost_before_its_task_resumes(monkeypatch):

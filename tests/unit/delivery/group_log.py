@@ -1,0 +1,29 @@
+"""A stand-in for the engine that stores consumer groups."""
+
+from sprawl.delivery.groups import Groups
+from sprawl.delivery.records import Records
+from sprawl.limits import TOPIC_STATE_BYTES_MAX
+
+
+class Log:
+    """An engine with one partition per topic, which keeps the latest record of each key."""
+
+    has_all_metadata = False
+
+    def __init__(self):
+        self.records = {}
+
+    def record_subscriptions(self, _slot, records, _now_ns):
+        assert all(len(value or b"") <= TOPIC_STATE_BYTES_MAX for _, value in records)
+        self.records = {
+            key: value for key, value in (self.records | dict(records)).items() if value
+        }
+
+    def topic_get(self, _name):
+        return {"topic_id": "", "partitions": [{"low_offset": 10, "high_offset": 1000}]}
+
+    def leads_topic(self, _name):
+        return True
+
+    def open(self):
+        return Groups(self.records, Records(self, has_disk=True, now_ns=int), self, now_ns=int)
