@@ -5,9 +5,10 @@ from sprawl._hot.port cimport Port
 from sprawl._hot.protocol cimport Protocol
 from sprawl._hot.timing cimport CLOCK_MONOTONIC, SECOND_NS, NodeTime, read_clock
 
-from sprawl.limits import HEARTBEAT_S, PUBLISH_TIMEOUT_S
+from sprawl.limits import BUFFERED_BYTES_MAX, FIRST_REQUEST_TIMEOUT_S, HEARTBEAT_S, PUBLISH_TIMEOUT_S
 
 cdef long long NEVER_NS = 0x7FFFFFFFFFFFFFFF
+cdef long long FIRST_REQUEST_TIMEOUT_NS = <long long>FIRST_REQUEST_TIMEOUT_S * SECOND_NS
 
 
 cdef class Listener:
@@ -247,9 +248,26 @@ cdef class Listener:
                     protocol.heartbeat()
         if now - self.swept_ns >= SECOND_NS and not self.is_sweeping:
             self.swept_ns = now
+            self.close_silent(now)
             self._sweep()
         if self.port.engine.is_dirty():
             self.port.schedule()
+
+    cdef void close_silent(self, long long now):
+        """Close the connections that never sent a request, or that stall while memory is short."""
+        cdef Protocol protocol
+        cdef list silent = [], stalled = []
+        for protocol in self.port.connections:
+            if protocol.input_ns:
+                if protocol.has_stalled_line(now):
+                    stalled.append(protocol)
+            elif now - protocol.opened_ns >= FIRST_REQUEST_TIMEOUT_NS and not protocol.hops:
+                silent.append(protocol)
+        for protocol in silent:
+            protocol.abort()
+        if stalled and self.port.engine.stats()["gauges"]["buffered_bytes"] > BUFFERED_BYTES_MAX // 2:
+            for protocol in stalled:
+                protocol.dismiss()
 
     def _sweep(self):
         # Each call does bounded work and continues in the next loop iteration.

@@ -38,6 +38,7 @@ cdef class Port:
         self.next_id = 1
         self.watches = Watches(engine, loop)
         self.connections = set()
+        caps.idle.add_source(self.connections)
         self.receiving = set()
         self.waiting = set()
         self.closing = set()

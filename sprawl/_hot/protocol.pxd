@@ -20,12 +20,20 @@ cdef class Protocol(ConnectionCallbacks):
     cdef object reader
     cdef object waiters
     cdef long long due_ns
+    cdef long long opened_ns
+    # The time of the last HTTP input, or 0.
+    cdef long long input_ns
+    # The value of ``input_ns`` when the connection was last found to buffer little input.
+    cdef long long checked_input_ns
+    # The deadline of a lingering close, or 0. All responses are sent, and input is discarded.
+    cdef long long linger_until_ns
     # Unread response bytes, counted only while the write buffer is over its limit.
     cdef Py_ssize_t unsent
     cdef long long write_due_ns
     cdef Py_ssize_t body_bytes
     cdef bint is_open
     cdef bint is_admitted
+    cdef bint is_aborted
     cdef readonly bint is_paused
     # The reader is parked because the client is not reading.
     cdef bint is_parked
@@ -80,7 +88,11 @@ cdef class Protocol(ConnectionCallbacks):
     cdef void resume(self)
     cdef void continue_with(self, object step)
     cdef void start_close(self)
+    cdef void start_lingering_close(self)
+    cdef void extend_linger(self)
     cdef void check_input(self)
+    cdef bint has_stalled_line(self, long long now)
+    cdef bint is_responding(self)
     cdef void time_out(self)
     cdef void set_unsent(self, Py_ssize_t unsent)
     cdef void check_write_progress(self)

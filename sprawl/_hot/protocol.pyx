@@ -20,6 +20,7 @@ from sprawl.limits import (
     DEFERRED_RESPONSE_BYTES_MAX,
     FORWARD_SLACK_S,
     HEAD_TIMEOUT_S,
+    LINGER_S_MAX,
     PENDING_INPUT_BYTES_MAX,
     PUBLISH_TIMEOUT_S,
     STREAM_PULL_BYTES,
@@ -91,6 +92,7 @@ cdef class Protocol(ConnectionCallbacks):
         )
         port.next_id += 1
         port.connections.add(self)
+        self.opened_ns = read_clock(CLOCK_MONOTONIC)
         if port.new_guard is not None:
             try:
                 self.guard = port.new_guard(self, self.connection, transport)
@@ -129,6 +131,8 @@ cdef class Protocol(ConnectionCallbacks):
             port.host.disconnected(self)
 
     def eof_received(self):
+        if self.linger_until_ns:
+            return False
         self.flush()
         # After a half-close, keep the connection until the last response is written. Complete a
         # long poll now, because only a write reveals whether the client is still there.
@@ -149,6 +153,8 @@ cdef class Protocol(ConnectionCallbacks):
         # The first response of a tick may be the only one, so it does not wait for others.
         cdef bint may_defer = port.tick_scheduled and not self.hops
         if not self.is_open:
+            if self.linger_until_ns:
+                self.extend_linger()
             return
         self.flush()
         if self.handler is not None:
@@ -159,6 +165,7 @@ cdef class Protocol(ConnectionCallbacks):
                 port.schedule()
             return
         started = read_clock(CLOCK_MONOTONIC)
+        self.input_ns = started
         step = self.connection.receive(data, port.time.value(started))
         port.receive_time.add(read_clock(CLOCK_MONOTONIC) - started)
         if not port.tick_scheduled:
@@ -269,11 +276,12 @@ cdef class Protocol(ConnectionCallbacks):
     def close(self):
         """Close after flushing the write buffer, or abort after the close timeout."""
         if self.is_open:
-            self.start_close()
+            self.start_lingering_close()
 
     def abort(self):
         """Close immediately and discard the write buffer."""
         if self.transport is not None:
+            self.is_aborted = True
             self.flush()
             self.transport.abort()
 
@@ -283,6 +291,28 @@ cdef class Protocol(ConnectionCallbacks):
             self.transport.abort(dismisses=True)
         else:
             self.abort()
+
+    # ``sprawl.edge.idle_connections.Evictable``
+
+    @property
+    def client_address(self):
+        """The address that the connection counts against."""
+        return self.address[0]
+
+    @property
+    def idle_s(self):
+        """Seconds since the last input, or -1 if the connection cannot be evicted."""
+        if not self.is_admitted or self.is_aborted or self.hops or self.in_slow_path:
+            return -1.0
+        # Nothing on the health port is worth more than the next probe.
+        if self.port.is_hot and not self.linger_until_ns and (
+            self.is_responding()
+            or self.connection.inside
+            or not self.connection.is_between_requests
+            or self.transport.get_write_buffer_size()
+        ):
+            return -1.0
+        return (read_clock(CLOCK_MONOTONIC) - (self.input_ns or self.opened_ns)) / <double>SECOND_NS
 
     # The interface for the guard
 
@@ -376,7 +406,7 @@ cdef class Protocol(ConnectionCallbacks):
             if not self.is_paused:
                 port.loop.call_soon(self._serve_buffered)
         elif kind == CLOSE:
-            self.start_close()
+            self.start_lingering_close()
         elif kind == AUTHENTICATE or kind == DENY:
             self.call_guard(kind, payload)
 
@@ -561,6 +591,35 @@ cdef class Protocol(ConnectionCallbacks):
             self.due_ns = read_clock(CLOCK_MONOTONIC) + <long long>CLOSE_TIMEOUT_S * SECOND_NS
             port.closing.add(self)
 
+    cdef void start_lingering_close(self):
+        """End the output, and discard input until the client closes (RFC 9112, section 9.6).
+
+        Closing a socket with unread input resets it, and a client that is still sending would never
+        read its response.
+        """
+        cdef Port port = self.port
+        self.flush()
+        if self.hops or self.has_eof or self.is_draining or self.is_paused or self.in_slow_path or self.is_closing:
+            self.start_close()
+            return
+        if self.upstreams is not None:
+            self.upstreams.close()
+        self.is_backpressured = self.is_throttled = False
+        self.set_reading(True)
+        self.is_open = False
+        self.linger_until_ns = read_clock(CLOCK_MONOTONIC) + <long long>LINGER_S_MAX * SECOND_NS
+        self.extend_linger()
+        port.receiving.discard(self)
+        port.closing.add(self)
+        if self.guard is not None:
+            # The client may reconnect at once, and must not exceed its connection quota.
+            self.guard.close()
+        self.transport.write_eof()
+
+    cdef void extend_linger(self):
+        cdef long long timeout_ns = <long long>CLOSE_TIMEOUT_S * SECOND_NS
+        self.due_ns = min(read_clock(CLOCK_MONOTONIC) + timeout_ns, self.linger_until_ns)
+
     cdef void check_input(self):
         """Update the read timeout, and limit the input buffered behind a pending response."""
         cdef Port port = self.port
@@ -593,6 +652,29 @@ cdef class Protocol(ConnectionCallbacks):
             ):
                 if self.connection.held > PENDING_INPUT_BYTES_MAX:
                     self.set_reading(False)
+
+    cdef bint has_stalled_line(self, long long now):
+        """Return whether a streaming publish has stopped inside a long line."""
+        if self.input_ns == self.checked_input_ns or self.due_ns or not self.is_reading:
+            return False
+        if now - self.input_ns < <long long>BODY_IDLE_TIMEOUT_S * SECOND_NS:
+            return False
+        if self.connection.held <= BODY_PROGRESS_BYTES_MIN:
+            self.checked_input_ns = self.input_ns
+            return False
+        return not self.is_responding()
+
+    cdef bint is_responding(self):
+        """Return whether a request waits for its response, or the connection was upgraded."""
+        return (
+            self.in_slow_path
+            or self.handler is not None
+            or self.reader is not None
+            or self.is_held
+            or self.is_leaderless
+            or self.is_full
+            or self.is_forwarding()
+        )
 
     cdef void time_out(self):
         out = self.connection.time_out(self.port.now())
@@ -788,6 +870,8 @@ cdef class Protocol(ConnectionCallbacks):
 
     cdef void drain(self):
         self.is_draining = True
+        if self.linger_until_ns:
+            self.transport.close()
         if self.handler is not None or self.in_slow_path or not self.is_open:
             return
         if self.connection.is_streaming or (self.hops and self.is_forwarding() and not self.connection.awaits_receipt):

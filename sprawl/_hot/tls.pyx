@@ -29,6 +29,7 @@ cdef class TlsConnection:
     cdef object outgoing
     cdef object client_name
     cdef bint is_closed
+    cdef bint has_sent_eof
     # Bound methods, looked up once.
     cdef object feed
     cdef object decrypt
@@ -54,6 +55,9 @@ cdef class TlsConnection:
         cdef Py_ssize_t start = 0
         cdef bint is_open = True
         if self.is_closed:
+            if self.has_sent_eof:
+                # The protocol discards the input, so there is no need to decrypt it.
+                self.protocol.data_received(data)
             return
         try:
             while is_open:
@@ -142,6 +146,17 @@ cdef class TlsConnection:
 
     def close(self):
         """Send ``close_notify``, and close after flushing without waiting for the client's."""
+        self.send_close_notify()
+        self.transport.close()
+
+    def write_eof(self):
+        """Send ``close_notify`` and half-close the socket. Further input is passed on encrypted."""
+        self.send_close_notify()
+        self.has_sent_eof = True
+        if not self.transport.is_closing():
+            self.transport.write_eof()
+
+    cdef send_close_notify(self):
         if self.is_closing():
             return
         self.is_closed = True
@@ -150,7 +165,6 @@ cdef class TlsConnection:
         except SSLError:
             pass
         self.transport.write(self.take_records())
-        self.transport.close()
 
     def abort(self):
         self.is_closed = True

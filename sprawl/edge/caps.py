@@ -1,6 +1,7 @@
 """Limit the number of open connections, in total and per client address.
 
-An excess connection gets a 503 and is closed, unless it is a liveness probe (see ``reserve``).
+At a limit, a new connection replaces an idle one. If there is none, it gets a 503 and is closed,
+unless it is a liveness probe (see ``reserve``).
 """
 
 import asyncio
@@ -8,8 +9,9 @@ from typing import Final
 
 import orjson
 
+from sprawl.edge.idle_connections import IdleConnections
 from sprawl.errors import Unavailable
-from sprawl.limits import CONNECTIONS_MAX, CONNECTIONS_PER_ADDRESS_MAX
+from sprawl.limits import CONNECTION_EVICTABLE_S, CONNECTIONS_MAX, CONNECTIONS_PER_ADDRESS_MAX
 
 
 def _busy_response() -> bytes:
@@ -34,7 +36,9 @@ class ConnectionCaps:
         self,
         connections_max: int = CONNECTIONS_MAX,
         per_address_max: int = CONNECTIONS_PER_ADDRESS_MAX,
+        evictable_s: float = CONNECTION_EVICTABLE_S,
     ) -> None:
+        self.idle: Final = IdleConnections(evictable_s)
         self._connections_max = connections_max
         self._per_address_max = per_address_max
         self._by_address: dict[str, int] = {}
@@ -53,7 +57,10 @@ class ConnectionCaps:
         The per-address limit of a forwarded connection is enforced by the forwarding node.
         """
         count = 0 if is_forwarded else self._by_address.get(address, 0)
-        if self._count >= self._connections_max or count >= self._per_address_max:
+        is_address_full = count >= self._per_address_max
+        is_full = is_address_full or self._count >= self._connections_max
+        # An evicted connection stays counted until the next iteration of the event loop.
+        if is_full and not self.idle.evict(address if is_address_full else None):
             return False
         if not is_forwarded:
             self._by_address[address] = count + 1

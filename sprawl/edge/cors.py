@@ -53,6 +53,7 @@ class CorsConnection(asyncio.Protocol):
         self._transport = asyncio.Transport()
         self._protocol = factory()
         self._filter: Final = CorsFilter(origins)
+        self._has_sent_eof = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Start the HTTP protocol."""
@@ -66,7 +67,8 @@ class CorsConnection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         """Record each request's origin, then serve the requests."""
-        self._filter.observe(data)
+        if not self._has_sent_eof:
+            self._filter.observe(data)
         self._protocol.data_received(data)
 
     def eof_received(self) -> bool | None:
@@ -92,6 +94,11 @@ class CorsConnection(asyncio.Protocol):
     def writelines(self, parts: Iterable[bytes]) -> None:
         """Send several buffers."""
         self.write(b"".join(parts))
+
+    def write_eof(self) -> None:
+        """End the output. Further requests get no response, so their origins are not recorded."""
+        self._has_sent_eof = True
+        self._transport.write_eof()
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._transport, name)

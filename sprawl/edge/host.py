@@ -28,7 +28,7 @@ from sprawl.edge.problems import error_response, request_ids
 from sprawl.edge.pull_fast_path import PullFastPath
 from sprawl.edge.subscription_socket import SubscriptionSocket
 from sprawl.edge.topic_socket import TopicSocket
-from sprawl.edge.websocket import WebSocket, WebSocketApplication
+from sprawl.edge.websocket import InputBudget, WebSocket, WebSocketApplication
 from sprawl.errors import InvalidRequest, NotAllowed, SprawlError, Unavailable
 from sprawl.security.rights import require_read
 
@@ -74,6 +74,7 @@ class Dispatcher:
         self._watcher: Watcher | None = None
         self._connect: Connect | None = None
         self._sockets: set[WebSocket] = set()
+        self._input_budget = InputBudget()
         self._is_draining = False
         self._fast_path = PullFastPath(
             subscriptions,
@@ -159,6 +160,7 @@ class Dispatcher:
             handler,
             subprotocols=SUBPROTOCOLS,
             on_closed=self._sockets.discard,
+            budget=self._input_budget,
         )
         response = socket.handshake(request)
         if response.status_code != 101:

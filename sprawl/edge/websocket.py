@@ -6,11 +6,14 @@ validated as UTF-8 while it arrives. Nothing is written after the closing handsh
 Compression (RFC 7692) is negotiated without context takeover. A compressed message may inflate to
 the same size limit, and by at most 100:1 above 1 MiB. Frames shared between readers are sent
 uncompressed.
+
+The incomplete messages of a port's connections share a memory budget, and must keep growing.
 """
 
 import codecs
 import logging
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from typing import Final, Protocol
 
 from websockets.datastructures import Headers
@@ -19,7 +22,7 @@ from websockets.extensions.permessage_deflate import (
     PerMessageDeflate,
     ServerPerMessageDeflateFactory,
 )
-from websockets.frames import Frame, Opcode
+from websockets.frames import CloseCode, Frame, Opcode
 from websockets.http11 import Request, Response
 from websockets.protocol import State
 from websockets.server import ServerProtocol
@@ -27,7 +30,15 @@ from websockets.typing import ExtensionParameter, Subprotocol
 
 from sprawl.edge.interfaces import ColdRequest, Connection
 from sprawl.errors import InvalidRequest
-from sprawl.limits import INFLATED_RATIO_MAX, KIB, MIB, PAYLOAD_BYTES_MAX
+from sprawl.limits import (
+    BODY_PROGRESS_BYTES_MIN,
+    BUFFERED_BYTES_MAX,
+    INFLATED_RATIO_MAX,
+    KIB,
+    MIB,
+    PAYLOAD_BYTES_MAX,
+    PENDING_INPUT_BYTES_MAX,
+)
 
 COMPRESSED_BYTES_MIN: Final = KIB
 """Smaller outgoing messages are not worth compressing."""
@@ -69,6 +80,13 @@ class WebSocketApplication(Protocol):
         """Clean up, because the connection is closed or closing. Called once."""
 
 
+@dataclass(slots=True)
+class InputBudget:
+    """The bytes that WebSockets may still buffer for incomplete messages."""
+
+    left_bytes: int = BUFFERED_BYTES_MAX
+
+
 class WebSocket:
     """One WebSocket connection. Implements ``UpgradeHandler`` for the compiled protocol."""
 
@@ -79,7 +97,14 @@ class WebSocket:
         *,
         subprotocols: Sequence[str] = (),
         on_closed: Callable[["WebSocket"], None] | None = None,
+        budget: InputBudget | None = None,
     ) -> None:
+        self._budget = budget or InputBudget()
+        self._buffered_bytes = 0
+        # Input since the last ``keep_alive``, and whether a large message was incomplete then.
+        self._received_bytes = 0
+        self._was_buffering = False
+        self._is_backpressured = False
         self._connection = connection
         self._application = application
         self._on_closed = on_closed
@@ -149,10 +174,17 @@ class WebSocket:
         self._core.events_received()
         self._is_feeding = False
         self._flush()
+        self._received_bytes += len(data)
+        self._charge(len(self._message) + len(self._core.reader.buffer))
+        if self._budget.left_bytes < 0 and self._buffered_bytes > PENDING_INPUT_BYTES_MAX:
+            self._core.fail(
+                CloseCode.TRY_AGAIN_LATER, "incomplete messages exceed buffered_bytes_max"
+            )
+            self._flush()
 
     def closed(self) -> None:
         """Notify the application and ``on_closed`` that the connection is lost."""
-        self._is_gone = True
+        self._discard_input()
         self._end()
         if self._on_closed is not None:
             self._on_closed(self)
@@ -188,15 +220,21 @@ class WebSocket:
 
     def set_backpressure(self, is_backpressured: bool) -> None:
         """Pause reading from the client if ``is_backpressured`` is true, else resume it."""
+        self._is_backpressured = is_backpressured
         self._connection.set_backpressure(is_backpressured)
 
     def keep_alive(self) -> None:
         """Ping an idle client, or disconnect an unresponsive one. Call this periodically.
 
         A client is unresponsive if it sends nothing for a whole interval after a ping or close
-        frame.
+        frame, or if a large message hardly grows in an interval.
         """
-        if not self._has_received and (self._has_pinged or not self.is_open):
+        is_trickle = self._was_buffering and self._received_bytes < BODY_PROGRESS_BYTES_MIN
+        is_large = self._buffered_bytes > PENDING_INPUT_BYTES_MAX
+        is_reading = not (self._is_paused or self._is_backpressured)
+        self._was_buffering, self._received_bytes = is_large and is_reading, 0
+        is_silent = not self._has_received and (self._has_pinged or not self.is_open)
+        if is_silent or (is_trickle and self._was_buffering):
             self._connection.dismiss()
             return
         self._has_pinged = not self._has_received
@@ -252,10 +290,20 @@ class WebSocket:
         if data := b"".join(pending):
             self._connection.write(data)
         if b"" in pending:
-            self._is_gone = True
+            self._discard_input()
             self._connection.close()
         if self._core.state in (State.CLOSING, State.CLOSED):
             self._end()
+
+    def _charge(self, buffered_bytes: int) -> None:
+        self._budget.left_bytes += self._buffered_bytes - buffered_bytes
+        self._buffered_bytes = buffered_bytes
+
+    def _discard_input(self) -> None:
+        self._is_gone = True
+        self._message = bytearray()
+        self._core.reader.discard()
+        self._charge(0)
 
     def _end(self) -> None:
         if not self._has_ended:

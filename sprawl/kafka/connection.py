@@ -53,10 +53,27 @@ class Connection(asyncio.Protocol):
         self._unsent_bytes = 0
         self._opened_s: Final = time.monotonic()
         self._active_s = self._opened_s
+        # Input since the last progress, which a trickle must not count as.
+        self._trickled_bytes = 0
+        self._has_received = False
         self._is_blocked = False
         self._is_closing = False
         self._is_read_paused = False
         self._is_write_paused = False
+
+    @property
+    def client_address(self) -> str:
+        """The address that the connection counts against."""
+        return self._login.address
+
+    @property
+    def idle_s(self) -> float:
+        """Seconds since the last request or response, or -1 if one is in progress."""
+        if self._is_closing or self._task is not None or self._commits_pending:
+            return -1
+        if self._native.buffered or self._transport.get_write_buffer_size():
+            return -1
+        return time.monotonic() - self._active_s
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Apply the connection limits, and authenticate a client certificate."""
@@ -79,7 +96,11 @@ class Connection(asyncio.Protocol):
         """Serve the complete requests in the buffered input and ``data``."""
         if self._is_closing:
             return
-        self._active_s = time.monotonic()
+        self._has_received |= bool(data)
+        self._trickled_bytes += len(data)
+        buffered = self._native.buffered
+        if not (data and buffered) or self._trickled_bytes >= limits.BODY_PROGRESS_BYTES_MIN:
+            self._active_s, self._trickled_bytes = time.monotonic(), 0
         if self._task is not None or self._is_blocked or self._is_write_paused:
             # Reading continues up to a limit, in order to notice a disconnect.
             self._native.buffer(data)
@@ -87,6 +108,9 @@ class Connection(asyncio.Protocol):
                 self._pause_reading()
             return
         responses, marks, denial, step = self._native.receive(data, self._now_ns())
+        if buffered and self._native.buffered < buffered + len(data):
+            # A request was completed.
+            self._active_s = time.monotonic()
         listener = self._services.listener
         listener.schedule_tick()
         for mark in marks:
@@ -144,6 +168,8 @@ class Connection(asyncio.Protocol):
             since_s, timeout_s, reason = self._opened_s, limits.HEAD_TIMEOUT_S, "authentication"
         elif self._task is not None or self._commits_pending:
             return
+        elif not self._has_received:
+            timeout_s = limits.FIRST_REQUEST_TIMEOUT_S
         elif unsent:
             timeout_s, reason = limits.KAFKA_WRITE_STALL_TIMEOUT_S, "the client to read"
         elif self._native.buffered:

@@ -31,6 +31,7 @@ class KafkaServer:
         pages = ReadAhead(node.disk.page)
         self._spawn: Final = spawn
         self._connections: Final[set[Connection]] = set()
+        services.caps.idle.add_source(self._connections)
         self._servers: Final[list[asyncio.Server]] = []
         self._log_lines_left = _LOG_LINES_PER_S
         self._factory: Final = partial(

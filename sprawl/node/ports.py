@@ -10,7 +10,13 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from sprawl.errors import StartError
-from sprawl.limits import KERNEL_UNSENT_BYTES_MAX, LISTEN_BACKLOG_MAX
+from sprawl.limits import (
+    KERNEL_UNSENT_BYTES_MAX,
+    LISTEN_BACKLOG_MAX,
+    TCP_KEEPALIVE_IDLE_S,
+    TCP_KEEPALIVE_INTERVAL_S,
+    TCP_KEEPALIVE_PROBES_MAX,
+)
 from sprawl.node.peers import WILDCARDS, advertised_host
 from sprawl.node.port_owner import owner_line
 from sprawl.settings import Settings
@@ -141,6 +147,7 @@ def _listen(
             # Inherited by connections. It stops the kernel from buffering megabytes for a stalled
             # client.
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, KERNEL_UNSENT_BYTES_MAX)
+            _enable_keepalive(sock)
             sock.listen(LISTEN_BACKLOG_MAX)
             sock.setblocking(False)
     except OSError as error:
@@ -162,12 +169,23 @@ def _bind_cluster(host: str, port: int) -> list[socket.socket]:
                     sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
                 _bind(sock, family, address)
                 if kind == socket.SOCK_STREAM:
+                    _enable_keepalive(sock)
                     sock.listen(LISTEN_BACKLOG_MAX)
                 sock.setblocking(False)
     except OSError as error:
         _close(sockets)
         raise _bind_error("cluster", host, port, error, identify_owner=True) from error
     return sockets
+
+
+def _enable_keepalive(sock: socket.socket) -> None:
+    """Make the kernel close the connections of vanished clients. They inherit these options."""
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    # macOS has another name for the idle time.
+    idle_option = vars(socket).get("TCP_KEEPIDLE") or vars(socket)["TCP_KEEPALIVE"]
+    sock.setsockopt(socket.IPPROTO_TCP, idle_option, TCP_KEEPALIVE_IDLE_S)
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, TCP_KEEPALIVE_INTERVAL_S)
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, TCP_KEEPALIVE_PROBES_MAX)
 
 
 def _bind(sock: socket.socket, family: int, address: tuple[str, int]) -> None:

@@ -1,6 +1,7 @@
 """Connection limits."""
 
 import asyncio
+from dataclasses import dataclass
 
 from sprawl.edge.caps import BUSY_RESPONSE, ConnectionCaps
 
@@ -17,6 +18,30 @@ def test_per_address_limit() -> None:
 def test_total_limit() -> None:
     caps = ConnectionCaps(2, 2)
     assert [caps.admit(name) for name in "abc"] == [True, True, False]
+
+
+@dataclass
+class Idle:
+    client_address: str
+    idle_s: float
+
+    def abort(self) -> None:
+        self.idle_s = -1
+
+
+def test_the_longest_idle_connection_of_the_busiest_address_is_evicted() -> None:
+    caps = ConnectionCaps(5, 3, evictable_s=10)
+    others = [Idle("a", 90), Idle("c", 9)]
+    busiest = [Idle("b", 30), Idle("b", 20), Idle("b", 10)]
+    caps.idle.add_source(others + busiest)
+    assert all(caps.admit(one.client_address) for one in others + busiest)
+    assert caps.admit("d")
+    assert [one.idle_s for one in busiest] == [-1, 20, 10]
+    # This one became active after the scan.
+    busiest[1].idle_s = 0
+    assert [caps.admit("b"), caps.admit("b")] == [True, False]
+    assert [one.idle_s for one in others + busiest] == [90, 9, -1, 0, -1]
+    assert [caps.admit("d"), caps.admit("d")] == [True, False]
 
 
 async def test_until_empty_returns_after_the_last_release() -> None:

@@ -39,7 +39,7 @@ class Client(asyncio.Transport):
     def close(self):
         self.is_closed = True
 
-    abort = close
+    abort = write_eof = close
 
     def is_closing(self):
         return self.is_closed

@@ -2,6 +2,7 @@
 
 import zlib
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 from websockets.client import ClientProtocol
@@ -9,7 +10,7 @@ from websockets.extensions.permessage_deflate import ClientPerMessageDeflateFact
 from websockets.frames import Frame, Opcode
 from websockets.uri import parse_uri
 
-from sprawl.edge.websocket import WebSocket
+from sprawl.edge.websocket import InputBudget, WebSocket
 from sprawl.errors import InvalidRequest
 from sprawl.limits import PAYLOAD_BYTES_MAX
 from tests.models.plain_node import PlainConnection, PlainRequest
@@ -44,13 +45,15 @@ class Echo:
 class Pair:
     """A client and our side of one connection, without a network."""
 
-    def __init__(self, *, compress: bool = False) -> None:
+    def __init__(self, *, compress: bool = False, budget: InputBudget | None = None) -> None:
         extensions = [ClientPerMessageDeflateFactory()] if compress else None
         self.client = ClientProtocol(parse_uri("ws://localhost/x"), extensions=extensions)
         self.connection = PlainConnection()
         self.echo = Echo()
         self.closed: list[WebSocket] = []
-        self.socket = WebSocket(self.connection, self.echo, on_closed=self.closed.append)
+        self.socket = WebSocket(
+            self.connection, self.echo, on_closed=self.closed.append, budget=budget
+        )
         self.client.send_request(self.client.connect())
         (head,) = self.client.data_to_send()
         lines = head.decode().split("\r\n")[1:-2]
@@ -298,3 +301,28 @@ def test_handshake_with_a_missing_header_is_rejected(missing: bytes) -> None:
     socket = WebSocket(PlainConnection(), Echo())
     kept = [header for header in headers if header[0] != missing]
     assert socket.handshake(PlainRequest(headers=kept)).status_code in (400, 426)
+
+
+def test_incomplete_messages_share_a_budget() -> None:
+    budget, part = InputBudget(150_000), bytes(100_000)
+    first, second, small = (Pair(budget=budget) for _ in range(3))
+    for pair in (first, second):
+        pair.client.send_binary(part, fin=False)
+    assert first.send() == []
+    assert [frame.data[:2] for frame in second.send()] == [(1013).to_bytes(2)]
+    small.client.send_binary(b"x")
+    assert [frame.data for frame in small.send()] == [b"x"]
+    first.client.send_continuation(b"", fin=True)
+    assert [frame.data for frame in first.send()] == [part]
+    assert budget.left_bytes == 150_000
+
+
+def test_a_large_message_must_keep_growing() -> None:
+    pair = Pair()
+    pair.client.send_binary(bytes(100_000), fin=False)
+    with patch.object(pair.connection, "dismiss") as dismiss:
+        for size, count in ((10_000, 0), (10_000, 0), (1, 1)):
+            pair.client.send_continuation(bytes(size), fin=False)
+            pair.send()
+            pair.socket.keep_alive()
+            assert dismiss.call_count == count

@@ -1,0 +1,122 @@
+"""Clients that stay silent, or keep sending a rejected body, do not affect others."""
+
+import socket
+from contextlib import ExitStack
+from http.client import HTTPConnection, HTTPSConnection
+from pathlib import Path
+
+import pytest
+
+from sprawl import limits
+from tests.contract.outside.running_node import RunningNode, until
+from tests.contract.outside.wire import Wire
+from tests.kafka.wire import Wire as KafkaWire
+from tests.ports import free_ports
+from tests.tls import TlsNode
+
+OVERSIZE = bytes(limits.BODY_BYTES_MAX + limits.MIB)
+PUBLISH = b"POST /v1/topics/t/messages HTTP/1.1\r\nHost: node\r\n"
+
+
+def start(stack, folder, *flags, **settings):
+    (port,) = free_ports(1)
+    node = RunningNode(folder, f"-kafkaPort={port}", *flags, **settings).start()
+    stack.callback(node.close)
+    node.kafka_port = port
+    return node
+
+
+@pytest.fixture
+def stack():
+    with ExitStack() as opened:
+        yield opened
+
+
+@pytest.fixture(scope="module")
+def shared(tmp_path_factory):
+    with ExitStack() as opened:
+        node = start(opened, tmp_path_factory.mktemp("silent"))
+        yield node
+    assert " ERROR " not in node.log, node.log
+
+
+def status_of(connection, method, path, body):
+    try:
+        connection.request(method, path, body)
+        return connection.getresponse().status
+    finally:
+        connection.close()
+
+
+@pytest.mark.parametrize("path", ["/v1/topics/t/messages", "/publish", "/consumer-groups"])
+@pytest.mark.parametrize("is_chunked", [False, True])
+def test_an_oversize_body_gets_its_response(shared, path, is_chunked):
+    body = iter([OVERSIZE] * 2) if is_chunked else OVERSIZE
+    assert status_of(HTTPConnection("127.0.0.1", shared.port, 60), "POST", path, body) == 413
+
+
+def test_an_oversize_body_gets_its_response_through_tls_and_cors(tmp_path, fork_server):
+    with TlsNode(tmp_path, fork_server, SPRAWL_CORS_ORIGINS="https://app.example") as node:
+        node.start()
+        connection = HTTPSConnection("127.0.0.1", node.port, timeout=60, context=node.ca.context())
+        assert status_of(connection, "POST", "/v1/topics/t/messages", OVERSIZE) == 413
+
+
+def test_all_ports_use_tcp_keepalive(shared, stack):
+    def has_keepalive_timer(port, peer):
+        rows = (line.split() for line in Path("/proc/net/tcp").read_text().splitlines())
+        ends = [f"0100007F:{port:04X}", f"0100007F:{peer:04X}"]
+        return any(row[1:3] == ends and row[5].startswith("02:") for row in rows)
+
+    for port in (shared.port, shared.health_port, shared.kafka_port, shared.bind_port):
+        client = stack.enter_context(socket.create_connection(("127.0.0.1", port)))
+        ends = port, client.getsockname()[1]
+        until(lambda ends=ends: has_keepalive_timer(*ends), f"port {port} uses keepalive")
+
+
+@pytest.mark.long
+def test_silent_and_stalled_connections_are_closed(shared, stack):
+    ports = shared.port, shared.health_port, shared.kafka_port, shared.bind_port
+    silent = [stack.enter_context(Wire(port, timeout_s=120)) for port in ports]
+    trickling = stack.enter_context(Wire(shared.kafka_port))
+    trickling.send(limits.BODY_BYTES_MAX.to_bytes(4) + bytes(2))
+    lines = PUBLISH + b"Content-Type: application/x-ndjson\r\nTransfer-Encoding: chunked\r\n\r\n"
+    line = b'{"payload":"' + b"x" * (limits.BUFFERED_BYTES_MAX // 7)
+    idle, *stalled = (stack.enter_context(Wire(shared.port, timeout_s=120)) for _ in range(5))
+    idle.send(lines)
+    for wire in stalled:
+        wire.send(lines + b"%x\r\n%b\r\n" % (len(line), line))
+    # At 100 bytes per second, the request makes too little progress.
+    until(lambda: not trickling.send(b"x"), "the Kafka connection is closed")
+    for wire in (*silent, stalled[0]):
+        assert b"receipt" not in wire.rest()
+    idle.send(b'10\r\n{"payload":"x"}\n\r\n0\r\n\r\n')
+    assert b'"offset"' in idle.answer().body
+
+
+@pytest.mark.long
+def test_idle_connections_make_room_at_the_limit(tmp_path, stack):
+    node = start(stack, tmp_path, SPRAWL_CONNECTIONS_MAX="3")
+
+    def publish():
+        wire = stack.enter_context(Wire(node.port))
+        wire.send(PUBLISH + b"Content-Length: 1\r\n\r\nx")
+        return wire.answer().status == 201
+
+    stream = stack.enter_context(Wire(node.port))
+    stream.send(
+        b"GET /v1/topics/t/messages HTTP/1.1\r\nHost: n\r\nAccept: text/event-stream\r\n\r\n"
+    )
+    kafka = stack.enter_context(KafkaWire(node.kafka_port))
+    kafka.metadata()
+    until(publish, "the last connection is admitted")
+    assert not publish()
+
+    def is_admitted():
+        with Wire(node.port) as wire:
+            wire.send(PUBLISH + b"Content-Length: 4\r\n\r\nlate")
+            return wire.answer().status == 201
+
+    until(is_admitted, "an idle connection is evicted")
+    assert kafka.is_closed()
+    assert stream.until(b"late").endswith(b"late")
