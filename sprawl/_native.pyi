@@ -1946,6 +1946,18 @@ class Subscription:
     def backlog(self, first: int, count: int) -> int:
         """Return the number of unsettled messages in ``count`` partitions from index ``first``."""
 
+    def settle_removed(self, first: int, end: int) -> bool:
+        """Settle the removed messages that can be found without a scan. Return True if any were.
+
+        Covers the partitions with indexes from ``first`` up to ``end``.
+        """
+
+    def reconcile(self, first: int, end: int, now_ns: int) -> tuple[bool, bool]:
+        """Like ``settle_removed``, but also scan up to each partition's first deliverable message.
+
+        Returns whether progress changed, and whether the scan budget ran out. May set ``want``.
+        """
+
     def measure_lag(self, first: int, cost_max: int) -> tuple[int, int, int, int]:
         """Measure partitions from index ``first``, at the cost of about ``cost_max`` visits.
 

@@ -716,6 +716,19 @@ impl Subscription {
         state.subscription.partition_stats(log, first, count).map(convert).collect()
     }
 
+    fn settle_removed(&self, first: usize, end: usize) -> bool {
+        let inner = self.engine.get().lock();
+        self.lock().subscription.settle_removed(&inner.edge.log, first..end)
+    }
+
+    fn reconcile(&self, first: usize, end: usize, now_ns: i64) -> (bool, bool) {
+        let mut inner = self.engine.get().lock();
+        let Edge { log, clock, encoded, .. } = &mut inner.edge;
+        let (mut state, keys) = (self.lock(), self.seal.get().lock());
+        let result = state.subscription.reconcile(log, (clock, encoded, &keys), first..end, now_ns);
+        (result.is_changed, result.more)
+    }
+
     fn measure_lag(&self, first: usize, cost_max: usize) -> (u64, i64, usize, usize) {
         let inner = self.engine.get().lock();
         let lag = self.lock().subscription.measure_lag(&inner.edge.log, first, cost_max);

@@ -7,10 +7,11 @@ waiting. At most one disk read is in progress per subscription.
 import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, NamedTuple, Never, Protocol
 
-from sprawl._native import AckSeal, Engine, Subscription, topic_id_text
+from sprawl._native import AckSeal, Engine, Subscription, topic_id_text, write_progress
 from sprawl.delivery.ack_id import Place
 from sprawl.delivery.config import SubscriptionConfig
 from sprawl.delivery.records import Positioned, config_record, slot_of_subscription
@@ -245,6 +246,8 @@ class LiveSubscription:
         # New-record notifications are suspended because no consumer is waiting.
         self._is_parked = False
         self._blocked = 0
+        self._persisted_lost = 0
+        self._read_ended: asyncio.Future[None] | None = None
         # Close callbacks of streaming and WebSocket consumers, by consumer id.
         self.connections: Final[dict[int, Callable[[], object]]] = {}
         # Number of consumers disconnected for stalling.
@@ -643,6 +646,34 @@ class LiveSubscription:
                     self._waiting.remove(waiter)
                 waiter.cancel()
 
+    async def reconcile(self, first: int, end: int, until: float) -> None:
+        """Count the removed messages of the partitions with indexes from ``first`` up to ``end``.
+
+        Leases nothing. Stops scanning and waiting for disk reads at ``until``, in event loop time.
+        """
+        loop = asyncio.get_running_loop()
+        while self._ended is None:
+            is_changed, has_more = self.native.reconcile(first, end, self._now_ns())
+            if is_changed:
+                self.mark_busy()
+                self.settled()
+            self._read_ahead()
+            if not (has_more or self._is_fetching) or loop.time() >= until:
+                return
+            if self._is_fetching:
+                self._read_ended = self._read_ended or loop.create_future()
+                await asyncio.wait([self._read_ended], timeout=until - loop.time())
+            else:
+                await asyncio.sleep(0)
+
+    def persist_losses(self) -> None:
+        """Write the progress if ``lost`` has grown, so that a crash does not take the count back."""
+        if self._ended is None and (lost := self.native.lost) != self._persisted_lost:
+            self._persisted_lost = lost
+            # The count can still be reported while the log rejects writes.
+            with suppress(SprawlError):
+                write_progress([self.native], True, self._now_ns())
+
     def _read_ahead(self) -> None:
         """Start the disk read requested by the last pull, if any."""
         assert self._watcher is not None, "attach() must be called first"
@@ -651,6 +682,9 @@ class LiveSubscription:
 
     def _fetched(self, is_fed: bool) -> None:
         self._is_fetching = False
+        if self._read_ended is not None:
+            self._read_ended.set_result(None)
+            self._read_ended = None
         if self._ended is not None:
             # Open records now belong to the subscription's replacement.
             return

@@ -90,7 +90,11 @@ class DeliveryMetrics:
                 backlog, first = Backlog(in_flight=live.native.in_flight_count), 0
                 is_done = False
                 while not is_done:
-                    messages, due_ns, first, cost = live.native.measure_lag(first, _BACKLOGS_MAX)
+                    messages, due_ns, end, cost = live.native.measure_lag(first, _BACKLOGS_MAX)
+                    if live.native.settle_removed(first, end):
+                        live.mark_busy()
+                        live.settled()
+                    first = end
                     backlog.add(Backlog(messages, 0, due_ns))
                     is_done = cost < _BACKLOGS_MAX
                     spent += 1 + cost

@@ -9,7 +9,7 @@ from operator import attrgetter
 from typing import Final, NamedTuple, Protocol
 
 from sprawl._native import PartitionStats, Subscription
-from sprawl.limits import PARTITION_STATS_AT_ONCE, PARTITION_STATS_LISTED_MAX
+from sprawl.limits import PARTITION_STATS_AT_ONCE, PARTITION_STATS_LISTED_MAX, SHARD_READ_WAIT_S
 from sprawl.predictor.loss import Loss
 
 
@@ -21,6 +21,12 @@ class Served(Protocol):
 
     def now_ns(self) -> int:
         """Return the node time."""
+
+    async def reconcile(self, first: int, end: int, until: float) -> None:
+        """Count the removed messages of some partitions, until an event loop time."""
+
+    def persist_losses(self) -> None:
+        """Write the progress if ``lost`` has grown."""
 
 
 class PartitionSummary(NamedTuple):
@@ -89,10 +95,10 @@ class SubscriptionStats:
         """The names of the response fields that are estimates."""
         if not self.is_whole:
             return [*_SUMS, "oldest_unacked", "backlog_s", "time_to_loss_s"]
-        if not self.backlog:
-            return []
-        times = ["oldest_unacked", "backlog_s", "time_to_loss_s"]
         known = [] if self.is_counted else ["backlog"]
+        if not self.backlog:
+            return known
+        times = ["oldest_unacked", "backlog_s", "time_to_loss_s"]
         return [*known, "backlog_bytes", *([] if self.is_dated else times)]
 
     def add(self, one: PartitionStats) -> None:
@@ -131,12 +137,15 @@ async def collect_stats(live: Served) -> SubscriptionStats:
     """Collect statistics for the local partitions, yielding to the event loop between batches."""
     native = live.native
     standings = SubscriptionStats(partitions_count=native.partitions_count)
-    standings.delayed = native.count_unread_delayed(live.now_ns())
+    until = asyncio.get_running_loop().time() + SHARD_READ_WAIT_S
     for first in range(0, standings.partitions_count, PARTITION_STATS_AT_ONCE):
         if first:
             await asyncio.sleep(0)
+        await live.reconcile(first, first + PARTITION_STATS_AT_ONCE, until)
         for one in native.partition_stats(first, PARTITION_STATS_AT_ONCE):
             standings.add(one)
+    live.persist_losses()
+    standings.delayed += native.count_unread_delayed(live.now_ns())
     if live.loss is not None and standings.backlog:
         standings.until_ns = _earlier(standings.until_ns, live.loss.at_ns)
     standings.dead_letters, standings.lost = native.dead_count, native.lost

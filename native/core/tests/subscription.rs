@@ -653,7 +653,7 @@ fn expired_record_does_not_hide_a_later_one() {
         harness.apply(Op::AckAll);
     }
     assert_eq!(harness.pull(9, 1 << 20), 0);
-    assert_eq!(harness.subscription.counts().totals.lost, 0);
+    assert_eq!(harness.subscription.counts().totals.lost, 1, "only the expired record is lost");
 }
 
 #[test]

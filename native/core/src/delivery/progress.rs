@@ -421,6 +421,15 @@ impl Progress {
         self.advance(offset + 1);
     }
 
+    /// Skips the next scanned record, which has expired. Returns 1 if it is known to be unsettled.
+    /// A replay cannot tell a held record from an expired one that was already counted.
+    pub(crate) fn skip_expired(&mut self, offset: u64, key: u64) -> u64 {
+        let listed = self.resumed.listed.get(&offset);
+        let is_unsettled = listed.map_or(offset >= self.resumed.end, |known| *known != Saved::Settled);
+        self.skip(offset, key);
+        is_unsettled.into()
+    }
+
     /// Advances to `to`, skipping offsets that have no record.
     pub fn pass(&mut self, to: u64) {
         if self.next < to {
@@ -484,7 +493,16 @@ impl Progress {
             count += 1;
         }
         self.rescan_from = self.rescan_from.map(|rescan_from| rescan_from.max(low));
-        count + self.skip_lost(low)
+        count + self.skip_removed(low)
+    }
+
+    /// Like [`Progress::skip_lost`], for records that cannot become readable again. The next restore
+    /// does not count them a second time.
+    pub(crate) fn skip_removed(&mut self, to: u64) -> u64 {
+        let from = self.next.min(to);
+        let count = self.skip_lost(to);
+        self.resumed.listed.range_mut(from..to).for_each(|(_, known)| *known = Saved::Settled);
+        count
     }
 
     /// Skips unreadable offsets up to `to` and returns how many were unsettled.

@@ -16,6 +16,7 @@ mod isolation;
 mod lag;
 mod persistence;
 mod pull;
+mod reconcile;
 mod redrive;
 mod retention;
 mod scan;
@@ -26,6 +27,7 @@ mod types;
 pub use super::scope::Place;
 pub use growth::KeyReport;
 pub use lag::Lag;
+pub use reconcile::Reconciled;
 pub use types::{
     AckAction, AckError, Counts, Dead, PartitionStats, Position, PullRequest, Pulled, RecordKind, Unsaved,
 };
@@ -239,7 +241,13 @@ impl Subscription {
     ) -> impl Iterator<Item = PartitionStats> + 'a {
         let some = self.sources.iter().skip(first).take(count);
         let known = some.filter(|source| !log.is_deleted(source.topic, source.topic_id));
-        known.map(|source| source.stats(log, self.holding.is_some() || self.is_followed))
+        known.map(|source| {
+            let mut stats = source.stats(log, self.holding.is_some() || self.is_followed);
+            // The filter may reject unread records.
+            stats.is_counted &=
+                self.filter.is_empty() || source.progress.next() >= stats.end || source.is_redrive(log);
+            stats
+        })
     }
 
     /// Returns the number of unsettled records in `count` partitions starting at index `first`.

@@ -77,6 +77,19 @@ impl Progress {
         state
     }
 
+    /// Returns `true` if a replay would reject an ack that can still arrive. That is the case while
+    /// a lease that was not inherited may be running.
+    pub(crate) fn awaits_acks(&self, now_ns: i64) -> bool {
+        let mut ahead = self.resumed.listed.range(self.next..);
+        self.resumed.leased_until_ns > now_ns && ahead.any(|(_, known)| known.leased_until_ns() == Some(0))
+    }
+
+    /// Returns `true` if restored delayed records below `low` may still be counted as pending.
+    pub(crate) fn may_count_removed_delays(&self, low: u64) -> bool {
+        let unloaded = self.schedule.as_ref().and_then(|schedule| schedule.next_unloaded());
+        low > 0 && unloaded.is_some_and(|range| range.start <= low)
+    }
+
     /// Returns `true` if a record that is neither open nor listed is known to be unsettled.
     fn is_pending(&self, offset: u64, key: u64) -> bool {
         if offset < self.next {

@@ -1,7 +1,7 @@
 //! Serves pulls by visiting the partitions with deliverable records in round-robin order.
 
 use super::redrive::NO_FILTER;
-use super::scan::{widen, Scan};
+use super::scan::Scan;
 use super::source::Unwritten;
 use super::types::{PullRequest, Pulled};
 use super::{has_pattern, Subscription};
@@ -56,24 +56,7 @@ impl Subscription {
                 self.cancel_trial_in(at);
                 continue;
             }
-            let (mut floor, low) = (source.progress.floor(), log.part(source.part).low);
-            if let Some(end) = log.purged_until(source.part, floor) {
-                // A purge is deliberate, so it does not count as a loss.
-                source.progress.settle_below(end);
-                floor = source.progress.floor();
-                self.schedule(at, Unwritten::Delivered);
-            }
-            let source = &mut self.sources[at as usize];
-            if floor < low {
-                let jumped = log.jumped_offsets(source.part, source.progress.next(), low);
-                let passed = source.progress.settle_below(low);
-                if passed > 0 {
-                    let lost = passed.saturating_sub(jumped);
-                    widen(&mut self.gaps, (source.topic_id, source.number, "retention"), floor, low);
-                    self.tally(at, Totals { lost, ..Totals::default() });
-                    self.schedule(at, Unwritten::Delivered);
-                }
-            }
+            self.settle_below_start(log, at);
             let source = &mut self.sources[at as usize];
             let has_new = source.progress.next() < log.part(source.part).visible;
             let is_behind = source.progress.rescan_from().is_some() || source.progress.has_delayed();
@@ -91,6 +74,7 @@ impl Subscription {
                 show_topic: is_redrive || self.patterns.len() > 1 || has_pattern(&self.patterns),
                 fence_from_ns: self.fences.start_ns(log, source.topic, source.topic_id),
                 sequence: self.counts.delivered,
+                is_dry_run: false,
                 source,
                 log,
                 clock,

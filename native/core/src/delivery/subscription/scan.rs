@@ -1,13 +1,14 @@
 //! Reads one partition during a pull, leases its deliverable records and encodes them.
 
 mod delayed;
+mod dry_run;
 
 use super::source::{Source, Unwritten};
 use super::types::{PullRequest, Pulled, MS_NS};
 use crate::batch::{self, RecordRef};
 use crate::delay;
 use crate::delivery::ack_id::{AckId, AckKeys};
-use crate::delivery::progress::{Offer, Policy};
+use crate::delivery::progress::{Offer, Policy, Progress};
 use crate::edge::encode::{self, Form, Origin};
 use crate::edge::encode_cache::EncodeCache;
 use crate::edge::page::{Page, Want};
@@ -57,6 +58,8 @@ pub(super) struct Scan<'a> {
     pub fence_from_ns: i64,
     /// Deliveries that the subscription has made so far.
     pub sequence: u64,
+    /// Whether the scan only updates the counts, and stops where it would lease a record.
+    pub is_dry_run: bool,
     pub source: &'a mut Source,
     pub log: &'a Log,
     pub clock: &'a mut Clock,
@@ -147,7 +150,27 @@ impl Scan<'_> {
                 self.report_gap(why, next, end);
             }
         }
-        self.source.progress.pass(to);
+        self.pass_removed(to);
+    }
+
+    /// Skips offsets whose records expired or were compacted. Only expiry counts as a loss.
+    fn pass_removed(&mut self, to: u64) {
+        let next = self.source.progress.next();
+        if next >= to {
+            return;
+        }
+        if self.log.is_sparse(self.source.topic) || to - next > LOST_TAIL_OFFSETS / 2 {
+            self.source.progress.pass(to);
+        } else {
+            self.count_expired(|progress| progress.skip_removed(to));
+        }
+    }
+
+    /// Counts the records that `settle` returns as lost.
+    #[cold]
+    fn count_expired(&mut self, settle: impl FnOnce(&mut Progress) -> u64) {
+        self.lost += settle(&mut self.source.progress);
+        self.unwritten = self.unwritten.max(Unwritten::Delivered);
     }
 
     fn is_full(&self) -> bool {
@@ -291,6 +314,9 @@ impl Scan<'_> {
                 // The filter changed after this delayed record was released.
                 self.source.progress.settle(offset);
                 self.unwritten = Unwritten::Settled;
+            } else if self.is_dry_run {
+                // This ends the scan, which is limited to one message.
+                self.delivered.messages += 1;
             } else {
                 self.deliver(batch, &record, offset);
             }
@@ -324,7 +350,7 @@ impl Scan<'_> {
                 Tier::Disk => return true,
                 Tier::Memory => match self.batches(log.batches(handle, next)) {
                     // Any remaining offsets before the end have expired.
-                    ScanEnd::Exhausted => self.source.progress.pass(part.visible),
+                    ScanEnd::Exhausted => self.pass_removed(part.visible),
                     ScanEnd::Full => return false,
                     ScanEnd::NoRoom => return true,
                 },
@@ -383,9 +409,17 @@ impl Scan<'_> {
             let due_ns = delay::due_ns(record.headers, batch.envelope.append_ns);
             let key = record.key.filter(|_| due_ns.is_none()).map_or(0, |key| xxh3_64(key).max(1));
             let is_expired = self.is_expired(batch, default_ttl_s, &record);
-            if is_expired && !self.source.progress.outlives_ttl(offset) || !self.filter.takes(&record) {
+            if !self.filter.takes(&record) {
                 self.source.progress.skip(offset, key);
                 continue;
+            }
+            if is_expired && !self.source.progress.outlives_ttl(offset) {
+                self.count_expired(|progress| progress.skip_expired(offset, key));
+                continue;
+            }
+            if self.is_dry_run && offset >= self.source.progress.unread_from() {
+                self.source.progress.pass(offset);
+                return false;
             }
             let offer = if let Some(due_ns) = due_ns {
                 self.unwritten = self.unwritten.max(Unwritten::Delivered);
@@ -395,6 +429,7 @@ impl Scan<'_> {
             };
             if offer == Offer::Ready
                 && !self.policy.drops_oldest
+                && !self.is_dry_run
                 && self.source.progress.may_lease(self.policy)
             {
                 self.deliver(batch, &record, offset);

@@ -28,6 +28,8 @@ impl Subscription {
                 continue;
             }
             let next = log.resolve(source.part, start);
+            // Records that have already expired must not count as lost.
+            let next = if matches!(start, Start::Earliest) { source.expired_until(log, next) } else { next };
             // Deleted topics were not validated above and may end before the offset.
             let is_deleted = log.is_deleted(source.topic, source.topic_id);
             let next = if is_deleted { next.min(log.resolve(source.part, Start::Latest)) } else { next };

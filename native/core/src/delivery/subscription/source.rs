@@ -1,6 +1,7 @@
 //! The state and statistics of one locally served partition.
 
 use super::lag::UnreadScan;
+use super::reconcile::Checked;
 use super::types::PartitionStats;
 use crate::delivery::progress::Progress;
 use crate::delivery::scope::{PartitionRef, Place};
@@ -39,6 +40,7 @@ pub(super) struct Source {
     /// Offset of the current retention hold, if the subscription holds retention.
     pub held: u64,
     pub unread: UnreadScan,
+    pub checked: Checked,
 }
 
 impl Source {
@@ -59,6 +61,7 @@ impl Source {
             has_leases: false,
             held: 0,
             unread: UnreadScan::new(0),
+            checked: Checked::default(),
         }
     }
 
@@ -111,7 +114,7 @@ impl Source {
             end,
             behind: end.saturating_sub(floor).min(readable),
             backlog,
-            is_counted: progress.is_counted(),
+            is_counted: self.is_counted(log),
             in_flight: self.in_flight + (inherited + ahead) as u64,
             waiting: (progress.unsettled_count() - dead - inherited - progress.fenced_count()) as u64
                 - self.in_flight,

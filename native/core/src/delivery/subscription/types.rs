@@ -124,8 +124,8 @@ pub struct PartitionStats {
     pub behind: u64,
     /// Number of unsettled records.
     pub backlog: u64,
-    /// Whether `backlog` includes all records blocked by key order. After a restart, that takes a
-    /// pull.
+    /// Whether `backlog` is exact. It omits held records until they are replayed, and includes
+    /// expired, compacted and filtered ones until they are scanned.
     pub is_counted: bool,
     /// Number of records leased to consumers.
     pub in_flight: u64,

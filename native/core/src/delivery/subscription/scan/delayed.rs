@@ -20,8 +20,8 @@ impl Scan<'_> {
             && !self.source.progress.release_due(self.policy, self.now_ns)
     }
 
-    fn reload(&mut self) -> bool {
-        if !self.source.progress.needs_reload(self.now_ns) {
+    pub(super) fn reload(&mut self) -> bool {
+        if !self.source.progress.needs_reload(self.now_ns) && !self.is_dry_run {
             return true;
         }
         while let Some(range) = self.source.progress.reload_range() {

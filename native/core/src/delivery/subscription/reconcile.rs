@@ -1,0 +1,194 @@
+//! Settles the records that a purge, retention, a TTL or compaction has removed.
+//!
+//! A pull does this as it goes. These operations keep the counts current without a consumer.
+
+use super::redrive::NO_FILTER;
+use super::scan::{widen, Scan};
+use super::source::{Source, Unwritten};
+use super::types::{PullRequest, Pulled};
+use super::Subscription;
+use crate::delivery::ack_id::AckKeys;
+use crate::delivery::progress::Totals;
+use crate::edge::encode::Form;
+use crate::edge::encode_cache::EncodeCache;
+use crate::edge::time::Clock;
+use crate::log::{Log, LOST_TAIL_OFFSETS};
+use std::ops::Range;
+
+const DRY_RUN: PullRequest =
+    PullRequest { messages_max: 1, bytes_max: usize::MAX, lease_ns: 0, form: Form::Json, consumer: 0 };
+
+/// Where the last dry run stopped, so that an unchanged partition is not read again. Each entry
+/// starts with the partition's number of removed records at that time.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Checked {
+    /// The first unread offset, and the seek count.
+    pub unread: Option<(u64, u64, u64)>,
+    /// The first ready offset.
+    pub ready: Option<(u64, u64)>,
+}
+
+/// The result of [`Subscription::reconcile`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Reconciled {
+    /// Whether any progress changed.
+    pub is_changed: bool,
+    /// Whether the scan budget ran out, so that another call would continue.
+    pub more: bool,
+}
+
+impl Source {
+    /// Returns the number of retained offsets that have no readable record.
+    pub(super) fn removed_count(&self, log: &Log) -> u64 {
+        let part = log.part(self.part);
+        part.end - part.low - log.readable(self.part)
+    }
+
+    /// Returns the end of the expired offsets that start at `from`, as far as memory shows it.
+    pub(super) fn expired_until(&self, log: &Log, from: u64) -> u64 {
+        let part = log.part(self.part);
+        let (to, removed) = (part.memory_low(), self.removed_count(log));
+        let is_expired = from < to
+            && part.moved.records + part.in_cloud().records == 0
+            && (to - part.low..LOST_TAIL_OFFSETS / 2).contains(&removed)
+            && !log.is_sparse(self.topic)
+            && log.hole(self.part, from, to).is_none();
+        if is_expired {
+            to
+        } else {
+            from
+        }
+    }
+
+    /// Returns `true` if the backlog is exact.
+    pub(super) fn is_counted(&self, log: &Log) -> bool {
+        let (part, progress) = (log.part(self.part), &self.progress);
+        progress.is_counted()
+            && progress.since_ns == 0
+            && !progress.may_count_removed_delays(part.low)
+            && (self.removed_count(log) == 0 || progress.left_count(part.visible) == 0)
+    }
+}
+
+impl Subscription {
+    /// Settles a partition's records below its log start offset. Returns `true` if there were any.
+    #[inline]
+    pub(super) fn settle_below_start(&mut self, log: &Log, at: u32) -> bool {
+        let source = &mut self.sources[at as usize];
+        let (mut floor, low) = (source.progress.floor(), log.part(source.part).low);
+        let purged_until = log.purged_until(source.part, floor);
+        if let Some(end) = purged_until {
+            // A purge is deliberate, so it does not count as a loss.
+            source.progress.settle_below(end);
+            floor = source.progress.floor();
+            self.schedule(at, Unwritten::Delivered);
+        }
+        if floor < low {
+            let source = &mut self.sources[at as usize];
+            let jumped = log.jumped_offsets(source.part, source.progress.next(), low);
+            let passed = source.progress.settle_below(low);
+            if passed > 0 {
+                let lost = passed.saturating_sub(jumped);
+                widen(&mut self.gaps, (source.topic_id, source.number, "retention"), floor, low);
+                self.tally(at, Totals { lost, ..Totals::default() });
+                self.schedule(at, Unwritten::Delivered);
+            }
+        }
+        purged_until.is_some() || floor < low
+    }
+
+    /// Settles the removed records that can be found without a scan, in the partitions with these
+    /// indexes. Returns `true` if there were any.
+    pub fn settle_removed(&mut self, log: &Log, partitions: Range<usize>) -> bool {
+        let mut is_changed = false;
+        for at in self.indexes(partitions) {
+            let source = &self.sources[at as usize];
+            if log.is_deleted(source.topic, source.topic_id) {
+                continue;
+            }
+            if self.settle_below_start(log, at) {
+                self.changed(at, Unwritten::Nothing);
+                is_changed = true;
+            }
+            let source = &mut self.sources[at as usize];
+            let next = source.progress.next();
+            let to = source.expired_until(log, next);
+            if next < to && source.progress.since_ns == 0 && source.progress.is_new_from(next) {
+                let lost = source.progress.skip_lost(to);
+                self.tally(at, Totals { lost, ..Totals::default() });
+                self.changed(at, Unwritten::Delivered);
+                is_changed = true;
+            }
+        }
+        is_changed
+    }
+
+    /// Like [`Subscription::settle_removed`], but also scans each partition up to its first
+    /// deliverable record. If that needs a page, [`Subscription::want`] requests it.
+    pub fn reconcile(
+        &mut self,
+        log: &Log,
+        (clock, encoded, keys): (&mut Clock, &mut EncodeCache, &AckKeys),
+        partitions: Range<usize>,
+        now_ns: i64,
+    ) -> Reconciled {
+        let mut result = Reconciled { is_changed: self.settle_removed(log, partitions.clone()), more: false };
+        self.cold.cancel_deleted(log, &mut self.sources, &mut self.ready);
+        let mut scanned_bytes = 0;
+        for at in self.indexes(partitions) {
+            let source = &mut self.sources[at as usize];
+            if log.is_deleted(source.topic, source.topic_id) || source.is_counted(log) {
+                continue;
+            }
+            let next = source.progress.next();
+            let mut scan = Scan {
+                subscription: self.id,
+                policy: &self.policy,
+                filter: if source.is_redrive(log) { &NO_FILTER } else { &self.filter },
+                page: self.cold.page(),
+                show_topic: false,
+                fence_from_ns: i64::MAX,
+                sequence: 0,
+                is_dry_run: true,
+                source,
+                log,
+                clock,
+                encoded,
+                keys,
+                request: &DRY_RUN,
+                now_ns,
+                until_ns: now_ns,
+                start: 0,
+                scanned_bytes,
+                lost: 0,
+                dropped: 0,
+                redelivered: 0,
+                gaps: &mut self.gaps,
+                unwritten: Unwritten::Nothing,
+                want: None,
+                delivered: Pulled::default(),
+                out: &mut Vec::new(),
+            };
+            result.more = !scan.dry_run();
+            let Scan { want, unwritten, lost, dropped, .. } = scan;
+            scanned_bytes = scan.scanned_bytes;
+            if unwritten != Unwritten::Nothing || self.sources[at as usize].progress.next() != next {
+                self.tally(at, Totals { dead: 0, lost, dropped });
+                self.changed(at, unwritten);
+                result.is_changed = true;
+            }
+            if let Some(want) = want {
+                self.cold.enqueue(at, &mut self.sources[at as usize], want);
+            }
+            if result.more {
+                break;
+            }
+        }
+        self.cold.choose_next(&self.sources, &self.by_place, false);
+        result
+    }
+
+    fn indexes(&self, partitions: Range<usize>) -> Range<u32> {
+        partitions.start as u32..partitions.end.min(self.sources.len()) as u32
+    }
+}

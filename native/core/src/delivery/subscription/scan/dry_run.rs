@@ -1,0 +1,42 @@
+//! Scans a partition for its statistics, without leasing a record.
+
+use super::Scan;
+
+impl Scan<'_> {
+    /// Replays restored progress, and settles the removed records that precede the first deliverable
+    /// one. Returns `false` if the scan budget ran out, and sets `want` if a page is needed.
+    pub fn dry_run(&mut self) -> bool {
+        let part = self.log.part(self.source.part);
+        let removed = self.source.removed_count(self.log);
+        let progress = &mut self.source.progress;
+        progress.limit_to_version_2(self.log.has_members_without_delays);
+        let is_unknown = removed > 0 || !progress.is_counted() || progress.since_ns != 0;
+        let is_checked = self.source.checked.unread == Some((removed, progress.next(), progress.seeks()));
+        let is_wanted = is_unknown && !is_checked || progress.may_count_removed_delays(part.low);
+        if is_wanted && !progress.awaits_acks(self.now_ns) {
+            progress.reopen_released(self.policy, self.now_ns);
+            self.new_records();
+            if self.is_interrupted() {
+                return !self.is_over_budget();
+            }
+            let progress = &self.source.progress;
+            self.source.checked.unread =
+                Some((removed, progress.next(), progress.seeks())).filter(|_| progress.next() < part.visible);
+            if progress.may_count_removed_delays(part.low) && !self.reload() {
+                return false;
+            }
+        }
+        let first = self.source.progress.first_ready(0).map(|offset| (removed, offset));
+        if removed > 0 && self.source.checked.ready != first && !self.is_interrupted() {
+            self.deliver_ready();
+            if !self.is_interrupted() {
+                self.source.checked.ready = self.source.progress.first_ready(0).map(|at| (removed, at));
+            }
+        }
+        !self.is_over_budget()
+    }
+
+    fn is_interrupted(&self) -> bool {
+        self.want.is_some() || self.is_over_budget()
+    }
+}
