@@ -49,6 +49,8 @@ class Api:
 
     A connection runs one handler at a time, and cancels it when the client disconnects. Native code
     serves an API without a ``handler``. Only a public API is available before authentication.
+    While a member runs an older release, ``version_max_in_upgrade`` is advertised instead of
+    ``version_max``, and a value below ``version_min`` hides the API.
     """
 
     key: int
@@ -56,3 +58,4 @@ class Api:
     version_max: int
     handler: Callable[[Call], Awaitable[Fields]] | None
     is_public: bool = False
+    version_max_in_upgrade: int | None = None

@@ -27,10 +27,6 @@ class Dispatcher:
         self._brokers: Final = brokers
         own = Api(_API_VERSIONS, 0, 4, self._api_versions, is_public=True)
         self._apis: Final = {api.key: api for api in (*apis, own)}
-        self._versions: Final = [
-            {"api_key": key, "min_version": api.version_min, "max_version": api.version_max}
-            for key, api in sorted(self._apis.items())
-        ]
 
     async def respond(self, frame: bytes, login: Login) -> bytes:
         """Return the response frame. Raises ProtocolError if the connection must close instead."""
@@ -47,7 +43,7 @@ class Dispatcher:
             # A newer client retries with a version from this list.
             fields: Fields = {
                 "error_code": ErrorCode.unsupported_version,
-                "api_keys": self._versions,
+                "api_keys": self._versions(),
             }
             return encode_response(key, 0, correlation_id, fields)
         is_small = len(frame) <= _INLINE_BYTES_MAX
@@ -59,7 +55,20 @@ class Dispatcher:
         return encode_response(key, version, correlation_id, fields)
 
     async def _api_versions(self, _: Call) -> Fields:
-        return {"api_keys": self._versions}
+        return {"api_keys": self._versions()}
+
+    def _versions(self) -> list[Fields]:
+        is_upgrading = any(member.is_outdated for member in self._node.view.cluster.members)
+        versions = []
+        for key, api in sorted(self._apis.items()):
+            last = api.version_max
+            if is_upgrading and api.version_max_in_upgrade is not None:
+                last = api.version_max_in_upgrade
+            if last >= api.version_min:
+                versions.append(
+                    {"api_key": key, "min_version": api.version_min, "max_version": last}
+                )
+        return versions
 
 
 def _is_large(fields: Fields) -> bool:

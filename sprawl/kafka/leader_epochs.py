@@ -1,0 +1,19 @@
+"""The leader epochs that Kafka clients see.
+
+``native/core/src/edge/kafka/epochs.rs`` has the same definition for Fetch.
+"""
+
+from typing import Final
+
+from sprawl.clock import SECOND_NS
+
+_ORIGIN_S: Final = 1_704_067_200  # 2024-01-01
+_EPOCH_MAX: Final = 2**31 - 1
+
+
+def leader_epoch(created_ns: int, slot_epoch: int) -> int:
+    """Return the leader epoch of a partition whose topic was created at ``created_ns``.
+
+    A recreated topic has a higher epoch than its predecessor, so consumers validate their positions.
+    """
+    return min(max(created_ns // SECOND_NS - _ORIGIN_S, 0) + slot_epoch, _EPOCH_MAX)
