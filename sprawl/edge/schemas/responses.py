@@ -88,6 +88,7 @@ class Message(TypedDict):
     timestamp: Time
     topic: NotRequired[str]
     key: NotRequired[str | None]
+    key_base64: NotRequired[str]
     headers: NotRequired[JsonObject]
     content_type: NotRequired[str | None]
     ttl_s: NotRequired[Count]
@@ -201,9 +202,13 @@ class LeasedMessage(Message):
 
 
 class Deliveries(TypedDict):
-    """Leased messages, and the results of any acks sent with the pull."""
+    """Leased messages, and the results of any acks sent with the pull.
+
+    `topic` is set if the subscription has a single topic. Its messages then omit the name.
+    """
 
     messages: list[LeasedMessage]
+    topic: NotRequired[str]
     gaps: NotRequired[list[JsonObject]]
     results: NotRequired[list[AckResult]]
 
