@@ -384,6 +384,8 @@ DEAD_LETTERS_AT_ONCE: Final = 100
 REDRIVE_IDS_MAX: Final = 10_000
 # Separate offset ranges of redriven or purged dead letters that filters may leave in a subscription.
 REDRIVE_RANGES_MAX: Final = 100_000
+# Earlier dead-letter topics that a subscription still lists and redrives from.
+FORMER_DEAD_LETTER_TOPICS_MAX: Final = 32
 # Subscriptions listed in one explanation of a message.
 EXPLAIN_SUBSCRIPTIONS_MAX: Final = 100
 # Time that an explanation may spend searching a dead-letter topic.

@@ -54,18 +54,20 @@ fn push(builder: &mut Builder, item: &Bound<'_, PyAny>) -> PyResult<()> {
     if headers.is_none() {
         return builder.push(&record).map(|_| ()).map_err(batch_error);
     }
-    let headers: Vec<(PyBackedBytes, PyBackedBytes)> = headers.extract()?;
+    let headers: Vec<(PyBackedBytes, Option<PyBackedBytes>)> = headers.extract()?;
     let mut reserved = Reserved::default();
     for (name, value) in &headers {
         if is_reserved(name) {
-            reserved.take(name[0], Some(value), builder.encoded_len()).map_err(batch_error)?;
+            reserved.take(name[0], value.as_deref(), builder.encoded_len()).map_err(batch_error)?;
         }
     }
     record.ttl_s = reserved.ttl_s;
     record.idempotency_key = reserved.idempotency_key;
     record.content_type = reserved.content_type.map(str::as_bytes);
-    let own =
-        headers.iter().filter(|(name, _)| !is_reserved(name)).map(|(name, value)| (&name[..], &value[..]));
+    let own = headers
+        .iter()
+        .filter(|(name, _)| !is_reserved(name))
+        .map(|(name, value)| (&name[..], value.as_deref()));
     builder.push_with(&record, own).map(|_| ()).map_err(batch_error)
 }
 

@@ -227,6 +227,11 @@ impl Replicas {
         self.engine.get().lock().edge.log.has_members_without_delays = has_any;
     }
 
+    #[setter]
+    fn set_has_members_without_extra_headers(&self, has_any: bool) {
+        self.engine.get().lock().edge.log.has_members_without_extra_headers = has_any;
+    }
+
     fn abandon_responses(&self, slots: Vec<u16>) {
         self.engine.get().lock().edge.log.abandon_responses(&slots);
     }

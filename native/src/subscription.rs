@@ -164,22 +164,17 @@ impl Subscription {
         self.slot.unwrap_or(COORDINATOR_SLOT)
     }
 
-    /// Returns `true` if another node could take the subscription over.
-    fn is_shared(&self, log: &Log) -> bool {
-        self.slot.is_some() && log.has_replicas()
-    }
-
     /// Returns `true` if leases must be persisted for the next leader.
     fn keeps_leases(&self, log: &Log) -> bool {
-        self.consumers_settle && self.is_shared(log)
+        self.consumers_settle && self.slot.is_some() && log.has_replicas()
     }
 
     /// Builds the log records of an unsharded subscription.
-    fn records(&self, log: &Log, states: Vec<Unsaved>) -> impl Iterator<Item = Record> + '_ {
+    fn records(&self, states: Vec<Unsaved>) -> impl Iterator<Item = Record> + '_ {
         // Write lease tombstones even if leases are not kept: an earlier configuration may have
         // kept them.
-        let is_shared = self.is_shared(log);
-        let states = states.into_iter().filter(move |(kept, ..)| is_shared || *kept == RecordKind::Progress);
+        let states =
+            states.into_iter().filter(|(kept, ..)| self.slot.is_some() || *kept == RecordKind::Progress);
         states.map(|state| self.record(self.slot, 0, state))
     }
 
@@ -232,7 +227,7 @@ pub fn write_progress(subscriptions: Vec<Py<Subscription>>, all: bool, now_ns: i
             }
         } else if log.has_disk() {
             let states = state.subscription.take_states(all, subscription.keeps_leases(log));
-            let records = subscription.records(log, states);
+            let records = subscription.records(states);
             by_slot.entry(subscription.slot()).or_default().extend(records);
         } else if state.subscription.is_holding() {
             state.subscription.take_states(all, false);
@@ -470,6 +465,26 @@ impl Subscription {
         self.lock().subscription.mark_all_dirty();
     }
 
+    fn save_leases(&self, now_ns: i64) -> PyResult<()> {
+        let mut inner = self.engine.get().lock();
+        let log = &mut inner.edge.log;
+        if self.revision > 0 || !self.consumers_settle || !log.has_disk() {
+            return Ok(());
+        }
+        let subscription = &mut self.lock().subscription;
+        subscription.mark_leased_dirty();
+        let records: Vec<_> = self.records(subscription.take_states(true, true)).collect();
+        append(log, self.slot(), &records, now_ns)
+    }
+
+    fn prolong_leases(&self, until_ns: i64) {
+        self.lock().subscription.prolong_leases(until_ns);
+    }
+
+    fn set_seeks(&self, seeks: u32) {
+        self.lock().subscription.set_seeks(seeks);
+    }
+
     fn is_ahead(&self, topic_id: u64, partition: u16, offset: u64) -> bool {
         let inner = self.engine.get().lock();
         self.lock().subscription.is_ahead(&inner.edge.log, topic_id, partition, offset)
@@ -656,6 +671,19 @@ impl Subscription {
         self.lock().subscription.is_delayed(place, offset, due_ns)
     }
 
+    fn dead_generation(&self, topic_id: u64, partition: u16, offset: u64) -> Option<u64> {
+        self.lock().subscription.dead_generation((topic_id, partition), offset)
+    }
+
+    fn lose_dead(&self, topic_id: u64, partition: u16, offset: u64) {
+        let inner = self.engine.get().lock();
+        self.lock().subscription.lose_dead(&inner.edge.log, (topic_id, partition), offset);
+    }
+
+    fn drop_dead(&self, topic_id: u64, partition: u16, offset: u64) {
+        self.lock().subscription.drop_dead((topic_id, partition), offset);
+    }
+
     fn settle_dead(&self, topic_id: u64, partition: u16, offset: u64) {
         self.lock().subscription.settle_dead(topic_id, partition, offset);
     }
@@ -677,7 +705,7 @@ impl Subscription {
             return Ok(());
         }
         let written: Vec<Unsaved> = self.lock().subscription.written().collect();
-        let records: Vec<_> = self.records(log, written).collect();
+        let records: Vec<_> = self.records(written).collect();
         append(log, self.slot(), &records, now_ns)
     }
 

@@ -90,9 +90,11 @@ class ClusterApi:
         """Read one page from ``offset``. If that offset was removed, return an empty page."""
         query = f"partition={partition}&from=offset:{offset}&limit={_PAGE_MESSAGES}"
         request = Request("GET", f"/v1/topics/{topic}/messages?{query}", _BATCHES)
+        nulls: dict[int, tuple[int, ...]] = {}
         try:
             response = await self._send(request)
-            cursor, records = response.headers["sprawl-cursor"], decode_batches(response.body)
+            cursor = response.headers["sprawl-cursor"]
+            records = decode_batches(response.body, nulls)
         except Expired as error:
             cursor, records = str(error.members["cursor"]), []
         number, _, _, next_offset = cursor_decode(cursor)[0]
@@ -111,6 +113,7 @@ class ClusterApi:
                 None,
                 kind,
                 value is None,
+                nulls.get(at, ()),
             )
             for at, ms, key, value, headers, ttl, _, kind in records
             if offset <= at < next_offset

@@ -1,11 +1,14 @@
 """Copy messages that a subscription failed to process to its dead-letter topic.
 
 A message is settled only after its dead letter reaches that topic's durability level. An
-idempotency key deduplicates retries.
+idempotency key deduplicates retries after a crash or failover. It depends on the partition's seek
+count, or generation, so a message that fails again after a seek gets another dead letter.
 """
 
 import logging
 from collections.abc import Callable, Iterable
+from functools import partial
+from hashlib import blake2b
 from typing import Final
 
 from sprawl._native import topic_id_text
@@ -13,9 +16,9 @@ from sprawl.broker.create_remote_topic import create_remote_topic
 from sprawl.broker.dead_letter_path import DeadLetterPath
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine
-from sprawl.broker.find_message import FoundMessage, find_message
+from sprawl.broker.find_message import read_at
 from sprawl.broker.publish import Record, publish
-from sprawl.broker.redrive.headers import origin_of
+from sprawl.broker.redrive.headers import as_bytes, letter_headers
 from sprawl.client.http import Connection
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.ack_id import Place
@@ -24,11 +27,9 @@ from sprawl.delivery.shard_rpc import RejectedLetter
 from sprawl.errors import (
     REGISTRY,
     Expired,
-    NotFound,
     SprawlError,
     Unavailable,
 )
-from sprawl.limits import RECORD_HEADERS_BYTES_MAX, RECORD_HEADERS_COUNT_MAX
 
 _log: Final = logging.getLogger("sprawl.delivery")
 _LOG_INTERVAL_NS: Final = 60 * SECOND_NS
@@ -52,78 +53,99 @@ async def store_dead_letters(
     rejected permanently is logged, returned and stays pending. Raises Unavailable if a message
     cannot be read or the topic rejects it temporarily.
     """
-    rejected = []
-    for topic_id, partition, offset, attempts, is_terminated in dead:
-        if live.native.is_ahead(topic_id, partition, offset):
-            # The message has not been replicated to this node yet.
-            continue
-        origin = f"{topic_id_text(topic_id)}-{partition}-{offset}"
-        try:
-            found = await find_message(engine, disk, origin)
-        except (Expired, NotFound):
-            # TTL or retention has removed the message, so there is nothing to copy.
-            _settle(live, (topic_id, partition, offset))
-            continue
-        if found.stored["topic"] == live.config.dead_letter:
-            # The subscription reads its own dead-letter topic; the message is already there.
-            _settle(live, (topic_id, partition, offset))
-            continue
-        path = DeadLetterPath.of(found)
-        if not path.may_continue_to(live.config.dead_letter):
-            if _should_log(live, "loop", now_ns):
-                _log.warning(
-                    "subscription %s leaves message %s in topic %s: "
-                    "forwarding it to %s would continue a dead-letter loop",
-                    live.name,
-                    origin,
-                    found.stored["topic"],
-                    live.config.dead_letter,
-                )
-            _settle(live, (topic_id, partition, offset))
-            continue
-        letter = Record(
-            live.config.dead_letter,
-            _bytes(found.stored["key"]),
-            None if found.stored.get("tombstone") else found.stored["payload"],
-            _headers(
-                found,
-                path,
-                cause="terminated" if is_terminated else "max_attempts",
-                reason=live.reasons.get((topic_id, partition, offset), ""),
-                attempts=attempts,
-                subscription=live.name,
-            ),
-            content_type=found.stored["content_type"],
-            idempotency_key=_idempotency_key(live, path.dedup_id(origin)),
-        )
-        receipt, mark = await publish(engine, connect, letter, now_ns)
-        if receipt.get("code") == "topic_not_found":
-            # Automatic creation is off. That setting is for publishers; this topic is configured.
-            await _create_topic(engine, connect, live.config.dead_letter)
-            receipt, mark = await publish(engine, connect, letter, now_ns)
-        # After a restart the attempt count can differ, which causes a conflict. Keep the existing
-        # dead letter.
-        is_stored = "code" not in receipt or receipt["code"] == "idempotency_conflict"
-        if not is_stored and REGISTRY[receipt["code"]].retryable:
-            raise Unavailable(
-                f"topic {live.config.dead_letter} cannot accept dead letters now: {receipt['detail']}"
+    results = [await _store(engine, disk, live, one, now_ns, connect) for one in dead]
+    return [rejected for rejected in results if rejected is not None]
+
+
+async def _store(
+    engine: Engine,
+    disk: DiskWaits,
+    live: LiveSubscription,
+    dead: Dead,
+    now_ns: int,
+    connect: Callable[[], Connection],
+) -> RejectedLetter | None:
+    """Store one dead letter and settle its message, or return why it was rejected."""
+    topic_id, partition, offset, attempts, is_terminated = dead
+    place, target = (topic_id, partition, offset), live.config.dead_letter
+    generation = live.native.dead_generation(*place)
+    if generation is None or live.is_closed or live.native.is_ahead(*place):
+        # A seek or another instance took over, or the message has not been replicated here yet.
+        return None
+    settle = partial(_settle, live, place, generation)
+    origin = f"{topic_id_text(topic_id)}-{partition}-{offset}"
+    try:
+        found = await read_at(engine, disk, origin, (topic_id_text(topic_id), partition, offset))
+    except Expired:
+        settle(live.native.lose_dead)
+        return None
+    if found is None:
+        # The topic is deleted. The dead letter stays pending while an undelete is possible.
+        if not engine.is_known(topic_id):
+            settle(live.native.lose_dead)
+        return None
+    topic, path = found.stored["topic"], DeadLetterPath.of(found)
+    if topic == target or not path.may_continue_to(target):
+        if topic != target and _should_log(live, "loop", now_ns):
+            _log.warning(
+                "subscription %s leaves message %s in topic %s: "
+                "forwarding it to %s would continue a dead-letter loop",
+                live.name,
+                origin,
+                topic,
+                target,
             )
-        if not is_stored:
-            if _should_log(live, "rejected", now_ns):
-                # Log at a limited rate and continue: the next dead letter may be accepted.
-                _log.error(
-                    "dead letter %s of subscription %s was rejected by topic %s: %s",
-                    origin,
-                    live.name,
-                    live.config.dead_letter,
-                    receipt.get("detail"),
-                )
-            topic = found.stored["topic"]
-            rejected.append(RejectedLetter(topic, partition, origin, receipt["code"]))
-            continue
-        await disk.synced(mark)
-        _settle(live, (topic_id, partition, offset))
-    return rejected
+        settle(live.native.drop_dead)
+        return None
+    letter = Record(
+        target,
+        None if (key := found.stored["key"]) is None else as_bytes(key),
+        None if found.stored.get("tombstone") else found.stored["payload"],
+        letter_headers(
+            found,
+            path,
+            cause="terminated" if is_terminated else "max_attempts",
+            reason=live.reasons.get(place, ""),
+            attempts=attempts,
+            subscription=live.name,
+        ),
+        content_type=found.stored["content_type"],
+        idempotency_key=_idempotency_key(live, generation, path.shared_id or origin),
+    )
+    receipt, mark = await publish(engine, connect, letter, now_ns)
+    if receipt.get("code") == "topic_not_found":
+        # Automatic creation is off. That setting is for publishers; this topic is configured.
+        await _create_topic(engine, connect, target)
+        receipt, mark = await publish(engine, connect, letter, now_ns)
+    code = receipt.get("code")
+    if code is None or code == "idempotency_conflict":
+        await disk.synced(mark or engine.mark())
+        # With a shared id, the existing dead letter is that of another copy. Otherwise it is this
+        # message's own, whose attempt count or reason can differ after a restart.
+        is_other_copy = code is not None and path.shared_id is not None
+        settle(live.native.drop_dead if is_other_copy else live.native.settle_dead)
+        return None
+    if REGISTRY[code].retryable:
+        raise Unavailable(f"topic {target} cannot accept dead letters now: {receipt['detail']}")
+    if _should_log(live, "rejected", now_ns):
+        _log.error(
+            "dead letter %s of subscription %s was rejected by topic %s: %s",
+            origin,
+            live.name,
+            target,
+            receipt.get("detail"),
+        )
+    return RejectedLetter(topic, partition, origin, code)
+
+
+def _idempotency_key(live: LiveSubscription, generation: int, message_id: str) -> str:
+    """Return the key of a dead letter.
+
+    It hides the subscription's random id, so that another publisher to the dead-letter topic cannot
+    predict a key and use it first.
+    """
+    name = f"{generation}/{message_id}".encode()
+    return blake2b(name, key=live.number.to_bytes(8), digest_size=16).hexdigest()
 
 
 async def _create_topic(engine: Engine, connect: Callable[[], Connection], name: str) -> None:
@@ -145,59 +167,15 @@ def _should_log(live: LiveSubscription, event: str, now_ns: int) -> bool:
     return True
 
 
-def _settle(live: LiveSubscription, place: Place) -> None:
-    """Remove a dead-lettered message from the subscription and wake its consumers.
+def _settle(
+    live: LiveSubscription, place: Place, generation: int, outcome: Callable[[int, int, int], None]
+) -> None:
+    """Settle a dead message with the native method ``outcome``, and wake the consumers.
 
-    ``place`` is (topic id, partition, offset). The next message with the same key can now be
-    delivered.
+    Does nothing if a seek has ended ``generation``. ``place`` is (topic id, partition, offset).
     """
-    live.native.settle_dead(*place)
-    live.reasons.pop(place, None)
-    live.settled()
-
-
-def _headers(
-    found: FoundMessage,
-    path: DeadLetterPath,
-    *,
-    cause: str,
-    reason: str,
-    attempts: int,
-    subscription: str,
-) -> list[tuple[bytes, bytes]]:
-    """Return the message's headers followed by ``dead-letter-*`` headers for cause and origin.
-
-    The delay, and original headers that do not fit within the header limits, are omitted.
-    """
-    origin, topic = origin_of(found)
-    added = [
-        (b"dead-letter-cause", cause.encode()),
-        *([(b"dead-letter-reason", reason.encode())] if reason else []),
-        (b"dead-letter-attempts", b"%d" % attempts),
-        (b"dead-letter-origin", origin.encode()),
-        (b"dead-letter-topic", topic.encode()),
-        (b"dead-letter-subscription", subscription.encode()),
-        *path.headers(),
-    ]
-    copied: list[tuple[bytes, bytes]] = []
-    free_bytes = RECORD_HEADERS_BYTES_MAX - sum(len(name) + len(value) for name, value in added)
-    for name, value in ((_text(n), _text(v)) for n, v in found.stored["headers"]):
-        size = len(name) + len(value)
-        fits = size <= free_bytes and len(copied) + len(added) < RECORD_HEADERS_COUNT_MAX
-        if fits and not name.startswith(b"dead-letter-"):
-            copied.append((name, value))
-            free_bytes -= size
-    return copied + added
-
-
-def _idempotency_key(live: LiveSubscription, origin: str) -> str:
-    """Return an idempotency key that is unique per subscription and original message."""
-    return f"{live.number:x}/{origin}"
-
-
-def _text(value: str | bytes) -> bytes:
-    return value.encode() if isinstance(value, str) else value
-
-
-def _bytes(key: str | bytes | None) -> bytes | None:
-    return None if key is None else _text(key)
+    if live.native.dead_generation(*place) == generation:
+        outcome(*place)
+        live.reasons.pop(place, None)
+        live.mark_busy()
+        live.settled()

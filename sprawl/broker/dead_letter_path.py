@@ -14,14 +14,19 @@ HOPS_MAX: Final = 16
 """Times that one message is forwarded from a topic to a dead-letter topic."""
 
 _ID_LENGTH_MAX: Final = 64
+_COUNT_DIGITS_MAX: Final = 9
 
 
 @dataclass(frozen=True, slots=True)
 class DeadLetterPath:
-    """The topics that held a message before its current one, and its id in the first of them."""
+    """The topics that held a message before its current one, and its id in the first of them.
+
+    ``redrives`` is its ``redrive-count`` header, because each redrive starts a new path.
+    """
 
     topics: tuple[str, ...] = ()
     root_id: str = ""
+    redrives: str = ""
 
     @classmethod
     def of(cls, found: FoundMessage) -> Self:
@@ -37,19 +42,21 @@ class DeadLetterPath:
         if not root_id or found.stored["topic"] in topics:
             # The broker never returns a message to a topic. A user did, to have it retried.
             return cls()
-        return cls(topics, root_id[:_ID_LENGTH_MAX])
+        redrives = headers.get("redrive-count", "")[:_COUNT_DIGITS_MAX]
+        return cls(topics, root_id[:_ID_LENGTH_MAX], redrives)
 
     def may_continue_to(self, topic: str) -> bool:
         """Return False if the message has been in ``topic`` before, or has made too many hops."""
         return topic not in self.topics and len(self.topics) < HOPS_MAX
 
-    def dedup_id(self, message_id: str) -> str:
-        """Return the id under which a subscription stores this dead letter only once.
+    @property
+    def shared_id(self) -> str | None:
+        """The id that all copies of a message share from the third hop on, or None before that.
 
-        From the third hop on, all copies of a message share one id. Otherwise n overlapping
-        subscriptions would store a copy for each of the n! paths.
+        A subscription stores one dead letter for each id. Otherwise n overlapping subscriptions
+        would store a copy for each of the n! paths.
         """
-        return message_id if len(self.topics) < 2 else f"root/{self.root_id}"
+        return None if len(self.topics) < 2 else f"root/{self.root_id}/{self.redrives}"
 
     def headers(self) -> list[tuple[bytes, bytes]]:
         """Return the headers for the next hop. The first hop needs none."""

@@ -79,6 +79,7 @@ class StoredMessage(TypedDict):
     tombstone: NotRequired[bool]
     key: str | bytes | None
     headers: list[tuple[str | bytes, str | bytes]]
+    null_headers: NotRequired[list[int]]
     content_type: str | None
     timestamp_ms: int
     ttl_s: int | None
@@ -202,6 +203,9 @@ class Engine(Protocol):
         at the beginning.
         """
 
+    def is_known(self, topic_id: int) -> bool:
+        """Return True if the topic exists, or is deleted and can still be restored."""
+
     def topics_for_segment(
         self, ids: Sequence[int]
     ) -> list[tuple[int, str | None, list[tuple[int, int]]]]:
@@ -269,18 +273,8 @@ class Engine(Protocol):
         against the rate limit of the client at ``address``. None stands for the node itself.
         """
 
-    def publish_record(
-        self,
-        topic: str,
-        key: bytes | None,
-        value: bytes | None,
-        headers: Sequence[tuple[bytes, bytes]],
-        *,
-        content_type: str | None,
-        idempotency_key: str,
-        now_ns: int,
-    ) -> tuple[bytes, int]:
-        """Publish a record on the node's own behalf. The result is as for ``publish_json``."""
+    def publish_record(self, topic: str, batch: bytes, now_ns: int) -> tuple[bytes, int]:
+        """Publish a one-record batch of the node's own. The result is as for ``publish_json``."""
 
     def memory_times(self) -> tuple[int, int] | None:
         """Return the append times of the oldest and newest batch in memory, or None if empty."""

@@ -87,7 +87,7 @@ async def find_message(
     found = None
     if (parsed := _BROKER_ID.fullmatch(message_id)) is not None:
         position = (parsed[1], int(parsed[2]), int(parsed[3]))
-        found = await _read_at(engine, disk, message_id, position)
+        found = await read_at(engine, disk, message_id, position)
         if found is not None and not rights.may_read(principal, found.stored["topic"]):
             raise rights.forbidden(principal, f"read message {message_id!r}")
     if (
@@ -117,7 +117,7 @@ async def find_by_key(
     async with aclosing(_positions_of_key(engine, disk, key)) as positions:
         async for position in positions:
             try:
-                found = await _read_at(engine, disk, key, position)
+                found = await read_at(engine, disk, key, position)
                 if found is not None and may_read(found.stored["topic"]):
                     return found
             except Expired as error:
@@ -150,9 +150,13 @@ async def _positions_of_key(
             yield topic_id_text(topic_id), partition, offset
 
 
-async def _read_at(
+async def read_at(
     engine: Engine, disk: DiskWaits, message_id: str, position: tuple[str, int, int]
 ) -> FoundMessage | None:
+    """Return the message at (topic id, partition, offset), or None if the topic lacks it.
+
+    Raises Expired, naming ``message_id``, if it was removed.
+    """
     tier: Literal["memory", "disk", "cloud"] = "memory"
     try:
         stored = engine.message(*position)

@@ -11,25 +11,37 @@ A check that must apply to every publish therefore belongs in the engine.
 """
 
 from collections.abc import Callable, Sequence
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import orjson
 
+from sprawl._native import encode_batch
 from sprawl.broker.engine import Engine
 from sprawl.broker.publish_remote import publish_remote
+from sprawl.client.codec import headers_of
 from sprawl.client.http import Connection
 from sprawl.errors import InvalidRequest, TooLarge
 
+_MS_NS: Final = 1_000_000
+
+Header = tuple[bytes, bytes | None]
+"""A header's name and value. None is a null value."""
+
 
 class Record(NamedTuple):
-    """A record to publish. The idempotency key makes retries safe."""
+    """A record to publish. The idempotency key, if any, makes retries safe."""
 
     topic: str
     key: bytes | None
     value: bytes | None
-    headers: Sequence[tuple[bytes, bytes]]
-    content_type: str | None
-    idempotency_key: str
+    headers: Sequence[Header]
+    content_type: str | None = None
+    idempotency_key: str | None = None
+
+    def encode(self, now_ns: int) -> bytes:
+        """Encode the record as a batch. Raises InvalidRequest or TooLarge."""
+        reserved = headers_of(None, self.content_type, None, self.idempotency_key) or []
+        return encode_batch([(self.key, self.value, [*reserved, *self.headers], now_ns // _MS_NS)])
 
 
 async def publish(
@@ -40,16 +52,12 @@ async def publish(
     ``connect`` opens a loopback connection, which is used if another node leads the topic. Raises
     Unavailable if that node does not respond.
     """
-    topic, key, value, headers, content_type, idempotency_key = record
-    options: dict[str, Any] = {
-        "content_type": content_type,
-        "idempotency_key": idempotency_key,
-        "now_ns": now_ns,
-    }
-    if engine.leads_topic(topic):
-        result, mark = engine.publish_record(topic, key, value, headers, **options)
-        return orjson.loads(result), mark
     try:
-        return await publish_remote(engine, connect(), topic, key, value, headers, **options), 0
+        batch = record.encode(now_ns)
     except (InvalidRequest, TooLarge) as error:
         return {"code": error.code, "detail": error.detail}, 0
+    if engine.leads_topic(record.topic):
+        result, mark = engine.publish_record(record.topic, batch, now_ns)
+        return orjson.loads(result), mark
+    keys = record.key, record.idempotency_key or ""
+    return await publish_remote(engine, connect(), record.topic, batch, *keys), 0

@@ -1,19 +1,16 @@
 """Publish a record to a topic led by other nodes, through a loopback connection."""
 
-from collections.abc import Sequence
 from typing import Any
 from urllib.parse import quote
 
 import orjson
 
 from sprawl.broker.engine import Engine
-from sprawl.client.codec import encode_batch, headers_of
 from sprawl.client.http import Connection, Request, Response
 from sprawl.client.routing import partition_of
 from sprawl.errors import ConnectionFailed, Unavailable
 
 _BATCH = (("Content-Type", "application/x-sprawl-batch"),)
-_MS_NS = 1_000_000
 
 
 async def request_leader(connection: Connection, request: Request, what: str) -> Response:
@@ -33,21 +30,15 @@ async def publish_remote(
     engine: Engine,
     connection: Connection,
     topic: str,
+    batch: bytes,
     key: bytes | None,
-    value: bytes | None,
-    headers: Sequence[tuple[bytes, bytes]],
-    *,
-    content_type: str | None,
     idempotency_key: str,
-    now_ns: int,
 ) -> dict[str, Any]:
-    """Publish a record through its partition's leader and return the receipt or error document.
+    """Publish a one-record batch through its partition's leader. Return the receipt or error.
 
-    A receipt means that the topic's durability level was reached. Raises Unavailable if the outcome
-    is unknown; retrying with the same idempotency key is safe.
+    The record's keys select the partition. A receipt means that the topic's durability level was
+    reached. Raises Unavailable if the outcome is unknown; a retry is safe.
     """
-    reserved = headers_of(None, content_type, None, idempotency_key) or []
-    batch = encode_batch([(key, value, [*reserved, *headers], now_ns // _MS_NS)])
     target = f"/v1/topics/{quote(topic, safe='')}/messages"
     known = engine.topic_get(topic)
     if known is not None:

@@ -4,13 +4,14 @@ These functions append to the log. Wait for ``DiskWaits.synced`` before reportin
 """
 
 from collections.abc import Callable
+from contextlib import suppress
 
 from sprawl.delivery.config import SubscriptionConfig
 from sprawl.delivery.live import changed_error
 from sprawl.delivery.positions import Offsets
 from sprawl.delivery.push.manager import PushManager
 from sprawl.delivery.subscriptions import Subscriptions
-from sprawl.errors import Conflict
+from sprawl.errors import Conflict, SprawlError
 
 
 async def put_subscription(
@@ -28,6 +29,11 @@ async def put_subscription(
     Raises Conflict if it exists with different settings and ``replaces`` is false. ``authorize``
     runs after the last wait, because another request may change the subscription meanwhile.
     """
+    known = delivery.table.by_name.get(name)
+    if replaces and known is not None and known.config.dead_letter != config.dead_letter:
+        # A dead letter that is being stored during the change could reach both topics.
+        with suppress(SprawlError):
+            await flush_dead_letters(delivery, name)
     positions = None
     if delivery.applies_start(name, config, replaces=replaces):
         positions = await delivery.positions.resolve(name, config, config.start)

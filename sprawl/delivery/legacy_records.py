@@ -110,6 +110,7 @@ def _unshard(own: dict[int, SlotRecords], records: Records) -> None:
                     is_paused=of.is_paused,
                     positioned=of.positioned,
                     creator=of.creator,
+                    former_dead_letters=of.former_dead_letters,
                 )
             )
             records.write_all(slot, joined)

@@ -238,6 +238,8 @@ class LiveSubscription:
         self.positioned: Positioned | None = None
         # The name of the principal that created it. Empty if authentication was off.
         self.creator = ""
+        # The dead-letter topics of earlier configurations, oldest first.
+        self.former_dead_letters: tuple[str, ...] = ()
         self._is_fetching = False
         self._is_drained = False
         # The last pull found nothing and nothing has arrived since. Stays False at the in-flight
@@ -272,6 +274,16 @@ class LiveSubscription:
         return self._ended is None and not self.is_paused
 
     @property
+    def is_closed(self) -> bool:
+        """Whether this instance was deleted, replaced or moved to another node."""
+        return self._ended is not None
+
+    @property
+    def dead_letter_topics(self) -> tuple[str, ...]:
+        """The topics that may have the subscription's dead letters. The current one is last."""
+        return (*self.former_dead_letters, self.config.dead_letter)
+
+    @property
     def is_exhausted(self) -> bool:
         """Whether the last pull returned everything available on this node."""
         return not (self.native.more or self._is_fetching or self.native.want is not None)
@@ -295,6 +307,7 @@ class LiveSubscription:
             revision=revision or self.revision,
             positioned=self.positioned,
             creator=self.creator,
+            former_dead_letters=self.former_dead_letters,
         )
 
     def now_ns(self) -> int:

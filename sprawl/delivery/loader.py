@@ -4,6 +4,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Final
 
 from sprawl._native import SlotSet, write_progress
+from sprawl.clock import SECOND_NS
 from sprawl.delivery.factory import SubscriptionFactory
 from sprawl.delivery.inactive_shards import InactiveShards, SavedProgress, progress_in_slot
 from sprawl.delivery.live import LiveSubscription
@@ -21,6 +22,11 @@ from sprawl.delivery.scheduler import Scheduler
 from sprawl.delivery.table import SubscriptionTable
 from sprawl.model import Slots, slot_bits, slots_of
 
+# How long after a graceful restart the node may still be loading leases from before it.
+_RESTART_NS: Final = 60 * SECOND_NS
+# The time that such a lease has left at least, unless the subscription's leases are shorter.
+_RECONNECT_S: Final = 15
+
 
 class SubscriptionLoader:
     """Loads and unloads subscriptions as this node gains and loses slots."""
@@ -34,6 +40,8 @@ class SubscriptionLoader:
         metrics: DeliveryMetrics,
         records: Records,
         now_ns: Callable[[], int],
+        *,
+        is_graceful_restart: bool = False,
     ) -> None:
         self._table: Final = table
         self._factory: Final = factory
@@ -42,6 +50,7 @@ class SubscriptionLoader:
         self._metrics: Final = metrics
         self._records: Final = records
         self._now_ns: Final = now_ns
+        self._restart_ends_ns: Final = now_ns() + _RESTART_NS if is_graceful_restart else 0
         self.inactive: Final = InactiveShards()
 
     @property
@@ -69,6 +78,7 @@ class SubscriptionLoader:
             live = self._table.find(number) or self._restore(number, of, keeps_leases=keeps_leases)
             live.is_paused, live.touched_ns = of.is_paused, self._now_ns()
             live.positioned, live.creator = of.positioned, of.creator
+            live.former_dead_letters = of.former_dead_letters
             self._table.own(live)
         self._table.add_slots(slots)
         if stored:
@@ -83,8 +93,15 @@ class SubscriptionLoader:
                 live.native.inherit(*place, state, of.leases.get(place, b""))
             else:
                 live.native.restore(*place, state)
+        self._prolong_leases(live)
         self._table.add(live)
         return live
+
+    def _prolong_leases(self, live: LiveSubscription) -> None:
+        """Give consumers time to reconnect, because they could not extend leases in a restart."""
+        if (now_ns := self._now_ns()) < self._restart_ends_ns:
+            grace_s = min(live.config.lease_s, _RECONNECT_S)
+            live.native.prolong_leases(now_ns + int(grace_s * SECOND_NS))
 
     def load_inactive(self, slot: int, found: Mapping[bytes, bytes]) -> None:
         """Keep a slot's progress records for subscriptions that are owned by other slots."""
@@ -164,6 +181,8 @@ class SubscriptionLoader:
         count = live.native.partitions_count
         live.native.serve(scope, states)
         live.scope = slots
+        if states:
+            self._prolong_leases(live)
         if live.native.has_pending_progress:
             self._scheduler.await_topics()
         if live.native.partitions_count != count or live.native.has_pending_progress:

@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from typing import Final
 
 from sprawl._native import write_progress
@@ -59,6 +59,15 @@ class ProgressWriter:
             written.exception()
         else:
             written.set_result(None)
+
+    def save_leases(self, lives: Collection[LiveSubscription]) -> None:
+        """Append all unwritten progress and the end of every lease, before the node stops."""
+        self.write_all(lives)
+        try:
+            for live in lives:
+                live.native.save_leases(self._now_ns())
+        except SprawlError as error:
+            _log.warning("Could not persist leases; some may end late: %s", error)
 
     def write_all(self, lives: Iterable[LiveSubscription]) -> None:
         """Append all unwritten progress for the next leader. A failure is only logged."""

@@ -134,6 +134,7 @@ class Stored:
     revision: int = 0
     positioned: Positioned | None = None
     creator: str = ""
+    former_dead_letters: tuple[str, ...] = ()
     progress: dict[tuple[int, int], bytes] = field(default_factory=dict)
     leases: dict[tuple[int, int], bytes] = field(default_factory=dict)
 
@@ -178,6 +179,7 @@ def config_record(
     revision: int = 0,
     positioned: Positioned | None = None,
     creator: str = "",
+    former_dead_letters: Sequence[str] = (),
 ) -> tuple[bytes, bytes]:
     """Encode a subscription's configuration record. Raises InvalidRequest if it is too large.
 
@@ -193,6 +195,8 @@ def config_record(
         members |= {"version": _VERSION_IN_PARTS, "revision": revision}
     if creator:
         members["creator"] = creator
+    if former_dead_letters:
+        members["former_dead_letters"] = former_dead_letters
     value = orjson.dumps(members)
     if len(value) > TOPIC_STATE_BYTES_MAX:
         raise InvalidRequest(
@@ -277,4 +281,5 @@ def stored_of(value: bytes) -> Stored:
     config = read_config(name, record["config"])
     positioned = Positioned(*record["positioned"]) if "positioned" in record else None
     revision, creator = record.get("revision", 0), record.get("creator", "")
-    return Stored(name, config, record["paused"], revision, positioned, creator)
+    former = tuple(record.get("former_dead_letters", ()))
+    return Stored(name, config, record["paused"], revision, positioned, creator, former)

@@ -225,10 +225,8 @@ class ShardLifecycle:
         )
         progress = effective_progress((*starts, *inactive.of(number)), listed.slot)
         added = [saved for saved in progress if not live.native.serves(saved.partition)]
-        states = [
-            (saved.partition, saved.progress, saved.leases if _inherits(live, saved) else None)
-            for saved in added
-        ]
+        inherits = live.config.consumers_settle
+        states = [(one.partition, one.progress, one.leases if inherits else None) for one in added]
         self._delivery.loader.serve(live, served, scope, states)
         inactive.take(number, lambda saved: live.native.serves(saved.partition))
         if any(_needs_copy(live, saved) for saved in added):
@@ -277,11 +275,6 @@ def _take_batch(queue: dict[int, None]) -> list[int]:
     for number in numbers:
         del queue[number]
     return numbers
-
-
-def _inherits(live: LiveSubscription, saved: SavedProgress) -> bool:
-    """Return True if a record's leases remain valid. They do not survive reconfiguration."""
-    return live.config.consumers_settle and max(1, saved.revision) == live.revision
 
 
 def _needs_copy(live: LiveSubscription, saved: SavedProgress) -> bool:

@@ -46,6 +46,7 @@ from sprawl.errors import (
     RateLimited,
 )
 from sprawl.limits import (
+    FORMER_DEAD_LETTER_TOPICS_MAX,
     IDLE_CHECKS_MAX,
     SLOTS_COUNT,
     SUBSCRIPTIONS_MAX,
@@ -83,8 +84,12 @@ class Subscriptions:
         *,
         now_ns: Callable[[], int],
         slots: Iterable[int] = range(SLOTS_COUNT),
+        is_graceful_restart: bool = False,
     ) -> None:
-        """Serve ``slots`` from the records ``found`` at startup. Raises LogDamaged."""
+        """Serve ``slots`` from the records ``found`` at startup. Raises LogDamaged.
+
+        The leases in those records stay valid if ``is_graceful_restart`` is set.
+        """
         self._engine: Final = engine
         self._records: Final = records
         self._idle: Final = IdleExpiry(engine)
@@ -105,11 +110,18 @@ class Subscriptions:
             engine, records, self.keyring.seal, self.scheduler.busy, self.metrics.counters, now_ns
         )
         self.loader: Final = SubscriptionLoader(
-            self.table, self.factory, self.writer, self.scheduler, self.metrics, records, now_ns
+            self.table,
+            self.factory,
+            self.writer,
+            self.scheduler,
+            self.metrics,
+            records,
+            now_ns,
+            is_graceful_restart=is_graceful_restart,
         )
         self.positions: Final = PositionResolver(engine, self.table, self.factory, now_ns)
         self._background: Final = self._background_jobs()
-        self.loader.take_over(slots, found)
+        self.loader.take_over(slots, found, keeps_leases=is_graceful_restart)
 
     def __contains__(self, name: str) -> bool:
         return name in self.table.by_name
@@ -194,8 +206,8 @@ class Subscriptions:
     ) -> Literal["created", "replaced", "same"]:
         """Create a subscription, or reconfigure it if ``replaces`` is set. Idempotent.
 
-        A replacement keeps its progress and ``creator``, and redelivers in-flight messages. New
-        topics start at ``offsets`` if listed there, and otherwise at ``config.start``.
+        A replacement keeps its progress, leases and ``creator``. New topics start at ``offsets``
+        if listed there, and otherwise at ``config.start``.
         ``positions`` is the result of resolving both, which remote partitions require.
 
         Raises Conflict for a different existing configuration, RateLimited at the subscription
@@ -225,12 +237,16 @@ class Subscriptions:
                 live.native.seek_in([one for one in offsets if live.native.reads(*one[:2])])
             else:
                 live.native.seek_to([position for _, position in positions])
+            if known is not None:
+                # An added topic may have been read before, so its seek count must not restart.
+                live.native.set_seeks(secrets.randbits(24))
             live.positioned = _positioned(
                 config.start, self.now_ns(), is_new=known is None and not offsets
             )
         if known is not None:
             live.is_paused = known.is_paused
             live.positioned = live.positioned or known.positioned
+            live.former_dead_letters = self._former_dead_letters(known, config.dead_letter)
         is_in_parts = self.loader.can_shard if known is None else known.revision > 0
         if is_in_parts:
             live = self._write_sharded(live, known, has_new=has_new)
@@ -244,6 +260,14 @@ class Subscriptions:
         self.table.add(live)
         self.table.own(live)
         return "created" if known is None else "replaced"
+
+    def _former_dead_letters(self, known: LiveSubscription, current: str) -> tuple[str, ...]:
+        """Return the dead-letter topics to remember. At the limit, missing ones go first."""
+        topics = [topic for topic in known.dead_letter_topics if topic != current]
+        if len(topics) > FORMER_DEAD_LETTER_TOPICS_MAX:
+            missing = (topic for topic in topics if self._engine.topic_get(topic) is None)
+            topics.remove(next(missing, topics[0]))
+        return tuple(topics)
 
     def pause(self, name: str, *, is_paused: bool) -> None:
         """Pause or resume delivery. Existing leases are unaffected. Raises NotFound."""
@@ -361,10 +385,7 @@ class Subscriptions:
         means that topics are added.
         """
         if known is not None:
-            # Include topics created in this tick, which ``known`` has not adopted yet.
-            heard_of = self._fresh(known).states() if has_new else ()
-            for state in (*heard_of, *known.native.states()):
-                live.native.restore(*state)
+            self._carry_over(live, known, has_new=has_new)
         self.keyring.renew_keys()
         record = live.config_record()
         if known is not None:
@@ -378,6 +399,21 @@ class Subscriptions:
             live.native.mark_all_dirty()
             write_progress([live.native], True, self.now_ns())
 
+    def _carry_over(
+        self, live: LiveSubscription, known: LiveSubscription, *, has_new: bool
+    ) -> None:
+        """Give an unsharded subscription the progress and leases of the one that it replaces."""
+        # Include topics created in this tick, which ``known`` has not adopted yet.
+        heard_of = self._fresh(known).states() if has_new else ()
+        leases = {}
+        if known.config.consumers_settle and live.config.consumers_settle:
+            leases = {partition: ends for _, partition, _, ends in known.native.snapshot()}
+        for topic_id, partition, progress in (*heard_of, *known.native.states()):
+            if (ends := leases.get((topic_id, partition))) is None:
+                live.native.restore(topic_id, partition, progress)
+            else:
+                live.native.inherit(topic_id, partition, progress, ends)
+
     def _write_sharded(
         self, starts: LiveSubscription, known: LiveSubscription | None, *, has_new: bool
     ) -> LiveSubscription:
@@ -389,7 +425,7 @@ class Subscriptions:
         revision = 1 if known is None else known.revision + 1
         live = self.factory.create(starts.number, starts.name, starts.config, revision)
         live.is_paused, live.positioned = starts.is_paused, starts.positioned
-        live.creator = starts.creator
+        live.creator, live.former_dead_letters = starts.creator, starts.former_dead_letters
         self.keyring.renew_keys()
         record = live.config_record()
         if has_new:

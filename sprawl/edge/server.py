@@ -238,6 +238,7 @@ class EdgeServer:
             port.listener.abort()
         for timer in self._timers:
             timer.cancel()
+        self._delivery.writer.save_leases(tuple(self._delivery.table.loaded))
         for port in self._ports:
             await port.wait_closed()
 

@@ -67,7 +67,10 @@ Database = Literal["log", "index", "state"]
 FORMAT_QUEUES: Final = 6
 """The format of a log that has had a delayed message, a purge or a redrive."""
 
-FORMAT: Final = FORMAT_QUEUES
+FORMAT_EXTRA_HEADERS: Final = 7
+"""The format of a log that has had a dead letter above the header limits."""
+
+FORMAT: Final = FORMAT_EXTRA_HEADERS
 """The newest log format.
 
 Format 2 added the journal and format 3 added cleaned ranges.

@@ -63,7 +63,13 @@ from sprawl.log.sealer import Engine as SealerEngine
 from sprawl.log.snapshot.send import SnapshotSender
 from sprawl.log.starts import start_state
 from sprawl.log.stats import DiskStats
-from sprawl.log.store import FORMAT_IN_SLOTS, FORMAT_QUEUES, FORMAT_SHARDED, LogStore
+from sprawl.log.store import (
+    FORMAT_EXTRA_HEADERS,
+    FORMAT_IN_SLOTS,
+    FORMAT_QUEUES,
+    FORMAT_SHARDED,
+    LogStore,
+)
 from sprawl.log.sync_progress import SyncProgress
 from sprawl.log.times import time_state
 from sprawl.log.windows import Windows
@@ -104,6 +110,9 @@ class Engine(
 
     def needs_queue_format(self) -> bool:
         """Return True once the log has a delay, purge or redrive."""
+
+    def needs_header_format(self) -> bool:
+        """Return True once the log has a dead letter above the header limits."""
 
     def end_chunk(self) -> None:
         """Close the current memory chunk so that it can be evicted before it is full."""
@@ -429,13 +438,19 @@ class DiskTier:
         try:
             end_lsn = log_end(self.store, self.windows.all)
             states = start_state(self._start, end_lsn) | self._time_state()
-            if self._engine.needs_queue_format():
-                states |= self.store.raised_format(FORMAT_QUEUES)
+            if needed := self._needed_format():
+                states |= self.store.raised_format(needed)
             self.store.state_put(states)
         except SprawlError as error:
             _log.warning("failed to record the clean shutdown: %s", error)
             return False
         return True
+
+    def _needed_format(self) -> int:
+        """Return the lowest log format that describes the stored messages, or 0 for any."""
+        if self._engine.needs_header_format():
+            return FORMAT_EXTRA_HEADERS
+        return FORMAT_QUEUES if self._engine.needs_queue_format() else 0
 
     # --- Periodic and requested work ---
 
@@ -458,8 +473,8 @@ class DiskTier:
         if self._listener is None:
             return
         await self.maintenance.step()
-        if self._engine.needs_queue_format():
-            await self._raise_format(FORMAT_QUEUES)
+        if needed := self._needed_format():
+            await self._raise_format(needed)
         if self._make_room is None:
             return
         if self.maintenance.state != "ok":

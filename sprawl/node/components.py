@@ -259,6 +259,7 @@ def build_components(
             engine.add_lapse(start_ns, end_ns)
 
         clock.use_log(add_lapse, engine.lapses, engine.newest_ns)
+        clock.report_lead_to(engine.set_clock_lead)
         records = Records(engine, has_disk=False, now_ns=view.now_ns)
         delivery = Subscriptions(engine, {}, records, now_ns=view.now_ns)
         groups = Groups({}, records, engine, now_ns=view.now_ns)
@@ -337,6 +338,7 @@ def build_components(
     clock.use_log(
         disk.add_lapse, engine.lapses, engine.newest_ns, lambda: disk.copied_downtime_end_ns
     )
+    clock.report_lead_to(engine.set_clock_lead)
     cloud = None
     if store_check is not None:
         worker = store_check.take_worker(tasks)
@@ -355,7 +357,14 @@ def build_components(
     # In a replicated log, each slot's leader loads that slot's subscriptions.
     found = {} if disk.replica.is_replica else load_standalone(disk.subscriptions, records)
     served = range(0 if disk.replica.is_replica else limits.SLOTS_COUNT)
-    delivery = Subscriptions(engine, found, records, now_ns=view.now_ns, slots=served)
+    delivery = Subscriptions(
+        engine,
+        found,
+        records,
+        now_ns=view.now_ns,
+        slots=served,
+        is_graceful_restart=place.starts.was_clean,
+    )
     groups = Groups(found, records, engine, now_ns=view.now_ns)
     describe_records = partial(user_records, engine, delivery, groups)
     pushing = new_pushing(delivery)

@@ -11,6 +11,7 @@ from typing import Final, Protocol
 
 from sprawl.clock import SECOND_NS, Clock, go_duration, rfc3339
 from sprawl.edge.node_view import ClockState
+from sprawl.limits import DOWNTIME_S_MAX
 from sprawl.node.tasks import Tasks
 from sprawl.node.timekeeper import AdjustableClock, Timekeeper
 
@@ -45,6 +46,7 @@ class NodeClock:
         self._downtimes: Downtimes = lambda: ()
         self._newest_ns: Callable[[], int] = lambda: 0
         self._copied_end_ns: Callable[[], int] = lambda: 0
+        self._set_lead: Callable[[int], None] = lambda _: None
         # The end of the latest durable downtime interval.
         self._recorded_ns = 0
         self._is_reported = False
@@ -70,6 +72,20 @@ class NodeClock:
         self._newest_ns = newest_ns
         self._copied_end_ns = copied_end_ns
         self._recorded_ns = min(self._downtime_end(), self.now_ns())
+
+    def report_lead_to(self, set_lead: Callable[[int], None]) -> None:
+        """Pass ``lead_ns`` to ``set_lead``, now and whenever the clocks are compared."""
+        self._set_lead = set_lead
+        set_lead(self.lead_ns())
+
+    def lead_ns(self) -> int:
+        """Return how far node time is ahead of the wall clock, or 0 if that is negligible.
+
+        Node time stays ahead after a start with a wrong clock, because it cannot go back. A wall
+        clock that is behind by more than any outage is ignored.
+        """
+        lead_ns = self.now_ns() - self._clock.now_ns()
+        return lead_ns if SECOND_NS <= lead_ns <= DOWNTIME_S_MAX * SECOND_NS else 0
 
     def begin(self, newest_ns: int) -> int:
         """Initialize and return node time, given the log's latest timestamp (0 if none)."""
@@ -168,6 +184,7 @@ class NodeClock:
         self._recorded_ns = max(self._recorded_ns, to_ns)
 
     def _report(self) -> None:
+        self._set_lead(self.lead_ns())
         is_suspect = self._keeper.is_suspect
         if is_suspect == self._is_reported:
             return

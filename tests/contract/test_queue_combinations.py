@@ -3,13 +3,13 @@
 import subprocess
 import sys
 
-import httpx
 import pytest
 
 from sprawl.broker.dead_letter_path import HOPS_MAX
 from sprawl.client.sync import Client
 from sprawl.limits import REASON_LENGTH_MAX
-from tests.contract.tier_calls import WAIT_S, ask, post, publish_lines, put, read, until
+from tests.contract.queue_calls import Queue
+from tests.contract.tier_calls import WAIT_S, post, publish_lines, put, until
 from tests.faults.node import NodeProcess
 
 KEYS = list("abcdefgh")
@@ -26,38 +26,6 @@ with Client(url) as client, client.subscription(name) as jobs:
                     os.kill(os.getpid(), signal.SIGKILL)
                 raise ValueError("poison")
 """
-
-
-class Queue:
-    """A subscription, by default on a new topic with the same name."""
-
-    def __init__(self, node, name, **config):
-        self.node, self.name, self.path = node, name, f"/v1/subscriptions/{name}"
-        if "topics" not in config:
-            put(node, name)
-        body = {"topics": [name], "from": "earliest", **config}
-        httpx.put(node.url + self.path, json=body, timeout=WAIT_S).raise_for_status()
-
-    def publish(self, payload, keys="a", **fields):
-        publish_lines(
-            self.node, self.name, [{"key": k, "payload": payload, **fields} for k in keys]
-        )
-
-    def pull(self, **body):
-        return post(self.node, f"{self.path}:pull", body).raise_for_status().json()["messages"]
-
-    def respond(self, verb, messages, **body):
-        body["ack_ids"] = [message["ack_id"] for message in messages]
-        assert post(self.node, f"{self.path}:{verb}", body).json() == {
-            "results": ["ok"] * len(messages)
-        }
-
-    def stat(self, name):
-        return ask(self.node, self.path)[name]
-
-    def dead_letters(self):
-        until("dead letters are stored", lambda: not self.stat("dead"))
-        return read(self.node, self.stat("config")["dead_letter"]).json().get("messages", [])
 
 
 @pytest.fixture(scope="module")

@@ -72,25 +72,40 @@ class Span(Struct, array_like=True):
     end: int
 
 
-class Job(Struct):
-    """One pass over the messages that the dead-letter topic had when the job started."""
+class TopicScan(Struct):
+    """The offsets that a job scans in one dead-letter topic."""
 
-    id: str
-    spec: JobSpec
     topic: str
     topic_id: str
     spans: list[Span]
+
+
+class Job(TopicScan):
+    """One pass over the messages that the dead-letter topics had when the job started.
+
+    The inherited fields describe the current topic. ``former`` topics are scanned before it.
+    """
+
+    id: str
+    spec: JobSpec
     started_ns: int
+    former: list[TopicScan] = []
     state: State = "running"
     messages: int = 0
     finished_ns: int | None = None
     error: str | None = None
 
-    def next_span(self) -> Span | None:
+    @property
+    def scans(self) -> list[TopicScan]:
+        """All topics, in the order in which they are scanned."""
+        return [*self.former, self]
+
+    def next_span(self) -> tuple[TopicScan, Span] | None:
         """Return the partition to scan next, or None if the job has nothing left to do."""
         if self.messages == self.spec.limit:
             return None
-        return next((span for span in self.spans if span.next < span.end), None)
+        spans = ((scan, span) for scan in self.scans for span in scan.spans)
+        return next(((scan, span) for scan, span in spans if span.next < span.end), None)
 
 
 class Marks(Struct, array_like=True):

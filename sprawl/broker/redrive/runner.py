@@ -4,12 +4,21 @@ import asyncio
 import logging
 import math
 import secrets
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import Final
 
 from sprawl.broker.cluster_api import ClusterApi, PartitionPage, TopicOffsets
-from sprawl.broker.redrive.ledger import Job, JobSpec, Ledger, Marks, Selection, Span, State
+from sprawl.broker.redrive.ledger import (
+    Job,
+    JobSpec,
+    Ledger,
+    Marks,
+    Selection,
+    Span,
+    State,
+    TopicScan,
+)
 from sprawl.broker.redrive.letters import belongs_to, check_source, remove_handled
 from sprawl.broker.redrive.store import RedriveStore
 from sprawl.clock import SECOND_NS
@@ -51,8 +60,8 @@ class JobRunner:
         async with self._locked() as ledger:
             return ledger
 
-    async def start(self, spec: JobSpec, job_id: str | None) -> None:
-        """Durably start a job, unless the request repeats the latest one.
+    async def start(self, spec: JobSpec, job_id: str | None, topics: Sequence[str]) -> None:
+        """Durably start a job over dead-letter ``topics``, unless it repeats the latest one.
 
         Raises Conflict if a different job is running or has this id.
         """
@@ -66,7 +75,16 @@ class JobRunner:
                     f"{last.state} and has other parameters; {advice}",
                     code="subscription_conflict",
                 )
-            ledger.job = await self._plan(ledger, spec, job_id or secrets.token_hex(8))
+            *former, current = [await self._plan(ledger, topic) for topic in topics]
+            ledger.job = Job(
+                current.topic,
+                current.topic_id,
+                current.spans,
+                job_id or secrets.token_hex(8),
+                spec,
+                self._now_ns(),
+                former,
+            )
             self._finished.clear()
             self._started.set()
             await self._save(ledger)
@@ -101,9 +119,8 @@ class JobRunner:
                 self._ledger = await self._store.load()
             yield self._ledger
 
-    async def _plan(self, ledger: Ledger, spec: JobSpec, job_id: str) -> Job:
+    async def _plan(self, ledger: Ledger, topic: str) -> TopicScan:
         """Fix the offsets to scan, so that a message that fails again is left for the next job."""
-        topic = self._live.config.dead_letter
         try:
             found = await self._api.offsets(topic)
         except NotFound:
@@ -112,7 +129,7 @@ class JobRunner:
         for one in found.partitions:
             ledger.marks(found.topic_id, one.partition).add("purge", 0, one.low_offset)
             spans.append(Span(one.partition, one.low_offset, one.low_offset, one.high_offset))
-        return Job(job_id, spec, topic, found.topic_id, spans, self._now_ns())
+        return TopicScan(topic, found.topic_id, spans)
 
     async def _step(self, ledger: Ledger) -> float | None:
         """Do a bounded amount of work. Return the pause in seconds, or None if there is no more."""
@@ -120,11 +137,12 @@ class JobRunner:
             return None if await self._store.trim() else _RETRY_S
         job.error = None
         try:
-            if (span := job.next_span()) is not None:
-                return await self._scan(ledger, job, span)
+            if (found := job.next_span()) is not None:
+                return await self._scan(ledger, job, *found)
             if job.spec.action == "purge":
                 await self._save(ledger)
-                await remove_handled(self._api, self._live.name, ledger, job)
+                for scan in job.scans:
+                    await remove_handled(self._api, self._live.name, ledger, scan)
         except SprawlError as error:
             job.error = error.detail
             if error.retryable or error.code in _TEMPORARY or self._ledger is None:
@@ -132,14 +150,14 @@ class JobRunner:
         await self._finish(ledger, job, "failed" if job.error else "done")
         return 0
 
-    async def _scan(self, ledger: Ledger, job: Job, span: Span) -> float:
+    async def _scan(self, ledger: Ledger, job: Job, scan: TopicScan, span: Span) -> float:
         """Handle one page of the dead-letter topic, and return the pause that the rate needs."""
         began_ns, messages, position = self._now_ns(), job.messages, span.next
-        marks = ledger.marks(job.topic_id, span.partition)
+        marks = ledger.marks(scan.topic_id, span.partition)
         span.next = min(span.end, marks.handled.next_missing(span.next))
-        page = await self._api.read(job.topic, span.partition, span.next)
-        if page.topic_id != job.topic_id:
-            raise Conflict(f"dead-letter topic {job.topic} was deleted and recreated")
+        page = await self._api.read(scan.topic, span.partition, span.next)
+        if page.topic_id != scan.topic_id:
+            raise Conflict(f"dead-letter topic {scan.topic} was deleted and recreated")
         try:
             self._handle(job, span, marks, page)
         finally:

@@ -4,7 +4,6 @@ Each copy names its dead letter, so the copies are also the ledger's write-ahead
 last checkpoint and replaying the later copies therefore never repeats or skips a dead letter.
 """
 
-import secrets
 from collections.abc import AsyncIterator
 from typing import Final
 
@@ -71,17 +70,15 @@ class RedriveStore:
         self._engine.topic_put(self._topics.checkpoints, _CHECKPOINTS_CONFIG)
         ledger.copies_end = self._offsets(self._topics.copies).stop
         value = msgspec.msgpack.encode(ledger)
-        record = Record(self._topics.checkpoints, None, value, [], None, secrets.token_hex(16))
-        self._append(record, "the job's progress")
+        self._append(Record(self._topics.checkpoints, None, value, []), "the job's progress")
         await self.sync()
 
     def copy(self, letter: Message) -> None:
         """Append a copy of a dead letter for delivery. Raises SprawlError if it is rejected."""
         self._check_owner()
-        headers, name = copy_headers(letter), f"redrive/{letter.id}"
-        topic, kind = self._topics.copies, letter.content_type
+        topic, headers = self._topics.copies, copy_headers(letter)
         value = None if letter.is_tombstone else letter.data
-        record = Record(topic, letter.key, value, headers, kind, name)
+        record = Record(topic, letter.key, value, headers, letter.content_type)
         self._append(record, f"a copy of dead letter {letter.id}")
 
     async def sync(self) -> None:
@@ -99,12 +96,8 @@ class RedriveStore:
         return True
 
     def _append(self, record: Record, what: str) -> None:
-        result, _ = self._engine.publish_record(
-            *record[:4],
-            content_type=record.content_type,
-            idempotency_key=record.idempotency_key,
-            now_ns=self._delivery.now_ns(),
-        )
+        now_ns = self._delivery.now_ns()
+        result, _ = self._engine.publish_record(record.topic, record.encode(now_ns), now_ns)
         receipt = orjson.loads(result)
         if "code" in receipt:
             raise error_for(receipt["code"], f"cannot store {what}: {receipt['detail']}")

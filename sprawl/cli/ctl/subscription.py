@@ -118,7 +118,7 @@ def edit(
     """Change the given options of a subscription and keep the others.
 
     TOPICS, --retry and --header each replace the whole list. The subscription keeps its position,
-    and messages in flight are redelivered.
+    and messages in flight keep their leases.
     """
     changes = given_options(given)
     if not (changes or no_filter or no_push):

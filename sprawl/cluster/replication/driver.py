@@ -42,6 +42,7 @@ from sprawl.limits import (
 )
 from sprawl.model import short_id
 
+_FEATURE_EXTRA_HEADERS: Final = 9
 _log: Final = logging.getLogger("sprawl.cluster")
 # Requests on the ack channel, each followed by the sender's bucket binding. The response is empty
 # on success, or else the reason for the rejection.
@@ -344,6 +345,9 @@ class Replication:
         self._held.replicas.takes_quorum = state.feature_level >= FEATURE_QUORUM
         self._held.replicas.has_members_without_delays = any(
             member.feature_level < FEATURE_DELAYS for member in state.members.values()
+        )
+        self._held.replicas.has_members_without_extra_headers = any(
+            member.feature_level < _FEATURE_EXTRA_HEADERS for member in state.members.values()
         )
         if state.table is not None:
             is_new = before is None or state.table.table_epoch != before.table_epoch

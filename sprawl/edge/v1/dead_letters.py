@@ -6,7 +6,7 @@ import msgspec
 from starlette.responses import Response
 
 from sprawl.broker.redrive.ledger import Action, JobSpec, Selection
-from sprawl.broker.redrive.letters import read_letters
+from sprawl.broker.redrive.letters import read_letters, topics_from
 from sprawl.broker.subscription_admin import flush_dead_letters
 from sprawl.delivery.live import LiveSubscription
 from sprawl.edge.call import Call
@@ -28,7 +28,8 @@ async def page(call: Call) -> Response:
     live = _subscription(call)
     limit = integer(call.query, "limit", _PAGE_DEFAULT, 1, READ_LIMIT_MAX)
     start = call.query.get("from", "earliest")
-    found = await read_letters(call.context.api, live, {"from": start, "limit": limit})
+    topics = topics_from(call.engine, _readable_topics(call, live), start)
+    found = await read_letters(call.context.api, live.name, topics, start, limit)
     ledger = await call.context.redrives.ledger(live)
     letters = [one for one in found["messages"] if ledger.action_on(one["id"]) is None]
     return json_response({"topic": live.config.dead_letter, **found, "messages": letters})
@@ -58,13 +59,14 @@ async def status(call: Call) -> Response:
     job = (await call.context.redrives.ledger(live)).job
     if job is None:
         raise NotFound(f"subscription {live.name} has had no redrive or purge")
+    spans = [span for scan in job.scans for span in scan.spans]
     return json_response(
         {
             "id": job.id,
             "state": job.state,
             "messages": job.messages,
-            "scanned": sum(span.next - span.start for span in job.spans),
-            "total": sum(span.end - span.start for span in job.spans),
+            "scanned": sum(span.next - span.start for span in spans),
+            "total": sum(span.end - span.start for span in spans),
             **msgspec.to_builtins(job.spec, order="deterministic"),
             "started": rfc3339(job.started_ns),
             "finished": rfc3339_or_none(job.finished_ns),
@@ -79,8 +81,9 @@ async def _start(call: Call, action: Action) -> Response:
     spec = JobSpec(action, selection, request.limit or None, request.rate or None)
     call.view.cluster.require_upgraded(f"a {action}")
     await flush_dead_letters(call.context.delivery, _subscription(call).name)
-    runner = call.context.redrives.runner(_subscription(call))
-    await runner.start(spec, request.id or None)
+    live = _subscription(call)
+    runner = call.context.redrives.runner(live)
+    await runner.start(spec, request.id or None, _readable_topics(call, live))
     try:
         await runner.wait(_JOB_WAIT_S)
         return await status(call)
@@ -88,6 +91,11 @@ async def _start(call: Call, action: Action) -> Response:
         # That error would wrongly tell the client that nothing changed.
         detail = f"the {action} has started, but its progress is unknown: {error.detail}"
         raise Timeout(detail, code="leader_lost") from error
+
+
+def _readable_topics(call: Call, live: LiveSubscription) -> list[str]:
+    """Return the subscription's dead-letter topics, without earlier ones hidden from the caller."""
+    return [topic for topic in live.dead_letter_topics if rights.may_read(call.principal, topic)]
 
 
 def _subscription(call: Call) -> LiveSubscription:

@@ -268,6 +268,7 @@ async def test_reconfiguration_loses_no_messages() -> None:
         "work", replaces=True, headers=(("y", "1"),), topics=("jobs", "more"), start="latest"
     )
     harness.publish("more", _of_a("after", headers={"y": "1"}))
+    harness.now_ns += 31 * SECOND_NS
     assert await harness.texts("work") == ["a2", "after"]
 
 
@@ -296,7 +297,7 @@ async def test_ttl_expiry_during_a_restart_unblocks_the_key() -> None:
     harness.put("work")
     harness.publish("jobs", _of_a("a1", ttl_s=10), _of_a("a2"))
     assert await harness.texts("work") == ["a1"]
-    harness.now_ns += 11 * SECOND_NS
+    harness.now_ns += 31 * SECOND_NS
     # Replacing the configuration restores progress just as a restart does.
     harness.put("work", replaces=True, lease_s=1)
     assert await harness.texts("work") == ["a2"]

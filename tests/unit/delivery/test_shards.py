@@ -213,13 +213,17 @@ async def test_partition_in_the_owner_slot_resumes_from_progress(
     assert texts(await log.pull()) == ["2"]
 
 
-async def test_reconfiguration_keeps_acks_and_redelivers_in_flight(
+async def test_reconfiguration_keeps_acks_and_leases(
     log: ShardedLog,
 ) -> None:
     await filled(log, "a1", "a2", "b1", "b2")
-    await log.ack(*(await log.pull())[::2])
+    a1, a2, b1, _ = await log.pull()
+    await log.ack(a1, b1)
     await log.subscribe("jobs.*", max_attempts=5)
-    assert texts(await log.pull()) == ["a2", "b2"]
+    assert not await log.pull()
+    await log.ack(a2)
+    await log.settle(31)
+    assert texts(await log.pull()) == ["b2"]
 
 
 @pytest.mark.parametrize("has_moved", [False, True])

@@ -149,7 +149,7 @@ async def test_dead_records_of_a_deleted_topic_do_not_block() -> None:
     # It must not block, because dead letters of all subscriptions are stored sequentially.
     with pytest.raises(StopIteration):
         storing.send(None)
-    assert not live.native.dead(9)
+    assert live.native.dead(9) == dead, "an undelete can still make it readable"
 
 
 async def test_progress_for_a_missing_topic_is_discarded() -> None:

@@ -1,11 +1,12 @@
 //! Encodes records into a batch: bytes are appended to one buffer, the header is written at the
 //! end.
+use super::header_limits::{headers_fit, HeaderBudget};
 use super::reserved::{
     check_idempotency_key, check_ttl, content_type_code, content_type_fault, content_type_text, is_reserved,
     CONTENT_TYPE, IDEMPOTENCY_KEY, TTL,
 };
 use super::varint::{varint_len, Small};
-use super::verify::{check_header_name, check_header_sizes};
+use super::verify::check_header_name;
 use super::{BatchError, Codec, Header, RecordRef, HEADER_LEN};
 use crate::limits::{
     BATCH_BYTES_MAX, BATCH_RECORDS_MAX, INFLATED_RATIO_MAX, KEY_BYTES_MAX, PAYLOAD_BYTES_MAX,
@@ -193,7 +194,7 @@ impl Builder {
     fn sizes<'h>(
         &self,
         record: &Record<'_>,
-        headers: impl Iterator<Item = (&'h [u8], Option<&'h [u8]>)>,
+        mut headers: impl Iterator<Item = (&'h [u8], Option<&'h [u8]>)> + Clone,
     ) -> Result<Sizes, BatchError> {
         let at = self.encoded_len();
         let (key_len, value_len) = (record.key.map_or(0, <[u8]>::len), record.value.map_or(0, <[u8]>::len));
@@ -219,15 +220,18 @@ impl Builder {
             return Err(BatchError::invalid(at, reason));
         };
         let (mut headers_count, mut headers_len, mut headers_bytes) = (0, 0, 0);
-        for (name, value) in headers {
+        for (name, value) in headers.clone() {
             headers_count += 1;
             headers_bytes += name.len() + value.map_or(0, <[u8]>::len);
             check_header_name(name, value, at)?;
             if is_reserved(name) {
                 return Err(BatchError::invalid(at, format!("header name 0x{:02x} is reserved", name[0])));
             }
-            check_header_sizes(headers_count, headers_bytes, at)?;
             headers_len += prefixed_len(name.len()) + value.map_or(1, |value| prefixed_len(value.len()));
+        }
+        if !headers_fit(headers_count, headers_bytes) {
+            let mut budget = HeaderBudget::default();
+            headers.try_for_each(|(name, value)| budget.add(name, value, at))?;
         }
         if record.ttl_s.is_some() || record.idempotency_key.is_some() || record.content_type.is_some() {
             let (count, bytes) = reserved_len(record).map_err(|reason| BatchError::invalid(at, reason))?;

@@ -11,6 +11,7 @@ mod build;
 mod codec;
 mod error;
 mod header;
+mod header_limits;
 mod keyed;
 mod record;
 mod reserved;
@@ -22,6 +23,7 @@ pub use build::{Builder, Producer, Record};
 pub use codec::Codec;
 pub use error::BatchError;
 pub use header::{stamp, Header, HEADER_LEN};
+pub use header_limits::{headers_fit, is_broker_header, BROKER_HEADERS_BYTES_MAX};
 pub use keyed::{content_hash, key_hash, keyed, keyed_with, Keyed};
 pub use record::{least_ttl_s, records, Headers, RecordRef, Records};
 pub use reserved::{

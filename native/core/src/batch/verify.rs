@@ -1,12 +1,11 @@
 //! Validates a producer's batch in one pass, without per-record allocation.
+use super::header_limits::{headers_fit, HeaderBudget};
 use super::record::{parts, walk_headers, Parts};
 use super::reserved::Reserved;
 use super::varint::Reader;
 use super::{BatchError, Codec, Header, HEADER_LEN};
 use crate::delay::{self, is_delay_header};
-use crate::limits::{
-    BATCH_RECORDS_MAX, KEY_BYTES_MAX, PAYLOAD_BYTES_MAX, RECORD_HEADERS_BYTES_MAX, RECORD_HEADERS_COUNT_MAX,
-};
+use crate::limits::{BATCH_RECORDS_MAX, KEY_BYTES_MAX, PAYLOAD_BYTES_MAX};
 use crate::problem::Code;
 
 const CODEC_MASK: i16 = 0x07;
@@ -16,6 +15,7 @@ const CONTROL: i16 = 0x20;
 
 /// Summary of a batch that passed validation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(clippy::struct_excessive_bools, reason = "independent properties of the records")]
 pub struct Verified {
     /// Bytes consumed: the whole batch.
     pub length: usize,
@@ -30,6 +30,8 @@ pub struct Verified {
     pub has_keys: bool,
     /// Whether a record has a delay header.
     pub has_delays: bool,
+    /// Whether a record is within the header limits only without the headers that the broker adds.
+    pub has_extra_headers: bool,
     /// Bytes of the largest payload.
     pub value_bytes_max: usize,
     /// Whether the records are compressed.
@@ -84,6 +86,7 @@ pub fn verify_records(header: Header, batch: &[u8], scratch: &mut Vec<u8>) -> Re
         ttl_count: ttl.count,
         has_keys: ttl.has_keys,
         has_delays: ttl.has_delays,
+        has_extra_headers: ttl.has_extra_headers,
         value_bytes_max: ttl.value_bytes_max,
         is_compressed: codec != Codec::None,
     })
@@ -139,6 +142,7 @@ struct Ttl {
     value_bytes_max: usize,
     has_keys: bool,
     has_delays: bool,
+    has_extra_headers: bool,
 }
 
 fn walk(header: &Header, records: &[u8]) -> Result<Ttl, BatchError> {
@@ -173,7 +177,7 @@ fn walk(header: &Header, records: &[u8]) -> Result<Ttl, BatchError> {
         }
         ttl.value_bytes_max = ttl.value_bytes_max.max(value);
         if parts.headers_count > 0 {
-            let reserved = check_headers(&parts, &mut ttl.has_delays)?;
+            let reserved = check_headers(&parts, &mut ttl)?;
             if let Some(own_s @ 1..) = reserved.ttl_s {
                 ttl.min_s = ttl.min_s.min(own_s);
                 ttl.count += 1;
@@ -188,15 +192,19 @@ fn walk(header: &Header, records: &[u8]) -> Result<Ttl, BatchError> {
     Ok(ttl)
 }
 
-fn check_headers<'a>(parts: &Parts<'a>, has_delays: &mut bool) -> Result<Reserved<'a>, BatchError> {
+fn check_headers<'a>(parts: &Parts<'a>, found: &mut Ttl) -> Result<Reserved<'a>, BatchError> {
     let (mut count, mut bytes) = (0, 0);
     let reserved = walk_headers(parts, |name, value, at| {
         count += 1;
         bytes += name.len() + value.map_or(0, <[u8]>::len);
-        *has_delays |= is_delay_header(name);
-        check_header_name(name, value, at)?;
-        check_header_sizes(count, bytes, at)
+        found.has_delays |= is_delay_header(name);
+        check_header_name(name, value, at)
     })?;
+    if !headers_fit(count, bytes) {
+        let mut budget = HeaderBudget::default();
+        walk_headers(parts, |name, value, at| budget.add(name, value, at))?;
+        found.has_extra_headers = true;
+    }
     Ok(reserved)
 }
 
@@ -208,27 +216,4 @@ pub(super) fn check_header_name(name: &[u8], value: Option<&[u8]>, at: usize) ->
     std::str::from_utf8(name)
         .map(|_| ())
         .map_err(|error| BatchError::invalid(at, format!("header name is not UTF-8 ({error})")))
-}
-
-/// Checks the count and total size of a record's user headers against the limits.
-pub(super) fn check_header_sizes(count: usize, bytes: usize, at: usize) -> Result<(), BatchError> {
-    if count > RECORD_HEADERS_COUNT_MAX {
-        return Err(BatchError::above(
-            at,
-            "header count",
-            count,
-            "record_headers_count_max",
-            RECORD_HEADERS_COUNT_MAX,
-        ));
-    }
-    if bytes > RECORD_HEADERS_BYTES_MAX {
-        return Err(BatchError::above(
-            at,
-            "header bytes",
-            bytes,
-            "record_headers_bytes_max",
-            RECORD_HEADERS_BYTES_MAX,
-        ));
-    }
-    Ok(())
 }

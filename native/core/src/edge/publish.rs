@@ -387,12 +387,20 @@ impl Edge {
         self.write_outcome(receipt, requested.level, out);
     }
 
-    /// Publishes an internal record, such as a dead letter, and appends its receipt or error as
-    /// JSON.
-    pub fn publish_record(&mut self, topic: &str, record: &NewRecord<'_>, now_ns: i64, out: &mut Vec<u8>) {
-        let options = Options::default();
+    /// Publishes a batch with one internal record, such as a dead letter, to the partition of its
+    /// key or idempotency key. Appends the receipt or error as JSON.
+    pub fn publish_record(&mut self, topic: &str, bytes: &[u8], now_ns: i64, out: &mut Vec<u8>) {
         let receipt = self.publish_into(topic, None, now_ns, |edge, index| {
-            edge.log.publish(index, record, &options, now_ns)
+            let incomplete = || Problem::new(Code::InvalidBatch, "the batch is incomplete");
+            let verified = batch::verify(bytes)?.ok_or_else(incomplete)?;
+            let mut scratch = Vec::new();
+            let first = batch::records(bytes, &mut scratch)?.next().ok_or_else(incomplete)??;
+            let keys =
+                NewRecord { key: first.key, idempotency_key: first.idempotency_key, ..NewRecord::default() };
+            let part = edge.log.bound_part(index, &keys, &Options::default())?;
+            let partition = part.map(|part| edge.log.part(part).number.into());
+            let options = Options { partition, ..Options::default() };
+            Ok(edge.log.publish_batch(index, bytes, &verified, &options, now_ns)?.first)
         });
         self.write_outcome(receipt, None, out);
     }

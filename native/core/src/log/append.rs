@@ -294,10 +294,14 @@ impl Log {
         if verified.has_delays {
             self.check_batch_delays(topic, bytes, now_ns)?;
         }
+        if verified.has_extra_headers {
+            self.admit_extra_headers()?;
+        }
         self.keys.reserve_many(keys.len(), now_ns)?;
         let receipt = receipt(0, 0, false);
         let total = ENVELOPE_LEN + bytes.len();
-        self.admit(topic, handle, total, verified.value_bytes_max as u64, options.expect)?;
+        let size = self.admitted_size(bytes, total);
+        self.admit(topic, handle, size, verified.value_bytes_max as u64, options.expect)?;
         self.seal_part(handle);
         if self.is_pinned(topic) {
             self.pinned_bytes += total as u64;

@@ -1,4 +1,4 @@
-//! Rejects delayed messages that no subscription could receive on time.
+//! Due times of delayed messages, and rejection of those that no subscription could receive on time.
 
 use super::{seconds, Log, NewRecord};
 use crate::batch;
@@ -7,6 +7,28 @@ use crate::limits::DELAY_S_MAX;
 use crate::problem::{Code, Problem};
 
 impl Log {
+    /// Like [`delay::due_ns`], but later by as much as node time has run ahead of the wall clock.
+    ///
+    /// The result changes with [`Log::clock_lead_ns`], so it must not order a persisted schedule.
+    pub fn due_ns<'a>(
+        &self,
+        mut headers: impl Iterator<Item = (&'a [u8], &'a [u8])>,
+        append_ns: i64,
+    ) -> Option<i64> {
+        let (_, value) = headers.find(|(name, _)| is_delay_header(name))?;
+        self.parse_due(value, append_ns).filter(|due_ns| *due_ns > append_ns)
+    }
+
+    fn parse_due(&self, value: &[u8], append_ns: i64) -> Option<i64> {
+        let due_ns = delay::parse(value, append_ns)?;
+        let mut lead_ns = self.clock_lead_ns;
+        if lead_ns != 0 && !value.starts_with(AT_PREFIX.as_bytes()) {
+            // Only a jump after the publish shortens a relative delay. Jumps are recorded as downtime.
+            lead_ns = lead_ns.min(self.lapses.kept_until(append_ns, due_ns) - due_ns);
+        }
+        Some(due_ns.saturating_add(lead_ns))
+    }
+
     /// Validates the delay of a record, if it has one.
     ///
     /// # Errors
@@ -52,7 +74,7 @@ impl Log {
         if delays.next().is_some() {
             return Err(Problem::new(code, "a message can have one delay or one delivery time, not several"));
         }
-        let due_ns = delay::parse(value, now_ns).ok_or_else(|| Problem::new(code, malformed(value)))?;
+        let due_ns = self.parse_due(value, now_ns).ok_or_else(|| Problem::new(code, malformed(value)))?;
         let delay_ns = due_ns.saturating_sub(now_ns);
         // Older nodes reject the header even if its time has passed.
         if self.has_members_without_delays {

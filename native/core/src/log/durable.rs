@@ -168,6 +168,8 @@ pub(super) struct Disk {
     pub(super) skipped_from: Box<[u64]>,
     /// See [`Log::needs_queue_format`].
     needs_queue_format: AtomicBool,
+    /// See [`Log::needs_header_format`].
+    needs_header_format: AtomicBool,
     /// Partitions whose persisted start offset is beyond their indexed data: (indexed end, start
     /// offset).
     pub(super) start_beyond_index: HashMap<u32, (u64, u64)>,
@@ -202,6 +204,7 @@ impl Disk {
             restored_ends: Box::default(),
             skipped_from: Box::default(),
             needs_queue_format: AtomicBool::new(false),
+            needs_header_format: AtomicBool::new(false),
             start_beyond_index: HashMap::new(),
             early_lows: Vec::new(),
             lost_lsns: (0, 0),
@@ -301,6 +304,19 @@ impl Log {
     pub(super) fn require_queue_format(&self) {
         if let Some(disk) = &self.disk {
             disk.needs_queue_format.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns `true` once the log has a dead letter above the header limits, which older versions
+    /// cannot read.
+    #[must_use]
+    pub fn needs_header_format(&self) -> bool {
+        self.disk.as_ref().is_some_and(|disk| disk.needs_header_format.load(Ordering::Relaxed))
+    }
+
+    pub(super) fn require_header_format(&self) {
+        if let Some(disk) = &self.disk {
+            disk.needs_header_format.store(true, Ordering::Relaxed);
         }
     }
 

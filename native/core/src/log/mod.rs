@@ -6,6 +6,7 @@
 //! memory limit the oldest bytes are evicted first; a topic with `discard=new` rejects publishes
 //! instead. See `docs/design/storage.md`.
 
+mod broker_headers;
 pub mod cleanup;
 mod cold;
 mod compacted;
@@ -182,6 +183,10 @@ pub struct Log {
     pub misses_quorum: bool,
     /// Whether a member of the cluster runs a version that ignores delays.
     pub has_members_without_delays: bool,
+    /// Whether a member of the cluster counts the broker's headers towards the header limits.
+    pub has_members_without_extra_headers: bool,
+    /// How far node time is ahead of the wall clock, or 0. See [`Log::due_ns`].
+    pub clock_lead_ns: i64,
     /// Whether the log is written without fsync. It then survives a process crash but not a machine
     /// failure.
     pub is_volatile: bool,
@@ -259,6 +264,8 @@ impl Log {
             metadata: replica::Metadata::default(),
             takes_quorum: false,
             has_members_without_delays: false,
+            has_members_without_extra_headers: false,
+            clock_lead_ns: 0,
             is_volatile: false,
             misses_quorum: false,
             changed_topic: None,

@@ -55,8 +55,8 @@ pub struct Found {
     pub is_tombstone: bool,
     /// Key.
     pub key: Option<Vec<u8>>,
-    /// Headers in order.
-    pub headers: Vec<(Vec<u8>, Vec<u8>)>,
+    /// Headers in order. `None` is a null value.
+    pub headers: Vec<(Vec<u8>, Option<Vec<u8>>)>,
     /// Media type.
     pub content_type: Option<String>,
     /// The producer's time, ms since the Unix epoch.
@@ -95,7 +95,7 @@ impl Log {
             value: record.value.unwrap_or_default().to_vec(),
             is_tombstone: record.value.is_none(),
             key: record.key.map(<[u8]>::to_vec),
-            headers: record.headers.map(|(n, v)| (n.to_vec(), v.to_vec())).collect(),
+            headers: record.headers.nullable().map(|(n, v)| (n.to_vec(), v.map(<[u8]>::to_vec))).collect(),
             content_type: record.content_type.map(str::to_owned),
             timestamp_ms: record.timestamp_ms,
             ttl_s,

@@ -9,6 +9,7 @@ import pytest
 import websockets
 
 from sprawl._native import SlotTable, encode_batch, partition_of_key
+from sprawl.broker.publish import Record
 from sprawl.broker.publish_remote import publish_remote
 from sprawl.edge.loopback import NO_CLIENT, loopback_connector
 from sprawl.limits import SLOTS_COUNT
@@ -148,17 +149,11 @@ async def test_messages_for_a_lost_leader_have_an_unknown_outcome(pair: Pair) ->
 @pytest.mark.parametrize("topic", [TOPIC, topic_of(B)])
 async def test_internal_publishes_reach_remote_leaders(pair: Pair, topic: str) -> None:
     connect = loopback_connector(pair.a.listener, A)
+    key = next(keys(B)).encode()
+    record = Record(topic, key, b"\xff", [(b"name", b"\xfe")], "text/plain", "letter")
     for duplicate in (None, True):
-        receipt = await publish_remote(
-            pair.a.engine,
-            connect(NO_CLIENT),
-            topic,
-            next(keys(B)).encode(),
-            b"\xff",
-            [(b"name", b"\xfe")],
-            content_type="text/plain",
-            idempotency_key="letter",
-            now_ns=pair.a.view.now_ns(),
-        )
+        batch = record.encode(pair.a.view.now_ns())
+        connection = connect(NO_CLIENT)
+        receipt = await publish_remote(pair.a.engine, connection, topic, batch, key, "letter")
         assert receipt.get("duplicate") == duplicate
     assert (pair.a.records(), pair.b.records()) == (0, 1)

@@ -1,6 +1,8 @@
 //! Starts and ends delivery attempts: leases, acks, nacks, timeouts and dead records.
 
-use super::{Attempts, Cause, Open, Policy, Progress, Saved, Stale, Status, Timeout, RESTORED_CONSUMER};
+use super::{
+    Attempts, Cause, Open, Policy, Progress, Saved, Stale, Status, Timeout, RESTORED_CONSUMER, SEEKS_MAX,
+};
 use crate::limits::SUBSCRIPTION_IN_FLIGHT_MAX;
 
 impl Progress {
@@ -260,6 +262,41 @@ impl Progress {
             }
         });
         dead.take(self.dead_count).chain(ahead)
+    }
+
+    /// Returns `true` if a record is waiting to be dead-lettered.
+    pub(crate) fn is_dead(&self, offset: u64) -> bool {
+        matches!(self.resumed.listed.get(&offset), Some(Saved::Dead(..)))
+            || self.open.get(&offset).is_some_and(|open| matches!(open.status, Status::Dead(_)))
+    }
+
+    /// Marks the restored records that have no attempts left as dead. Their dead letters must not
+    /// wait for a pull, because the idempotency key of one that is already stored would expire.
+    pub(crate) fn mark_exhausted(&mut self, policy: &Policy) {
+        for (offset, known) in self.resumed.listed.range_mut(self.next..) {
+            if let Saved::Open { attempts, is_in_flight: false, .. } = *known {
+                if attempts.are_used_up(policy) {
+                    *known = Saved::Dead(attempts, Cause::Attempts);
+                    self.resumed.dead.insert(*offset);
+                }
+            }
+        }
+    }
+
+    /// Makes the restored leases that have not been replayed last until `until_ns` at least.
+    /// Returns `true` if any was extended.
+    pub(crate) fn prolong_leases(&mut self, until_ns: i64) -> bool {
+        let short: Vec<_> = self.leases_ahead().filter(|(_, end_ns)| *end_ns < until_ns).collect();
+        for &(offset, _) in &short {
+            self.set_status(offset, Status::InFlight { until_ns, consumer: RESTORED_CONSUMER });
+            self.resumed.leased_until_ns = self.resumed.leased_until_ns.max(until_ns);
+        }
+        !short.is_empty()
+    }
+
+    /// Sets the seek count of a partition that has delivered nothing yet.
+    pub(crate) fn set_seeks(&mut self, seeks: u32) {
+        self.seeks = seeks & SEEKS_MAX;
     }
 
     /// Settles a dead record. Returns `false` and does nothing if it is no longer dead.

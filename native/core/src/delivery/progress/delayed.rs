@@ -26,11 +26,23 @@ impl Progress {
         let offer = self.open_delayed(policy, offset, due_ns, now_ns);
         if offer == Offer::Ready && due_ns > now_ns {
             // This also happens if the previous leader's clock was ahead.
-            self.ready.remove(&offset);
-            self.set_status(offset, Status::Waiting { until_ns: due_ns });
+            self.postpone(offset, due_ns);
             return Offer::Blocked;
         }
         offer
+    }
+
+    /// Makes a ready record wait until `until_ns`, without using an attempt.
+    pub(crate) fn postpone(&mut self, offset: u64, until_ns: i64) {
+        self.ready.remove(&offset);
+        self.set_status(offset, Status::Waiting { until_ns });
+    }
+
+    /// Counts the open records that wait for their first delivery. This visits every open record.
+    pub(crate) fn postponed_count(&self) -> u64 {
+        let is_postponed =
+            |open: &&Open| open.attempts.delivered == 0 && matches!(open.status, Status::Waiting { .. });
+        self.open.values().filter(is_postponed).count() as u64
     }
 
     fn open_delayed(&mut self, policy: &Policy, offset: u64, due_ns: i64, now_ns: i64) -> Offer {

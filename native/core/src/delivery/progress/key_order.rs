@@ -111,6 +111,10 @@ impl Progress {
         else {
             return;
         };
+        if self.open.contains_key(&offset) {
+            // The first scan found it delayed, and so exempt from key order.
+            return;
+        }
         rest.from = offset;
         let newest = self.newest.get(&key);
         if newest.is_some_and(|newest| newest.held_count >= policy.held_max / HELD_SHARE / 2) {

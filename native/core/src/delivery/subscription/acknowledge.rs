@@ -2,9 +2,10 @@
 
 use super::source::Unwritten;
 use super::types::{AckAction, AckError, Dead, MS_NS};
-use super::Subscription;
+use super::{Place, Subscription};
 use crate::delivery::ack_id::{AckId, AckKeys, InvalidAckId};
 use crate::delivery::progress::{Progress, Stale, Totals, SEEKS_MAX};
+use crate::log::Log;
 
 fn has_unblocked(progress: &Progress) -> bool {
     progress.first_ready(0).is_some() || progress.rescan_from().is_some()
@@ -161,12 +162,38 @@ impl Subscription {
         found
     }
 
-    /// Settles a dead record that has been dead-lettered or is unreadable. Does nothing if a seek
-    /// has made the record deliverable again.
+    /// Returns the seek count of a record's partition if the record is waiting to be dead-lettered.
+    /// A record dies at most once for each seek count.
+    #[must_use]
+    pub fn dead_generation(&self, place: Place, offset: u64) -> Option<u64> {
+        let progress = &self.sources[*self.by_place.get(&place)? as usize].progress;
+        progress.is_dead(offset).then(|| progress.seeks())
+    }
+
+    /// Settles a dead record whose dead letter is stored. Does nothing if a seek has made the record
+    /// deliverable again.
     pub fn settle_dead(&mut self, topic_id: u64, partition: u16, offset: u64) {
-        let Some(&at) = self.by_place.get(&(topic_id, partition)) else { return };
+        self.settle_dead_as((topic_id, partition), offset, Totals { dead: 1, ..Totals::default() });
+    }
+
+    /// Settles a dead record that is no longer readable. It counts as lost unless it was purged.
+    pub fn lose_dead(&mut self, log: &Log, place: Place, offset: u64) {
+        let Some(&at) = self.by_place.get(&place) else { return };
+        let source = &self.sources[at as usize];
+        let is_purged =
+            !log.is_deleted(source.topic, source.topic_id) && log.purged_until(source.part, offset).is_some();
+        self.settle_dead_as(place, offset, Totals { lost: (!is_purged).into(), ..Totals::default() });
+    }
+
+    /// Settles a dead record that is not forwarded because of a dead-letter loop, as dropped.
+    pub fn drop_dead(&mut self, place: Place, offset: u64) {
+        self.settle_dead_as(place, offset, Totals { dropped: 1, ..Totals::default() });
+    }
+
+    fn settle_dead_as(&mut self, place: Place, offset: u64, totals: Totals) {
+        let Some(&at) = self.by_place.get(&place) else { return };
         if self.sources[at as usize].progress.settle_dead(offset) {
-            self.tally(at, Totals { dead: 1, ..Totals::default() });
+            self.tally(at, totals);
             self.changed(at, Unwritten::Settled);
         }
     }

@@ -1,10 +1,10 @@
 //! Looks up the delivery state of messages without changing it.
 
 use super::{Place, Subscription};
+use crate::batch;
 use crate::delivery::progress::RecordState;
 use crate::limits::{PARTITIONS_MAX, READ_SCAN_BYTES_MAX};
 use crate::log::Log;
-use crate::{batch, delay};
 use xxhash_rust::xxh3::xxh3_64;
 
 impl Subscription {
@@ -22,7 +22,7 @@ impl Subscription {
                     return count;
                 }
                 for record in batch::records(batch.bytes, &mut scratch).into_iter().flatten().flatten() {
-                    let is_delayed = delay::due_ns(record.headers, batch.envelope.append_ns) > Some(now_ns);
+                    let is_delayed = log.due_ns(record.headers, batch.envelope.append_ns) > Some(now_ns);
                     count +=
                         u64::from(is_delayed && record.offset as u64 >= from && self.filter.takes(&record));
                 }

@@ -26,7 +26,8 @@ impl Subscription {
         // Progress can be past the log end: one restart may skip offsets that the next restart or
         // another node does not. Only the leader clamps it, because a follower may be lagging.
         let is_known = log.check_leads(part.slot).is_ok();
-        let progress = if is_known { progress.up_to(part.end) } else { progress };
+        let mut progress = if is_known { progress.up_to(part.end) } else { progress };
+        progress.mark_exhausted(&self.policy);
         self.before += progress.totals;
         let source = &mut self.sources[at as usize];
         source.has_leases = progress.inherited_counts().1 > 0;
@@ -94,6 +95,30 @@ impl Subscription {
             source.unwritten = Unwritten::Settled;
             self.settled.push(at);
         }
+    }
+
+    /// Marks the progress of the partitions that have leases for rewriting.
+    pub fn mark_leased_dirty(&mut self) {
+        for at in 0..self.sources.len() as u32 {
+            if self.sources[at as usize].progress.leased_until_ns() != 0 {
+                self.schedule(at, Unwritten::Delivered);
+            }
+        }
+    }
+
+    /// Makes the leases that were just restored last until `until_ns` at least.
+    pub fn prolong_leases(&mut self, until_ns: i64) {
+        for at in 0..self.sources.len() as u32 {
+            if self.sources[at as usize].progress.prolong_leases(until_ns) {
+                self.schedule(at, Unwritten::Delivered);
+            }
+        }
+    }
+
+    /// Sets the seek count of all partitions, before any delivery. A partition that is subscribed to
+    /// again must not repeat its earlier counts, which are in ack ids and dead-letter keys.
+    pub fn set_seeks(&mut self, seeks: u32) {
+        self.sources.iter_mut().for_each(|source| source.progress.set_seeks(seeks));
     }
 
     /// Encodes the progress of every partition, for a subscription that replaces this one.

@@ -314,6 +314,8 @@ impl Scan<'_> {
                 // The filter changed after this delayed record was released.
                 self.source.progress.settle(offset);
                 self.unwritten = Unwritten::Settled;
+            } else if self.postpone_if_early(offset, self.wall_due_ns(batch, &record)) {
+                self.note_expiry(batch, &record, offset);
             } else if self.is_dry_run {
                 // This ends the scan, which is limited to one message.
                 self.delivered.messages += 1;
@@ -407,9 +409,12 @@ impl Scan<'_> {
                 return false;
             }
             let due_ns = delay::due_ns(record.headers, batch.envelope.append_ns);
-            let key = record.key.filter(|_| due_ns.is_none()).map_or(0, |key| xxh3_64(key).max(1));
+            let wall_due_ns = self.wall_due_ns(batch, &record);
+            let is_ordered = due_ns.is_none() && wall_due_ns.is_none();
+            let key = record.key.filter(|_| is_ordered).map_or(0, |key| xxh3_64(key).max(1));
             let is_expired = self.is_expired(batch, default_ttl_s, &record);
-            if !self.filter.takes(&record) {
+            // A new filter does not apply to a record that is leased or dead.
+            if !self.filter.takes(&record) && !self.source.progress.outlives_ttl(offset) {
                 self.source.progress.skip(offset, key);
                 continue;
             }
@@ -421,12 +426,15 @@ impl Scan<'_> {
                 self.source.progress.pass(offset);
                 return false;
             }
-            let offer = if let Some(due_ns) = due_ns {
+            let mut offer = if let Some(due_ns) = due_ns {
                 self.unwritten = self.unwritten.max(Unwritten::Delivered);
                 self.source.progress.offer_delayed(self.policy, offset, due_ns, self.now_ns)
             } else {
                 self.source.progress.offer(self.policy, offset, key, self.now_ns)
             };
+            if wall_due_ns.is_some() && offer == Offer::Ready && self.postpone_if_early(offset, wall_due_ns) {
+                offer = Offer::Blocked;
+            }
             if offer == Offer::Ready
                 && !self.policy.drops_oldest
                 && !self.is_dry_run

@@ -107,6 +107,7 @@ impl Source {
         let bytes = u128::from(part.bytes) * u128::from(backlog) / u128::from(readable.max(1));
         let dead = progress.dead_count();
         let (inherited, ahead) = progress.inherited_counts();
+        let postponed = if log.clock_lead_ns == 0 { 0 } else { progress.postponed_count() };
         let mut stats = PartitionStats {
             topic: self.topic,
             partition: self.number,
@@ -117,9 +118,10 @@ impl Source {
             is_counted: self.is_counted(log),
             in_flight: self.in_flight + (inherited + ahead) as u64,
             waiting: (progress.unsettled_count() - dead - inherited - progress.fenced_count()) as u64
-                - self.in_flight,
+                - self.in_flight
+                - postponed,
             held: progress.held_count() + progress.fenced_count() as u64,
-            delayed: progress.delayed_count(),
+            delayed: progress.delayed_count() + postponed,
             dead: dead as u64,
             bytes: u64::try_from(bytes).unwrap_or(u64::MAX),
             oldest_ns: 0,

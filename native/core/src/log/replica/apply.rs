@@ -193,6 +193,7 @@ impl Log {
             if record.headers.into_iter().any(|(name, _)| delay::is_delay_header(name)) {
                 self.require_queue_format();
             }
+            self.note_extra_headers(record);
         })?;
         let header = Header::parse(batch)?.expect("it was verified");
         if base < before && !is_cold {

@@ -1,13 +1,39 @@
 //! Releases due records during a pull, and rebuilds the schedule from the log after a restore.
 
 use super::{Scan, Tier, Unwritten};
+use crate::batch::RecordRef;
 use crate::envelope::ENVELOPE_LEN;
 use crate::limits::READ_SCAN_BYTES_MAX;
 use crate::log::Batch;
 use crate::{batch, delay};
 use std::ops::Range;
 
+const SECOND_NS: i64 = 1_000_000_000;
+/// The longest wait before the clocks are compared again for a postponed record.
+const RECHECK_NS_MAX: i64 = 30 * SECOND_NS;
+
 impl Scan<'_> {
+    /// Returns when a delayed record is due by the wall clock, if node time is ahead of that clock.
+    #[inline(always)]
+    pub(super) fn wall_due_ns(&self, batch: &Batch<'_>, record: &RecordRef<'_>) -> Option<i64> {
+        if self.log.clock_lead_ns == 0 {
+            return None;
+        }
+        self.log.due_ns(record.headers, batch.envelope.append_ns)
+    }
+
+    /// Postpones a ready record and returns `true` if `due_ns` is in the future.
+    ///
+    /// The record is checked again halfway, because node time may be running at half speed.
+    pub(super) fn postpone_if_early(&mut self, offset: u64, due_ns: Option<i64>) -> bool {
+        let Some(left_ns) = due_ns.map(|due_ns| due_ns - self.now_ns).filter(|ns| *ns > 0) else {
+            return false;
+        };
+        let wait_ns = (left_ns / 2).clamp(left_ns.min(SECOND_NS), RECHECK_NS_MAX);
+        self.source.progress.postpone(offset, self.now_ns + wait_ns);
+        true
+    }
+
     /// Like [`Scan::deliver_available`], for a partition with pending delayed records.
     pub(super) fn deliver_with_delayed(&mut self) -> bool {
         // The reload takes priority over other disk reads only once it is holding up a message.

@@ -1,0 +1,54 @@
+"""Dead letters and leases on four nodes, where no node stores every slot."""
+
+import pytest
+
+from sprawl.limits import PAYLOAD_BYTES_MAX
+from tests.cluster.conftest import until
+from tests.cluster.sharded import start_sharded, until_settled
+from tests.contract import dead_letter_scenarios as scenarios
+from tests.contract.queue_calls import Queue
+from tests.contract.tier_calls import post, put
+
+pytestmark = pytest.mark.long
+KEYS = "abcdefghijklmnop"
+
+
+def test_dead_letters_are_complete_and_listed(nodes):
+    one, two, three, four = start_sharded(nodes, 4)
+    scenarios.fail_again_after_seek(one, "seek")
+    scenarios.fail_again_after_resubscribing(two, "again")
+    scenarios.terminate_after_ttl(three, "ttl")
+    scenarios.change_dead_letter_topic(four, "moved")
+    for kind, headers in scenarios.HEADERS.items():
+        scenarios.keep_every_byte(one, kind, headers)
+    scenarios.keep_every_byte(two, "largest", scenarios.HEADERS["large"], PAYLOAD_BYTES_MAX)
+
+
+def test_leases_survive_edits_restarts_and_a_drain(nodes):
+    cluster = start_sharded(nodes, 4)
+    put(cluster[0], "jobs", partitions=8)
+    queue = Queue(cluster[0], "jobs", topics=["jobs"], lease_s=900)
+    queue.publish("job", KEYS)
+    running = queue.take(len(KEYS))
+
+    def is_leased():
+        response = post(queue.node, f"{queue.path}:pull", {})
+        assert not response.json().get("messages")
+        return response.is_success and queue.stat("in_flight") == len(running)
+
+    def check():
+        until(is_leased)
+        queue.respond("extend", running, lease_s=900)
+        queue.respond("ack", [running.pop()])
+
+    for changes in ({"max_attempts": 5}, {"topics": ["jobs", "more"]}):
+        queue.edit(**changes)
+        check()
+    for node in cluster:
+        assert node.stop() == 0
+        node.start()
+        until_settled(cluster)
+        check()
+    post(cluster[0], f"/v1/cluster/members/{cluster[3].name}:drain", {}).raise_for_status()
+    assert cluster[3].stop() == 0
+    check()

@@ -1,0 +1,85 @@
+"""Every dead-lettered message has a complete dead letter that can be listed and redriven."""
+
+import httpx
+import pytest
+
+from sprawl._native import encode_batch
+from sprawl.errors import TooLarge
+from sprawl.limits import MIB, PAYLOAD_BYTES_MAX
+from sprawl.log.store import FORMAT_EXTRA_HEADERS, FORMAT_STATE, counter_of, first_states
+from tests.contract import dead_letter_scenarios as scenarios
+from tests.contract.queue_calls import Queue
+from tests.contract.tier_calls import WAIT_S, to_disk
+from tests.faults.node import NodeProcess
+
+
+@pytest.fixture(scope="module")
+def broker(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("dead-letters")
+    with NodeProcess(folder / "data", folder / "log", {}) as node:
+        node.start()
+        yield node
+
+
+@pytest.mark.parametrize(
+    "scenario",
+    [
+        scenarios.fail_again_after_seek,
+        scenarios.fail_again_after_resubscribing,
+        scenarios.terminate_after_ttl,
+        scenarios.terminate_in_deleted_topic,
+        scenarios.change_dead_letter_topic,
+    ],
+)
+def test_dead_letters_match_the_counters(broker, scenario):
+    scenario(broker, scenario.__name__)
+
+
+@pytest.mark.parametrize("kind", scenarios.HEADERS)
+def test_dead_letter_and_redrive_keep_every_header(broker, kind):
+    scenarios.keep_every_byte(broker, kind, scenarios.HEADERS[kind])
+
+
+@pytest.mark.parametrize(
+    "extra", [[(b"dead-letter-other", b"")], [(b"redrive-count", b"1")] * 2], ids=["name", "repeat"]
+)
+def test_only_one_header_of_each_broker_name_is_exempt(extra):
+    with pytest.raises(TooLarge, match="header count"):
+        encode_batch([(None, b"", scenarios.HEADERS["many"] + extra, 0)])
+
+
+@pytest.mark.long
+def test_message_at_the_size_limit_is_dead_lettered_and_redriven(broker):
+    scenarios.keep_every_byte(broker, "largest", scenarios.HEADERS["large"], PAYLOAD_BYTES_MAX)
+
+
+@pytest.mark.long
+def test_largest_message_of_a_small_memory_tier_is_dead_lettered_and_redriven(tmp_path):
+    settings = {"SPRAWL_STORAGE_MEMORY_MAX_SIZE": str(16 * MIB)}
+    with NodeProcess(tmp_path / "data", tmp_path / "log", settings) as node:
+        node.start()
+        url = f"{node.url}/v1/topics/other/messages"
+        assert httpx.post(url, content=bytes(4 * MIB), timeout=WAIT_S).status_code == 413
+        scenarios.keep_every_byte(node, "largest", [], 4 * MIB - 4_300)
+
+
+@pytest.mark.long
+def test_extra_headers_and_former_topics_survive_a_restart(tmp_path):
+    with NodeProcess(tmp_path / "data", tmp_path / "log", {}) as node:
+        node.start()
+        queue = Queue(node, "wide")
+        queue.publish("job", headers={f"h{at}": "v" for at in range(64)})
+        queue.respond("term", queue.take(1))
+        (before,) = scenarios.listed(queue)
+        to_disk(node, "wide.dead")
+
+        def restart():
+            assert node.stop() == 0
+            (state,) = first_states(node.directory, [FORMAT_STATE])
+            assert counter_of(*state) == FORMAT_EXTRA_HEADERS
+            node.start()
+
+        scenarios.change_dead_letter_topic(node, "moved", restart)
+        assert scenarios.listed(queue) == [before]
+        assert scenarios.run_job(queue, "redrive") == 1
+        assert len(queue.take(1)[0]["headers"]) == 68
