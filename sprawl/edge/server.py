@@ -123,7 +123,9 @@ class EdgeServer:
         self._addresses = LocalAddresses()
         self._authenticator = authenticator
         self._gate = Gate(authenticator, view.node_id, view.now_ns)
-        self._health_caps = ConnectionCaps(HEALTH_CONNECTIONS_MAX, HEALTH_CONNECTIONS_MAX)
+        self._health_caps = ConnectionCaps(
+            HEALTH_CONNECTIONS_MAX, HEALTH_CONNECTIONS_MAX, evictable_s=0
+        )
         self._reserve = Reserve(lambda: bytes(status_of(view).body), view.now_ns)
         self._ports: list[_Port] = []
         self._timers: list[asyncio.Task[None]] = []

@@ -12,7 +12,7 @@ from tests.contract.outside.running_node import RunningNode, until
 from tests.contract.outside.wire import Wire
 from tests.kafka.wire import Wire as KafkaWire
 from tests.ports import free_ports
-from tests.tls import TlsNode
+from tests.tls import TlsNode, returns_ok
 
 OVERSIZE = bytes(limits.BODY_BYTES_MAX + limits.MIB)
 PUBLISH = b"POST /v1/topics/t/messages HTTP/1.1\r\nHost: node\r\n"
@@ -46,6 +46,15 @@ def status_of(connection, method, path, body):
         return connection.getresponse().status
     finally:
         connection.close()
+
+
+@pytest.mark.parametrize("sent", [b"", b"GET /rea", b"GET /ready HTTP/1.1\r\nHost: node\r\n\r\n"])
+def test_the_health_port_serves_probes_at_its_limit(shared, stack, sent):
+    for _ in range(limits.HEALTH_CONNECTIONS_MAX + 20):
+        (wire := stack.enter_context(Wire(shared.health_port))).send(sent)
+        if sent.endswith(b"\n"):
+            assert wire.answer().status == 200
+    assert returns_ok(shared.health_port, "/ready")
 
 
 @pytest.mark.parametrize("path", ["/v1/topics/t/messages", "/publish", "/consumer-groups"])
