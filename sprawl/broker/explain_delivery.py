@@ -5,7 +5,10 @@ dead-letter topic and the redrive ledger.
 """
 
 import asyncio
+from collections.abc import Iterable
+from contextlib import suppress
 from datetime import UTC, datetime
+from operator import itemgetter
 from typing import Any, Final, Literal
 
 from msgspec import Struct
@@ -44,6 +47,8 @@ DeliveryState = Literal[
 ]
 
 _MS_NS: Final = 1_000_000
+# The number of one message's dead letters, and of its copies, that an explanation considers.
+_MATCHES_MAX: Final = 16
 _STATES: Final[dict[str, tuple[DeliveryState, str]]] = {
     "unread": ("waiting", "no consumer has pulled it yet"),
     "full": ("waiting", "earlier messages of its partition have reached max_in_flight"),
@@ -131,50 +136,65 @@ class DeliveryExplainer(Struct, frozen=True):
         return Delivery(name, reason, attempts, state.until_ns or None, state.blocker)
 
     async def _explain_settled(self, state: MessageState) -> Delivery:
+        """Explain a settled message by its dead letters and copies. A seek can leave several."""
         live = self.live
         headers = {"dead-letter-subscription": live.name, "dead-letter-origin": state.origin}
-        letter = await self._find_last(live.config.dead_letter, state.append_ns, headers)
-        if letter is None:
+        letters = await self._find_newest(live.dead_letter_topics, state.append_ns, headers)
+        ledger = await self.redrives.ledger(live)
+        for letter in letters:
+            if ledger.action_on(letter["id"]) is None:
+                return _describe_letter(letter, is_purged=False)
+        # A copy can outlive its dead letter.
+        if ledger.job is not None and (pending := await self._explain_pending_copy(state)):
+            return pending
+        if not letters:
             found = self._describe(state)
             if found.state == "skipped" or await self._has_all_letters():
                 return found
             return replace(found, reason=f"{found.reason}, or its dead letter has been removed")
-        action = (await self.redrives.ledger(live)).action_on(letter["id"])
-        if action != "redrive":
-            return _describe_letter(letter, is_purged=action == "purge")
-        copies = redrive_topics(live.slot, live.number).copies
-        copy = await self._find_last(copies, state.append_ns, {LETTER: letter["id"]})
-        state = await self._inspect(copy["id"] if copy else "")
-        if state.name not in _STATES:
-            # Copies are removed once they are settled.
-            state = MessageState("settled", append_ns=milliseconds(letter["timestamp"]) * _MS_NS)
+        if ledger.action_on(letters[0]["id"]) == "purge":
+            return _describe_letter(letters[0], is_purged=True)
+        state = MessageState("settled", append_ns=milliseconds(letters[0]["timestamp"]) * _MS_NS)
+        return self._describe_copy(state, letters[0]["id"])
+
+    async def _explain_pending_copy(self, original: MessageState) -> Delivery | None:
+        topic = redrive_topics(self.live.slot, self.live.number).copies
+        headers = {"redrive-origin": original.origin}
+        for copy in await self._find_newest([topic], original.append_ns, headers):
+            state = await self._inspect(copy["id"])
+            if state.name in _STATES and state.name != "settled":
+                return self._describe_copy(state, copy["headers"][LETTER])
+        return None
+
+    def _describe_copy(self, state: MessageState, letter_id: str) -> Delivery:
         found = self._describe(state)
         reason = f"after a redrive, {found.reason}"
-        return replace(found, reason=reason, dead_letter=letter["id"], redriven=True)
+        return replace(found, reason=reason, dead_letter=letter_id, redriven=True)
 
     async def _has_all_letters(self) -> bool:
-        topic = await current_topic(self.engine, self.partitions, self.live.config.dead_letter)
-        partitions = topic["partitions"] if topic else []
-        return bool(partitions) and all(one["records"] >= one["high_offset"] for one in partitions)
+        for name in self.live.dead_letter_topics:
+            topic = await current_topic(self.engine, self.partitions, name)
+            if not topic or any(one["records"] < one["high_offset"] for one in topic["partitions"]):
+                return False
+        return True
 
-    async def _find_last(
-        self, topic: str, since_ns: int, headers: dict[str, str]
-    ) -> dict[str, Any] | None:
-        """Return the newest message with these headers that was appended after ``since_ns``."""
+    async def _find_newest(
+        self, topics: Iterable[str], since_ns: int, headers: dict[str, str]
+    ) -> list[dict[str, Any]]:
+        """Return the last messages with these headers since ``since_ns``, newest first."""
         # Another leader's clock may be behind.
         since = datetime.fromtimestamp(since_ns // SECOND_NS - CLOCK_STEP_S_MAX, UTC)
         query: dict[str, str | int] = {f"header.{name}": value for name, value in headers.items()}
-        query["from"] = f"time:{since:%Y-%m-%dT%H:%M:%SZ}"
-        newest: list[dict[str, Any]] = []
-        while True:
-            try:
-                page = await self.api.get(f"/v1/topics/{topic}/messages", query)
-            except NotFound:
-                return None
-            newest = sorted([*newest, *page["messages"]], key=lambda one: one["timestamp"])[-1:]
-            if page["up_to_date"]:
-                return newest[0] if newest else None
-            query["from"] = f"cursor:{page['cursor']}"
+        found: list[dict[str, Any]] = []
+        for topic in topics:
+            query["from"], is_done = f"time:{since:%Y-%m-%dT%H:%M:%SZ}", False
+            with suppress(NotFound):
+                while not is_done:
+                    page = await self.api.get(f"/v1/topics/{topic}/messages", query)
+                    found = sorted([*found, *page["messages"]], key=itemgetter("timestamp"))
+                    del found[:-_MATCHES_MAX]
+                    query["from"], is_done = f"cursor:{page['cursor']}", page["up_to_date"]
+        return found[::-1]
 
 
 def _describe_letter(letter: dict[str, Any], *, is_purged: bool) -> Delivery:

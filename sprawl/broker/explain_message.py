@@ -1,11 +1,11 @@
 """Find when a message expires and which subscriptions read it."""
 
 import asyncio
-import re
-from typing import Final, Literal
+from typing import Literal
 
 from sprawl._native import pattern_matches, topic_id_parse
 from sprawl.broker.engine import Engine, StoredMessage, TopicInfo
+from sprawl.broker.topic_name import subscribed_names
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.config import SubscriptionConfig
 from sprawl.delivery.redrive_topics import is_redrive_topic, subscription_id_of
@@ -15,8 +15,6 @@ from sprawl.security.principal import Principal
 from sprawl.security.rights import may_describe_subscription
 
 ExpiryCause = Literal["ttl", "retention"]
-
-_RESTORED_SUFFIX: Final = re.compile(r"~restored-[a-z2-7]{13}$")
 
 
 def expiry_of(
@@ -45,7 +43,7 @@ async def subscribers_of(
         owner = delivery.table.find(number) or delivery.registry.get(number)
         is_visible = owner and may_describe_subscription(principal, owner.name, owner.config.topics)
         return [owner.name] if owner and is_visible else []
-    aliases = {topic, _RESTORED_SUFFIX.sub("", topic)}
+    aliases = subscribed_names(topic)
     names: list[str] = []
     token: str | None = ""
     while token is not None:

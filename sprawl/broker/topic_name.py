@@ -14,6 +14,7 @@ _NAME: Final = re.compile(r"[A-Za-z0-9_~-]+(?:\.[A-Za-z0-9_~-]+)*", re.ASCII)
 _PATTERN: Final = re.compile(
     r"(?:[A-Za-z0-9_~-]+|\*)(?:\.(?:[A-Za-z0-9_~-]+|\*))*(?:\.>)?|>", re.ASCII
 )
+_RESTORED_SUFFIX: Final = re.compile(r"~restored-[a-z2-7]{13}$")
 
 
 def check_topic_name(name: str, *, location: str = "") -> str:
@@ -35,6 +36,11 @@ def is_pattern(name: str) -> bool:
     """Return True if ``name`` is a valid pattern with at least one wildcard."""
     has_wildcard = "*" in name or ">" in name
     return has_wildcard and len(name) <= TOPIC_BYTES_MAX and _PATTERN.fullmatch(name) is not None
+
+
+def subscribed_names(topic: str) -> set[str]:
+    """Return the names under which subscriptions read a topic that an undelete may have renamed."""
+    return {topic, _RESTORED_SUFFIX.sub("", topic)}
 
 
 def _invalid(detail: str, location: str) -> InvalidRequest:

@@ -61,6 +61,26 @@ def test_states_follow_a_message_through_its_life(node, client, topic):
     assert state_of(client, first, topic).state == "acknowledged"
 
 
+def test_a_pending_copy_is_found_after_its_dead_letter_is_removed(node, client, topic):
+    queue = Queue(node, topic)
+    sent = client.publish(topic, "job").id
+    fail(queue, queue.pull())
+    client.dead_letters(topic).redrive()
+    client.dead_letters(topic).purge()
+    assert queue.dead_letters() == []
+    found = state_of(client, sent, topic)
+    assert (found.state, found.redriven) == ("waiting", True)
+
+
+def test_a_dead_letter_is_found_in_an_earlier_dead_letter_topic(node, client, topic):
+    queue = Queue(node, topic)
+    sent = client.publish(topic, "job").id
+    fail(queue, queue.pull())
+    config = {"topics": [topic], "dead_letter": f"{topic}.other"}
+    httpx.put(f"{node.url}{queue.path}?replace=true", json=config).raise_for_status()
+    assert state_of(client, sent, topic).state == "dead_lettered"
+
+
 def test_each_subscription_has_its_own_reason(node, client, topic):
     put(node, topic)
     _, sent = (client.publish(topic, "job", idempotency_key=f"{topic}:{n}") for n in range(2))

@@ -8,6 +8,7 @@ import pytest
 
 from sprawl.client.routing import slot_of
 from sprawl.limits import TOPIC_BYTES_MAX
+from tests.contract.queue_calls import Queue
 from tests.contract.test_cloud_tier import settings_of, to_cloud
 from tests.contract.test_sprawlctl import ctl
 from tests.contract.tier_calls import to_disk
@@ -28,6 +29,17 @@ def delete(http, topic):
 
 def undelete(http, topic, **params):
     return http.post(f"/v1/topics/{topic}:undelete", params=params)
+
+
+def test_dead_letters_of_a_renamed_topic_can_be_redriven(node, http, topic):
+    queue = Queue(node, topic)
+    queue.publish("job")
+    delete(http, topic)
+    resize(http, topic, 1)
+    undelete(http, topic, rename="true").raise_for_status()
+    queue.respond("term", queue.pull())
+    http.post(f"{queue.path}:redrive", json={}).raise_for_status()
+    assert [message["payload"] for message in queue.pull(wait_s=30)] == ["job"]
 
 
 def test_rename_keeps_both_topics(http, topic):

@@ -2,12 +2,14 @@
 
 from collections.abc import Sequence
 from contextlib import suppress
+from itertools import product, starmap
 from typing import Any, Final
 
 from sprawl._native import cursor_decode, pattern_covers
 from sprawl.broker.cluster_api import ClusterApi
 from sprawl.broker.engine import Engine
 from sprawl.broker.redrive.ledger import Ledger, Span, TopicScan
+from sprawl.broker.topic_name import subscribed_names
 from sprawl.client.message import Message
 from sprawl.delivery.live import LiveSubscription
 from sprawl.errors import Conflict, NotFound
@@ -27,7 +29,8 @@ def check_source(letter: Message, live: LiveSubscription) -> None:
     """
     # Any publisher to the dead-letter topic can set the header, so it may not be UTF-8.
     topic = letter.headers.get("dead-letter-topic", "").encode(errors="replace").decode()
-    if topic and not any(pattern_covers(pattern, topic) for pattern in live.config.topics):
+    pairs = product(live.config.topics, subscribed_names(topic))
+    if topic and not any(starmap(pattern_covers, pairs)):
         raise Conflict(
             f"dead letter {letter.id} is from a topic that the subscription no longer reads; "
             "add the topic again, purge its dead letters, or filter the redrive by topic"
