@@ -7,6 +7,7 @@ the slot's history.
 import asyncio
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
+from itertools import chain, repeat, starmap
 from typing import Annotated, Final, NamedTuple, Protocol, TypeVar
 
 import msgspec
@@ -24,6 +25,7 @@ from sprawl.limits import (
     REPLICAS_WANTED_COUNT,
     SLOTS_COUNT,
 )
+from sprawl.log.compaction.plan import CleanOffset
 from sprawl.log.pruning.remote_fetch import Asked, Envelopes
 from sprawl.model import ALL_SLOTS, Absence, Slots, slot_bits, slots_of
 
@@ -32,6 +34,7 @@ T = TypeVar("T")
 # These requests are msgpack arrays of one to four elements. Others on the channel are text.
 # The first byte of a MessagePack array of 1 to 15 elements, or of a longer one.
 _ARRAYS: Final = (*(bytes([first]) for first in range(0x91, 0xA0)), b"\xdc")
+_FEATURE_CLEAN_OFFSETS: Final = 9
 
 
 class StoredLog(Protocol):
@@ -46,6 +49,9 @@ class StoredLog(Protocol):
 
     async def drop_surplus(self, slots: Collection[int], is_allowed: Callable[[], bool]) -> None:
         """Drop slots if ``is_allowed`` still holds at that moment. Raises Unavailable."""
+
+    def clean_offsets(self, wanted: Sequence[CleanOffset]) -> list[int]:
+        """Return, per partition, the offset below which no tombstone has an older record here."""
 
     async def serve_batches(self, asked: Asked) -> Sequence[bytes | Absence]:
         """Read batches for a peer that pruned them. Return each batch or why it is absent.
@@ -84,6 +90,10 @@ class _Stream(msgspec.Struct, array_like=True, tag=3):
 
 class _PauseRepairs(msgspec.Struct, array_like=True, tag=4):
     pass
+
+
+class _GetCleanOffsets(msgspec.Struct, array_like=True, tag=9):
+    wanted: list[tuple[Annotated[int, Meta(ge=0)], _Partition, SlotNumber, _Offset]]
 
 
 class CopyStatus(msgspec.Struct, array_like=True):
@@ -134,7 +144,7 @@ def _layout_of(state: ClusterState) -> Layout:
     )
 
 
-_Request = _GetStatus | _Batches | _Stream | _PauseRepairs
+_Request = _GetStatus | _Batches | _Stream | _PauseRepairs | _GetCleanOffsets
 _decoder: Final = msgspec.msgpack.Decoder(_Request)
 
 
@@ -238,6 +248,34 @@ class SlotCopies:
                 self._unpruned_peers.add(name)
         return slots
 
+    async def clean_offsets(self, own: Sequence[CleanOffset]) -> list[int]:
+        """Lower this node's clean offsets to those of each slot's other replicas and learners.
+
+        A node that cannot report its offset counts as 0, because it may still serve old values.
+        """
+        state, layout = self._state(), self.layout()
+        if layout is None:
+            return [0] * len(own)
+        targets = placement_of(state.placement).targets
+        indexes: dict[str, list[int]] = {}
+        for at, (_, _, slot, _) in enumerate(own):
+            for name in layout.replicas[slot].union(targets[slot]) - {self._me}:
+                indexes.setdefault(name, []).append(at)
+        offsets = [offset for *_, offset in own]
+
+        async def ask(name: str, asked: list[int]) -> None:
+            found: list[int] = []
+            member = state.members.get(name)
+            if member is not None and member.feature_level >= _FEATURE_CLEAN_OFFSETS:
+                with suppress(SprawlError):
+                    request = _GetCleanOffsets([own[at] for at in asked])
+                    found = await self._call(name, request, list[int])
+            for at, offset in zip(asked, chain(found, repeat(0)), strict=False):
+                offsets[at] = min(offsets[at], offset)
+
+        await asyncio.gather(*starmap(ask, indexes.items()))
+        return offsets
+
     async def prepare_removal(self, node_id: str) -> int:
         """Like ``count_sole_copies``, but no repair discards a last copy soon after a result of 0."""
         count, layout = await self.count_sole_copies(node_id), self.layout()
@@ -323,7 +361,7 @@ class SlotCopies:
         return found
 
     async def handle(self, body: bytes) -> bytes:
-        """Serve a peer's request for copy status, batches or log entries.
+        """Serve a peer's request for copy status, compaction progress, batches or log entries.
 
         Raises LinkBroken if it is malformed.
         """
@@ -337,6 +375,8 @@ class SlotCopies:
         elif isinstance(request, _PauseRepairs):
             self.pause_repairs()
             result = True
+        elif isinstance(request, _GetCleanOffsets):
+            result = [] if self._log is None else self._log.clean_offsets(request.wanted)
         elif isinstance(request, _Stream):
             place = request.slot, request.first, request.end
             result = Absence.LACKING if self._log is None else await self._log.serve_entries(*place)

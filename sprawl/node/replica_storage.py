@@ -6,7 +6,7 @@ docs/design/replication.md.
 
 import asyncio
 import re
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
@@ -17,6 +17,7 @@ from sprawl.errors import InvalidRequest, Unavailable
 from sprawl.limits import SLOTS_COUNT, SURPLUS_CHECK_S
 from sprawl.log.backup_leader import LeaderBackup
 from sprawl.log.backup_source import Relay
+from sprawl.log.compaction.plan import CleanOffset
 from sprawl.log.pruning.remote_fetch import Envelopes
 from sprawl.log.slot_snapshots.storage import DiskSnapshots
 from sprawl.log.tier import DiskTier
@@ -135,6 +136,10 @@ class ReplicaStorage:
         positions = self.replicas.positions()
         return {slot: min(synced, committed) for slot, *_, synced, committed in positions}
 
+    def clean_offsets(self, wanted: Sequence[CleanOffset]) -> list[int]:
+        """Return, per partition, the offset below which no tombstone has an older record here."""
+        return self._disk.compactor.clean_offsets(wanted)
+
     async def serve_entries(self, slot: int, first: int, end: int) -> Envelopes | Absence:
         """Read a slot's log entries in ``[first, end)`` for a leader that has pruned them.
 
@@ -155,6 +160,7 @@ class ReplicaStorage:
         self._disk.remote_fetcher.peer_slots = copies
         self._disk.refiller.stored_slots = copies.stored
         self._disk.window_rewriter.unpruned_slots = copies.unpruned_slots
+        self._disk.compactor.peer_clean_offsets = copies.clean_offsets
         while True:
             await asyncio.sleep(SURPLUS_CHECK_S)
             for worker in (self._disk.reclaimer, self._disk.refiller):

@@ -141,11 +141,15 @@ def test_replicas_agree_after_failover_and_a_stale_replica_resurrects_nothing(no
     log.write(first)
     until(lambda: crash_during_compaction(first, 4))
     log.write(others[0])
-    log.compact_fully(*others, keeps_tombstones=False)
+    log.compact_fully(*others, keeps_tombstones=True)
 
-    # The returning node has values whose tombstones no longer exist anywhere.
+    # The stopped node could still serve old values, so their tombstones stay until it has returned.
+    for node in others * 3:
+        compact(node)
+    assert all(log.is_compacted(node, keeps_tombstones=True) for node in others)
     first.start()
     until(lambda: first.is_ready() and is_rebuilt(first, log))
+    log.compact_fully(first, *others, keeps_tombstones=False)
     for node in others:
         until_all_vote([first, *others])
         node.kill()
@@ -153,8 +157,30 @@ def test_replicas_agree_after_failover_and_a_stale_replica_resurrects_nothing(no
         node.start()
 
 
+@pytest.mark.long
+def test_a_reader_that_saw_a_value_gets_its_tombstone_after_a_failover(nodes):
+    leader = start(nodes, "a")
+    followers = [start(nodes, name, leader) for name in "bc"]
+    until_all_vote([leader, *followers])
+    call(leader, "PUT", "topics/t", cleanup_policy="compact", tombstone_retention_s=0)
+    for key, value in ((b"k", b"v" * 10_000), (b"k", None), (b"last", b"v")):
+        send(leader, "t", encode_batch([(key, value, None, 1)]))
+
+    def has_compacted(node):
+        compact(node)
+        return sum(tier["messages"] for tier in tiers(node).values()) < 3
+
+    for node in followers * 4:
+        until(lambda node=node: has_compacted(node))
+    assert [key for _, key, _ in read(leader, "t")] == ["k", "k", "last"]
+    leader.kill()
+    until(lambda: ask(followers[0], "/v1/topics/t")["partitions"][0]["leader"] in {"b", "c"})
+    assert read(followers[0], "t") == [(1, "k", None), (2, "last", "v")]
+
+
 def is_rebuilt(node, log):
     try:
-        return log.is_compacted(node, keeps_tombstones=False)
+        compact(node)
+        return any(log.is_compacted(node, keeps_tombstones=keeps) for keeps in (True, False))
     except httpx.TransportError:
         return False  # It restarts to install a snapshot.

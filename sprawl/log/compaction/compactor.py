@@ -14,9 +14,11 @@ from sprawl.errors import SprawlError
 from sprawl.limits import COMPACTION_FULL_PASS_S, COMPACTION_INTERVAL_S, COMPACTION_KEYS_MAX
 from sprawl.log.compaction.horizons import Horizon, horizon_changes, load_horizons
 from sprawl.log.compaction.plan import (
+    CleanOffset,
     Engine,
     Partition,
     PartitionId,
+    PeerCleanOffsets,
     Plan,
     ReadPage,
     Rewriter,
@@ -36,15 +38,25 @@ class _Scanned:
 
     full_pass_ns: int
     end: int
+    is_full: bool
     is_clean: bool = True
     keys: int = 0
     first_tombstone: int = _NO_OFFSET
     first_shadowing: int = _NO_OFFSET
-    needs_horizon: bool = False
+    may_progress: bool = False
+    """Whether another full pass may find that more deleted values are gone."""
+
+    @property
+    def clean_offset(self) -> int:
+        """No tombstone below this offset has an older record of its key."""
+        return min(self.first_shadowing, self.end)
 
 
 class Compactor:
-    """Compacts a node's last tier: the disk, or the bucket once the node sets ``rewriter``."""
+    """Compacts a node's last tier: the disk, or the bucket once the node sets ``rewriter``.
+
+    The node sets ``peer_clean_offsets`` once it is in a cluster.
+    """
 
     def __init__(
         self,
@@ -58,6 +70,8 @@ class Compactor:
         now_ns: Callable[[], int],
     ) -> None:
         self.rewriter = rewriter
+        self.peer_clean_offsets: PeerCleanOffsets | None = None
+        self._has_cloud: Final = rewriter is None
         self._store: Final = store
         self._engine: Final = engine
         self._read: Final = read
@@ -66,10 +80,31 @@ class Compactor:
         self._now_ns: Final = now_ns
         self._lock: Final = asyncio.Lock()
         self._scanned: dict[PartitionId, _Scanned] = {}
+        # The clean offsets that other replicas are waiting for this one to reach.
+        self._awaited: dict[PartitionId, int] = {}
 
     def partitions(self) -> list[Partition]:
         """List the partitions of all topics that have, or once had, a compacting policy."""
         return list(map(Partition._make, self._engine.compacted_partitions(self._now_ns())))
+
+    def clean_offsets(self, wanted: Sequence[CleanOffset]) -> list[int]:
+        """Return this replica's clean offset for each partition that a peer asks about.
+
+        The next pass tries to reach the wanted offsets.
+        """
+        partitions = {one.id: one for one in self.partitions()}
+        offsets = []
+        for topic_id, number, _, offset in wanted:
+            if (partition := partitions.get((topic_id, number))) is None:
+                offsets.append(0)
+            elif self._has_cloud:
+                # The leader compacts the bucket, so only local windows can differ.
+                offsets.append(max(partition.low, partition.cold_end))
+            else:
+                last = self._scanned.get(partition.id)
+                offsets.append(max(partition.low, last.clean_offset if last else 0))
+                self._awaited[partition.id] = offset
+        return offsets
 
     @asynccontextmanager
     async def forgetting(self, slots: Slots) -> AsyncIterator[None]:
@@ -101,6 +136,7 @@ class Compactor:
                 return
             known = {partition.id for partition in partitions}
             self._scanned = {key: last for key, last in self._scanned.items() if key in known}
+            self._awaited = {key: offset for key, offset in self._awaited.items() if key in known}
             stored = await self._run(partial(load_horizons, self._store))
             horizons = {key: horizon for key, horizon in stored.items() if key in known}
             full, grown = [], []
@@ -114,6 +150,7 @@ class Compactor:
             for due, is_full in ((full, True), (grown, False)):
                 if due:
                     await self._run_pass(self.rewriter, due, horizons, is_full=is_full)
+            await self._start_horizons(partitions, horizons)
             if horizons != stored:
                 await self._put_states(*horizon_changes(stored, horizons))
 
@@ -127,7 +164,15 @@ class Compactor:
 
     def _needs_full_pass(self, partition: Partition, horizon: Horizon | None) -> bool:
         last = self._scanned.get(partition.id)
-        if last is None or last.needs_horizon or _expired_offset(partition, horizon):
+        if last is None or _expired_offset(partition, horizon):
+            return True
+        awaited = self._awaited.get(partition.id, 0)
+        has_waiting_tombstone = (
+            horizon is None and last.clean_offset <= last.first_tombstone < last.end
+        )
+        if last.may_progress and (has_waiting_tombstone or last.clean_offset < awaited):
+            return True
+        if last.end < awaited <= partition.end and last.first_shadowing == _NO_OFFSET:
             return True
         return self._now_ns() - last.full_pass_ns >= COMPACTION_FULL_PASS_S * SECOND_NS and not (
             last.is_clean and last.end >= partition.end
@@ -154,7 +199,7 @@ class Compactor:
         """Scan and rewrite ``partitions``, once per range of key hashes, and update ``horizons``."""
         results = {
             one.id: _Scanned(
-                self._now_ns() if is_full else self._scanned[one.id].full_pass_ns, one.end
+                self._now_ns() if is_full else self._scanned[one.id].full_pass_ns, one.end, is_full
             )
             for one in partitions
         }
@@ -182,7 +227,13 @@ class Compactor:
                 await rewriter.rewrite(Plan(index, dirty, is_full, self.partitions, self._read))
             first_hash = index.next_hash
         for one in partitions:
-            self._renew_horizon(one, previous[one.id], results[one.id], horizons)
+            last, result = previous[one.id], results[one.id]
+            # If a full pass did not remove an older record, only the daily pass tries again.
+            result.may_progress = result.first_shadowing != _NO_OFFSET and (
+                last is None or not last.is_full or last.first_shadowing != result.first_shadowing
+            )
+            if _expired_offset(one, horizons.get(one.id)):
+                del horizons[one.id]
         self._scanned |= results
 
     async def _scan(self, index: KeyIndex, partition: PartitionId, offset: int, end: int) -> int:
@@ -194,25 +245,25 @@ class Compactor:
                 break
         return offset
 
-    def _renew_horizon(
-        self,
-        partition: Partition,
-        last: _Scanned | None,
-        result: _Scanned,
-        horizons: dict[PartitionId, Horizon],
+    async def _start_horizons(
+        self, partitions: Sequence[Partition], horizons: dict[PartitionId, Horizon]
     ) -> None:
-        """Start the retention of the remaining tombstones, unless an earlier one is still running."""
-        if _expired_offset(partition, horizons.get(partition.id)):
-            del horizons[partition.id]
-        if partition.id in horizons or result.first_tombstone == _NO_OFFSET:
-            return
-        if result.first_tombstone < result.first_shadowing:
-            horizons[partition.id] = Horizon(
-                min(result.first_shadowing, result.end), self._now_ns()
+        """Start the retention of the tombstones whose older records no replica has any more."""
+        ready = [
+            (one, last)
+            for one in partitions
+            if one.id not in horizons
+            and (last := self._scanned.get(one.id))
+            and last.first_tombstone < last.clean_offset
+        ]
+        offsets: Sequence[int] = [last.clean_offset for _, last in ready]
+        if ready and self.peer_clean_offsets is not None:
+            offsets = await self.peer_clean_offsets(
+                [(*one.id, one.slots[0], last.clean_offset) for one, last in ready]
             )
-        else:
-            # Check once more, now that older records were removed. Otherwise the daily pass does.
-            result.needs_horizon = last is None or last.first_shadowing != result.first_shadowing
+        for (one, last), offset in zip(ready, offsets, strict=True):
+            if last.first_tombstone < offset:
+                horizons[one.id] = Horizon(offset, self._now_ns())
 
 
 def _expired_offset(partition: Partition, horizon: Horizon | None) -> int:

@@ -1,7 +1,7 @@
 """Persist when the retention of each partition's tombstones began.
 
-It begins once their keys' older records are gone, not when they were appended. A reader that saw
-such a record therefore has the whole retention time to reach the tombstone.
+It begins once their keys' older records are gone from every replica, not when they were appended. A
+reader that saw such a record therefore has the whole retention time to reach the tombstone.
 """
 
 import struct
@@ -18,7 +18,7 @@ _VALUE: Final = struct.Struct("<Qq")
 
 
 class Horizon(NamedTuple):
-    """By ``since_ns``, each tombstone below ``offset`` was the oldest record of its key."""
+    """By ``since_ns``, each tombstone below ``offset`` was its key's oldest record on all replicas."""
 
     offset: int
     since_ns: int

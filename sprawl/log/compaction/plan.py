@@ -14,6 +14,12 @@ PartitionId = tuple[int, int]
 Resized = tuple[int, int, int, int, int, int]
 """A batch's topic id, partition, base offset, record count, old length and new length."""
 
+CleanOffset = tuple[int, int, int, int]
+"""Topic id, partition, slot, and an offset below which no tombstone has an older record."""
+
+PeerCleanOffsets = Callable[[Sequence[CleanOffset]], Awaitable[Sequence[int]]]
+"""Lowers each of this replica's clean offsets to the lowest of the other replicas."""
+
 ReadPage = Callable[[Want], Awaitable[Page | None]]
 
 
