@@ -7,6 +7,7 @@ from typing import Final
 
 from sprawl._native import topic_id_parse
 from sprawl.clock import SystemClock
+from sprawl.errors import ObjectNotFound
 from sprawl.log.cloud import sql
 from sprawl.log.cloud.bucket import choose_cluster
 from sprawl.log.cloud.folder import FolderStore
@@ -35,7 +36,18 @@ def settings_of(objects: Path) -> dict[str, str]:
 
 
 def rows_of(objects: Path, query: str) -> list[Sequence[object]]:
-    """Run a query over the messages and return its rows."""
+    """Run a query over all rows in the segments, including duplicates and removed messages."""
+    import duckdb
+
+    if not (paths := list(map(str, objects.glob(f"{BUCKET}/sprawl/*/data/*/*.parquet")))):
+        raise ObjectNotFound("the bucket has no segment yet")
+    with duckdb.connect() as connection:
+        connection.read_parquet(paths, hive_partitioning=True).create_view("messages")
+        return list(connection.execute(query).fetchall())
+
+
+def readable_rows(objects: Path, query: str) -> list[Sequence[object]]:
+    """Run a query as ``sprawlctl tier query`` does."""
     clock = SystemClock()
     store = FolderStore(parse_place(f"file://{objects}", bucket=BUCKET, region=""))
     cluster_id = choose_cluster(store, clock, "", "the bucket")

@@ -25,6 +25,8 @@ _POLL_S: Final = 1.0
 _PAUSE_S_PER_ENTRY: Final = 0.0002
 # Offsets and consumer progress change all the time, and object stores charge for each request.
 _PROGRESS_INTERVAL_S: Final = 30
+# After a topic changes, offsets are checked at every poll: a lower retention limit takes effect.
+_RETENTION_DELAY_S: Final = 10
 _FLUSH_TIMEOUT_S: Final = 2.0
 
 
@@ -57,6 +59,8 @@ class MetadataWriter:
         self._uploaded: bytes | None = None
         self._structure = b""
         self._checked_ns = 0
+        self._topic_records: dict[bytes, bytes] = {}
+        self._topic_changed_ns = 0
         self._has_uploaded = False
         self._entries_count = 0
         self._is_failing = False
@@ -101,6 +105,7 @@ class MetadataWriter:
                 return
             structure = await asyncio.to_thread(self._local_structure, epoch)
             is_due = self._now_ns() - self._checked_ns >= _PROGRESS_INTERVAL_S * SECOND_NS
+            is_due |= self._now_ns() - self._topic_changed_ns < _RETENTION_DELAY_S * SECOND_NS
             if structure == self._structure and not (is_due or is_urgent):
                 return
             self._structure = b""
@@ -111,6 +116,9 @@ class MetadataWriter:
         """Digest what is uploaded without delay: commits, topics and the set of subscriptions."""
         topics, keys = self._topics(), list(load_subscriptions(self._store))
         self._entries_count = len(topics) + len(keys)
+        if any(self._topic_records.get(key, record) != record for key, record in topics.items()):
+            self._topic_changed_ns = self._now_ns()
+        self._topic_records = topics
         return _digest(epoch, self._recorder.commits_count, topics, keys)
 
     def _topics(self) -> dict[bytes, bytes]:

@@ -14,7 +14,7 @@ _DELETED: Final = struct.Struct("<q")
 _COUNT_BYTES: Final = 2
 _TTL_ENTRY_BYTES: Final = 16
 _HAS_PURGE: Final = 1
-_PURGE_ENTRY_BYTES: Final = 8
+_PURGE_ENTRY: Final = struct.Struct("<Q")
 _HAS_KEY_SETTINGS: Final = 2
 # Whether the cleanup policy compacts, and whether an earlier one did.
 _KEY_SETTINGS: Final = struct.Struct("<x??16x")
@@ -30,6 +30,8 @@ class Topic(NamedTuple):
     is_deleted: bool
     is_sparse: bool
     """Whether compaction may have removed records."""
+    purged_below: tuple[int, ...] = ()
+    """The offset below which each partition was purged."""
 
 
 def merge_topics(sources: Iterable[Mapping[bytes, bytes]], now_ns: int) -> dict[bytes, Topic]:
@@ -59,14 +61,19 @@ def _parse(record: bytes) -> Topic:
     if version != _VERSION:
         raise ObjectDamaged(f"topic record version {version} is not supported, expected {_VERSION}")
     rest = _skip_list(record[_HEADER.size :], _TTL_ENTRY_BYTES)
+    purged = b""
     if flags & _HAS_PURGE:
-        rest = _skip_list(rest, _PURGE_ENTRY_BYTES)
+        after = _skip_list(rest, _PURGE_ENTRY.size)
+        purged, rest = rest[_COUNT_BYTES : len(rest) - len(after)], after
+        if not rest:
+            raise ObjectDamaged("a topic record in the bucket is truncated")
     is_sparse = False
     if flags & _HAS_KEY_SETTINGS:
         if len(rest) <= _KEY_SETTINGS.size:
             raise ObjectDamaged("a topic record in the bucket is truncated")
         is_sparse, rest = any(_KEY_SETTINGS.unpack_from(rest)), rest[_KEY_SETTINGS.size :]
-    return Topic(record, rest, partitions, created_ns, deleted_ns != 0, is_sparse)
+    purged_below = tuple(offset for (offset,) in _PURGE_ENTRY.iter_unpack(purged))
+    return Topic(record, rest, partitions, created_ns, deleted_ns != 0, is_sparse, purged_below)
 
 
 def _skip_list(data: bytes, entry_bytes: int) -> bytes:

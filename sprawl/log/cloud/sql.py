@@ -8,17 +8,21 @@ time. The packages of the ``sql`` extra are imported on first use.
 import contextlib
 import fnmatch
 import tempfile
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from datetime import UTC, datetime
 from typing import Any, Final
 
+from sprawl._native import topic_id_text
 from sprawl.clock import SECOND_NS, Clock
 from sprawl.errors import InvalidRequest, NotAvailable, ObjectNotFound, SprawlError
-from sprawl.limits import BUCKET_CALL_TIMEOUT_S, OBJECTS_PAGE_MAX, QUERY_ROWS_COUNT
-from sprawl.log.cloud.layout import DATA_PREFIX, cluster_prefix
+from sprawl.limits import BUCKET_CALL_TIMEOUT_S, QUERY_ROWS_COUNT
+from sprawl.log.cloud.bucket import Bucket
+from sprawl.log.cloud.layout import cluster_prefix
 from sprawl.log.cloud.objects import Deadline, ObjectInfo, ObjectStore
+from sprawl.log.cloud.readable import Readable, find_readable
 
 _SCHEME: Final = "sprawl"
+_RESTORED_INFIX: Final = "~restored-"
 _MISSING: Final = "tier query needs more packages: run pip install '.[sql]' in a Sprawl checkout"
 
 
@@ -39,6 +43,8 @@ class Result:
 def query(store: ObjectStore, cluster_id: str, sql: str, clock: Clock) -> Iterator[Result]:
     """Run one SELECT over the ``messages`` view, which has the segment columns and ``day``.
 
+    The view has the messages that a reader could read, as of the bucket's metadata snapshot.
+
     Raises NotAvailable if the ``sql`` extra is not installed, and InvalidRequest unless ``sql`` is
     a single valid SELECT. Store errors propagate.
     """
@@ -49,13 +55,15 @@ def query(store: ObjectStore, cluster_id: str, sql: str, clock: Clock) -> Iterat
     except ImportError as error:
         raise NotAvailable(_MISSING, code="not_available") from error
     del fsspec, pytz  # Imported only to give a clearer error than DuckDB does.
-    files = _Files(store, clock)
-    data = cluster_prefix(cluster_id) + DATA_PREFIX
-    if not files.list(data, limit=1):
+    readable = find_readable(Bucket(store, cluster_id, clock))
+    files, prefix = _Files(store, clock), cluster_prefix(cluster_id)
+    files.add(prefix, readable.segments)
+    if not readable.segments:
         raise ObjectNotFound(f"cluster {cluster_id} has no segment yet")
     with tempfile.TemporaryDirectory() as folder, duckdb.connect() as connection:
         try:
-            _prepare(connection, folder, files, data)
+            _prepare(connection, folder, files)
+            _create_view(connection, prefix, readable, clock.now_ns())
             yield Result(connection.execute(_only_select(duckdb, sql)))
         except duckdb.Error as error:
             if files.failure is not None:
@@ -63,14 +71,38 @@ def query(store: ObjectStore, cluster_id: str, sql: str, clock: Clock) -> Iterat
             raise InvalidRequest(" ".join(str(error).split())) from error
 
 
-def _prepare(connection: Any, folder: str, files: "_Files", data: str) -> None:
+def _prepare(connection: Any, folder: str, files: "_Files") -> None:
     connection.register_filesystem(_file_system(files))
     connection.execute(
         f"set temp_directory = '{folder}'; set timezone = 'UTC';"
         "set autoinstall_known_extensions = false; set autoload_known_extensions = false;"
     )
-    path = f"{_SCHEME}://{data}*/*.parquet"
-    connection.read_parquet(path, hive_partitioning=True).create_view("messages")
+
+
+def _create_view(connection: Any, prefix: str, readable: Readable, now_ns: int) -> None:
+    paths = [f"{_SCHEME}://{prefix}{info.key}" for info in readable.segments]
+    connection.read_parquet(paths, hive_partitioning=True).create_view("_rows")
+    connection.execute(
+        "create table _topics as select unnest(?::varchar[]) as id, unnest(?::varchar[]) as name",
+        [list(map(topic_id_text, readable.topics)), list(readable.topics.values())],
+    )
+    connection.execute(
+        "create table _starts as select unnest(?::varchar[]) as id,"
+        " unnest(?::integer[]) as number, unnest(?::bigint[]) as start",
+        [
+            [topic_id_text(topic_id) for topic_id, _ in readable.starts],
+            [number for _, number in readable.starts],
+            list(readable.starts.values()),
+        ],
+    )
+    # An undelete can rename a topic. Otherwise the stored column lets DuckDB skip row groups.
+    is_renamed = any(_RESTORED_INFIX in name for name in readable.topics.values())
+    connection.execute(
+        f"create view messages as select _rows.* {'replace (name as topic)' if is_renamed else ''}"  # noqa: S608
+        " from _rows join _topics on _topics.id = topic_id"
+        ' anti join _starts on _starts.id = topic_id and number = partition and "offset" < start'
+        f" where expiry_time is null or epoch_us(expiry_time) > {now_ns // 1000}"
+    )
 
 
 def _only_select(duckdb: Any, sql: str) -> Any:
@@ -89,20 +121,14 @@ class _Files:
         self._clock = clock
         self._known: dict[str, ObjectInfo] = {}
 
-    def list(self, prefix: str, limit: int = 0) -> list[str]:
-        """List the keys under a prefix. A ``limit`` of 0 lists all of them."""
-        keys: list[str] = []
-        while True:
-            page = self._call(
-                self._store.page,
-                prefix,
-                after=keys[-1] if keys else "",
-                limit=limit or OBJECTS_PAGE_MAX,
-            )
-            self._known |= {info.key: info for info in page}
-            keys += [info.key for info in page]
-            if limit or len(page) < OBJECTS_PAGE_MAX:
-                return keys
+    @property
+    def keys(self) -> Iterable[str]:
+        """The keys of the known objects."""
+        return self._known.keys()
+
+    def add(self, prefix: str, listed: Iterable[ObjectInfo]) -> None:
+        """Cache the metadata of objects whose keys are relative to ``prefix``."""
+        self._known |= {prefix + info.key: info for info in listed}
 
     def info(self, key: str) -> ObjectInfo:
         """Return an object's metadata."""
@@ -136,13 +162,11 @@ def _file_system(files: _Files) -> object:
         cachable = False
 
         def glob(self, path: str, **_: object) -> list[str]:
-            pattern = self._strip_protocol(path)
-            keys = files.list(pattern.partition("*")[0])
-            return [key for key in keys if fnmatch.fnmatchcase(key, pattern)]
+            return fnmatch.filter(files.keys, self._strip_protocol(path))
 
         def info(self, path: str, **_: object) -> dict[str, object]:
-            info = files.info(self._strip_protocol(path))
-            return {"name": info.key, "size": info.size_bytes, "type": "file"}
+            key = self._strip_protocol(path)
+            return {"name": key, "size": files.info(key).size_bytes, "type": "file"}
 
         def modified(self, path: str) -> datetime:
             modified_ns = files.info(self._strip_protocol(path)).modified_ns

@@ -11,6 +11,7 @@ import pytest
 from sprawl.cli.ctl.source import SETTINGS
 from sprawl.model import start_of
 from sprawl.settings.table import TABLE
+from tests.models import segment
 from tests.models.bucket import CLUSTER, FolderBucket, filled
 
 SECRETS = {"MINIO_ACCESS_KEY": "key-of-nobody", "MINIO_SECRET_KEY": "secret-of-nobody"}
@@ -126,7 +127,9 @@ def test_restore_rejects_corruption_without_skip_damaged(tmp_path: Path) -> None
 
 
 @pytest.mark.needs("duckdb")
-def test_query_shows_rows_in_every_form(tmp_path: Path) -> None:
+def test_query_shows_rows_in_every_form(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    # Expired messages are omitted, so these are appended in the future.
+    monkeypatch.setattr(segment, "APPEND_NS", 4_700_000_000_123_456_789)
     made = filled(tmp_path)
     query = 'select topic, key, headers, append_time from messages where "offset" = 10 order by 1'
     done = tier("query", query, "--from", made.url, "-o", "json")
@@ -137,7 +140,7 @@ def test_query_shows_rows_in_every_form(tmp_path: Path) -> None:
         {"name": "größe", "value": ""},
         {"name": "trace", "value": "2"},
     ]
-    time = "2023-11-14T22:13:20.123456Z"
+    time = "2118-12-09T03:33:20.123456Z"
     assert rows[0] == {"topic": "größe", "key": "k", "headers": headers, "append_time": time}
     lines = tier("query", query, "--from", made.url, "-o", "ndjson").stdout
     assert [json.loads(line) for line in lines.splitlines()] == rows

@@ -7,14 +7,15 @@ from pathlib import Path
 
 import pytest
 
-from sprawl.clock import SystemClock
+from sprawl.clock import ManualClock
 from sprawl.errors import InvalidRequest, NotAvailable, ObjectNotFound, StoreUnreachable
 from sprawl.log.cloud import sql
 from sprawl.log.cloud.folder import FolderStore
+from sprawl.log.cloud.layout import topics_key
 from sprawl.log.cloud.objects import Deadline
 from sprawl.log.cloud.place import parse_place
 from tests.models import segment
-from tests.models.bucket import CLUSTER, FolderBucket, filled
+from tests.models.bucket import CLUSTER, DAY_NS, FolderBucket, filled, topic_record
 
 needs_duckdb = pytest.mark.needs("duckdb")
 
@@ -38,8 +39,10 @@ class CountingStore(FolderStore):
 
 
 @contextmanager
-def run_query(store: FolderStore, query: str) -> Iterator[list[tuple[object, ...]]]:
-    with sql.query(store, CLUSTER, query, SystemClock()) as found:
+def run_query(
+    store: FolderStore, query: str, now_ns: int = segment.APPEND_NS
+) -> Iterator[list[tuple[object, ...]]]:
+    with sql.query(store, CLUSTER, query, ManualClock(now_ns)) as found:
         yield [tuple(row) for row in found.rows()]
 
 
@@ -54,6 +57,27 @@ def test_a_query_sees_every_message_once(tmp_path: Path) -> None:
         assert [row[:3] for row in rows] == [("größe", 18, 18), ("orders.eu", 18, 18)]
         assert rows[1][3] == first.replace(microsecond=123_456)
         assert rows[1][4] == date(2023, 11, 16)
+
+
+@needs_duckdb
+def test_expired_messages_are_omitted(tmp_path: Path) -> None:
+    query = "select topic, count(*), count(expiry_time) from messages group by 1"
+    later_ns = segment.APPEND_NS + 1000 * DAY_NS
+    with run_query(CountingStore(filled(tmp_path)), query, later_ns) as rows:
+        assert rows == [("orders.eu", 12, 0)]
+
+
+@needs_duckdb
+def test_deleted_topics_and_incomplete_uploads_are_omitted(tmp_path: Path) -> None:
+    made = FolderBucket(tmp_path)
+    records = {
+        key: topic_record(name, deleted_ns=name == "größe") for key, name in segment.TOPICS.items()
+    }
+    made.move(segment.window(), records)
+    (incomplete,) = made.move(segment.window(start=6))
+    (made.top / topics_key(incomplete.key)).unlink()
+    with run_query(CountingStore(made), "select topic, count(*) from messages group by 1") as rows:
+        assert rows == [("orders.eu", 9)]
 
 
 @needs_duckdb
