@@ -1370,6 +1370,9 @@ class Engine:
     def leads_topic(self, name: str) -> bool:
         """Return whether this node leads all of a topic's partitions, or would create the topic."""
 
+    def topic_purge_deleted(self, name: str, topic_id: str | None) -> TopicInfo:
+        """Purge the deleted topics with this name, or only ``topic_id``. Return the newest."""
+
     def topic_purge(self, name: str, offsets: Sequence[int]) -> None:
         """Remove a topic's messages below ``offsets``, which is indexed by partition."""
 

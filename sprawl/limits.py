@@ -714,6 +714,8 @@ CLEAN_CHECKS_MAX: Final = 2_048
 CLEANED_SHARE: Final = 4
 CLEANED_BYTES_MIN: Final = 4 * KIB
 CLEANED_RUN_BYTES: Final = 256
+# Near the disk limit, a window is cleaned when at most this percentage of it is live.
+CLEANED_URGENT_PERCENT: Final = 85
 # Lookups per second of a partition's oldest message on disk and in the cloud, and batches evaluated
 # per lookup.
 OLDEST_ON_DISK_MAX: Final = 64

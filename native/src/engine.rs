@@ -401,7 +401,11 @@ impl Engine {
         let exported = log.topics().created_after(after).take(limit).filter_map(|topic| {
             let (_, record) = log.topic_state(topic.id)?;
             let parts = topic.parts.as_slice().iter().map(|handle| log.part(*handle));
-            Some(((topic.created_ns, topic.id), record, parts.map(|part| (part.low, part.end)).collect()))
+            Some((
+                (topic.created_ns, topic.id),
+                record,
+                parts.map(|part| (part.start_offset(), part.end)).collect(),
+            ))
         });
         exported.collect()
     }
@@ -940,37 +944,7 @@ impl Engine {
         let log = &mut inner.edge.log;
         log.expire(log.now_ns());
         let Some(index) = log.topic(name.as_bytes()) else { return Ok(None) };
-        let parts = log.topics().get(index).parts.as_slice().to_vec();
-        let listed = PyList::empty(py);
-        for handle in parts {
-            listed.append(partition_info(py, log, handle)?)?;
-        }
-        let topic = log.topics().get(index);
-        let config = topic.config();
-        let retention = PyDict::new(py);
-        retention.set_item("age_s", config.retention_age_s)?;
-        retention.set_item("bytes", config.retention_bytes)?;
-        retention.set_item("count", config.retention_count)?;
-        let members = PyDict::new(py);
-        members.set_item("partitions", config.partitions)?;
-        members.set_item("retention", retention)?;
-        members.set_item("ttl_s", config.ttl_s)?;
-        members.set_item("durability", durability(&config, log))?;
-        members.set_item("discard", discard(&config, log))?;
-        members.set_item("dedup_window_s", config.dedup_window_s)?;
-        members.set_item("compaction", config.cleanup_policy.compacts())?;
-        members.set_item("cleanup_policy", config.cleanup_policy.as_str())?;
-        members.set_item("tombstone_retention_s", config.tombstone_retention_s)?;
-        members.set_item("min_compaction_lag_s", config.min_compaction_lag_s)?;
-        members.set_item("partitioner", config.partitioner.as_str())?;
-        members.set_item("max_message_bytes", config.message_bytes_max)?;
-        let answer = PyDict::new(py);
-        answer.set_item("name", topic.name_str())?;
-        answer.set_item("topic_id", id_text(topic.id))?;
-        answer.set_item("config", members)?;
-        answer.set_item("partitions", listed)?;
-        answer.set_item("created_ns", topic.created_ns)?;
-        Ok(Some(answer))
+        topic_info(py, log, index).map(Some)
     }
 
     #[pyo3(signature = (prefix, after, limit, *, deleted = false, search = ""))]
@@ -996,7 +970,10 @@ impl Engine {
                 return Ok((listed, last));
             }
             last = Some((topic.created_ns, topic.id));
-            if (topic.deleted_ns != 0) != deleted || !topic.name.starts_with(prefix.as_bytes()) {
+            if (topic.deleted_ns != 0) != deleted
+                || topic.is_purged()
+                || !topic.name.starts_with(prefix.as_bytes())
+            {
                 continue;
             }
             let matches = |part: &[u8]| part.eq_ignore_ascii_case(search.as_bytes());
@@ -1029,6 +1006,18 @@ impl Engine {
         self.lock().edge.log.purge_messages(name.as_bytes(), &offsets).map_err(to_py)
     }
 
+    fn topic_purge_deleted<'py>(
+        &self,
+        py: Python<'py>,
+        name: &str,
+        topic_id: Option<&str>,
+    ) -> PyResult<Bound<'py, PyDict>> {
+        let topic_id = topic_id.map(parse_deleted_id).transpose()?;
+        let log = &mut self.lock().edge.log;
+        let index = log.purge_deleted(name.as_bytes(), topic_id).map_err(to_py)?;
+        topic_info(py, log, index)
+    }
+
     fn topic_delete(&self, name: &str, now_ns: i64) -> PyResult<bool> {
         let log = &mut self.lock().edge.log;
         log.check_topic_leader(name.as_bytes()).map_err(to_py)?;
@@ -1037,12 +1026,7 @@ impl Engine {
 
     #[pyo3(signature = (name, topic_id = None, *, rename = false))]
     fn topic_undelete(&self, name: &str, topic_id: Option<&str>, rename: bool) -> PyResult<String> {
-        let parse = |text: &str| {
-            let detail = "topic_id is not a topic id; GET /v1/topics?deleted=true lists them";
-            ids::parse_topic_id(text.as_bytes())
-                .ok_or_else(|| to_py(Problem::new(Code::InvalidParameter, detail)))
-        };
-        let topic_id = topic_id.map(parse).transpose()?;
+        let topic_id = topic_id.map(parse_deleted_id).transpose()?;
         let log = &mut self.lock().edge.log;
         log.check_topic_leader(name.as_bytes()).map_err(to_py)?;
         let index = log.undelete(name.as_bytes(), topic_id, rename).map_err(to_py)?;
@@ -1252,4 +1236,44 @@ fn choice<T: Copy>(
     let name: String = member(config, field, name_of(default).to_owned())?;
     let found = options.iter().copied().find(|option| name_of(*option) == name);
     found.ok_or_else(|| to_py(Problem::new(Code::InvalidMember, format!("unknown {field} {name:?}"))))
+}
+
+/// Describes a topic and the local replicas of its partitions.
+fn topic_info<'py>(py: Python<'py>, log: &mut Log, index: u32) -> PyResult<Bound<'py, PyDict>> {
+    let parts = log.topics().get(index).parts.as_slice().to_vec();
+    let listed = PyList::empty(py);
+    for handle in parts {
+        listed.append(partition_info(py, log, handle)?)?;
+    }
+    let topic = log.topics().get(index);
+    let config = topic.config();
+    let retention = PyDict::new(py);
+    retention.set_item("age_s", config.retention_age_s)?;
+    retention.set_item("bytes", config.retention_bytes)?;
+    retention.set_item("count", config.retention_count)?;
+    let members = PyDict::new(py);
+    members.set_item("partitions", config.partitions)?;
+    members.set_item("retention", retention)?;
+    members.set_item("ttl_s", config.ttl_s)?;
+    members.set_item("durability", durability(&config, log))?;
+    members.set_item("discard", discard(&config, log))?;
+    members.set_item("dedup_window_s", config.dedup_window_s)?;
+    members.set_item("compaction", config.cleanup_policy.compacts())?;
+    members.set_item("cleanup_policy", config.cleanup_policy.as_str())?;
+    members.set_item("tombstone_retention_s", config.tombstone_retention_s)?;
+    members.set_item("min_compaction_lag_s", config.min_compaction_lag_s)?;
+    members.set_item("partitioner", config.partitioner.as_str())?;
+    members.set_item("max_message_bytes", config.message_bytes_max)?;
+    let answer = PyDict::new(py);
+    answer.set_item("name", topic.name_str())?;
+    answer.set_item("topic_id", id_text(topic.id))?;
+    answer.set_item("config", members)?;
+    answer.set_item("partitions", listed)?;
+    answer.set_item("created_ns", topic.created_ns)?;
+    Ok(answer)
+}
+
+fn parse_deleted_id(text: &str) -> PyResult<u64> {
+    let detail = "topic_id is not a topic id; GET /v1/topics?deleted=true lists them";
+    ids::parse_topic_id(text.as_bytes()).ok_or_else(|| to_py(Problem::new(Code::InvalidParameter, detail)))
 }

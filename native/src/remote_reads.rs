@@ -139,7 +139,7 @@ impl RemoteReads {
             if searched_end == Some(part.memory_low()) || since_ns == 0 {
                 return Some(Stored::Offset(log.first_since(handle, ns).min(part.visible)));
             }
-            let (offset, end) = (part.low, part.memory_low());
+            let (offset, end) = (part.start_offset(), part.memory_low());
             let want = Want { topic_id: key.0, partition: key.1, offset, since_ns, end, records: 1 };
             Some(Stored::Evicted(want_tuple(&want)))
         })
@@ -155,7 +155,8 @@ impl RemoteReads {
     ) -> Option<Stored<'py>> {
         self.with_log(|log| {
             let handle = local(log, key)?;
-            let part = Some(log.part(handle)).filter(|part| (part.low..part.visible).contains(&offset))?;
+            let part = Some(log.part(handle))
+                .filter(|part| (part.start_offset()..part.visible).contains(&offset))?;
             if log.has_disk() && offset < part.memory_low() {
                 return Some(Stored::Evicted((key.0, key.1, offset, 0, part.memory_low(), records)));
             }

@@ -220,6 +220,9 @@ class Engine(Protocol):
     def topic_purge(self, name: str, offsets: Sequence[int]) -> None:
         """Remove the messages below one committed offset per partition. Raises NotFound."""
 
+    def topic_purge_deleted(self, name: str, topic_id: str | None) -> TopicInfo:
+        """Purge the deleted topics with this name or id and return the newest. Raises NotFound."""
+
     def topic_delete(self, name: str, now_ns: int) -> bool:
         """Delete a topic, restorable during its grace period. Return False if it is unknown."""
 

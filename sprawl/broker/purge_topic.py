@@ -1,4 +1,4 @@
-"""Remove a topic's messages, keeping its settings, offsets and subscriptions."""
+"""Remove the messages of a topic, which keeps its settings and offsets, or of a deleted topic."""
 
 import asyncio
 from collections.abc import Sequence
@@ -6,8 +6,9 @@ from contextlib import suppress
 from typing import Final
 
 from sprawl.broker.cluster_api import ClusterApi
-from sprawl.broker.engine import Engine
+from sprawl.broker.engine import Engine, TopicInfo
 from sprawl.broker.find_topic import find_topic
+from sprawl.broker.topic_name import check_topic_name
 from sprawl.delivery.redrive_topics import reject_redrive_topic
 from sprawl.errors import Conflict, InvalidRequest, SprawlError
 
@@ -40,6 +41,14 @@ async def purge_topic(
             raise InvalidRequest(detail, code="offset_out_of_range", location=f"/below/{partition}")
     engine.topic_purge(name, offsets)
     return offsets
+
+
+def purge_deleted_topic(engine: Engine, name: str, topic_id: str | None) -> TopicInfo:
+    """Purge the deleted topics called ``name``, or only ``topic_id``, and return the newest one.
+
+    They can no longer be undeleted once the purge is durable. Raises NotFound if there is none.
+    """
+    return engine.topic_purge_deleted(check_topic_name(name), topic_id)
 
 
 async def await_removal(engine: Engine, api: ClusterApi, name: str, below: Sequence[int]) -> bool:

@@ -4,12 +4,13 @@ from typing import Final, Protocol
 
 from sprawl.broker.engine import Engine
 from sprawl.broker.find_topic import find_topic
-from sprawl.errors import InvalidRequest, NotAvailable, Unavailable
+from sprawl.errors import Conflict, InvalidRequest, NotAvailable, Unavailable
 from sprawl.limits import COMPACT_WAIT_S
 from sprawl.log.backup_source import BackupSource
 from sprawl.log.stats import CloudStats, DiskStats
 
 TIERS: Final = ("memory", "disk", "cloud")
+_RECLAIM_WAIT_S: Final = 10
 
 
 class Disk(Protocol):
@@ -80,3 +81,13 @@ async def compact(disk: Disk | None) -> bool:
     if disk is None:
         raise NotAvailable("storage compaction needs the disk tier, which is off")
     return await disk.compact(COMPACT_WAIT_S)
+
+
+async def reclaim_space(disk: Disk | None) -> bool:
+    """Free the space of purged messages. Return False if this continues in the background."""
+    if disk is None:
+        return True
+    try:
+        return await disk.compact(_RECLAIM_WAIT_S)
+    except Conflict:
+        return False

@@ -537,11 +537,17 @@ class Topics:
         """
         self._loop.call(self._topics.delete(name))
 
-    def purge(self, name: str) -> TopicDetails:
+    def purge(
+        self, name: str, *, deleted: bool = False, topic_id: str | None = None
+    ) -> TopicDetails:
         """Remove all messages of a topic, keeping its settings, offsets and subscriptions.
+
+        If the topic was deleted, this frees its space, and it can no longer be undeleted.
 
         Args:
             name: Topic name.
+            deleted: Purge the deleted topics of this name, even if a topic has the name again.
+            topic_id: Purge only the topic with this id.
 
         Returns:
             The topic after the purge. A large topic may take longer to become empty.
@@ -549,7 +555,7 @@ class Topics:
         Raises:
             NotFound: The topic does not exist.
         """
-        return self._loop.call(self._topics.purge(name))
+        return self._loop.call(self._topics.purge(name, deleted=deleted, topic_id=topic_id))
 
     def undelete(
         self, name: str, *, topic_id: str | None = None, rename: bool = False

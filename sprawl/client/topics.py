@@ -191,11 +191,17 @@ class Topics:
             if error.outcome == "none":
                 raise
 
-    async def purge(self, name: str) -> TopicDetails:
+    async def purge(
+        self, name: str, *, deleted: bool = False, topic_id: str | None = None
+    ) -> TopicDetails:
         """Remove all messages of a topic, keeping its settings, offsets and subscriptions.
+
+        If the topic was deleted, this frees its space, and it can no longer be undeleted.
 
         Args:
             name: Topic name.
+            deleted: Purge the deleted topics of this name, even if a topic has the name again.
+            topic_id: Purge only the topic with this id.
 
         Returns:
             The topic after the purge. A large topic may take longer to become empty.
@@ -203,7 +209,10 @@ class Topics:
         Raises:
             NotFound: The topic does not exist.
         """
-        return _decode_details(await self._call(Request("POST", f"{_path(name)}:purge")))
+        options = {k: v for k, v in (("deleted", deleted), ("topic_id", topic_id)) if v}
+        body, headers = msgspec.json.encode(options), (("Content-Type", "application/json"),)
+        request = Request("POST", f"{_path(name)}:purge", headers, body)
+        return _decode_details(await self._call(request))
 
     async def undelete(
         self, name: str, *, topic_id: str | None = None, rename: bool = False

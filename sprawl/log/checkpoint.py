@@ -51,7 +51,8 @@ _IN_SLOT_BYTES: Final = 3
 # Key layouts of a subscription's config (id) and progress (id, topic id, partition).
 _CONFIG: Final = struct.Struct(">cQ")
 _PROGRESS: Final = struct.Struct(">cQQH")
-_PART: Final = b"q"
+# Shard progress and log start offsets are in their partition's slot, without a config beside them.
+_PARTITION_TYPES: Final = (b"q", b"t")
 
 Changes = tuple[dict[bytes, bytes], list[bytes]]
 """State records to write, and state keys to delete."""
@@ -167,8 +168,10 @@ def stale_progress(
         at = _IN_SLOT_BYTES if key.startswith(_IN_SLOT) else 0
         if len(key) == at + _PROGRESS.size:
             kind, subscription_id, topic_id, _ = _PROGRESS.unpack_from(key, at)
-            # A shard's progress is stored in its partition's slot, without a config beside it.
-            is_there = kind == _PART or key[:at] + _CONFIG.pack(b"s", subscription_id) in records
+            is_there = (
+                kind in _PARTITION_TYPES
+                or key[:at] + _CONFIG.pack(b"s", subscription_id) in records
+            )
             if not (is_there and is_known(topic_id)):
                 stale[key] = _SUBSCRIPTION + key
     return stale

@@ -19,6 +19,7 @@ from sprawl.limits import (
     CLEANED_PIECES_COUNT,
     CLEANED_RUN_BYTES,
     CLEANED_SHARE,
+    CLEANED_URGENT_PERCENT,
     LOG_READ_BYTES_MAX,
     LOG_STRETCH_BYTES,
 )
@@ -84,6 +85,8 @@ class SparseWindows:
     """Incrementally finds sealed log windows with enough obsolete data to be worth rewriting."""
 
     def __init__(self, store: LogStore, windows: Windows, engine: Engine) -> None:
+        self.is_urgent = False
+        """Whether space is so low that a window is worth rewriting although most of it is live."""
         self._store = store
         self._windows = windows
         self._engine = engine
@@ -171,6 +174,7 @@ class SparseWindows:
         The ranges are None if rewriting the window would free too little space.
         """
         span = window.end_lsn - window.first_lsn
+        live_max = CLEANED_URGENT_PERCENT / 100 if self.is_urgent else 1 / CLEANED_SHARE
         found: list[Run] = []
         kept = held = count = 0
         for _, value in self._store.index_iter(_SECTION.pack(window.first_lsn, _PARTITION_ORDER)):
@@ -181,10 +185,10 @@ class SparseWindows:
             kept += sum(length for _, length in ranges)
             held += size
             count += 1
-            if kept * CLEANED_SHARE > span:
+            if kept > live_max * span:
                 return None, count
         runs = merge_adjacent(found)
-        is_sparse = (kept + CLEANED_RUN_BYTES * len(runs)) * CLEANED_SHARE <= held
+        is_sparse = kept + CLEANED_RUN_BYTES * len(runs) <= live_max * held
         return runs if is_sparse and held - kept >= CLEANED_BYTES_MIN else None, count
 
 

@@ -461,6 +461,7 @@ class LogMaintenance:
         """
         if self._cold_ranges is not None:
             return
+        self._sparse.is_urgent = 100 * self.used_bytes >= DISK_CLEAN_PERCENT * self.bytes_max
         if full_scan:
             self._sparse.begin()
             self._scanned_lsn = self._end_lsn()

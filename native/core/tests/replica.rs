@@ -1405,7 +1405,8 @@ fn retaining(config: &Config) -> World {
 
 /// Delivers and syncs everything among the given nodes without sealing a window.
 fn pass(world: &mut World, names: &[usize]) {
-    for _ in 0..3 {
+    // A message commits first, and then the start offset that it causes.
+    for _ in 0..6 {
         for node in names {
             world.nodes[*node].log.end_tick(world.now_ns);
             world.nodes[*node].commit();
@@ -1489,6 +1490,59 @@ fn start_offset_may_belong_to_an_unindexed_topic() {
     world.nodes[0].log.put_topic(b"one", &config, world.now_ns).unwrap();
     pass(&mut world, &[0, 1, 2]);
     check_crash_with_start_offsets_beyond_the_index(world, 0);
+}
+
+/// The limit is lowered and raised again while one replica is down.
+#[test]
+fn a_returning_replica_adopts_the_committed_start_offset() {
+    let mut world = retaining(&Config::default());
+    world.lose(0, 1);
+    for retention_count in [1, 0] {
+        put_config(&mut world, 0, &Config { retention_count, ..Config::default() });
+        pass(&mut world, &[0, 2]);
+    }
+    assert_eq!([0, 1, 2].map(|node| span(&mut world, node)), [(1, 2, 1), (0, 2, 2), (1, 2, 1)]);
+    world.crash(1);
+    world.heal();
+    // Readers skip the record at once, and maintenance removes it from the disk totals.
+    let log = &mut world.nodes[1].log;
+    let index = log.topic(b"one").unwrap();
+    assert_eq!(log.resolve(log.topics().get(index).parts.as_slice()[0], Start::Earliest), 1);
+    retire(&mut world.nodes[1], world.now_ns);
+    assert_eq!(span(&mut world, 1), (1, 2, 1));
+}
+
+#[test]
+fn retention_removes_nothing_until_the_start_offset_commits() {
+    let mut world = retaining(&Config { retention_age_s: 10, ..Config::default() });
+    world.now_ns += 11 * SECOND;
+    sweep(&mut world);
+    pass(&mut world, &[0]);
+    assert_eq!([0, 1, 2].map(|node| span(&mut world, node)), [(0, 2, 2); 3]);
+    // The next leader truncates the proposal.
+    world.lose(0, 1);
+    world.lose(0, 2);
+    world.elect(slot_of(b"one", 0), 0);
+    world.heal();
+    assert_eq!([0, 1, 2].map(|node| span(&mut world, node)), [(0, 2, 2); 3]);
+    sweep(&mut world);
+    world.heal();
+    assert_eq!([0, 1, 2].map(|node| span(&mut world, node)), [(2, 2, 0); 3]);
+}
+
+#[test]
+fn start_offsets_are_replicated_once_every_member_is_upgraded() {
+    let mut world = retaining(&Config { retention_age_s: 10, ..Config::default() });
+    world.nodes.iter_mut().for_each(|node| node.log.has_members_without_extra_headers = true);
+    world.now_ns += 11 * SECOND;
+    world.nodes[0].log.sweep(world.now_ns);
+    put_config(&mut world, 0, &Config::default());
+    world.heal();
+    assert_eq!([0, 1, 2].map(|node| span(&mut world, node)), [(2, 2, 0), (0, 2, 2), (0, 2, 2)]);
+    world.nodes.iter_mut().for_each(|node| node.log.has_members_without_extra_headers = false);
+    sweep(&mut world);
+    world.heal();
+    assert_eq!([0, 1, 2].map(|node| span(&mut world, node)), [(2, 2, 0); 3]);
 }
 
 /// A follower applies retention for committed records, then crashes before syncing them.
@@ -1629,6 +1683,7 @@ fn fast_leader_clock_does_not_trigger_early_retention() {
     // Uptime counts toward retention again.
     world.now_ns += DAY + 43_201 * SECOND;
     sweep(&mut world);
+    pass(&mut world, &[0, 1, 2]);
     for node in 0..NODES {
         assert_eq!(span(&mut world, node), (2, 2, 0), "node {node}");
     }
@@ -1714,7 +1769,9 @@ fn publish_may_race_with_a_ttl_change() {
         world.publish(other, 2, 10, None, None);
         world.publish(other, 2, 10, None, None);
         pass(&mut world, &[0, 1, 2]);
-        let spans = swept(&mut world, 4_000, 1);
+        swept(&mut world, 4_000, 1);
+        pass(&mut world, &[0, 1, 2]);
+        let spans = swept(&mut world, 0, 1);
         assert!(spans.iter().all(|span| span.1 > end && span.2 == 0 && *span == spans[0]), "{spans:?}");
     }
 }
@@ -1755,7 +1812,9 @@ fn ttl_change_may_arrive_after_its_messages() {
         world.publish(0, 2, 10, None, None);
         world.publish(0, 2, 10, None, None);
         pass(&mut world, &[0, 1, 2]);
-        let spans = swept(&mut world, 4_000, 1);
+        swept(&mut world, 4_000, 1);
+        pass(&mut world, &[0, 1, 2]);
+        let spans = swept(&mut world, 0, 1);
         assert!(spans.iter().all(|span| span.2 == 0 && *span == spans[0]), "{spans:?}");
     }
 }

@@ -63,7 +63,12 @@ class DeadLetterPage(TypedDict):
 
 
 class TopicPurge(Struct, forbid_unknown_fields=True):
-    """`below` has one offset per partition, by default its end. `topic_id` is a precondition."""
+    """`below` has one offset per partition, by default its end. `topic_id` is a precondition.
+
+    `deleted` purges the deleted topics of this name instead, or only the one with `topic_id`. It is
+    implied if no topic has the name and `below` is absent.
+    """
 
     below: Annotated[list[_Offset], Meta(max_length=limits.PARTITIONS_MAX)] | UnsetType = UNSET
     topic_id: _Id | UnsetType = UNSET
+    deleted: bool = False

@@ -7,8 +7,9 @@ from sprawl.broker.delete_topic import delete_topic, undelete_topic
 from sprawl.broker.enable_compaction import check_remote_ttls, requests_compaction
 from sprawl.broker.engine import PartitionInfo, TierUsage, TopicInfo, TopicSummary, UsageByTier
 from sprawl.broker.find_topic import find_topic, visible_topics_page
-from sprawl.broker.purge_topic import await_removal, purge_topic
+from sprawl.broker.purge_topic import await_removal, purge_deleted_topic, purge_topic
 from sprawl.broker.put_topic import put_topic, settings_needing_upgrade
+from sprawl.broker.tiers import reclaim_space
 from sprawl.broker.topic_stats import refresh_summaries, refresh_topic
 from sprawl.cluster.view import ClusterView, SlotView
 from sprawl.edge.call import Call
@@ -18,7 +19,7 @@ from sprawl.edge.query import choice, flag, integer
 from sprawl.edge.schemas.dead_letters import TopicPurge
 from sprawl.edge.schemas.requests import TopicConfig
 from sprawl.edge.validation import decode, decode_fields
-from sprawl.errors import PreconditionFailed
+from sprawl.errors import InvalidRequest, PreconditionFailed
 from sprawl.limits import (
     PARTITIONS_MAX,
     TOPICS_PAGE_DEFAULT,
@@ -92,10 +93,23 @@ async def purge(call: Call) -> Response:
     request = decode(call.body, TopicPurge)
     call.view.cluster.require_upgraded("a purge")
     below = None if request.below is UNSET else request.below
+    if request.deleted and below is not None:
+        detail = "a deleted topic is purged whole; remove below or deleted"
+        raise InvalidRequest(detail, code="invalid_member", location="/below")
+    if request.deleted or (below is None and call.engine.topic_get(name) is None):
+        return await _purge_deleted(call, name, request.topic_id or None)
     offsets = await purge_topic(call.engine, api, name, below, request.topic_id or None)
     await call.wait_propagated()
     status = 200 if await await_removal(call.engine, api, name, offsets) else 202
     return json_response(await _current_details(call, find_topic(call.engine, name)), status)
+
+
+async def _purge_deleted(call: Call, name: str, topic_id: str | None) -> Response:
+    details = _details(purge_deleted_topic(call.engine, name, topic_id), call.view.cluster)
+    await call.wait_propagated()
+    is_done = await reclaim_space(call.context.tier)
+    details |= {"messages": 0, "bytes": 0, "partitions": []}
+    return json_response(details, 200 if is_done else 202)
 
 
 async def undelete(call: Call) -> Response:

@@ -18,8 +18,8 @@ from sprawl.log.snapshot_base import BASE_STATE
 from sprawl.log.store import LogStore
 
 # The types of subscription records that only a slot's replicas have: progress, leases, group
-# members and committed offsets.
-_UNSHARED_TYPES: Final = b"pqlcoide"
+# members, committed offsets and log start offsets.
+_UNSHARED_TYPES: Final = b"pqlcoidet"
 
 
 def checkpoint_changes(

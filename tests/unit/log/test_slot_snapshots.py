@@ -28,6 +28,13 @@ class Node(Replica):
     def lead(self):
         self.replicas.lead(ALL, [(0, False)], self.now_ns)
 
+    async def apply_retention(self):
+        """Propose, commit and apply start offsets on disk and in memory, and reclaim space."""
+        for _ in range(3):
+            self.end_tick()
+            await self.tier.synced.wait(self.engine.head_lsn())
+            await self.tier.compact(60)
+
     def expect_snapshot(self):
         self.replicas.rest(ALL, self.now_ns)
         self.engine.snapshots.set_installing(SLOTS, True)
@@ -115,7 +122,7 @@ async def test_receiver_follows_and_can_lead(nodes):
     progress = {b"/" + SLOT.to_bytes(2) + b"o" + bytes([at]) * 16: b"1" for at in range(7)}
     source.engine.record_subscriptions(SLOT, list(progress.items()), source.now_ns)
     await publish(source, *[("k", "v")] * 5)
-    await source.tier.compact(60)
+    await source.apply_retention()
     assert await copy(source, receiver) is None
     assert receiver.totals("t")[:3] == (4, 6, 2)
     # Log shipping must not skip the entries that the snapshot omitted.
@@ -124,7 +131,7 @@ async def test_receiver_follows_and_can_lead(nodes):
     await receiver.catch_up(source)
     await receiver.restart()
     receiver.lead()
-    assert load_subscriptions(receiver.tier.store) == progress
+    assert load_subscriptions(receiver.tier.store, [b"/" + SLOT.to_bytes(2) + b"o"]) == progress
     retried = await put(receiver, "t", "retired")
     assert (retried["duplicate"], retried["offset"]) == (True, first["offset"])
     assert (await put(receiver, "t", "new"))["offset"] == 8
@@ -143,7 +150,7 @@ async def test_retention_overtakes_the_transfer(nodes):
             source.engine.topic_put("t", {"retention": {"count": 5}})
             source.end_tick()
             await source.tier.evict_memory()
-            await source.tier.compact(60)
+            await source.apply_retention()
 
     assert await copy(source, receiver, retire) is None
     assert receiver.totals("t")[:3] == (85, 90, 5)

@@ -337,7 +337,7 @@ pub(super) fn begin_at(log: &mut Log, place: &mut Place, start: Start) {
     place.next = log.resolve(place.part, start);
     if let Start::Time(ns) = start {
         place.since_ns = log.time_on_disk(place.part, ns);
-        place.next = if place.since_ns == 0 { place.next } else { log.part(place.part).low };
+        place.next = if place.since_ns == 0 { place.next } else { log.part(place.part).start_offset() };
     }
 }
 

@@ -248,7 +248,7 @@ impl Reader {
             return None;
         }
         let is_deleted = log.is_deleted(place.topic, place.topic_id);
-        (part.low, part.visible, is_deleted, self.is_labelled, now_ns.div_euclid(1_000_000_000))
+        (part.start_offset(), part.visible, is_deleted, self.is_labelled, now_ns.div_euclid(1_000_000_000))
             .hash(&mut hash);
         if self.checkpoints != Checkpoints::Off {
             self.checkpoints.hash(&mut hash);
@@ -274,7 +274,7 @@ impl Reader {
             return false;
         }
         let part = log.part(place.part);
-        place.since_ns != 0 || (part.low <= place.next && place.next < part.memory_low())
+        place.since_ns != 0 || (place.next < part.memory_low() && part.start_offset() <= place.next)
     }
 
     /// Starts with the first partition that needs a disk read. A page ends at such a partition, so steady traffic on an
@@ -368,7 +368,7 @@ impl Reader {
         for place in &mut self.places {
             if page.place() == (place.topic_id, place.number) && place.since_ns != 0 {
                 let part = log.part(place.part);
-                place.next = page.first_record();
+                place.next = page.first_record().max(part.start_offset());
                 if place.next >= part.memory_low() {
                     place.next = log.first_since(place.part, place.since_ns);
                 }
@@ -522,7 +522,7 @@ impl Reader {
             return None;
         }
         log.settle(place.part);
-        if place.next < log.part(place.part).low || log.is_deleted(place.topic, place.topic_id) {
+        if place.next < log.part(place.part).start_offset() || log.is_deleted(place.topic, place.topic_id) {
             return None;
         }
         let batch = log.batches(place.part, place.next).next()?;

@@ -165,23 +165,22 @@ impl Log {
         }
     }
 
-    /// Applies retention to cloud ranges that follow the log start offset. Returns `true` if all
-    /// were removed and the caller should continue with the next ones.
+    /// Applies retention to cloud ranges that follow the log start offset, or proposes their
+    /// removal. Returns `true` if that covers all, and the caller should continue with the next.
     pub fn retire_cold(&mut self, ranges: &[ColdRange]) -> bool {
         self.expire(self.last_ns);
         if self.is_late() {
             return false; // expired records still inflate the totals
+        }
+        if let Some(handle) = ranges.first().and_then(|it| self.planned_part(it.topic_id, it.partition)) {
+            return self.plan_cold(handle, ranges);
         }
         for range in ranges {
             let Some((handle, low)) = self.reaches_cold(range) else { continue };
             let excess = self.excess(handle, self.last_ns);
             let held = self.live_from(handle, range, low);
             let is_newest = held.records >= self.visible_records(handle);
-            let goes = range.newest_ns < excess.before_ns
-                || (excess.records > 0 && held.records <= excess.records)
-                || (excess.bytes > 0 && held.bytes <= excess.bytes && !is_newest);
-            let to = if goes { range.end } else { range.cut(low, held, &excess, is_newest) };
-            let to = to.min(excess.end);
+            let to = range.start_after(low, held, &excess, is_newest);
             self.counters.retired_records += self.trim_cloud_range(handle, range, to);
             self.notify_if_trimmed(handle, low);
             if to < range.end {
@@ -213,7 +212,7 @@ impl Log {
     }
 
     /// Returns the unexpired records and bytes of a range from offset `from`.
-    fn live_from(&self, handle: u32, range: &ColdRange, from: u64) -> Expiring {
+    pub(super) fn live_from(&self, handle: u32, range: &ColdRange, from: u64) -> Expiring {
         let is_over = range.expiry_ns().is_some_and(|at_ns| at_ns <= self.lifetimes.moved_until_ns(handle));
         if is_over {
             Expiring::default()
@@ -313,6 +312,15 @@ impl ColdRange {
         let share =
             |count: u64| u64::try_from((u128::from(count) * u128::from(span)).div_ceil(all)).unwrap_or(count);
         Expiring { records: share(self.records).min(span), bytes: share(self.bytes) }
+    }
+
+    /// Returns the start offset after removing `excess` from this range. `held` is its size from
+    /// offset `low`.
+    pub(super) fn start_after(&self, low: u64, held: Expiring, excess: &Excess, is_newest: bool) -> u64 {
+        let is_whole = self.newest_ns < excess.before_ns
+            || (excess.records > 0 && held.records <= excess.records)
+            || (excess.bytes > 0 && held.bytes <= excess.bytes && !is_newest);
+        excess.end.min(if is_whole { self.end } else { self.cut(low, held, excess, is_newest) })
     }
 
     /// Returns the new start offset when retention removes only part of this range. `held` is the

@@ -24,6 +24,10 @@ const STEP_LOOKS_MAX: usize = 512;
 /// The most log bytes whose commit may be deferred.
 const DEFERRED_BYTES_MAX: u64 = 1024 * 1024;
 
+/// The end of a `storage_full` message.
+const FREE_SPACE_ADVICE: &str = "To free space, purge a topic with `sprawlctl topic purge NAME` or POST \
+    /v1/topics/NAME:purge. A deleted topic keeps its space until it is purged";
+
 /// Flag bit in the mark of a response at `quorum`.
 const QUORUM_FLAG: u64 = 1 << 63;
 
@@ -482,6 +486,7 @@ impl Log {
     /// Ends the open tick after everything in it was sealed.
     pub(super) fn end_disk_tick(&mut self) {
         if self.replicas.is_some() {
+            self.append_proposed_starts();
             self.relocate_if_blocking();
         }
         let head = self.ring.head_lsn();
@@ -632,7 +637,7 @@ impl Log {
             self.fits_bound(topic, disk.room)?;
         }
         if disk.is_full && self.level_of(topic) != Level::Memory {
-            let detail = "the disk is full: publishes at level disk are rejected until space is freed; reads still work";
+            let detail = format!("the disk is full: publishes at level disk are rejected until space is freed; reads still work. {FREE_SPACE_ADVICE}");
             return Err(Problem::new(Code::StorageFull, detail));
         }
         self.fits_backlog(disk, size)?;
@@ -699,7 +704,7 @@ impl Log {
             return Err(Problem::new(Code::DiskBehind, detail));
         }
         let detail = format!(
-            "the {tier} tier has reached 95 % of its size limit: publishes are rejected until space is freed; reads still work"
+            "the {tier} tier has reached 95 % of its size limit: publishes are rejected until space is freed; reads still work. {FREE_SPACE_ADVICE}"
         );
         Err(Problem::new(Code::StorageFull, detail))
     }

@@ -108,14 +108,18 @@ impl Log {
         (self.pop_oldest(handle, envelope.records_count, total, rest), total as u64)
     }
 
-    /// Removes replayed records below offset `to`, which retention had removed before the restart.
-    pub(super) fn retire_again(&mut self, handle: u32, to: u64) {
+    /// Removes the in-memory records below offset `to`, and returns the size of the dropped batches.
+    pub(super) fn retire_below(&mut self, handle: u32, to: u64) -> u64 {
         let is_below = |entry: &Entry| entry.base + u64::from(self.envelope_at(*entry).0.records_count) <= to;
         let count = (0..).map_while(|at| self.part(handle).index.get(at)).take_while(is_below).count();
+        let mut bytes = 0;
         for _ in 0..count {
-            self.counters.retired_records += self.drop_oldest(handle).0;
+            let (live, total) = self.drop_oldest(handle);
+            self.counters.retired_records += live;
+            bytes += total;
         }
         self.counters.retired_records += self.raise_low(handle, to);
+        bytes
     }
 
     /// Applies a topic's retention to all its partitions.
@@ -123,7 +127,7 @@ impl Log {
         let handles = self.topics.get(topic).parts.as_slice().to_vec();
         for handle in handles {
             self.seal_part(handle);
-            let low = self.part(handle).low;
+            let low = self.part(handle).start_offset();
             self.retire_part(handle, now_ns);
             self.notify_if_trimmed(handle, low);
         }
@@ -133,7 +137,7 @@ impl Log {
     /// record may have been blocking later records of its key.
     pub(super) fn notify_if_trimmed(&mut self, handle: u32, previous_low: u64) {
         let part = &self.parts[handle as usize];
-        if previous_low < part.low && part.low < part.visible {
+        if (previous_low + 1..part.visible).contains(&part.start_offset()) {
             self.shown.push(handle);
             if part.watchers > 0 && self.woken.last() != Some(&handle) {
                 self.woken.push(handle);
@@ -149,33 +153,26 @@ impl Log {
         }
     }
 
+    /// Removes what a partition no longer retains from memory. The leader of a replicated partition
+    /// then proposes the next start offset.
     pub(super) fn retire_part(&mut self, handle: u32, now_ns: i64) {
-        if self.part(handle).moved.records > 0 || self.part(handle).in_cloud().records > 0 {
+        let part = self.part(handle);
+        if part.moved.records > 0 || part.in_cloud().records > 0 {
             return; // the oldest data is evicted, so `Log::overdue` handles it
         }
-        let pinned = self.is_pinned(self.part(handle).topic);
         loop {
-            let excess = self.excess(handle, now_ns);
             let part = self.part(handle);
-            let Some(oldest) = part.index.get(0).filter(|_| !excess.is_none()) else { break };
-            let (envelope, total, bytes) = self.stored_at(oldest.position);
-            let is_newest = part.index.get(1).is_none_or(|next| next.base >= part.visible);
-            let rest = self.unexpired(handle, &envelope, &bytes[ENVELOPE_LEN..total], &(part.low..u64::MAX));
-            let takes = excess.takes(envelope.append_ns, rest.live, is_newest);
-            if takes && oldest.base + u64::from(envelope.records_count) <= excess.end {
-                let left = self.pop_oldest(handle, envelope.records_count, total, rest);
-                self.counters.retired_records += left;
-                if pinned {
-                    self.pinned_bytes -= total as u64;
-                }
-                continue;
+            let start = self.plan_in_memory(handle, self.excess(handle, now_ns)).max(part.start_offset());
+            if start == part.low {
+                break;
             }
-            if takes || excess.records > 0 {
-                let low = if takes { excess.end } else { self.offset_after(handle, excess.records) };
-                let low = low.min(excess.end);
-                self.counters.retired_records += self.raise_low(handle, low);
+            let removed_bytes = self.retire_below(handle, start);
+            if self.is_pinned(self.part(handle).topic) {
+                self.pinned_bytes -= removed_bytes;
             }
-            break;
+        }
+        if let Some(excess) = self.excess_to_propose(handle, now_ns) {
+            self.propose_start(handle, self.plan_in_memory(handle, excess));
         }
     }
 
@@ -229,11 +226,13 @@ impl Log {
             self.retire_from += 1;
         }
         self.retire_from = 0;
-        let topics = &self.topics;
-        self.retained.retain(|&t| {
-            topics.get(t).deleted_ns == 0
-                && topics.get(t).config.as_deref().is_some_and(super::topics::Config::has_retention)
+        self.propose_unrecorded_starts();
+        let mut retained = std::mem::take(&mut self.retained);
+        retained.retain(|&topic| {
+            let mut parts = self.topics.get(topic).parts.as_slice().iter().map(|handle| self.part(*handle));
+            self.has_limits(topic) || parts.any(|part| part.low < part.committed_start)
         });
+        self.retained = retained;
         let late_s = if self.replicas.is_some() { FORGET_LATE_S } else { 0 };
         let kept_since_ns = self.lapses.kept_since(now_ns, seconds(self.setup.delete_grace_s + late_s));
         let all = std::mem::take(&mut self.hidden);
@@ -261,6 +260,7 @@ impl Log {
             let handles = self.topics.get(topic).parts.as_slice().to_vec();
             for handle in handles {
                 debug_assert_eq!(self.part(handle).pending, NOT_PENDING);
+                self.delete_start_record(handle);
                 self.counters.retired_records += self.trim_evicted(handle);
                 while !self.part(handle).index.is_empty() {
                     self.counters.retired_records += self.drop_oldest(handle).0;
@@ -272,6 +272,7 @@ impl Log {
             freed.extend(self.purge_topic(topic));
         }
         if !freed.is_empty() {
+            self.retained.retain(|topic| self.topics.get(*topic).id != 0);
             let handles = freed.iter().copied().collect();
             self.lifetimes.forget(topics, &handles);
             self.keys.forget(&handles);

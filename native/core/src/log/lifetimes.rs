@@ -5,7 +5,7 @@
 //! reported as a gap.
 
 use super::parse::{base_offset, is_compacted, parsed};
-use super::partition::Tier;
+use super::partition::{Entry, Tier};
 use super::time::{seconds, whole_second, SECOND_NS};
 use super::topic_record::TopicRecord;
 use super::Log;
@@ -437,19 +437,17 @@ impl Log {
         rest.live
     }
 
-    /// Returns the offset after the first `count` readable records of the oldest in-memory batch,
-    /// which must have more.
-    pub(super) fn offset_after(&self, handle: u32, count: u64) -> u64 {
-        let part = self.part(handle);
+    /// Returns the offset after the first `count` readable records from offset `from` of an
+    /// in-memory batch, which must have more.
+    pub(super) fn offset_after(&self, handle: u32, entry: Entry, from: u64, count: u64) -> u64 {
         if !self.lifetimes.unreadable.contains_key(&handle) {
-            return part.low + count;
+            return from + count;
         }
-        let entry = part.index.get(0).expect("the caller checked that the batch exists");
         let (envelope, total, bytes) = self.stored_at(entry.position);
-        let (mut left, mut to) = (count, part.low);
+        let (mut left, mut to) = (count, from);
         self.each_expiry(handle, &envelope, &bytes[ENVELOPE_LEN..total], |offset, expiry_ns| {
             let is_live = expiry_ns == 0 || expiry_ns > self.lifetimes.until_ns;
-            if left > 0 && offset >= part.low && is_live {
+            if left > 0 && offset >= from && is_live {
                 (left, to) = (left - 1, offset + 1);
             }
         });

@@ -33,6 +33,8 @@ mod purge;
 mod read;
 mod restore;
 mod retention;
+mod retention_plan;
+mod start_offsets;
 mod stored;
 mod time;
 mod topic_record;
@@ -183,7 +185,8 @@ pub struct Log {
     pub misses_quorum: bool,
     /// Whether a member of the cluster runs a version that ignores delays.
     pub has_members_without_delays: bool,
-    /// Whether a member of the cluster counts the broker's headers towards the header limits.
+    /// Whether a member of the cluster is below feature level 9. It counts the broker's headers
+    /// towards the header limits, and ignores replicated start offsets.
     pub has_members_without_extra_headers: bool,
     /// How far node time is ahead of the wall clock, or 0. See [`Log::due_ns`].
     pub clock_lead_ns: i64,
@@ -218,6 +221,7 @@ pub struct Log {
     cold_records: u64,
     has_cloud: bool,
     holds: holds::Holds,
+    starts: start_offsets::StartOffsets,
     /// Where the next [`Log::overdue`] call resumes: an index into `retained` and a partition
     /// number.
     overdue_from: (usize, usize),
@@ -286,6 +290,7 @@ impl Log {
             cold_records: 0,
             has_cloud: false,
             holds: holds::Holds::default(),
+            starts: start_offsets::StartOffsets::default(),
             overdue_from: (0, 0),
             retire_from: 0,
             lifetimes: lifetimes::Lifetimes::default(),

@@ -225,8 +225,10 @@ pub struct Partition {
     pub pending: u32,
     /// Number of readers waiting for new records.
     pub watchers: u32,
-    /// Log start offset: the first offset that may still be read.
+    /// The first offset that this replica retains and counts. See [`Partition::start_offset`].
     pub low: u64,
+    /// The highest replicated start offset. `low` lags while evicted data is being removed.
+    pub committed_start: u64,
     /// Next offset to assign.
     pub end: u64,
     /// Offset after the last record that readers may see: it has reached the topic's level.
@@ -248,6 +250,22 @@ pub struct Partition {
 }
 
 impl Partition {
+    /// Returns the log start offset: the first offset that readers may see.
+    #[inline]
+    #[must_use]
+    pub fn start_offset(&self) -> u64 {
+        if self.committed_start > self.low {
+            self.committed_start.min(self.visible).max(self.low)
+        } else {
+            self.low
+        }
+    }
+
+    /// Adopts a committed start offset. A replica that replays the log can see older ones again.
+    pub(super) fn raise_committed_start(&mut self, offset: u64) {
+        self.committed_start = self.committed_start.max(offset);
+    }
+
     /// Returns the offset after the cloud-only data, or 0 if there is none.
     #[must_use]
     pub fn cold_end(&self) -> u64 {
@@ -278,6 +296,7 @@ impl Partition {
             pending: NOT_PENDING,
             watchers: 0,
             low: 0,
+            committed_start: 0,
             end: 0,
             visible: 0,
             bytes: 0,

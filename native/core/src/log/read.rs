@@ -71,7 +71,7 @@ impl Log {
     /// Returns the in-memory record at `offset`, or `None` if it is absent or expired.
     #[must_use]
     pub fn find(&self, handle: u32, offset: u64, now_ns: i64) -> Option<Found> {
-        if offset < self.part(handle).low {
+        if offset < self.part(handle).start_offset() {
             return None;
         }
         let batch = self.batches(handle, offset).next()?;
@@ -125,7 +125,9 @@ impl Log {
         self.seal_part(handle);
         let part = self.part(handle);
         match start {
-            Start::Earliest => self.purged_until(handle, part.low).unwrap_or(part.low),
+            Start::Earliest => {
+                self.purged_until(handle, part.low).unwrap_or_default().max(part.start_offset())
+            }
             Start::Latest => self.latest(handle),
             Start::Offset(offset) => offset,
             Start::Time(ns) => self.first_since(handle, ns),
@@ -183,7 +185,7 @@ impl Log {
                 high = middle;
             }
         }
-        part.index.get(low).map_or_else(|| self.latest(handle), |e| e.base.max(part.low))
+        part.index.get(low).map_or_else(|| self.latest(handle), |e| e.base.max(part.start_offset()))
     }
 
     /// Iterates over visible in-memory batches, starting with the one that contains or follows

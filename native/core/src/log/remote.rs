@@ -63,6 +63,8 @@ struct Entry {
     topic_id: u64,
     offsets: Option<Offsets>,
     is_unreachable: bool,
+    /// Whether the local replica had evicted records that the leader still serves.
+    has_evicted: bool,
     requested_round: u64,
     completed_round: u64,
     used_ns: i64,
@@ -114,7 +116,9 @@ impl Log {
     #[must_use]
     pub fn is_remote(&self, handle: u32) -> bool {
         let is_ahead = |entry: &Entry| {
-            !entry.is_unreachable && entry.offsets.is_some_and(|it| it.visible > self.part(handle).visible)
+            let part = self.part(handle);
+            let lags = |it: Offsets| it.visible > part.visible || it.low > part.start_offset();
+            !entry.is_unreachable && (entry.has_evicted || entry.offsets.is_some_and(lags))
         };
         !self.leads(handle)
             && (!self.is_local_follower(handle) || self.remote_entry(handle).is_some_and(is_ahead))
@@ -131,7 +135,7 @@ impl Log {
         }
         let part = self.part(handle);
         Extent {
-            low: part.low,
+            low: part.start_offset(),
             visible: part.visible,
             end: part.end,
             newest_ns: part.newest_ns,
@@ -167,7 +171,7 @@ impl Log {
         let restored_end = self.disk.as_ref().and_then(|disk| disk.restored_ends.get(handle as usize));
         Offsets {
             epoch: self.epoch(handle),
-            low: part.low,
+            low: part.start_offset(),
             earliest,
             visible: part.visible,
             end: part.end,
@@ -250,6 +254,9 @@ impl Log {
     /// Applies a response of `round` (0 for any other report), or a failure if `offsets` is `None`.
     /// Wakes the partition's readers if they may be able to continue.
     pub fn apply_report(&mut self, handle: u32, offsets: Option<Offsets>, round: u64) {
+        let part = self.part(handle);
+        let (is_watched, local_start) =
+            (part.watchers > 0, (part.low > part.committed_start).then_some(part.low));
         let entry = self.use_remote_entry(handle);
         let progress = |offsets: Option<Offsets>| offsets.map(|it| (it.epoch, it.visible, it.low));
         let (old, new) = (progress(entry.offsets), progress(offsets));
@@ -258,6 +265,10 @@ impl Log {
         // Responses and notifications can overtake each other.
         if new >= old {
             entry.offsets = offsets;
+        }
+        let has_evicted = entry.offsets.zip(local_start).is_some_and(|(leader, start)| leader.low < start);
+        if !std::mem::replace(&mut entry.has_evicted, has_evicted) && has_evicted && is_watched {
+            self.remote.newly_watched.push(handle);
         }
         let is_news = new > old || (was_unreachable && new.is_some());
         if is_news && self.is_remote(handle) {

@@ -6,8 +6,9 @@
 
 use super::cleanup::CleanupPolicy;
 use super::internal_topics::{CONFIGS_ID, MANIFESTS_ID};
-use super::lifetimes::{expiry_ns, given_ttl_s};
+use super::lifetimes::{expiry_ns, given_ttl_s, Expiring};
 use super::partition::NOT_PENDING;
+use super::retention_plan::Plan;
 use super::time::{seconds, whole_second};
 use super::Log;
 use crate::batch;
@@ -59,6 +60,12 @@ impl Excess {
         self.before_ns == i64::MIN && self.bytes == 0 && self.records == 0
     }
 
+    /// Reduces the excess by data that is going to be removed.
+    pub fn subtract(&mut self, removed: Expiring) {
+        self.records = self.records.saturating_sub(removed.records);
+        self.bytes = self.bytes.saturating_sub(removed.bytes);
+    }
+
     /// Returns whether to remove the whole oldest batch, which has `live` readable records. The
     /// byte limit never removes the newest batch.
     pub fn takes(&self, append_ns: i64, live: u64, is_newest: bool) -> bool {
@@ -86,6 +93,7 @@ impl Log {
     /// after the previous one, so a partition that cannot be trimmed yet does not starve the
     /// others.
     pub fn overdue(&mut self, count_max: usize, now_ns: i64) -> Vec<Overdue> {
+        self.starts.plans.clear();
         self.expire(now_ns);
         if self.is_late() {
             return Vec::new(); // expired records still inflate the totals
@@ -95,14 +103,15 @@ impl Log {
         for step in 0..=count {
             let at = (first + step) % count.max(1);
             let Some(&index) = self.retained.get(at) else { break };
-            let parts = self.topics.get(index).parts.as_slice();
+            let parts_count = self.topics.get(index).parts.as_slice().len();
             let numbers = match step {
-                0 => first_part.min(parts.len())..parts.len(),
-                last if last == count => 0..first_part.min(parts.len()),
-                _ => 0..parts.len(),
+                0 => first_part.min(parts_count)..parts_count,
+                last if last == count => 0..first_part.min(parts_count),
+                _ => 0..parts_count,
             };
             for number in numbers {
-                let Some(due) = self.overdue_part(parts[number], now_ns) else { continue };
+                let handle = self.topics.get(index).parts.as_slice()[number];
+                let Some(due) = self.overdue_part(handle, now_ns) else { continue };
                 if found.len() == count_max {
                     self.overdue_from = (at, number);
                     return found;
@@ -113,13 +122,21 @@ impl Log {
         found
     }
 
-    fn overdue_part(&self, handle: u32, now_ns: i64) -> Option<Overdue> {
+    /// Checks one partition. If its leader has to propose the removal, starts a plan for that.
+    fn overdue_part(&mut self, handle: u32, now_ns: i64) -> Option<Overdue> {
         let part = self.part(handle);
         let oldest = [part.in_cloud(), part.moved].into_iter().find(|held| held.records > 0)?;
-        let Excess { before_ns, bytes, records, end: _ } = self.excess(handle, now_ns);
+        let direct = Some(self.excess(handle, now_ns)).filter(|excess| !excess.is_none());
+        let is_proposal = direct.is_none();
+        let Excess { before_ns, bytes, records, end: _ } =
+            direct.or_else(|| self.excess_to_propose(handle, now_ns))?;
         if oldest.oldest_ns >= before_ns && bytes == 0 && records == 0 {
             return None;
         }
+        if is_proposal {
+            self.starts.plans.insert(handle, Plan::new(part.low));
+        }
+        let part = self.part(handle);
         Some(Overdue {
             topic_id: self.topics.get(part.topic).id,
             partition: part.number,
@@ -141,20 +158,39 @@ impl Log {
         self.readable(handle).saturating_sub(hidden)
     }
 
+    /// Returns whether a topic's own record calls for the removal of messages.
+    pub(super) fn has_limits(&self, topic: u32) -> bool {
+        let topic = self.topics.get(topic);
+        let has_retention = topic.config.as_deref().is_some_and(super::topics::Config::has_retention);
+        (topic.deleted_ns == 0 && has_retention) || topic.is_purged()
+    }
+
+    /// Returns what this replica may remove from a partition now: the records below a purge or a
+    /// committed start offset, and otherwise, without replication, those that exceed the limits.
+    pub(super) fn excess(&self, handle: u32, now_ns: i64) -> Excess {
+        let part = self.part(handle);
+        let purged = self.purged_until(handle, part.low).filter(|_| self.knows_config(part.topic));
+        let end = part.start_offset().max(purged.unwrap_or_default());
+        if end > part.low {
+            Excess { before_ns: i64::MAX, end, ..Excess::default() }
+        } else if self.replicates_start(handle) {
+            Excess::default()
+        } else {
+            self.excess_over_limits(handle, now_ns)
+        }
+    }
+
     /// Computes how far a partition exceeds its retention limits.
     ///
     /// The count and byte limits exclude records that may have just expired and records that are
     /// not yet visible. The latter could be truncated, so they must not displace acknowledged
     /// records.
-    pub(super) fn excess(&self, handle: u32, now_ns: i64) -> Excess {
+    pub(super) fn excess_over_limits(&self, handle: u32, now_ns: i64) -> Excess {
         let part = self.part(handle);
         let topic = self.topics.get(part.topic);
         let Some(config) = topic.config.as_deref().filter(|_| topic.deleted_ns == 0) else {
             return Excess::default();
         };
-        if let Some(excess) = self.purged_excess(handle) {
-            return excess;
-        }
         // The retention settings may be stale while the topic's metadata slot is catching up.
         let end = if self.knows_config(part.topic) { self.held_from(handle).min(part.visible) } else { 0 };
         if end <= part.low || config.cleanup_policy == CleanupPolicy::Compact {
@@ -180,10 +216,13 @@ impl Log {
         excess
     }
 
-    /// Marks a partition's start offset as needing to be persisted.
+    /// Marks a partition's start offset as needing to be persisted and, on its leader, replicated.
     pub(super) fn mark_low_dirty(&mut self, handle: u32) {
         if let Some(disk) = &mut self.disk {
             disk.lows.insert(handle);
+        }
+        if self.replicas.is_some() {
+            self.propose_start(handle, self.part(handle).low);
         }
         // Retention continues in memory when nothing older is readable, so it may have passed the
         // cloud data.

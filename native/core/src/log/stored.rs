@@ -266,12 +266,15 @@ impl Log {
         self.add_disk_usage(handle, &weight, envelope.append_ns);
     }
 
-    /// Applies retention to disk batches that follow the log start offset. Returns `true` if all
-    /// were removed and the caller should continue with the next ones.
+    /// Applies retention to disk batches that follow the log start offset, or proposes their
+    /// removal. Returns `true` if that covers all, and the caller should continue with the next.
     pub fn retire_stored(&mut self, batches: &[StoredBatch], lifespans: &Lifespans) -> bool {
         self.expire(self.last_ns);
         if self.is_late() {
             return false; // expired records still inflate the totals
+        }
+        if let Some(handle) = batches.first().and_then(|it| self.planned_part(it.topic_id, it.partition)) {
+            return self.plan_stored(handle, batches, lifespans);
         }
         for batch in batches {
             let Some(handle) = self.known_part(batch.topic_id, batch.partition) else { return false };
@@ -296,7 +299,7 @@ impl Log {
             let to = if excess.takes(batch.append_ns, weight.records, is_newest) {
                 batch.end()
             } else if excess.records > 0 {
-                self.stored_offset_after(handle, batch, lifespans, excess.records)
+                self.stored_offset_after(handle, batch, lifespans, part.low, excess.records)
             } else {
                 part.low
             };
@@ -311,16 +314,17 @@ impl Log {
         true
     }
 
-    /// Returns the offset after the first `count` readable records of a batch, which must have
-    /// more.
-    fn stored_offset_after(
+    /// Returns the offset after the first `count` readable records from offset `from` of a batch,
+    /// which must have more.
+    pub(super) fn stored_offset_after(
         &self,
         handle: u32,
         batch: &StoredBatch,
         lifespans: &Lifespans,
+        from: u64,
         count: u64,
     ) -> u64 {
-        let offsets = self.part(handle).low.max(batch.base)..batch.end();
+        let offsets = from.max(batch.base)..batch.end();
         let until_ns = self.lifetimes.moved_until_ns(handle);
         let mut to = offsets.start + count;
         for run in lifespans.of(batch.topic_id, batch.partition, &offsets) {

@@ -139,6 +139,12 @@ impl Topic {
         self.config.as_deref().cloned().unwrap_or_default()
     }
 
+    /// Returns whether the topic was deleted and then purged, so that it cannot be undeleted.
+    #[must_use]
+    pub fn is_purged(&self) -> bool {
+        self.config.as_deref().is_some_and(|config| config.purged_below.first() == Some(&u64::MAX))
+    }
+
     /// Returns whether the name has the suffix that a renaming undelete adds.
     #[must_use]
     pub fn has_restored_name(&self) -> bool {

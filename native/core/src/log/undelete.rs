@@ -45,17 +45,33 @@ impl Log {
         Ok(index)
     }
 
+    /// Lists the deleted topics with this name, or the one with `topic_id`.
+    pub(super) fn deleted_topics<'a>(
+        &'a self,
+        name: &'a [u8],
+        topic_id: Option<u64>,
+    ) -> impl Iterator<Item = u32> + 'a {
+        self.hidden.iter().copied().filter(move |index| {
+            let topic = self.topics.get(*index);
+            match topic_id {
+                Some(id) => {
+                    topic.id == id && (*topic.name == *name || ids::original_name(&topic.name) == name)
+                }
+                None => *topic.name == *name,
+            }
+        })
+    }
+
     fn find_deleted(&self, name: &[u8], topic_id: Option<u64>) -> Result<u32, Problem> {
-        let deleted = self.hidden.iter().map(|index| (*index, self.topics.get(*index)));
-        let matching = deleted.filter(|(_, topic)| match topic_id {
-            Some(id) => topic.id == id && (*topic.name == *name || ids::original_name(&topic.name) == name),
-            None => *topic.name == *name,
-        });
-        let newest = matching.max_by_key(|(_, topic)| (topic.deleted_ns, topic.created_ns));
+        let deleted = self.deleted_topics(name, topic_id).map(|index| (index, self.topics.get(index)));
+        let restorable = deleted.filter(|(_, topic)| !topic.is_purged());
+        let newest = restorable.max_by_key(|(_, topic)| (topic.deleted_ns, topic.created_ns));
         newest.map(|(index, _)| index).filter(|index| !self.may_be_purged(*index)).ok_or_else(|| {
             let name = String::from_utf8_lossy(name);
             let with_id = topic_id.map(|id| format!(" with id {}", id_text(id))).unwrap_or_default();
-            let detail = format!("no topic {name}{with_id} was deleted within the grace period");
+            let detail = format!(
+                "no topic {name}{with_id} was deleted within the grace period, or it has been purged"
+            );
             Problem::new(Code::TopicNotFound, detail)
         })
     }

@@ -75,7 +75,7 @@ impl Subscription {
     #[inline]
     pub(super) fn settle_below_start(&mut self, log: &Log, at: u32) -> bool {
         let source = &mut self.sources[at as usize];
-        let (mut floor, low) = (source.progress.floor(), log.part(source.part).low);
+        let (mut floor, low) = (source.progress.floor(), log.part(source.part).start_offset());
         let purged_until = log.purged_until(source.part, floor);
         if let Some(end) = purged_until {
             // A purge is deliberate, so it does not count as a loss.

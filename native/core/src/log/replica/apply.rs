@@ -17,6 +17,7 @@ use super::super::internal_topics::internal_id;
 use super::super::parse::{base_offset, parsed};
 use super::super::partition::Entry;
 use super::super::restore::state_bytes_max;
+use super::super::start_offsets::StartOffset;
 use super::super::time::{millis, seconds};
 use super::super::{Log, TopicRecord};
 use super::{finish_creation, Location, Role, Uncommitted, OPEN_BYTES_MAX};
@@ -106,7 +107,7 @@ impl Log {
         let is_below = |(handle, low): &(u32, u64)| self.part(*handle).low < *low;
         let lows = disk.start_beyond_index.iter().map(|(handle, (_, low))| (*handle, *low));
         for (handle, low) in lows.chain(early).filter(is_below).collect::<Vec<_>>() {
-            self.retire_again(handle, low.min(self.part(handle).end));
+            self.retire_below(handle, low.min(self.part(handle).end));
             let part = &mut self.parts[handle as usize];
             part.visible = part.visible.max(part.low);
         }
@@ -378,7 +379,7 @@ impl Log {
     }
 
     fn apply_states(&mut self, envelope: &Envelope, bytes: &[u8]) -> Result<(), Problem> {
-        let records = read_states(self, envelope.kind, &bytes[ENVELOPE_LEN..])?;
+        let (records, starts) = read_states(self, envelope.kind, &bytes[ENVELOPE_LEN..])?;
         let (base, kind, slot) = (base_offset(&bytes[ENVELOPE_LEN..]), envelope.kind, envelope.slot);
         let is_place = (internal_id(kind), slot) == (Some(envelope.topic_id), envelope.partition);
         let disk = self.disk.as_mut().filter(|_| is_place);
@@ -396,6 +397,9 @@ impl Log {
             let known = self.topics.find_id(record.id).map(|index| self.topic_record(index));
             topics.push((record.id, known));
             self.apply_topic_record(record);
+        }
+        for start in starts {
+            self.starts.track(slot, envelope.sequence, start);
         }
         self.append_next(envelope, bytes);
         if self.is_replicated(slot) {
@@ -501,6 +505,7 @@ impl Log {
             self.keyed.retain(|lsn| void_lsns.binary_search(lsn).is_err());
         }
         self.ends.truncate(slot, from);
+        self.starts.truncate(slot, from);
         if let Some(replicas) = &mut self.replicas {
             replicas.unsynced.retain(|unsynced| unsynced.slot != slot || unsynced.next <= from);
             if let Some(stream) = replicas.stream(slot) {
@@ -675,9 +680,9 @@ fn producer_of(header: &Header) -> Producer {
 }
 
 /// Validates an internal-topic batch, which window sealing later trusts, and returns its topic
-/// records.
-fn read_states(log: &Log, kind: u8, batch: &[u8]) -> Result<Vec<TopicRecord>, Problem> {
-    let (mut scratch, mut topics) = (Vec::new(), Vec::new());
+/// records and start offsets.
+fn read_states(log: &Log, kind: u8, batch: &[u8]) -> Result<(Vec<TopicRecord>, Vec<StartOffset>), Problem> {
+    let (mut scratch, mut topics, mut starts) = (Vec::new(), Vec::new(), Vec::new());
     for record in batch::records(batch, &mut scratch)? {
         let record = record?;
         let (key, value) = (record.key.unwrap_or_default(), record.value.unwrap_or_default());
@@ -690,6 +695,7 @@ fn read_states(log: &Log, kind: u8, batch: &[u8]) -> Result<Vec<TopicRecord>, Pr
         }
         log.require_format_for_state(value.len());
         topics.extend(topic);
+        starts.extend(StartOffset::decode(key, record.value));
     }
-    Ok(topics)
+    Ok((topics, starts))
 }

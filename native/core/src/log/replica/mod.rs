@@ -874,6 +874,7 @@ impl Log {
                 woken.push(handle);
             }
         }
+        self.apply_committed_starts();
         // Apply retention once per partition, at its newest batch.
         for one in shown {
             if self.part(one.part).visible == one.end {

@@ -164,8 +164,8 @@ impl Log {
         }
     }
 
-    /// Adopts the source's log start offsets where they are beyond all local data. Retention
-    /// advances the others later.
+    /// Adopts the source's log start offsets where they are beyond all local data. The others
+    /// follow from the replicated records.
     pub fn install_starts(&mut self, partitions: &[PartitionOffsets]) {
         let mut emptied = HashSet::new();
         for &(topic_id, number, low, _) in partitions {
@@ -177,7 +177,7 @@ impl Log {
             }
             if part.low < end {
                 self.counters.retired_records += self.trim_evicted(handle);
-                self.retire_again(handle, end);
+                self.retire_below(handle, end);
                 emptied.insert(handle);
             }
             let part = &mut self.parts[handle as usize];
@@ -228,7 +228,7 @@ impl Log {
         self.apply_envelope(envelope, bytes, false)?;
         self.commit_installed(&[envelope.slot]);
         if let Some((handle, low)) = start.filter(|(handle, low)| self.part(*handle).low < *low) {
-            self.retire_again(handle, low);
+            self.retire_below(handle, low);
         }
         Ok(())
     }

@@ -5,6 +5,7 @@
 //! `docs/design/delivery.md`.
 
 use super::super::parse::parsed;
+use super::super::start_offsets::START_OFFSET;
 use super::super::Log;
 use super::{Location, Role, Stream};
 use crate::batch;
@@ -87,7 +88,7 @@ impl Log {
     /// Takes the subscription records committed since the last call, in any slot.
     ///
     /// Progress records are included only if there may be retention holds, plus the first shard
-    /// record of each slot. Lease records are never included.
+    /// record of each slot. Lease and start offset records are never included.
     pub fn take_subscription_records(&mut self) -> Vec<State> {
         self.read_committed();
         self.replicas
@@ -117,7 +118,7 @@ impl Log {
                 }
                 may_hold |= kind_of(key) == Some(CONFIG);
                 let is_reported = match (kind_of(key), key) {
-                    (None | Some(LEASES), _) => false,
+                    (None | Some(LEASES | START_OFFSET), _) => false,
                     (Some(PROGRESS), _) => may_hold,
                     (Some(PART), &[_, high, low, ..]) => {
                         parted.insert(u16::from_be_bytes([high, low])) || may_hold

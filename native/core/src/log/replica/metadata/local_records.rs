@@ -179,6 +179,7 @@ impl Log {
         let previous = self.metadata.slot(slot).subscriptions.get(key).map(Vec::as_slice);
         let is_new = previous != value || !is_metadata_key(key);
         self.metadata.put(slot, key, value);
+        self.restore_start(key, value);
         if let Some(record) = value.and_then(|value| TopicRecord::decode(key, value)) {
             self.apply_topic_record(&record);
             // Truncating an earlier entry must not undo this record.

@@ -66,6 +66,7 @@ impl Log {
             self.metadata.slot(slot).version = decode_version(value).unwrap_or_default();
         } else {
             self.metadata.put(slot_of_key(key), key, Some(value));
+            self.restore_start(key, Some(value));
         }
     }
 
