@@ -3,9 +3,10 @@
 It performs no I/O, and no problem names a topic or a subscription.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, Literal, NamedTuple
 
+from sprawl._native import topic_id_text
 from sprawl.cluster.addresses import format_address
 from sprawl.cluster.load import Load, Reports
 from sprawl.cluster.placement import replication_factor
@@ -14,12 +15,20 @@ from sprawl.limits import REPLICAS_WANTED_COUNT, SLOTS_COUNT, VOLUME_WARN_PERCEN
 
 Severity = Literal["critical", "warning"]
 
+_LOSSES_NAMED_MAX: Final = 5
 _FREE_SPACE: Final = (
     "Free or add disk space, raise SPRAWL_STORAGE_DISK_MAX_SIZE if it is set, or shorten retention."
 )
 
 PROBLEMS: Final[Mapping[str, tuple[Severity, str]]] = {
     "no_quorum": ("critical", "Start the missing nodes or restore the network between them."),
+    "log_corrupt": (
+        "critical",
+        (
+            "Start all nodes, so that they can repair each other. If that does not help, restore a "
+            "backup, or give up the messages with: sprawlctl cluster accept-data-loss"
+        ),
+    ),
     "leaderless_slots": (
         "critical",
         "Wait a few seconds for failover. If this persists, start the nodes that are down.",
@@ -31,6 +40,13 @@ PROBLEMS: Final[Mapping[str, tuple[Severity, str]]] = {
     "node_unresponsive": (
         "critical",
         "Check that the node is running, is not overloaded, and is reachable on its cluster port.",
+    ),
+    "data_lost": (
+        "critical",
+        (
+            "Readers get a gap. Publish the messages again or restore a backup, and check the disks. "
+            "This clears once retention or a purge has removed those offsets."
+        ),
     ),
     "disk_full": ("critical", _FREE_SPACE),
     "bucket_unreachable": (
@@ -162,13 +178,31 @@ def _node_problems(node_id: str, load: Load) -> Iterator[Problem]:
             "or it is resynchronizing"
         )
         yield _problem("node_stalled", detail, node_id)
-    if load.disk_state in _DISK_STATES:
+    if load.blocked_slots:
+        detail = (
+            f"{load.blocked_slots} slots have no leader: the node's log is corrupt or incomplete, "
+            "and no other replica is known to have all acknowledged messages"
+        )
+        yield _problem("log_corrupt", detail, node_id)
+    if load.lost_ranges:
+        yield _problem("data_lost", _describe_loss(load.lost_ranges), node_id)
+    if load.disk_state in _DISK_STATES and not (load.lost_ranges and load.disk_state == "damaged"):
         yield _problem(*_DISK_STATES[load.disk_state], node_id)
     if load.disk_state in ("ok", "damaged") and load.disk_percent >= VOLUME_WARN_PERCENT:
         detail = f"the data volume is {load.disk_percent:.0f}% full"
         yield _problem("disk_nearly_full", detail, node_id)
     if load.bucket_state in _BUCKET_STATES:
         yield _problem(_BUCKET_STATES[load.bucket_state], load.bucket_error, node_id)
+
+
+def _describe_loss(ranges: Sequence[tuple[int, int, int, int]]) -> str:
+    named = [
+        f"topic id {topic_id_text(topic_id)} partition {partition} "
+        + (f"offset {first}" if end == first + 1 else f"offsets {first} to {end - 1}")
+        for topic_id, partition, first, end in ranges[:_LOSSES_NAMED_MAX]
+    ]
+    more = " and more, which GET /v1/tiers lists" if len(ranges) > len(named) else ""
+    return f"no intact copy remains of {', '.join(named)}{more}"
 
 
 def _count_slots(

@@ -28,6 +28,8 @@ def work(messages: float, size: float) -> float:
 Figure = Annotated[float, Meta(ge=-1e15, le=1e15)]
 """A float from a peer that is safe to compute with: bounded, and never NaN."""
 
+_TopicId = Annotated[int, Meta(ge=0)]
+
 
 class SlotLoad(Struct, frozen=True, array_like=True):
     """One slot's append ``work`` per second, and its forecast ``peak`` (0 without a forecast)."""
@@ -55,6 +57,8 @@ class Load(Struct, frozen=True, array_like=True):
         bucket_state: ``unreachable``, ``fenced`` or ``failing`` if there is a ``bucket_error``.
         lagging_followers: The followers that stay far behind this node.
         snapshot_bytes: Received so far, of about ``snapshot_total_bytes``, in running transfers.
+        blocked_slots: The number of slots whose election waits for the node's corrupt log.
+        lost_ranges: (topic id, partition, first offset, end offset) that no node has intact.
     """
 
     uptime_s: Figure
@@ -83,6 +87,8 @@ class Load(Struct, frozen=True, array_like=True):
     kafka_address: str = ""
     snapshot_bytes: int = 0
     snapshot_total_bytes: int = 0
+    blocked_slots: int = 0
+    lost_ranges: tuple[tuple[_TopicId, int, int, int], ...] = ()
 
 
 class Reports(NamedTuple):

@@ -59,6 +59,12 @@ class Peers(Protocol):
     async def decommission(self, node_id: str, *, is_cancelled: bool) -> None:
         """Start moving all replicas off a member, or cancel that."""
 
+    async def accept_data_loss(self) -> set[int]:
+        """Let the slots that wait for corrupt logs elect a leader, and return them.
+
+        Raises Conflict while a storage node is unreachable.
+        """
+
     def rebalance(self, *, is_dry: bool) -> Plan:
         """Plan leadership transfers and start them unless ``is_dry``. Runs on the coordinator."""
 

@@ -91,9 +91,8 @@ def restore_ends(engine: Engine, store: LogStore) -> None:
     for name, value in store.state_iter(_LOW):
         topic_id, partition = _PLACE.unpack(name[len(_LOW) :])
         engine.restore_low(topic_id, partition, counter_of(name, value))
-    for name, value in store.state_iter(_SLOT):
-        (slot,) = _NUMBER.unpack(name[len(_SLOT) :])
-        engine.restore_sequence(slot, counter_of(name, value), epoch_of(value))
+    for last in cut_sequences(store):
+        engine.restore_sequence(*last)
 
 
 def subscriptions_end(store: LogStore) -> int:
@@ -203,6 +202,12 @@ def cut_sequence(store: LogStore, slot: int) -> int:
     name = _SLOT + _NUMBER.pack(slot)
     value = store.state_get(name)
     return -1 if value is None else counter_of(name, value)
+
+
+def cut_sequences(store: LogStore) -> Iterator[tuple[int, int, int]]:
+    """Yield (slot, sequence, epoch) of each slot's last entry in deleted or cleaned windows."""
+    for name, value in store.state_iter(_SLOT):
+        yield _NUMBER.unpack(name[len(_SLOT) :])[0], counter_of(name, value), epoch_of(value)
 
 
 def cleaned_state(first_lsn: int, cleaned_bytes: int) -> dict[bytes, bytes]:

@@ -12,6 +12,9 @@ from sprawl.log.windows import Windows
 Claim = tuple[int, int, int, int]
 """Topic id, partition, base offset and record count from the header of a corrupt entry."""
 
+Offsets = tuple[int, int, int, int]
+"""Topic id, partition, first offset and end offset."""
+
 
 class CorruptionRegistry:
     """A thread-safe registry of the corruption found since startup."""
@@ -22,6 +25,7 @@ class CorruptionRegistry:
         self._known: Final[set[tuple[int, ...]]] = set()
         self._listed: Final[list[DamagedRange]] = []
         self._unrecoverable: Final[set[tuple[int, ...]]] = set()
+        self._ignored: Final[list[range]] = []
         self._lock = threading.Lock()
 
     @property
@@ -45,7 +49,7 @@ class CorruptionRegistry:
         with self._lock:
             if any(_covers(known, found) for known in self._listed):
                 return False
-            is_new = self._add((found.topic_id, found.partition, found.first, found.end))
+            is_new = self._add(_offsets_of(found))
             if is_new and len(self._listed) < DAMAGED_LISTED_MAX:
                 self._listed.append(found)
             return is_new
@@ -55,10 +59,42 @@ class CorruptionRegistry:
 
         Return False if the range was already known.
         """
-        is_new = self.note(found)
-        if is_new:
-            self._unrecoverable.add((found.topic_id, found.partition, found.first, found.end))
-        return is_new
+        key = _offsets_of(found)
+        with self._lock:
+            if key in self._unrecoverable:
+                return False
+            self._add(key)
+            if key in self._known:
+                self._unrecoverable.add(key)
+                others = [one for one in self._listed if _offsets_of(one) != key]
+                self._listed[:] = [*others[: DAMAGED_LISTED_MAX - 1], found]
+            return key in self._known
+
+    def is_lost(self, found: DamagedRange) -> bool:
+        """Return whether exactly this range was recorded as unrecoverable."""
+        return _offsets_of(found) in self._unrecoverable
+
+    def offset_ranges(self, *, includes_unrecoverable: bool = False) -> list[Offsets]:
+        """Return the corrupt ranges whose offsets are known."""
+        with self._lock:
+            keys = self._known if includes_unrecoverable else self._known - self._unrecoverable
+            return sorted((key[0], key[1], key[2], key[3]) for key in keys if len(key) > 1)
+
+    def unrecoverable_ranges(self) -> set[Offsets]:
+        """Return the ranges that no node has."""
+        with self._lock:
+            return {(key[0], key[1], key[2], key[3]) for key in self._unrecoverable}
+
+    def resolve(self, offsets: Offsets) -> None:
+        """Remove a range that has been repaired or deleted."""
+        with self._lock:
+            self._known.discard(offsets)
+            self._unrecoverable.discard(offsets)
+            self._listed[:] = [one for one in self._listed if _offsets_of(one) != offsets]
+
+    def ignore_unindexed(self, lsn: int, end_lsn: int) -> None:
+        """Make ``record_unindexed`` ignore a log range whose loss is already accounted for."""
+        self._ignored.append(range(lsn, end_lsn))
 
     def record_unindexed(self, lsn: int, claim: Claim | None, why: str) -> None:
         """Record corruption at log position ``lsn``, for which the index lists no batch.
@@ -66,6 +102,8 @@ class CorruptionRegistry:
         ``claim`` is the unverified (topic id, partition, base offset, record count) from the
         entry's header. Checking it against the index blocks.
         """
+        if any(lsn in ignored for ignored in self._ignored):
+            return
         if found := self._claimed(claim, why):
             self.note(found)
             return
@@ -114,6 +152,10 @@ class CorruptionRegistry:
             return False
         self._known.add(key)
         return True
+
+
+def _offsets_of(found: DamagedRange) -> Offsets:
+    return found.topic_id, found.partition, found.first, found.end
 
 
 def _covers(known: DamagedRange, found: DamagedRange) -> bool:

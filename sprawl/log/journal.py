@@ -41,6 +41,8 @@ _PAGE_BYTES: Final = 4_096
 _FILE: Final = struct.Struct("<IB3xQQQ")
 _SUM: Final = struct.Struct("<I")
 _RECORD_HEAD_BYTES: Final = 32
+_PLACE: Final = struct.Struct("<QI")
+_PLACE_AT: Final = 16
 _FULL: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 
 Buffer = bytes | memoryview | Slice
@@ -124,6 +126,14 @@ class Journal:
             if found is not None:
                 yield Record(*found)
             at += _PAGE_BYTES if found is None else _pages(len(found[1]))
+
+    def unverified_body(self, lsn: int, length: int) -> bytes | None:
+        """Return the log bytes of a corrupt record whose head has this position and length."""
+        content, fields = self.path.read_bytes(), _PLACE.pack(lsn, length)
+        for at in range(_PAGE_BYTES, len(content) - length - _RECORD_HEAD_BYTES, _PAGE_BYTES):
+            if content.startswith(fields, at + _PLACE_AT):
+                return content[at + _RECORD_HEAD_BYTES : at + _RECORD_HEAD_BYTES + length]
+        return None
 
     def is_begun(self, lsn: int) -> bool:
         """Return True if a record at ``lsn`` was at least partly written."""

@@ -11,8 +11,8 @@ from sprawl.log.pool import Run
 from sprawl.log.pruning.remote_fetch import Envelopes
 from sprawl.log.publisher_ids import find_publisher_id
 from sprawl.log.store import LogStore, Pruned
-from sprawl.log.streams import read_stream
-from sprawl.log.windows import Found, Windows
+from sprawl.log.streams import EntryDamaged, read_stream
+from sprawl.log.windows import Found, Window, Windows
 from sprawl.model import Absence
 
 
@@ -28,6 +28,7 @@ class LogLookups:
         run: Run,
         seal: Callable[[], Awaitable[object]],
         fetch_pruned: Callable[[int, int, int], Awaitable[Envelopes | None]],
+        repair_entry: Callable[[Window, int], Awaitable[None]],
     ) -> None:
         self._store = store
         self._windows = windows
@@ -35,16 +36,27 @@ class LogLookups:
         self._run = run
         self._seal = seal
         self._fetch_pruned = fetch_pruned
+        self._repair_entry = repair_entry
 
     async def read_stream(
         self, slot: int, first: int, end: int, bytes_max: int
     ) -> Envelopes | None:
         """Read about ``bytes_max`` of a slot's entries with sequences in ``[first, end)``.
 
-        Pruned entries are fetched from peers. Return None if entry ``first`` no longer exists.
+        Pruned and corrupt entries are fetched from peers. Return None if entry ``first`` no longer
+        exists. Raises LogDamaged if no peer has a corrupt entry, and Unavailable if one may have it.
         """
         read = partial(read_stream, self._store, self._windows, slot, first, end, bytes_max)
-        found = await self._repair.run(read)
+        repaired_lsn = -1
+        while True:
+            try:
+                found = await self._repair.run(read)
+                break
+            except EntryDamaged as error:
+                if error.lsn == repaired_lsn:
+                    raise
+                repaired_lsn = error.lsn
+                await self._repair_entry(error.window, error.lsn)
         return await self._fetch_pruned(slot, first, end) if isinstance(found, Pruned) else found
 
     async def serve_stream(

@@ -1,7 +1,7 @@
 """Serve consumer reads of messages that were evicted from memory.
 
 A read starts on a pool thread. Depending on the result, it completes from disk, continues in the
-cloud tier, fetches pruned batches from peers, or waits for a corrupt index to be rebuilt.
+cloud tier, fetches pruned or corrupt batches from peers, or waits for an index to be rebuilt.
 """
 
 import asyncio
@@ -14,13 +14,16 @@ from sprawl._native import Page
 from sprawl.errors import Unavailable
 from sprawl.log.pool import DiskPool
 from sprawl.log.reads import ColdWant, FindCold, Note, Parts, Want, read_page, read_parts
+from sprawl.log.repair.batches import BatchRepair
+from sprawl.log.repair.pages import repair_page
 from sprawl.log.store import LogStore
+from sprawl.log.stored_entries import is_corrupt
 from sprawl.log.windows import IndexDamaged, Window, Windows
 
 _log: Final = logging.getLogger("sprawl.log")
 
 _Result = Page | ColdWant | Parts | None
-"""A page, its location in the cloud, a partly pruned page, or None if the read failed."""
+"""A page, its location in the cloud, a partly pruned or corrupt page, or None if the read failed."""
 
 PageCallback = Callable[[Page | None], None]
 """Receives a page on the event loop, or None if the read failed."""
@@ -43,6 +46,7 @@ class PageReader:
         report_corruption: Note,
         rebuild_index: Callable[[Window], Awaitable[None]],
         is_unrepairable: Callable[[Window], bool],
+        batch_repair: BatchRepair,
     ) -> None:
         self._store = store
         self._windows = windows
@@ -52,6 +56,7 @@ class PageReader:
         self._report_corruption = report_corruption
         self._rebuild_index = rebuild_index
         self._is_unrepairable = is_unrepairable
+        self._batch_repair = batch_repair
         self._loop = asyncio.get_running_loop()
         self._read_cloud: ReadCloud | None = None
         self._tasks: set[asyncio.Task[_Result]] = set()
@@ -93,7 +98,13 @@ class PageReader:
     def _read_local(self, want: Want, *, is_last: bool) -> _Result:
         note = self._report_corruption
         return read_page(
-            self._store, self._windows, want, self._find_cold, note=note, is_last=is_last
+            self._store,
+            self._windows,
+            want,
+            self._find_cold,
+            note=note,
+            is_last=is_last,
+            can_repair=self._batch_repair.is_enabled,
         )
 
     def _on_local_read(self, want: Want, future: "Future[_Result]", done: PageCallback) -> None:
@@ -132,11 +143,19 @@ class PageReader:
         return await self._pool.run(lambda: self._read_local(want, is_last=True))
 
     async def _complete_from_peers(self, want: Want, parts: Parts) -> _Result:
-        """Fetch from peers the batches of a page that this node has pruned.
+        """Fetch from peers the batches of a page that are pruned or corrupt on this node.
 
         Return None on failure, which is logged only when its cause changes.
         """
         try:
+            if self._batch_repair.is_enabled and any(map(is_corrupt, parts.data)):
+                repaired = await repair_page(
+                    self._batch_repair, self._pool.run, self._find_cold, want, parts
+                )
+                if isinstance(repaired, ColdWant):
+                    return repaired
+                parts = repaired
+            # This also builds the page if nothing is pruned.
             return await self._fetch_pruned(want, parts)
         except Unavailable as error:
             if (cause := error.detail.partition(": ")[2]) != self._last_fetch_error:

@@ -71,8 +71,11 @@ def read_page(
     *,
     note: Note,
     is_last: bool = True,
+    can_repair: bool = False,
 ) -> Page | ColdWant | Parts:
     """Return the requested page, its cloud location, or its parts if some batches are pruned.
+
+    With ``can_repair``, also return the parts if some are corrupt, instead of a page with gaps.
 
     ``find_cold`` looks up cloud ranges, and ``note`` records corruption. If the index or store is
     corrupt, the whole requested range becomes a gap. Unless this is the final attempt
@@ -82,7 +85,11 @@ def read_page(
     found = read_parts(store, windows, want, find_cold, DISK_PAGE_BYTES, note=note, is_last=is_last)
     if isinstance(found, ColdWant) or any(isinstance(part, Pruned) for part in found.data):
         return found
-    return page_of(windows, want, found, note)
+    corrupt: list[DamagedRange] = []
+    page = page_of(windows, want, found, corrupt.append)
+    for one in corrupt:
+        note(one)
+    return found if corrupt and can_repair else page
 
 
 def page_of(windows: Windows, want: Want, found: Parts, note: Note) -> Page:

@@ -47,6 +47,7 @@ from sprawl.log.checkpoint import (
 from sprawl.log.corruption import Claim
 from sprawl.log.floor_indexes import finish_drop
 from sprawl.log.floor_state import dead_bytes_key, dead_slots, load_floors
+from sprawl.log.losses import forced_seal_lsn, load_losses
 from sprawl.log.starts import Starts, start_state, was_clean_shutdown
 from sprawl.log.store import (
     FORMAT_IN_SLOTS,
@@ -89,6 +90,12 @@ LOG_ID_STATE: Final = b"log id"
 
 DAMAGED_STATE: Final = b"damaged"
 """State key: the end positions of known corrupt ranges, each with a count of 1."""
+
+REPAIRING_STATE: Final = b"repairing"
+"""State key: this empty log stands in for a quarantined one, which may yet be reinstated."""
+
+REPAIRABLE: Final = b"entries"
+"""``REPAIRING_STATE`` value: only entries are corrupt, which peers can supply."""
 
 RESTORED_STATE: Final = b"restored"
 """State: creation time of the newest topic that was restored from a bucket."""
@@ -149,6 +156,10 @@ class Engine(CheckpointEngine, Protocol):
         """
 
 
+class UnindexedDamage(LogDamaged):
+    """A replica's log has corrupt entries that no index describes, so its position is uncertain."""
+
+
 class DamagedBytes(Struct, frozen=True):
     """A corrupt log range ``[lsn, end_lsn)``.
 
@@ -202,6 +213,24 @@ def log_end(store: LogStore, windows: Sequence[Window]) -> int:
     return max(store.ends()[1], sealed_lsn)
 
 
+class Layout(Struct, frozen=True):
+    """The ``windows`` with a valid index, and the ``unindexed`` ranges, which include the tail."""
+
+    windows: Sequence[Window]
+    unindexed: Sequence[tuple[int, int]]
+    sealed_lsn: int
+    end_lsn: int
+
+
+def read_layout(store: LogStore) -> Layout:
+    """Verify the indexes of a log, without reading its entries. Raises LogDamaged."""
+    index = _read_index(store)
+    end_lsn = max(store.ends()[1], index.end_lsn)
+    ranges = [(start, end) for start, end, _ in (*index.lost, (index.end_lsn, end_lsn, ""))]
+    unindexed = [(start, end) for start, end in ranges if start < end]
+    return Layout(index.windows, unindexed, index.end_lsn, end_lsn)
+
+
 def find_log(store: LogStore, starts: Starts) -> Found:
     """Scan the log at startup, verifying its index and unsealed tail.
 
@@ -215,7 +244,9 @@ def find_log(store: LogStore, starts: Starts) -> Found:
     open_lsn, is_replica = end_lsn, store.state_get(REPLICA_STATE) is not None
     if is_replica:
         # Leave the possibly uncommitted tail unsealed, so that it can be truncated.
-        end_lsn = max(sealed_lsn, min(end_lsn, subscriptions_end(store)))
+        end_lsn = max(
+            sealed_lsn, min(end_lsn, max(subscriptions_end(store), forced_seal_lsn(store)))
+        )
     if end_lsn - sealed_lsn > store.file_bytes() + JOURNAL_BYTES:
         # The last key must be corrupt: apart from lost journal data, the log fits in its file.
         raise LogDamaged(
@@ -225,15 +256,23 @@ def find_log(store: LogStore, starts: Starts) -> Found:
     windows = list(index.windows)
     built: dict[int, Sequence[Item]] = {}
     lost: list[DamagedBytes] = []
+    accepted = [(one.lsn, one.end_lsn) for one in load_losses(store) if not one.is_indexed]
     tail = [(sealed_lsn, end_lsn, index.fault)] if end_lsn > sealed_lsn else []
     if sealed_lsn < (settled_lsn := subscriptions_end(store)) < end_lsn:
         # The newest windows lost their headers. Rebuild them separately from the tail, because
         # their subscription records may be older than the checkpoint.
         tail = [(sealed_lsn, settled_lsn, index.fault), (settled_lsn, end_lsn, index.fault)]
     for first_lsn, stop_lsn, fault in _split_at_floors(store, [*index.lost, *tail]):
-        bad = damaged_bytes(store, first_lsn, stop_lsn)
+        skip = [bounds for bounds in accepted if first_lsn <= bounds[0] < stop_lsn]
+        bad = [
+            one
+            for one in damaged_bytes(store, first_lsn, stop_lsn)
+            if not any(start <= one.lsn < end for start, end in skip)
+        ]
+        if bad and is_replica:
+            raise _unindexed_damage(store)
         lost += bad
-        skip = [(one.lsn, one.end_lsn) for one in bad]
+        skip = sorted([*skip, *((one.lsn, one.end_lsn) for one in bad)])
         block = build_block(store, first_lsn, stop_lsn, skip)
         built[first_lsn] = block.items
         windows.append(window_of(block.header, block.cleaned_bytes))
@@ -242,8 +281,8 @@ def find_log(store: LogStore, starts: Starts) -> Found:
     windows.sort(key=lambda window: window.first_lsn)
     unclean = dict(_numbers(store, UNCLEAN_STATE))
     if is_replica:
-        if lost or damaged_bytes(store, end_lsn, open_lsn):
-            raise LogDamaged(f"the log under {store.path} is damaged")
+        if damaged_bytes(store, end_lsn, open_lsn):
+            raise _unindexed_damage(store)
         # A replica skips no offsets after a crash, because its peers know which were assigned.
         # Skips from before it became a replica apply on all nodes.
     elif not was_clean and end_lsn > 0:
@@ -260,6 +299,10 @@ def find_log(store: LogStore, starts: Starts) -> Found:
         open_lsn=open_lsn,
         was_clean=was_clean,
     )
+
+
+def _unindexed_damage(store: LogStore) -> UnindexedDamage:
+    return UnindexedDamage(f"the log under {store.path} is damaged")
 
 
 def _split_at_floors(

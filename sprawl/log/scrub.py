@@ -2,13 +2,13 @@
 
 Corruption is reported once, with its topic, partition and offsets, and corrupt indexes are rebuilt
 from the log. The scrubber reads at most ``SCRUB_BYTES_PER_S``, holds no transaction while it
-sleeps, and never changes log bytes.
+sleeps, and leaves the repair of indexed batches to ``BatchRepair``.
 """
 
 import asyncio
 import logging
 import math
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
 from itertools import takewhile
 from typing import Final
@@ -51,6 +51,8 @@ class Scrubber:
     ) -> None:
         self.bytes = 0
         self.rebuilt_count = 0
+        self.repair_unindexed: Callable[[Window, int, int], Awaitable[None]] | None = None
+        """Fetches a corrupt range of a window from peers, without using its index."""
         self._corruption = corruption
         self._is_pruned = is_pruned
         # First positions of the windows whose index cannot be rebuilt.
@@ -59,7 +61,8 @@ class Scrubber:
         self._windows = windows
         self._committer = committer
         self._run = run
-        self._known: set[tuple[int, int]] = set()
+        # The starts of the corrupt ranges at each window's last scan.
+        self._reported: dict[int, set[int]] = {}
         # Serializes repairs when many reads hit one corrupt window. A concurrent scrub may rebuild
         # it a second time, which is harmless.
         self._repair_lock = asyncio.Lock()
@@ -98,15 +101,22 @@ class Scrubber:
 
     async def _verify(self, window: Window, bytes_per_s: float) -> None:
         ranges = await self._bad_ranges(window, bytes_per_s)
+        has_bad_index = bool(ranges) and await self._run(lambda: self._has_bad_index(window))
+        if has_bad_index and (repair := self.repair_unindexed) is not None:
+            # The rebuilt index would omit these batches for good.
+            for start, end, *_ in ranges:
+                await repair(window, start, end)
         async with self._windows.rewriting:
             if window not in self._windows.all:
                 # The window was deleted or cleaned during the scan. The next round rechecks it.
                 return
             if ranges and self._windows.has_sparse_rewrites:
-                # Rescan, because reclaiming or a refill may have changed it during the scan.
+                # Rescan, because reclaiming, a refill or a repair may have changed it during the scan.
                 ranges = await self._bad_ranges(window, math.inf)
-            if fresh := [r for r in ranges if (window.first_lsn, r[0]) not in self._known]:
-                self._known |= {(window.first_lsn, start) for start, *_ in fresh}
+            reported = self._reported.pop(window.first_lsn, set())
+            if ranges:
+                self._reported[window.first_lsn] = {start for start, *_ in ranges}
+            if fresh := [one for one in ranges if one[0] not in reported]:
                 await self._report(window, fresh)
             if not await self._run(lambda: self._has_bad_index(window)):
                 return

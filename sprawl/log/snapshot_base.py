@@ -39,11 +39,35 @@ def snapshot_end(store: LogStore, slot: int) -> int:
     return 0 if value is None else msgpack.decode(value, type=SlotEnd)[1]
 
 
+def snapshot_positions(store: LogStore) -> list[tuple[int, int, int]]:
+    """Return (slot, sequence, epoch) of the last entry that each slot's snapshot covered."""
+    return [
+        (slot, end - 1, max(epochs, default=(0, 0))[0])
+        for slot, end, epochs, _ in _slot_ends(store).values()
+        if end
+    ]
+
+
+def extended_end_states(
+    store: LogStore, entries: Iterable[tuple[int, int, int]]
+) -> dict[bytes, bytes]:
+    """Encode that slots continue after lost entries, given as (slot, sequence, epoch)."""
+    known, changed = _slot_ends(store), dict[int, SlotEnd]()
+    for slot, sequence, epoch in entries:
+        _, end, epochs, offsets = changed.get(slot) or known.get(slot) or (slot, 0, [], [0, 0, 0])
+        changed[slot] = slot, max(end, sequence + 1), [*epochs, (epoch, sequence)], offsets
+    return end_states(changed.values())
+
+
+def _slot_ends(store: LogStore) -> dict[int, SlotEnd]:
+    values = (value for name, value in store.state_iter(BASE_STATE) if len(name) == _SLOT.size)
+    return {end[0]: end for end in (msgpack.decode(value, type=SlotEnd) for value in values)}
+
+
 def restore_slot_ends(log: SlotSnapshots, store: LogStore) -> None:
     """Load the ends of installed snapshots. Call before the log tail is replayed."""
-    for name, value in store.state_iter(BASE_STATE):
-        if len(name) == _SLOT.size:
-            log.install_end(msgpack.decode(value, type=SlotEnd))
+    for end in _slot_ends(store).values():
+        log.install_end(end)
 
 
 def restore_skipped_offsets(log: SlotSnapshots, store: LogStore) -> None:

@@ -20,12 +20,16 @@ from sprawl.log.checkpoint import (
     stale_progress,
 )
 from sprawl.log.journal import Journal
+from sprawl.log.losses import skipping_lost_offsets
 from sprawl.log.pruning.state import PrunedWindows
 from sprawl.log.recovery import (
     FORGOTTEN_STATE,
     LOST_REPLICA,
+    REPAIRABLE,
+    REPAIRING_STATE,
     SHARED_REPLICA,
     UNVERIFIED_STATE,
+    UnindexedDamage,
     find_log,
     restore,
     restore_dedup,
@@ -90,7 +94,7 @@ def open_tier(
     counted towards a quorum.
 
     Raises StartError if the log cannot be opened or is stale, and LogDamaged if it is unrecoverably
-    corrupt. Nothing has been changed in either case.
+    corrupt. Nothing has been deleted in either case.
     """
     install_copy(directory)
     store, journal, found = _open_log(
@@ -125,7 +129,8 @@ def open_tier(
             if not (found.was_clean or is_volatile):
                 store.state_put({UNVERIFIED_STATE: b"1"})
             doubts = (store.state_get(state) for state in (FORGOTTEN_STATE, UNVERIFIED_STATE))
-            replay(engine, data, began_ns, not any(doubts))
+            with skipping_lost_offsets(snapshots, store, data):
+                replay(engine, data, began_ns, not any(doubts))
         else:
             reserve_sequences(snapshots, store, subscriptions)
         restore_skipped_offsets(snapshots, store)
@@ -138,6 +143,23 @@ def open_tier(
         stale = stale_progress(subscriptions, engine.is_known) if is_alone else {}
         offered = [CLUSTER_STATE] if is_alone else []
         store.put_commit((), state_deletes=[*stale.values(), *offered])
+    except LogDamaged as error:
+        _quarantine(directory, store, starts, clock, error)
+        return open_tier(
+            directory,
+            new_engine,
+            starts,
+            disk_bytes_max=disk_bytes_max,
+            memory_bytes_max=memory_bytes_max,
+            memory_age_s=memory_age_s,
+            cloud_age_s=cloud_age_s,
+            clock=clock,
+            begin_time=begin_time,
+            now_ns=now_ns,
+            failed=failed,
+            replay=replay,
+            is_volatile=is_volatile,
+        )
     except BaseException:
         store.close()
         raise
@@ -169,8 +191,8 @@ def _open_log(
 ) -> tuple[LogStore, Journal, FoundLog]:
     """Open the store and journal, and scan the log.
 
-    If the log is corrupt and other nodes have all its data, it is replaced by an empty log that
-    awaits a snapshot. Otherwise corruption raises LogDamaged.
+    If the log is corrupt and other nodes have all its data, an empty log stands in for it until it
+    is repaired. Otherwise corruption raises LogDamaged.
     """
     store = LogStore(
         directory,
@@ -183,14 +205,7 @@ def _open_log(
         journal = open_journal(store, starts)
         found = find_log(store, starts)
     except LogDamaged as error:
-        with store:
-            if store.state_get(REPLICA_STATE) not in {LOST_REPLICA, SHARED_REPLICA}:
-                raise
-            names = (CLUSTER_STATE, HISTORY_STATE, BINDING_STATE)
-            found_states = {name: store.state_get(name) for name in names}
-        _log.error(
-            "%s: this node will replace its log with snapshots from other replicas", error.detail
-        )
+        _quarantine(directory, store, starts, clock, error)
     except BaseException:
         store.close()
         raise
@@ -198,10 +213,25 @@ def _open_log(
         if store.state_get(REPLICA_STATE) != LOST_REPLICA:
             _dispose_of_quarantined_log(directory, store, starts)
         return store, journal, found
-    # The replacement keeps the bucket identity.
-    kept = {name: value for name, value in found_states.items() if value is not None}
-    quarantine_log(directory, starts.with_log, clock, kept)
     return _open_log(directory, starts, disk_bytes_max, clock, is_volatile=is_volatile)
+
+
+def _quarantine(
+    directory: Path, store: LogStore, starts: Starts, clock: Clock, error: LogDamaged
+) -> None:
+    """Close a corrupt log and replace it with an empty one. Raise ``error`` if it has no peers."""
+    with store:
+        replica = store.state_get(REPLICA_STATE)
+        if replica not in {LOST_REPLICA, SHARED_REPLICA}:
+            raise error
+        # The replacement keeps the bucket identity.
+        names = (CLUSTER_STATE, HISTORY_STATE, BINDING_STATE)
+        kept = {name: value for name in names if (value := store.state_get(name)) is not None}
+    _log.error("%s: this node will repair its log from other replicas", error.detail)
+    # An earlier quarantined log stays, and lacks what this one has acknowledged since.
+    if not has_quarantined_log(directory):
+        kept[REPAIRING_STATE] = REPAIRABLE if isinstance(error, UnindexedDamage) else b"other"
+    quarantine_log(directory, starts.with_log, clock, kept)
 
 
 def _dispose_of_quarantined_log(directory: Path, store: LogStore, starts: Starts) -> None:

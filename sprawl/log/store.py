@@ -262,8 +262,9 @@ class LogStore:
         clock: Clock,
         environments: Environments = lmdb.open,
         is_volatile: bool = False,
+        name: str = FOLDER_NAME,
     ) -> None:
-        self.path: Final = directory / FOLDER_NAME
+        self.path: Final = directory / name
         self.is_volatile: Final = is_volatile
         self._bytes_max = disk_bytes_max
         self._map_bytes = max(LOG_MAP_BYTES_MIN, 2 * disk_bytes_max)

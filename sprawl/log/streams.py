@@ -8,8 +8,9 @@ from typing import Final
 
 from sprawl._native import find_sequences
 from sprawl.errors import LogDamaged
-from sprawl.limits import REPLICA_READ_ENTRIES_MAX
-from sprawl.log.store import Cleaned, Damage, LogStore, Pruned
+from sprawl.limits import LOG_READ_BYTES_MAX, REPLICA_READ_ENTRIES_MAX
+from sprawl.log.store import LogStore, Pruned
+from sprawl.log.stored_entries import is_corrupt
 from sprawl.log.windows import IndexDamaged, Window, Windows
 
 _SLOTS: Final = 2
@@ -21,27 +22,36 @@ _ENVELOPE_COUNT: Final = slice(56, 60)
 _BATCH_COUNT: Final = slice(121, 125)
 
 
+class EntryDamaged(LogDamaged):
+    """The indexed entry at ``lsn`` in ``window`` is corrupt."""
+
+    def __init__(self, window: Window, lsn: int) -> None:
+        super().__init__(f"the log entry at position {lsn} is corrupt", members={"lsn": lsn})
+        self.window: Final = window
+        self.lsn: Final = lsn
+
+
 def read_stream(
     store: LogStore, windows: Windows, slot: int, first: int, end: int, bytes_max: int
 ) -> tuple[bytes, int] | Pruned | None:
     """Return about ``bytes_max`` of a slot's entries in ``[first, end)``, and the next sequence.
 
     At least one entry is returned. If entry ``first`` is pruned, return its range instead, and if
-    it was deleted or compacted, None. Raises LogDamaged.
+    it was deleted or compacted, None. Raises EntryDamaged and IndexDamaged.
     """
     parts: list[bytes] = []
     size, sequence = 0, first
     for window in windows.all:
         while sequence < end and size < bytes_max:
-            places = _places(store, window, slot, sequence)
+            places = sequence_places(store, window, slot, sequence)
             if not places:
                 break
-            for found, lsn in places:
+            for found, lsn, _ in places:
                 if found != sequence:
                     return (b"".join(parts), sequence) if parts else None
                 if sequence >= end or size >= bytes_max:
                     break
-                envelope = _envelope(store, lsn)
+                envelope = _envelope(store, window, lsn)
                 if not isinstance(envelope, bytes):
                     return (b"".join(parts), sequence) if parts else envelope
                 parts.append(envelope)
@@ -50,24 +60,26 @@ def read_stream(
     return (b"".join(parts), sequence) if parts else None
 
 
-def _envelope(store: LogStore, lsn: int) -> bytes | Pruned | None:
-    """Read the entry at ``lsn``, or return None if records were removed from it. Raises LogDamaged."""
+def _envelope(store: LogStore, window: Window, lsn: int) -> bytes | Pruned | None:
+    """Read the entry at ``lsn``, or return None if records were removed from it."""
     (entry,) = store.read_ranges([(lsn, _LENGTH.size)])
     if isinstance(entry, bytes):
+        (length,) = _LENGTH.unpack(entry)
+        if not 0 < length <= min(window.end_lsn - lsn, LOG_READ_BYTES_MAX):
+            raise EntryDamaged(window, lsn)
         # The entry may be pruned or compacted between the two reads.
-        (entry,) = store.read_ranges([(lsn, _LENGTH.unpack(entry)[0])])
-    if isinstance(entry, Damage):
-        raise LogDamaged(
-            f"log positions {entry.lsn} to {entry.end_lsn}: {entry.why}",
-            members={"lsn": entry.lsn, "end_lsn": entry.end_lsn},
-        )
+        (entry,) = store.read_ranges([(lsn, length)])
+    if is_corrupt(entry):
+        raise EntryDamaged(window, lsn)
     if isinstance(entry, bytes):
         return entry if entry[_ENVELOPE_COUNT] == entry[_BATCH_COUNT][::-1] else None
-    return None if isinstance(entry, Cleaned) else entry
+    return entry if isinstance(entry, Pruned) else None
 
 
-def _places(store: LogStore, window: Window, slot: int, sequence: int) -> list[tuple[int, int]]:
-    """Return (sequence, position) of a slot's next entries in a window."""
+def sequence_places(
+    store: LogStore, window: Window, slot: int, sequence: int
+) -> list[tuple[int, int, int]]:
+    """Return (sequence, position, epoch) of a slot's next entries in a window."""
     section = _SECTION.pack(window.first_lsn, _SLOTS)
     key = _PLACE.pack(window.first_lsn, _SLOTS, slot, sequence)
     with store.index_view() as index:
@@ -78,7 +90,9 @@ def _places(store: LogStore, window: Window, slot: int, sequence: int) -> list[t
                     found[1], slot, sequence, REPLICA_READ_ENTRIES_MAX
                 )
                 if entries or not is_more:
-                    return [(number, window.first_lsn + lsn) for number, lsn, _ in entries]
+                    return [
+                        (number, window.first_lsn + lsn, epoch) for number, lsn, epoch in entries
+                    ]
                 found = index.seek_ge(found[0] + b"\0", section)
         except LogDamaged as error:
             raise IndexDamaged(window, error.detail) from error

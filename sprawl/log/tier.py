@@ -56,6 +56,7 @@ from sprawl.log.recovery import (
     DamagedBytes,
     log_end,
 )
+from sprawl.log.repair.batches import BatchRepair
 from sprawl.log.replica_status import ReplicaStatus
 from sprawl.log.scrub import Scrubber
 from sprawl.log.sealer import Buffers, WindowSealer
@@ -204,9 +205,11 @@ class DiskTier:
         # The records of $sys.subscriptions at startup, by key.
         self.subscriptions: Final = subscriptions
         self.is_full = False
+        self.settle_journal: Final = ahead.settle
+        """Moves the journal's commits to the store. Call it on the committer thread."""
         self._start = start
         self._engine = engine
-        self._clock = clock
+        self.clock = clock
         self.now_ns = now_ns
         self._loop = asyncio.get_running_loop()
         self._memory_age_s = memory_age_s
@@ -315,6 +318,10 @@ class DiskTier:
         self.floors: Final = SlotFloors(self, engine, failed)
         self.reclaimer: Final = SpaceReclaimer(self)
 
+        self.batch_repair: Final[BatchRepair] = BatchRepair(
+            self, engine, locator.slot, self.remote_fetcher.is_uploaded
+        )
+        self.scrubber.repair_unindexed = self.batch_repair.repair_unindexed
         self.reader: Final = PageReader(
             store,
             windows,
@@ -324,6 +331,7 @@ class DiskTier:
             report_corruption=self.corruption.note,
             rebuild_index=self.index_repair.rebuild,
             is_unrepairable=self.scrubber.is_unrepairable,
+            batch_repair=self.batch_repair,
         )
         self.lookups: Final = LogLookups(
             store,
@@ -332,6 +340,7 @@ class DiskTier:
             run=run,
             seal=seal,
             fetch_pruned=self.remote_fetcher.stream,
+            repair_entry=self.batch_repair.repair_entry,
         )
         self.oldest_times: Final = OldestTimes(
             windows,
@@ -458,10 +467,10 @@ class DiskTier:
         """Persist node time, seal by age and evict old data from memory. Call every second."""
         if self._listener is None:
             return
-        is_due = self._clock.monotonic_ns() - self._time_saved_at_ns >= TIME_NOTE_S * SECOND_NS
+        is_due = self.clock.monotonic_ns() - self._time_saved_at_ns >= TIME_NOTE_S * SECOND_NS
         # Queue at most one write, because the disk may stay full for days.
         if is_due and not self._is_saving_time:
-            self._time_saved_at_ns, self._is_saving_time = self._clock.monotonic_ns(), True
+            self._time_saved_at_ns, self._is_saving_time = self.clock.monotonic_ns(), True
             self.committer.submit((), self._on_time_saved, state=self._time_state())
         if self.sealer.seal_if_older(self._seal_age_s):
             # Chunks are evicted whole. Under light traffic an open chunk would pin old messages.
@@ -551,7 +560,7 @@ class DiskTier:
 
     def pin(self, receiver: str, seconds: int) -> None:
         """Suspend the deletion and cleaning of windows for a snapshot, unless space runs low."""
-        self._pins_ns[receiver] = self._clock.monotonic_ns() + seconds * SECOND_NS
+        self._pins_ns[receiver] = self.clock.monotonic_ns() + seconds * SECOND_NS
 
     # --- Status ---
 
@@ -634,7 +643,7 @@ class DiskTier:
         self._is_saving_time = False
 
     def _is_being_copied(self) -> bool:
-        is_pinned = self._clock.monotonic_ns() < max(self._pins_ns.values(), default=0)
+        is_pinned = self.clock.monotonic_ns() < max(self._pins_ns.values(), default=0)
         return is_pinned or self.backups.is_active
 
     def _time_state(self) -> dict[bytes, bytes]:

@@ -8,6 +8,7 @@ is replaced atomically, so they need no lock.
 
 import asyncio
 import struct
+from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
@@ -152,7 +153,7 @@ class Windows:
         self.rewriting: Final = asyncio.Lock()
         """Held while rewriting a window, from reading its bytes until its index is replaced."""
         self.has_sparse_rewrites = False
-        """Whether reclaiming or a refill has run since startup. Neither replaces the ``Window``."""
+        """Whether reclaiming, a refill or a repair has run. None of them replaces the ``Window``."""
         self._store = store
         self._windows: tuple[Window, ...] = ()
         # Consecutive reads of a partition probe the same windows in their binary search.
@@ -162,6 +163,12 @@ class Windows:
     def all(self) -> tuple[Window, ...]:
         """The current windows, oldest first."""
         return self._windows
+
+    def containing(self, lsn: int) -> Window | None:
+        """Return the window that covers a log position, or None."""
+        windows = self._windows
+        at = bisect_right(windows, lsn, key=lambda window: window.end_lsn)
+        return windows[at] if at < len(windows) and windows[at].first_lsn <= lsn else None
 
     def append(self, window: Window) -> None:
         """Add a window that starts where the last one ends."""

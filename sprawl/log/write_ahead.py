@@ -26,8 +26,9 @@ from sprawl.log.journal import (
     make_journal,
     relevant,
 )
+from sprawl.log.overwrite import overwrite
 from sprawl.log.starts import Starts, clean_shutdown_lsn, last_boot_number
-from sprawl.log.store import Item, LogStore
+from sprawl.log.store import REPLICA_STATE, Item, LogStore
 
 _log: Final = logging.getLogger("sprawl.log")
 
@@ -129,6 +130,11 @@ def _recover(store: LogStore, journal: Journal, starts: Starts) -> None:
                 parts = []
             _log.error("damaged journal: positions %d to %d are missing", end_lsn, record.lsn)
             store.put_hole(record.lsn)
+            if store.state_get(REPLICA_STATE) and (
+                body := journal.unverified_body(end_lsn, record.lsn - end_lsn)
+            ):
+                # Each entry has its own checksum, and its header tells peers which one to send.
+                overwrite(store, end_lsn, body)
             first_lsn = record.lsn
         if record.data:
             parts.append(record.data)

@@ -664,6 +664,8 @@ class _LazyCluster:
             lagging_followers=() if self._cluster is None else self._cluster.lagging_followers(),
             snapshot_bytes=copied,
             snapshot_total_bytes=total,
+            blocked_slots=0 if self._cluster is None else self._cluster.blocked_slots_count(),
+            lost_ranges=() if self._storage is None else self._storage.lost_ranges(),
         )
 
     async def propagate_metadata(self) -> None:
@@ -679,6 +681,14 @@ class _LazyCluster:
     async def decommission(self, node_id: str, *, is_cancelled: bool) -> None:
         """Start moving all replicas off a member, or cancel that."""
         await self._require_cluster(node_id).admin.decommission(node_id, is_cancelled=is_cancelled)
+
+    async def accept_data_loss(self) -> set[int]:
+        """Let the slots that wait for corrupt logs elect a leader, and return them."""
+        if self._cluster is None:
+            if not self.is_alone:
+                raise Unavailable("this node has not joined a cluster yet", retry_after_s=1)
+            return set()
+        return await self._cluster.accept_data_loss()
 
     def rebalance(self, *, is_dry: bool) -> Plan:
         """Plan leadership transfers on the coordinator, and start them unless ``is_dry``."""

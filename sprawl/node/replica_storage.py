@@ -178,6 +178,11 @@ class ReplicaStorage:
         """The state of the disk tier. Empty for a memory-only log, which is normally full."""
         return "" if self.is_volatile else self._disk.state
 
+    def lost_ranges(self) -> tuple[tuple[int, int, int, int], ...]:
+        """Return (topic id, partition, first offset, end offset) of messages without a copy."""
+        lost = self._disk.batch_repair.lost_ranges()
+        return tuple((one.topic_id, one.partition, one.first, one.end) for one in lost)
+
     @property
     def is_stuck(self) -> bool:
         """Whether the disk has stopped accepting writes."""

@@ -23,6 +23,7 @@ from tests.cluster.conftest import (
     until,
     until_both_replicate,
 )
+from tests.cluster.corruption import flip_values, read_all
 from tests.faults.checker import check
 from tests.faults.history import History, read_records
 from tests.faults.node import NodeProcess
@@ -317,7 +318,7 @@ def start_damaged(node: NodeProcess) -> None:
     for file in (node.directory / "log" / name for name in ("journal", "data.mdb")):
         file.write_bytes(file.read_bytes().replace(b"here it is damaged", b"here it is Damaged"))
     node.start("/health")
-    assert "is damaged: this node will replace its log" in node.log.read_text()
+    assert "is damaged: this node will repair its log" in node.log.read_text()
 
 
 @pytest.mark.long
@@ -327,6 +328,8 @@ def test_the_peer_of_a_node_with_a_corrupt_log_continues_alone(pair: Pair, damag
     publish(sound, "t", "here it is damaged")
     until(lambda: "Another node has all of this log" in node.log.read_text())
     node.kill()
+    # No peer can supply a state record, so the log is replaced by snapshots.
+    flip_values(node, b"state", lambda key: key == b"time")
     start_damaged(node)
     until(lambda: publish(sound, "t", "1").status_code == 201)
     until(lambda: "Restored the corrupt log" in node.log.read_text())
@@ -348,8 +351,7 @@ def test_a_node_that_lost_its_log_does_not_continue_alone(pair: Pair) -> None:
     sound.start("/health")
     until_both_replicate(pair)
     # The leader has also just started.
-    until(lambda: httpx.get(f"{node.url}/v1/topics/t/messages", timeout=60).status_code == 200)
-    assert payloads(node, "t") == ["here it is damaged"]
+    assert read_all(node, "t") == (["here it is damaged"], [])
 
 
 def test_a_tier_move_evicts_from_memory_on_both_nodes(pair: Pair) -> None:

@@ -10,6 +10,7 @@ import httpx
 import pytest
 
 from tests.cluster.conftest import Nodes, ask, payloads, publish, until, until_all_vote
+from tests.cluster.corruption import until_recovered
 from tests.faults.node import NodeProcess
 
 
@@ -496,34 +497,11 @@ def test_a_corrupt_replica_resyncs(three: list[NodeProcess]) -> None:
     three[2].kill()
     damage(three[2])
     three[2].start()
-    assert "is damaged: this node will replace its log" in three[2].log.read_text()
+    assert "is damaged: this node will repair its log" in three[2].log.read_text()
+    until_recovered(three)
     takes_part(three, publisher, three[2])
     assert payloads(three[2], "t") == publisher.sent
     assert payloads(three[2], "other") == ["here it is damaged"]
-
-
-@pytest.mark.long
-def test_two_corrupt_logs_are_kept_when_the_third_replica_leads(three: list[NodeProcess]) -> None:
-    publish(three[0], "other", "here it is damaged")
-    for node in three:
-        until(lambda node=node: stored(node) == stored(three[0]))
-        until(lambda node=node: "Another node has all of this log" in node.log.read_text())
-    for node in three:
-        node.signal(signal.SIGSTOP)
-    for node in three:
-        node.kill()
-    for node in three[:2]:
-        damage(node)
-    with ThreadPoolExecutor() as pool:
-        list(pool.map(NodeProcess.start, three))
-    for node in three[:2]:
-        until(lambda node=node: "Restored the corrupt log" in node.log.read_text())
-        (kept,) = node.directory.glob("log.damaged.*")
-        assert b"here it is Damaged" in b"".join(
-            file.read_bytes() for file in kept.iterdir() if file.is_file()
-        )
-        assert str(kept) in node.log.read_text()
-        assert payloads(node, "other") == ["here it is damaged"]
 
 
 def damage(node: NodeProcess) -> None:
@@ -534,7 +512,7 @@ def damage(node: NodeProcess) -> None:
 
 
 @pytest.mark.long
-def test_a_replica_that_detects_corruption_resyncs_once_it_can_be_spared(
+def test_a_replica_that_detects_corruption_repairs_it_while_a_peer_is_down(
     three: list[NodeProcess],
 ) -> None:
     first, second, third = three
@@ -554,11 +532,10 @@ def test_a_replica_that_detects_corruption_resyncs_once_it_can_be_spared(
     third.program = "scrub-at-start"
     second.kill()
     third.start()
-    until(lambda: "repairing them once their replicas are up" in third.log.read_text())
+    until(lambda: "Repaired topic id" in third.log.read_text())
     publisher.publish(first)
-    assert "Fetching a snapshot" not in third.log.read_text()
+    assert ask(third, "/v1/tiers")["tiers"][1]["damaged_count"] == 0
     second.start()
-    until(lambda: "Installed a snapshot" in third.log.read_text())
     takes_part(three, publisher, third)
     assert payloads(third, "other") == ["here it is damaged"]
 

@@ -6,6 +6,7 @@ import httpx
 import pytest
 
 from tests.cluster.conftest import ask, payloads, store, until, until_both_replicate
+from tests.cluster.corruption import flip_values
 from tests.cluster.sharded import make_node, partition_row, start_sharded, until_settled
 from tests.cluster.test_replicas import damage, starts
 
@@ -72,7 +73,7 @@ def test_joining_nodes_fetch_only_their_share(nodes):
 
 
 @pytest.mark.long
-def test_a_leader_repairs_only_its_corrupt_slot(nodes):
+def test_a_leader_repairs_a_corrupt_batch_without_a_snapshot(nodes):
     cluster = start_sharded(nodes, 3)
     for topic, payload in (("t", "here it is damaged"), ("intact", "kept")):
         store(cluster[0], topic, payload)
@@ -83,10 +84,8 @@ def test_a_leader_repairs_only_its_corrupt_slot(nodes):
     leader.start()
     until_settled(cluster)
     # The first read detects the corruption.
-    until(lambda: payloads(leader, "t") == ["here it is damaged"])
-    until(lambda: "Installed a snapshot of 1 slots" in leader.log.read_text())
-    until_settled(cluster)
     assert payloads(leader, "t") == ["here it is damaged"]
+    assert "Repaired topic id" in leader.log.read_text()
     assert ask(leader, "/v1/tiers")["tiers"][1]["damaged_count"] == 0
 
 
@@ -98,8 +97,7 @@ def test_the_source_of_a_repair_cannot_be_removed(nodes):
     store(first, "t", "here it is damaged".ljust(900_000))
     evict(first, "t")
     second.kill()
-    damage(second)
-    second.program = "scrub-at-start"
+    flip_values(second, b"state", lambda key: key == b"time")
     second.start()
     until(lambda: "Fetching a snapshot" in second.log.read_text())
     assert httpx.post(f"{first.url}/v1/cluster/members/one:remove", timeout=60).status_code == 409

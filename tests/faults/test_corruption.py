@@ -1,6 +1,7 @@
 """Rows B1 and B2: a node with corrupt files fails to start, repairs them or reports the loss.
 
 Each case corrupts one file in place, starts the node, reads everything and restores the directory.
+The node is alone; tests/cluster/test_repair.py covers repairs from other replicas.
 """
 
 import random
@@ -13,6 +14,7 @@ from collections.abc import Iterable, Iterator
 from itertools import chain
 from pathlib import Path
 
+import httpx
 import pytest
 
 from tests.faults.checker import WARNINGS, Report, check
@@ -35,6 +37,8 @@ from tests.faults.workload import Workload
 pytestmark = [pytest.mark.fault, pytest.mark.timeout(3_600)]
 # The contents of these files are not read at startup.
 _UNREAD_FILES = frozenset({"LOCK", "lock.mdb"})
+# The programs that run the real broker, unlike the model.
+_BROKERS = frozenset({"sprawl", "scrub-at-start"})
 _PAGE_BYTES = 4_096
 _FLIPS_A_START = 20
 # Scrubbing this little data takes under a second.
@@ -109,6 +113,10 @@ class Kept:
         if report.counts.keys() - WARNINGS:
             return "wrong", report
         is_named = any(gap[2] == "damaged" for e in found for gap in e["gaps"])
+        if is_named and node.program in _BROKERS:
+            # Doctor must fail whenever a reader gets such a gap.
+            problems = httpx.get(f"{node.url}/v1/cluster?load=true", timeout=60).json()["problems"]
+            assert {"data_lost", "disk_corrupt"} & {one["code"] for one in problems}, problems
         return ("named" if is_named else "whole"), report
 
     def served(self) -> set[str]:

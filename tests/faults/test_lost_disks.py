@@ -1,5 +1,6 @@
 """Rows P4 and B3: permanent loss of one of three disks, and the same corruption on all three."""
 
+import zlib
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any, Final
@@ -57,9 +58,9 @@ def readiness(node: NodeProcess) -> str:
 def test_corruption_on_all_replicas_is_reported_and_the_rest_is_served(
     cluster: Cluster, program: str
 ) -> None:
-    """Other messages are corrupt on two replicas, and are repaired if the leader has them."""
+    """Other messages are corrupt on two replicas, and are repaired from the third."""
     for node in cluster.nodes:
-        # Corruption in unsealed data is a different case: the log would fail to open.
+        # tests/cluster/test_repair.py covers unsealed data.
         node.settings["SPRAWL_STORAGE_MEMORY_TO_DISK_AGE"] = "1"
     cluster.begin()
     count = per_form(5, 10, 50)
@@ -78,10 +79,10 @@ def test_corruption_on_all_replicas_is_reported_and_the_rest_is_served(
 
     report = cluster.check_history(damage)
     assert report.is_good, report.lines()
-    places = {(publish.topic, publish.partition, publish.offset) for publish in damaged}
+    places = {(publish.topic, publish.partition, publish.offset) for publish in damaged[:count]}
     for gap in gaps_read(cluster):
         # A batch has the messages of a few clients.
-        assert places.intersection(gap), f"{gap[0]} is sound"
+        assert places.intersection(gap), f"{gap[0]} has an intact copy"
     named = report.figures["removed, named by a gap"]
     assert named >= count
     # Each leader has found the corruption in its own partitions during the final read.
@@ -120,7 +121,7 @@ def flip(cluster: Cluster, node: NodeProcess, messages: Iterable[Publish]) -> No
         at = content.find(mark)
         assert at >= 0, f"{node.name} does not have {message.msg_id}"
         while at >= 0:
-            # The message begins with its id.
-            bit = cluster.draw.randrange(at * 8, (at + len(mark)) * 8)
+            # The message begins with its id. Copies with different flips would repair each other.
+            bit = at * 8 + zlib.crc32(mark) % (len(mark) * 8)
             BitFlip(cluster.history, cluster.draw, bit).start(file)
             at = content.find(mark, at + 1)

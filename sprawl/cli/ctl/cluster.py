@@ -145,6 +145,38 @@ def drain(node_id: str, nodes: tuple[str, ...], output: str) -> None:
     run(work())
 
 
+@cluster.command("accept-data-loss")
+@yes_options
+@nodes_option
+@output_option
+def accept_data_loss(yes: bool, dry_run: bool, nodes: tuple[str, ...], output: str) -> None:
+    """Resume the slots that have no leader because most of their logs are corrupt.
+
+    Use it when "doctor" reports log_corrupt. Messages that only those logs had are lost.
+    """
+
+    async def work() -> int:
+        async with Client(nodes) as client:
+            if dry_run or not yes:
+                table = read(await client.get("/v1/slots"), _Slots).slots
+                count = sum(slots.end - slots.start for slots in table if slots.leader is None)
+                effect = (
+                    f"{count} slots have no leader. Those that wait for corrupt logs will continue "
+                    "without the messages that only these logs had, whose offsets may be reused"
+                )
+                if dry_run:
+                    out.record({"status": "would be asked for", "effect": effect}, output)
+                    return exits.OK
+                out.print_stderr(effect)
+                if not confirm("Accept the loss?"):
+                    raise click.Abort
+            row = read(await client.post("/v1/cluster:accept-data-loss"), dict[str, object])
+        out.record(row, output)
+        return exits.OK
+
+    run(work())
+
+
 @cluster.command("decommission")
 @click.argument("node_id")
 @click.option("--cancel", is_flag=True, help="Let the node store slots again.")

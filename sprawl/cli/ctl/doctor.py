@@ -1,10 +1,12 @@
 """``sprawlctl health`` and ``doctor``: check nodes and report the problems of their cluster."""
 
+import re
 from collections.abc import Awaitable, Iterable, Iterator
+from contextlib import suppress
 from typing import Final
 
 import click
-from msgspec import Struct
+from msgspec import Struct, structs
 
 from sprawl.cli.ctl import exits
 from sprawl.cli.ctl import output as out
@@ -17,6 +19,7 @@ from sprawl.client import Client
 from sprawl.errors import SprawlError
 
 _PATHS: Final = {"node": "/v1/node", "topics": "/v1/topics", "store": "/store"}
+_TOPIC_ID: Final = re.compile(r"topic id ([a-z2-7]{13})")
 
 
 class _Problem(Struct, frozen=True):
@@ -54,6 +57,20 @@ class _Health(Struct):
 
 def _codes(problems: Iterable[_Problem]) -> str:
     return ", ".join(dict.fromkeys(problem.code for problem in problems))
+
+
+async def _with_topic_names(client: Client, problems: list[_Problem]) -> list[_Problem]:
+    """Replace the topic ids in ``problems`` with the names that the credential may list."""
+    names = {found[1]: found[0] for one in problems for found in _TOPIC_ID.finditer(one.detail)}
+    if names:
+        with suppress(SprawlError):
+            async for topic in client.topics().list():
+                if topic.topic_id in names:
+                    names[topic.topic_id] = f"topic {topic.name}"
+    return [
+        structs.replace(one, detail=_TOPIC_ID.sub(lambda found: names[found[1]], one.detail))
+        for one in problems
+    ]
 
 
 async def _get_health(client: Client) -> _Health:
@@ -119,7 +136,8 @@ class _Report:
             self._add(url, "cluster", "unknown", "the node is too old to report problems")
         elif problems:
             self._add(url, "cluster", "failed", _codes(problems))
-            self._problems |= {(one.code, one.node_id): one for one in problems}
+            named = await _with_topic_names(client, problems)
+            self._problems |= {(one.code, one.node_id): one for one in named}
             self.status = self.status or exits.FAILED
         else:
             self._add(url, "cluster", "ok")

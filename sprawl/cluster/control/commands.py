@@ -48,6 +48,7 @@ FEATURE_PRUNING: Final = 7
 FEATURE_SHARDING: Final = 8
 FEATURE_REDRIVE: Final = 8
 FEATURE_DELAYS: Final = 8
+FEATURE_REPAIR: Final = 9
 # `ForceRemove` raises a cluster to this level.
 FEATURE_FORCED_REMOVAL: Final = 9
 # The level that this version advertises. Version 0.2.0 advertises 8.

@@ -50,7 +50,7 @@ from sprawl.cluster.slot_copies import SlotCopies
 from sprawl.cluster.surplus import SurplusSlots
 from sprawl.cluster.tiering_rpc import Cloud, TieringRpc
 from sprawl.cluster.view import ClusterView
-from sprawl.errors import SprawlError
+from sprawl.errors import NotAvailable, SprawlError
 from sprawl.limits import GOSSIP_SEEDS_MAX
 from sprawl.model import short_id
 from sprawl.security import Certificates, KeyRing
@@ -221,6 +221,7 @@ class Cluster:
         # Requests from operators and peers.
         if self._replication is not None:
             self._copies.pause_repairs = self._replication.pause_repairs
+            self._replication.log_repair.restart = restart
         self._drainer: Final = Drainer(node.node_id, links, raft, self._quorum, self._replication)
         self.admin: Final = Admin(
             node.member,
@@ -343,6 +344,16 @@ class Cluster:
     def snapshot_bytes(self) -> tuple[int, int]:
         """Return the received and the estimated total bytes of the snapshots in progress."""
         return (0, 0) if self._replication is None else self._replication.snapshot_progress[1:]
+
+    def blocked_slots_count(self) -> int:
+        """Return the number of slots whose election waits for this node's corrupt log."""
+        return 0 if self._replication is None else len(self._replication.log_repair.blocked_slots())
+
+    async def accept_data_loss(self) -> set[int]:
+        """Let the slots that wait for corrupt logs elect a leader, and return them."""
+        if self._replication is None:
+            raise NotAvailable("this node stores no slots: send the request to a storage node")
+        return await self._replication.log_repair.accept_loss()
 
     def lagging_followers(self) -> tuple[str, ...]:
         """Return the followers that stay far behind this node."""

@@ -20,8 +20,8 @@ class Context:
         """Slots that a snapshot is replacing. They are neither led nor followed."""
         self.witnessed: dict[int, tuple[int, int]] = {}
         """The former (last epoch, log end) of each dropped slot that has not caught up again."""
-        self.has_voted_without_log = False
-        """Whether this node took part in a slot election before its lost log was restored."""
+        self.is_repairing = False
+        """Whether a quarantined log may still replace this one, which then must stay empty."""
         self.is_metadata_current = False
         """Whether all Raft commands committed before this process started have been applied."""
         self.table: SlotTable | None = None

@@ -15,6 +15,7 @@ from sprawl.cluster.control import ClusterState
 from sprawl.cluster.control.commands import (
     FEATURE_DELAYS,
     FEATURE_QUORUM,
+    FEATURE_REPAIR,
     Command,
     SetFeatureLevel,
 )
@@ -255,6 +256,8 @@ class Replication:
         self._leaders: Final = SubscriptionRpc(node_id, links, spawn)
         self._ownership_task: asyncio.Task[None] | None = None
         self._snapshots: Final = SnapshotDriver(self._replicator, log.snapshots, links)
+        self.log_repair: Final = self._snapshots.log_repair
+        self.log_repair.on_loss_accepted = self._expect_offset_reuse
         self._head_lsn = 0
         # Log growth during the last tick.
         self._grown_bytes = 0
@@ -338,9 +341,7 @@ class Replication:
         that cannot write.
         """
         if state.force_removed != self._state.force_removed and state.force_removed:
-            # Offsets may be reused from here on. Readers check their cursors after any downtime.
-            now_ns = self._now_ns()
-            self._held.replicas.snapshots.install_downtime([(now_ns - SECOND_NS, now_ns)])
+            self._expect_offset_reuse()
         before, self._state = self._state.table, state
         self._held.replicas.takes_quorum = state.feature_level >= FEATURE_QUORUM
         self._held.replicas.has_members_without_delays = any(
@@ -349,6 +350,9 @@ class Replication:
         self._held.replicas.has_members_without_extra_headers = any(
             member.feature_level < _FEATURE_EXTRA_HEADERS for member in state.members.values()
         )
+        self.log_repair.rpc.older = {
+            name for name, member in state.members.items() if member.feature_level < FEATURE_REPAIR
+        }
         if state.table is not None:
             is_new = before is None or state.table.table_epoch != before.table_epoch
             if is_new and self._leaders.learn(state.table):
@@ -367,6 +371,11 @@ class Replication:
                 self._suspend_retention()
             self._update_redundancy()
             self._changed()
+
+    def _expect_offset_reuse(self) -> None:
+        """Record a downtime interval, after which readers check their cursors."""
+        now_ns = self._now_ns()
+        self._held.replicas.snapshots.install_downtime([(now_ns - SECOND_NS, now_ns)])
 
     def _suspend_retention(self) -> None:
         """Suspend retention, because subscriptions unknown to this node may need old messages."""

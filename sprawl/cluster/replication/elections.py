@@ -18,7 +18,6 @@ from sprawl.cluster.replication.failover import Failover
 from sprawl.cluster.replication.health import NodeHealth
 from sprawl.cluster.replication.messages import LogPosition, encode_positions
 from sprawl.cluster.replication.proposals import Proposals
-from sprawl.cluster.replication.snapshot_state import UNKNOWN_POSITION
 from sprawl.model import short_id
 
 _log: Final = logging.getLogger("sprawl.cluster")
@@ -104,8 +103,6 @@ class Elections:
                 one.as_witness(witnessed[one.slot]) if one.slot in witnessed else one
                 for one in positions
             ]
-            if any(witnessed.get(one.slot) == UNKNOWN_POSITION for one in positions):
-                context.has_voted_without_log = True
         if context.raft_leader == context.me:
             self._record(context.me, positions)
         elif context.raft_leader is not None and positions:

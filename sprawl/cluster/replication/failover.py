@@ -15,6 +15,7 @@ from typing import NamedTuple
 from sprawl import limits
 from sprawl.cluster.control.commands import TakeLeadership
 from sprawl.cluster.replication.messages import LogPosition
+from sprawl.cluster.replication.snapshot_state import ACCEPTED_POSITION
 
 
 def _candidate_ends(reports: Mapping[str, LogPosition]) -> dict[str, tuple[int, int]]:
@@ -32,14 +33,22 @@ class Vacancy(NamedTuple):
     def winners(self, reports: Mapping[str, LogPosition]) -> list[str]:
         """Return the most up-to-date replicas that can lead, or none if the election must wait.
 
-        A witness that is ahead of them may have acknowledged entries that a silent replica has.
+        A witness that is ahead of them may have acknowledged entries that a silent replica has. If
+        such witnesses are a majority, they may have committed entries that no candidate has, and
+        only an operator can accept that loss.
         """
         ends = _candidate_ends(reports)
         best = max(ends.values(), default=(0, 0))
-        if len(ends) < len(reports) < len(self.replicas) and any(
-            (position.last_epoch, position.end) > best for position in reports.values()
-        ):
-            return []
+        if len(ends) < len(reports):
+            positions = ((one.last_epoch, one.end) for one in reports.values())
+            ahead = [position for position in positions if position > best]
+            if ahead and len(reports) < len(self.replicas):
+                return []
+            if 2 * len(ahead) > len(self.replicas):
+                if any(position != ACCEPTED_POSITION for position in ahead):
+                    return []
+                if not ends:
+                    return list(reports)
         return [name for name, end in ends.items() if end == best]
 
     def is_clean(self, reports: Mapping[str, LogPosition]) -> bool:

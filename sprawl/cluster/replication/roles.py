@@ -100,10 +100,11 @@ class SlotRoles:
             for incoming, same in by_incoming.items():
                 role = self._leader_role(group, target, incoming)
                 roles.setdefault((group.epoch, role), set()).update(same)
-        for (epoch, role), members in list(roles.items()) if context.installing else ():
+        idle = assignments.stored if context.is_repairing else context.installing
+        for (epoch, role), members in list(roles.items()) if idle else ():
             if role.kind in ("lead", "follow"):
-                roles.setdefault((epoch, _IDLE), set()).update(members & context.installing)
-                members.difference_update(context.installing)
+                roles.setdefault((epoch, _IDLE), set()).update(members & idle)
+                members.difference_update(idle)
         return {key: frozenset(slots) for key, slots in roles.items()}
 
     def _leader_role(self, group: SlotGroup, target: tuple[str, ...], incoming: str) -> _Role:

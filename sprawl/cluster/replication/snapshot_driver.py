@@ -3,11 +3,13 @@
 import asyncio
 import logging
 from collections.abc import Collection
-from typing import Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 from msgspec import msgpack
 
 from sprawl.cluster.links import Channel, Links
+from sprawl.cluster.replication.log_repair import LogRepair
+from sprawl.cluster.replication.repair_rpc import decode_request
 from sprawl.cluster.replication.replicator import Replicator
 from sprawl.cluster.replication.snapshot_state import (
     UNKNOWN_POSITION,
@@ -21,6 +23,9 @@ from sprawl.errors import SprawlError
 from sprawl.limits import SNAPSHOT_REPAIR_S, SNAPSHOT_TIMEOUT_S
 from sprawl.log.snapshot_pages import Page, Request, decode
 from sprawl.model import Slots
+
+if TYPE_CHECKING:
+    from sprawl.log.repair_storage import DiskRepairs
 
 _log: Final = logging.getLogger("sprawl.cluster")
 
@@ -40,6 +45,10 @@ class SnapshotStorage(Protocol):
     def is_lost(self) -> bool:
         """Whether the log was discarded as corrupt, and has not been restored yet."""
 
+    @property
+    def repairs(self) -> "DiskRepairs":
+        """The in-place repairs, which are tried before a snapshot."""
+
     def corrupt_slots(self) -> Slots:
         """Return the slots whose local copy is known to be corrupt."""
 
@@ -54,9 +63,6 @@ class SnapshotStorage(Protocol):
 
     async def install(self, page: Page) -> None:
         """Apply a peer's page."""
-
-    async def keep_corrupt_log(self) -> None:
-        """Prevent the automatic deletion of the corrupt log that was set aside, if there is one."""
 
     async def mark_restored(self) -> None:
         """Record that a lost log has been fetched again."""
@@ -74,9 +80,12 @@ class SnapshotDriver:
         self._last_error = ""
         self._receiver.bytes_per_second = storage.bytes_per_second
         self._receiver.restore(storage.saved_state, is_lost=storage.is_lost)
+        self.log_repair: Final = LogRepair(replicator, storage.repairs, links)
 
     async def serve(self, node_id: str, body: bytes) -> bytes:
-        """Handle a peer's request for a page."""
+        """Handle a peer's request for a page, or for a repair."""
+        if (repair := decode_request(body)) is not None:
+            return await self.log_repair.serve(repair)
         request = decode(body, Request)
         rejection = self._receiver.admit(node_id, request)
         return msgpack.encode(rejection or await self._storage.read(node_id, request))
@@ -108,28 +117,31 @@ class SnapshotDriver:
         return None
 
     async def repair(self) -> None:
-        """Schedule snapshots of corrupt slots, and follow the recovery of a lost log."""
+        """Repair corruption in place or else with snapshots, and follow a lost log's recovery."""
+        await self.log_repair.step()
+        is_settled = await self._storage.repairs.repair_batches()
         context, now_s = self._replicator.context, asyncio.get_running_loop().time()
         corrupt = self._storage.corrupt_slots()
+        sources = self._receiver.sources
+        sources.corrupt = {slot for slot in sources.corrupt if corrupt >> slot & 1}
         # If a snapshot did not repair a slot, retry only after a long delay.
         self._repair_at_s = {
             slot: at_s
             for slot, at_s in self._repair_at_s.items()
             if at_s > now_s and corrupt >> slot & 1
         }
-        candidates = context.assignments.stored - self._repair_at_s.keys() if corrupt else ()
+        candidates = (
+            context.assignments.stored - self._repair_at_s.keys() if corrupt and is_settled else ()
+        )
         if context.is_active and (due := {slot for slot in candidates if corrupt >> slot & 1}):
             _log.warning(
                 "%d slots are corrupt: repairing them once their replicas are up", len(due)
             )
             self._repair_at_s |= dict.fromkeys(due, now_s + SNAPSHOT_REPAIR_S)
-            self._receiver.sources.corrupt |= due
+            sources.corrupt |= due
         if not self._storage.is_lost:
             return
-        if context.has_voted_without_log:
-            # The winner may lack acknowledged entries that only the corrupt log has.
-            await self._storage.keep_corrupt_log()
-        if UNKNOWN_POSITION not in context.witnessed.values():
+        if all(position < UNKNOWN_POSITION for position in context.witnessed.values()):
             await self._storage.mark_restored()
             _log.info("Restored the corrupt log from other replicas")
         elif context.installing:

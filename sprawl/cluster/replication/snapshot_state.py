@@ -9,6 +9,9 @@ from sprawl.log.snapshot_pages import Mode, Page, Request
 UNKNOWN_POSITION: Final = ((1 << 32) - 1, 0)
 """The former position of a lost log, which is ahead of every real one."""
 
+ACCEPTED_POSITION: Final = (UNKNOWN_POSITION[0], 1)
+"""Like ``UNKNOWN_POSITION``, after an operator has accepted the loss of the log's entries."""
+
 
 class Transfer(Struct, eq=False):
     """A snapshot of some slots from one source. ``cursor`` is empty before the first page."""

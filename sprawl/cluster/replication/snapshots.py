@@ -22,6 +22,7 @@ from sprawl.cluster.replication.context import Context
 from sprawl.cluster.replication.effects import Effects
 from sprawl.cluster.replication.snapshot_sources import SnapshotSources
 from sprawl.cluster.replication.snapshot_state import (
+    ACCEPTED_POSITION,
     UNKNOWN_POSITION,
     Drop,
     Fetch,
@@ -82,6 +83,24 @@ class SnapshotReceiver:
     def incomplete(self) -> Collection[int]:
         """The slots that were dropped or lost, and have not caught up with a leader since."""
         return self._context.witnessed.keys()
+
+    def leaderless_slots(self) -> set[int]:
+        """Return the incomplete slots whose election may be waiting for this node's former data."""
+        context = self._context
+        return {
+            slot
+            for slot, vacancy in context.assignments.vacancies.items()
+            if context.me in vacancy.replicas and context.witnessed.get(slot, (0, 0)) > (0, 0)
+        }
+
+    def accept_loss(self) -> None:
+        """Let the elections of ``leaderless_slots`` proceed without this node's former data."""
+        self._context.witnessed |= dict.fromkeys(self.leaderless_slots(), ACCEPTED_POSITION)
+
+    def end_repair(self) -> None:
+        """Start replicating into the empty log, because the quarantined one will not return."""
+        self._context.is_repairing = False
+        self._roles_changed()
 
     def progress(self) -> Progress:
         """Summarize the pending and running transfers."""
@@ -189,7 +208,7 @@ class SnapshotReceiver:
         return set[int]().union(*(one.slots for one in self._resumable()))
 
     def _start_job(self) -> None:
-        has_work = self._transfers or self._context.witnessed
+        has_work = (self._transfers or self._context.witnessed) and not self._context.is_repairing
         if has_work and self._job is None and self._context.is_participating:
             self._job = self._next_job()
             if self._job is not None:
@@ -232,6 +251,10 @@ class SnapshotReceiver:
         # A forced removal can leave this node as the only replica.
         alone = (one.slots for one in context.assignments.groups if one.replicas == (context.me,))
         shared = following.intersection(context.assignments.stored).difference(*alone)
+        # A witness leads only if the logs of all replicas were accepted as lost.
+        shared -= {
+            s for s in context.assignments.led if context.witnessed.get(s) == ACCEPTED_POSITION
+        }
         return following - shared.difference(self._log.level_slots(sorted(shared)))
 
     # --- Jobs ---

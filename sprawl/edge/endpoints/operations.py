@@ -159,6 +159,17 @@ def endpoints() -> Iterator[Endpoint]:
     )
     yield Endpoint(
         method="POST",
+        path="/v1/cluster:accept-data-loss",
+        name="accept_data_loss",
+        summary="Elect leaders without corrupt logs. Host-only without authentication.",
+        permission="admin",
+        handler=cluster.accept_data_loss,
+        responses={200: responses.DataLossAccepted},
+        errors=("last_replica", "older_version", "unavailable", "not_available"),
+        guard="local",
+    )
+    yield Endpoint(
+        method="POST",
         path="/v1/cluster/members/{id}:decommission",
         name="decommission_member",
         summary="Start moving all replicas off a member. Host-only without authentication.",

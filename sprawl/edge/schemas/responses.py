@@ -366,6 +366,14 @@ class Upgrade(TypedDict):
     changed: bool
 
 
+class DataLossAccepted(TypedDict):
+    """The number of slots that may have lost messages, and the topics with a partition in them."""
+
+    slots: Count
+    affected_topics: list[str]
+    affected_topics_count: Count
+
+
 class MemberMarked(TypedDict):
     """The status of a member after a drain, decommission or remove request.
 

@@ -179,6 +179,19 @@ async def decommission(call: Call) -> Response:
     return json_response({"node_id": node_id, "status": status})
 
 
+async def accept_data_loss(call: Call) -> Response:
+    """Let the slots that wait for corrupt logs continue from the replicas that remain."""
+    slots = await _peers(call).accept_data_loss()
+    topics = await topics_in_slots(call.engine, slots) if slots else []
+    return json_response(
+        {
+            "slots": len(slots),
+            "affected_topics": topics[:TOPIC_NAMES_LISTED_MAX],
+            "affected_topics_count": len(topics),
+        }
+    )
+
+
 async def upgrade(call: Call) -> Response:
     """Finalize an upgrade by enabling formats that earlier versions cannot read."""
     is_changed = call.context.upgrade is not None and await call.context.upgrade.finish()

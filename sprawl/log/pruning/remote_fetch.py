@@ -228,7 +228,7 @@ class RemoteFetcher:
             await self._seal()
         has_unreachable = bool(result.why)
         for batch in await self._lookup(
-            lambda: [one for one in left if not self._is_cold(*one[3:6])]
+            lambda: [one for one in left if not self.is_uploaded(*one[3:6])]
         ):
             if has_unreachable or batch.lsn in moved:
                 result.why = result.why or "it has just moved to the cloud"
@@ -310,7 +310,8 @@ class RemoteFetcher:
     def _needs(self, batch: Batch) -> bool:
         return self._engine.is_needed(batch.topic_id, batch.partition, batch.base + batch.records)
 
-    def _is_cold(self, topic_id: int, partition: int, offset: int) -> bool:
+    def is_uploaded(self, topic_id: int, partition: int, offset: int) -> bool:
+        """Return whether the cloud tier has a partition's offset. Blocks."""
         cold = self._find_cold and self._find_cold(topic_id, partition, offset, 0)
         return cold is not None and cold.first <= offset
 
@@ -368,7 +369,7 @@ class RemoteFetcher:
             return Absence.LACKING
         if not self._engine.is_needed(topic_id, partition, base + 1):
             return Absence.GONE
-        return Absence.MOVED if self._is_cold(topic_id, partition, base) else Absence.LACKING
+        return Absence.MOVED if self.is_uploaded(topic_id, partition, base) else Absence.LACKING
 
 
 def _verified(batch: Batch, response: bytes | Absence) -> tuple[Batch, bytes | Absence]:

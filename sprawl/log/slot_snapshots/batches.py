@@ -10,6 +10,7 @@ from typing import Final
 from sprawl._native import SlotSnapshots, entries_of_slots
 from sprawl.errors import LogDamaged
 from sprawl.limits import MIB, SNAPSHOT_PAGE_BYTES, SNAPSHOT_PAGE_ENTRIES_MAX
+from sprawl.log.corruption import Offsets
 from sprawl.log.store import Cleaned, LogStore, Pruned
 from sprawl.log.windows import IndexDamaged, Window, Windows
 
@@ -28,14 +29,17 @@ _Indexed = tuple[int, int, int, int, int, int, int]
 
 @dataclass(slots=True)
 class Batches:
-    """A page of entries, their partitions, and the slots whose entries could not be read."""
+    """A page of entries, their partitions, and what could not be read.
+
+    ``corrupt`` maps the offsets of corrupt entries to their slots. ``pruned`` lists slots.
+    """
 
     next_lsn: int
     size_bytes: int = 0
     examined_count: int = 0
     entries: list[bytes] = field(default_factory=list)
     partitions: set[tuple[int, int]] = field(default_factory=set)
-    corrupt: set[int] = field(default_factory=set)
+    corrupt: dict[Offsets, int] = field(default_factory=dict)
     pruned: set[int] = field(default_factory=set)
 
 
@@ -78,14 +82,16 @@ class BatchReader:
         page.size_bytes = size
         page.next_lsn = window.first_lsn + indexed[at][0] if at < len(indexed) else window.end_lsn
         found = self._store.read_entries([(window.first_lsn + one[0], one[1]) for one in live])
-        for (_, _, slot, topic_id, partition, _, _), entry in zip(live, found, strict=True):
+        for (_, _, slot, topic_id, partition, base, records), entry in zip(
+            live, found, strict=True
+        ):
             if isinstance(entry, bytes) and SlotSnapshots.is_intact(entry):
                 page.entries.append(entry)
                 page.partitions.add((topic_id, partition))
             elif isinstance(entry, Pruned):
                 page.pruned.add(slot)
             elif not isinstance(entry, Cleaned):
-                page.corrupt.add(slot)
+                page.corrupt[topic_id, partition, base, base + records] = slot
         if at == len(indexed):
             self._indexed.cache_clear()
 

@@ -12,6 +12,7 @@ from functools import partial
 from msgspec import Struct, msgpack
 
 from sprawl._native import Engine, Replicas
+from sprawl.errors import Unavailable
 from sprawl.limits import SNAPSHOT_FINAL_HOLD_S, SNAPSHOT_HOLD_S, SNAPSHOT_PAGE_ENTRIES_MAX
 from sprawl.log.checkpoint import INTERNAL_ID_MAX
 from sprawl.log.floor_state import load_floors
@@ -20,6 +21,7 @@ from sprawl.log.publisher_ids import saved_publisher_ids
 from sprawl.log.slot_snapshots import states
 from sprawl.log.slot_snapshots.batches import BatchReader
 from sprawl.log.snapshot_pages import Content, Number, Page, Request, decode
+from sprawl.log.stats import DamagedRange
 from sprawl.log.tier import DiskTier
 from sprawl.log.windows import IndexDamaged
 from sprawl.model import ALL_SLOTS, Slots, slot_bits, slots_of
@@ -72,18 +74,30 @@ class SnapshotExporter:
         corruption, locator = self._disk.corruption, PartitionLocator(self._engine, None)
         if not corruption.own_count:
             return 0
-        if corruption.count > len(corruption.listed):
+        if corruption.own_count > len(ranges := corruption.offset_ranges()):
             return ALL_SLOTS
         slots = (
-            found.partition
-            if found.topic_id <= INTERNAL_ID_MAX
-            else locator.slot(found.topic_id, found.partition)
-            for found in corruption.listed
+            partition if topic_id <= INTERNAL_ID_MAX else locator.slot(topic_id, partition)
+            for topic_id, partition, *_ in ranges
         )
         return slots_of(slot for slot in slots if slot is not None and ALL_SLOTS >> slot)
 
     async def read(self, receiver: str, request: Request) -> Page:
-        """Return the requested page. Raises InvalidRequest and LogDamaged."""
+        """Return the requested page, after repairing the corrupt batches in it.
+
+        Raises InvalidRequest, LogDamaged, and Unavailable if a repair must wait for a peer.
+        """
+        page, repair = await self._read_locked(receiver, request), self._disk.batch_repair
+        # Known corruption rejects the first attempt, and the second may find more.
+        for _ in range(2):
+            if not (page.corrupt and repair.is_enabled):
+                break
+            if not await repair.round():
+                raise Unavailable("a corrupt batch awaits an unreachable peer", retry_after_s=1)
+            page = await self._read_locked(receiver, request)
+        return page
+
+    async def _read_locked(self, receiver: str, request: Request) -> Page:
         disk = self._disk
         disk.pin(receiver, SNAPSHOT_HOLD_S)
         log_id = await disk.replica.log_id()
@@ -123,6 +137,12 @@ class SnapshotExporter:
             content.starts = [
                 (topic_id, partition, start, self._log.committed_end(topic_id, partition))
                 for topic_id, partition, start, _ in content.starts
+            ]
+        elif content.are_offsets_final and (lost := self._disk.corruption.unrecoverable_ranges()):
+            ends = {(topic_id, partition): end for topic_id, partition, _, end in sorted(lost)}
+            content.starts = [
+                (topic_id, partition, start, max(resumed, ends.get((topic_id, partition), 0)))
+                for topic_id, partition, start, resumed in content.starts
             ]
         cursor.cleaned_bytes = self._cleaned_bytes(cursor.lsn)
         # A slot may have left this node during the read.
@@ -186,8 +206,13 @@ class SnapshotExporter:
         if windows := [one for one in disk.windows.all if one.end_lsn > cursor.lsn]:
             bits = slot_bits(slots_of(request.slots))
             found = await disk.pool.run(partial(self._batches.read, windows, bits, cursor.lsn))
-            if found.pruned or (found.corrupt and request.mode != "salvage"):
-                return Page(unavailable=sorted(found.pruned), corrupt=sorted(found.corrupt))
+            # The batches that no node has are omitted.
+            unrepaired = found.corrupt.keys() - disk.corruption.unrecoverable_ranges()
+            for offsets in unrepaired:
+                disk.corruption.note(DamagedRange(*offsets, "the entry fails its checksum"))
+            if found.pruned or (unrepaired and request.mode != "salvage"):
+                corrupt = {found.corrupt[offsets] for offsets in unrepaired}
+                return Page(unavailable=sorted(found.pruned), corrupt=sorted(corrupt))
             content.entries, cursor.lsn = b"".join(found.entries), found.next_lsn
             self._describe(sorted(found.partitions), content)
         if not windows or cursor.lsn == disk.sealer.sealed_lsn:

@@ -1,23 +1,14 @@
 """The disk tier's snapshot operations, gathered for replication."""
 
-import logging
 from collections.abc import Callable
-from functools import partial
 from typing import Final
 
-from sprawl._native import Engine
+from sprawl._native import Engine, Replicas
 from sprawl.log.recovery import INSTALL_STATE
+from sprawl.log.repair_storage import DiskRepairs
 from sprawl.log.slot_snapshots.export import SnapshotExporter
 from sprawl.log.slot_snapshots.install import SnapshotInstaller
-from sprawl.log.snapshot.receive import (
-    delete_quarantined_log,
-    has_quarantined_log,
-    keep_quarantined_log,
-)
-from sprawl.log.starts import last_boot_number
 from sprawl.log.tier import DiskTier
-
-_log: Final = logging.getLogger("sprawl.log")
 
 
 class DiskSnapshots:
@@ -29,6 +20,7 @@ class DiskSnapshots:
         self._disk = disk
         self.bytes_per_second: Final = bytes_per_second
         self.saved_state: Final = disk.store.state_get(INSTALL_STATE) or b""
+        self.repairs: Final = DiskRepairs(Replicas(engine), disk)
         exporter = SnapshotExporter(engine, disk)
         self.read: Final = exporter.read
         self.corrupt_slots: Final = exporter.corrupt_slots
@@ -44,23 +36,7 @@ class DiskSnapshots:
         """Store the receiver's state."""
         await self._disk.maintenance.put_states({INSTALL_STATE: state})
 
-    async def keep_corrupt_log(self) -> None:
-        """Prevent the automatic deletion of the corrupt log that was set aside, if there is one."""
-        store = self._disk.store
-
-        def keep() -> None:
-            if has_quarantined_log(store.path.parent):
-                path = keep_quarantined_log(store.path.parent, last_boot_number(store))
-                _log.warning(
-                    "Slot leaders were elected without this node's corrupt log, which is kept in "
-                    "%s. If another replica was corrupt too, it may have the only copy of recent "
-                    "messages; otherwise delete it",
-                    path,
-                )
-
-        await self._disk.pool.run(keep)
-
     async def mark_restored(self) -> None:
         """Record that a lost log has been fetched again, and delete the corrupt one."""
         await self._disk.replica.mark_restored()
-        await self._disk.pool.run(partial(delete_quarantined_log, self._disk.store.path.parent))
+        await self.repairs.quarantined.delete()

@@ -4,8 +4,8 @@ The existing log is untouched until the copy is synced and has passed the startu
 leaves either the old log or the new one. Everything here blocks. See docs/design/replication.md.
 
 ``copy/`` is a transfer in progress, ``copied/`` a complete one, and ``log.old`` the log being
-replaced. If ``copied/keeps`` exists, the old log is quarantined as ``log.damaged`` until its
-slots are restored. ``log.damaged.N`` is left for the operator to delete.
+replaced. If ``copied/keeps`` exists, the old log is quarantined as ``log.damaged`` until it is
+repaired or its slots are restored. ``log.damaged.N`` is left for the operator to delete.
 """
 
 import shutil
@@ -146,6 +146,21 @@ def quarantine_log(
 def has_quarantined_log(directory: Path) -> bool:
     """Return True if the directory holds a quarantined corrupt log."""
     return (directory / _DAMAGED_NAME).exists()
+
+
+def open_quarantined_log(directory: Path, clock: Clock) -> LogStore:
+    """Open the quarantined log. Raises StartError if there is none or it is unreadable."""
+    return LogStore(directory, disk_bytes_max=0, is_new=False, clock=clock, name=_DAMAGED_NAME)
+
+
+def stage_quarantined_log(directory: Path) -> None:
+    """Make the repaired, closed quarantined log replace the current one at the next startup."""
+    copied = directory / _COPIED_NAME
+    copied.mkdir(mode=0o700, exist_ok=True)
+    sync_folder(directory)
+    (directory / _DAMAGED_NAME).rename(copied / FOLDER_NAME)
+    sync_folder(copied)
+    sync_folder(directory)
 
 
 def keep_quarantined_log(directory: Path, start: int) -> Path:

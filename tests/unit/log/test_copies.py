@@ -86,7 +86,7 @@ async def copied(
     start: int = 1,
 ) -> None:
     """Copy a log, calling ``between`` before each response."""
-    copy, sender = LogCopy(directory, start, house.tier._clock), house.tier.backups._snapshots
+    copy, sender = LogCopy(directory, start, house.tier.clock), house.tier.backups._snapshots
 
     async def ask(step, *arguments):
         await between()

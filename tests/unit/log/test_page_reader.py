@@ -19,7 +19,14 @@ async def test_page_is_freed_without_a_garbage_collection(monkeypatch):
     submitted = threading.Event()
     asyncio.get_running_loop().call_soon(submitted.set)
     monkeypatch.setattr(page_reader, "read_page", lambda *_, **__: submitted.wait() and Page())
-    hooks = ("find_cold", "fetch_pruned", "report_corruption", "rebuild_index", "is_unrepairable")
+    hooks = (
+        "find_cold",
+        "fetch_pruned",
+        "report_corruption",
+        "rebuild_index",
+        "is_unrepairable",
+        "batch_repair",
+    )
     gc.disable()
     try:
         with DiskPool() as pool:

@@ -44,7 +44,7 @@ def replication_of(node: Node, **members: object) -> Replication:
         may_lack_entries=False,
         bucket_failover_nodes=frozenset(),
         is_volatile=False,
-        snapshots=Mock(bytes_per_second=0, saved_state=b"", is_lost=False, corrupt_slots=lambda: 0),
+        snapshots=Mock(bytes_per_second=0, saved_state=b"", is_lost=False, corrupt_slots=lambda: 0, repairs=Mock(repair_batches=AsyncMock(), **{"quarantined.is_repairing": False})),
         head_lsn=0,
         claim=b"",
         refusal=AsyncMock(return_value=""),

@@ -11,7 +11,7 @@ from sprawl.cluster.replication.messages import (
     encode_positions,
     encode_snapshot_notice,
 )
-from sprawl.cluster.replication.snapshot_state import UNKNOWN_POSITION
+from sprawl.cluster.replication.snapshot_state import ACCEPTED_POSITION, UNKNOWN_POSITION
 
 
 @pytest.mark.parametrize(
@@ -22,7 +22,14 @@ from sprawl.cluster.replication.snapshot_state import UNKNOWN_POSITION
         ("abc", {"a": (1, 9)}, {"b": 5, "c": 6}, ["c"], False),
         ("abc", {"a": UNKNOWN_POSITION}, {"b": 5}, [], False),
         ("abc", {"a": (0, 0), "b": (0, 0)}, {}, [], False),
-        ("abc", {"a": (1, 9), "b": (1, 9)}, {"c": 5}, ["c"], True),
+        ("abc", {"a": (1, 9), "b": (1, 9)}, {"c": 5}, [], False),
+        ("abc", {"a": UNKNOWN_POSITION, "b": UNKNOWN_POSITION}, {"c": 5}, [], False),
+        ("abc", {"a": ACCEPTED_POSITION, "b": UNKNOWN_POSITION}, {"c": 5}, [], False),
+        ("abc", {"a": ACCEPTED_POSITION}, {"c": 5}, [], False),
+        ("abc", {"a": ACCEPTED_POSITION, "b": ACCEPTED_POSITION}, {"c": 5}, ["c"], True),
+        ("abc", {"a": UNKNOWN_POSITION, "b": (1, 5)}, {"c": 5}, ["c"], False),
+        ("ab", {"a": UNKNOWN_POSITION, "b": UNKNOWN_POSITION}, {}, [], False),
+        ("ab", {"a": ACCEPTED_POSITION, "b": ACCEPTED_POSITION}, {}, ["a"], True),
         ("ab", {"a": UNKNOWN_POSITION}, {"b": 5}, ["b"], False),
     ],
 )

@@ -1,0 +1,99 @@
+"""The peer requests of log repair: fetch copies of entries, and accept a data loss."""
+
+import asyncio
+from collections.abc import Collection, Sequence
+from typing import Annotated, Final, TypeVar
+
+from msgspec import Meta, Struct, msgpack
+
+from sprawl.cluster.links import Channel, Links
+from sprawl.cluster.replication.replicator import Replicator
+from sprawl.errors import Conflict, SprawlError, Unavailable
+from sprawl.limits import REMOTE_FETCH_BATCHES_MAX, SNAPSHOT_TIMEOUT_S
+from sprawl.log.repair.messages import Copies, Entries, Wanted
+from sprawl.log.snapshot_pages import SlotList, decode
+from sprawl.model import short_id
+
+T = TypeVar("T")
+# Snapshot requests share the channel, and start as a MessagePack array.
+_PREFIX: Final = b"repair"
+
+
+class FetchEntries(Struct, array_like=True, tag=1):
+    """Asks for copies of entries. The response is ``Entries``."""
+
+    wanted: Annotated[list[Wanted], Meta(max_length=REMOTE_FETCH_BATCHES_MAX)]
+
+
+class AcceptLoss(Struct, array_like=True, tag=2):
+    """Lets the leaderless slots continue without this node's corrupt log."""
+
+
+class LossAccepted(Struct, array_like=True):
+    """The response to ``AcceptLoss``: the slots that were waiting for the node's log."""
+
+    slots: SlotList
+
+
+def decode_request(body: bytes) -> FetchEntries | AcceptLoss | None:
+    """Decode a repair request, or return None for another one. Raises InvalidRequest."""
+    if not body.startswith(_PREFIX):
+        return None
+    request: FetchEntries | AcceptLoss = decode(body[len(_PREFIX) :], FetchEntries | AcceptLoss)  # type: ignore[arg-type]
+    return request
+
+
+class RepairRpc:
+    """Sends repair requests to the other storage nodes, except the ``older`` ones."""
+
+    def __init__(self, replicator: Replicator, links: Links) -> None:
+        self._replicator: Final = replicator
+        self._links: Final = links
+        self.older: Collection[str] = ()
+        """The members whose feature level lacks these requests."""
+
+    def _peers(self) -> list[str]:
+        context = self._replicator.context
+        if context.table is None or not context.is_metadata_current:
+            raise Unavailable("the cluster's members are not known yet", retry_after_s=1)
+        return sorted(self._replicator.storage_nodes - {context.me})
+
+    async def fetch(self, wanted: Sequence[Wanted]) -> Copies:
+        """Ask all peers for entries. Raises Unavailable until the members are known."""
+        copies, peers = Copies(), self._peers()
+        copies.older = [name for name in peers if name in self.older]
+        copies.entries.is_partial = len(wanted) > REMOTE_FETCH_BATCHES_MAX
+        request = FetchEntries(list(wanted[:REMOTE_FETCH_BATCHES_MAX]))
+
+        async def ask(name: str) -> None:
+            try:
+                copies.add(name, await self._call(name, request, Entries))
+            except SprawlError:
+                copies.unreachable.append(name)
+
+        await asyncio.gather(*(ask(name) for name in peers if name not in self.older))
+        return copies
+
+    async def accept_loss(self) -> set[int]:
+        """Tell all peers to accept the loss, and return the slots that were waiting for them.
+
+        Raises Conflict if a node that may have the messages is unreachable or older.
+        """
+        peers, connected = self._peers(), self._replicator.context.connected
+        if missing := ", ".join(short_id(name) for name in peers if name not in connected):
+            raise Conflict(
+                f"{missing} is unreachable and may have the messages: start it, or remove it "
+                "if it is permanently lost",
+                code="last_replica",
+            )
+        if older := ", ".join(short_id(name) for name in peers if name in self.older):
+            raise Conflict(f"{older} runs an older version: upgrade it first", code="older_version")
+        responses = [await self._call(name, AcceptLoss(), LossAccepted) for name in peers]
+        return {slot for response in responses for slot in response.slots}
+
+    async def _call(self, name: str, request: FetchEntries | AcceptLoss, kind: type[T]) -> T:
+        if name not in self._replicator.context.connected:
+            raise Unavailable(f"node {short_id(name)} is not connected", retry_after_s=1)
+        body = _PREFIX + msgpack.encode(request)
+        response = await self._links.call(name, Channel.REPLICATION, body, SNAPSHOT_TIMEOUT_S)
+        return decode(response, kind)

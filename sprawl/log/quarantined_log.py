@@ -1,0 +1,237 @@
+"""Repair a replica's log that was quarantined at startup, and stage it for the next startup.
+
+Recovery cannot replay around a corrupt entry, so the node runs on an empty log meanwhile. That log
+acknowledges nothing, so the repaired one can replace it. Once the node gives up and fetches
+snapshots instead, the quarantined log only serves its intact entries to peers.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Final, TypeVar
+
+from sprawl._native import last_sequences
+from sprawl.errors import LogDamaged, StartError
+from sprawl.log.checkpoint import cut_sequences
+from sprawl.log.journal import JOURNAL_NAME, make_journal
+from sprawl.log.losses import Loss, load_losses, loss_state, seal_state
+from sprawl.log.overwrite import overwrite, restore_framing
+from sprawl.log.recovery import (
+    REPAIRABLE,
+    REPAIRING_STATE,
+    UNVERIFIED_STATE,
+    Layout,
+    damaged_state,
+    find_log,
+    known_damage,
+    read_layout,
+)
+from sprawl.log.repair import matching
+from sprawl.log.repair.messages import Entries, Outcome, Peers, Wanted
+from sprawl.log.repair.source import EntrySource
+from sprawl.log.snapshot.receive import (
+    delete_quarantined_log,
+    has_quarantined_log,
+    keep_quarantined_log,
+    open_quarantined_log,
+    stage_quarantined_log,
+)
+from sprawl.log.snapshot_base import extended_end_states, snapshot_positions
+from sprawl.log.starts import Starts, clean_shutdown_lsn, last_boot_number, start_state
+from sprawl.log.store import LogStore
+from sprawl.log.stored_entries import HEADER_BYTES, Stored, scan_entries
+from sprawl.log.tier import DiskTier
+
+_log: Final = logging.getLogger("sprawl.log")
+_SLOTS_SECTION: Final = b"\2"
+T = TypeVar("T")
+
+
+class QuarantinedLog:
+    """The quarantined log of ``disk``, if there is one. It is open only during an operation."""
+
+    def __init__(self, disk: DiskTier) -> None:
+        self._disk: Final = disk
+        self._directory: Final = disk.store.path.parent
+        self._boot: Final = last_boot_number(disk.store)
+        self._lock: Final = asyncio.Lock()
+        self._layout: Layout | None = None
+        self._unindexed: list[Stored] | None = None
+        state = disk.store.state_get(REPAIRING_STATE)
+        self.is_repairing = state is not None and has_quarantined_log(self._directory)
+        """Whether the log may still be reinstated, so that the node must not replicate."""
+        self._is_repairable = state == REPAIRABLE
+        self._is_staged = False
+
+    async def read(self, wanted: Sequence[Wanted]) -> Entries:
+        """Return the wanted entries for a peer, or none if the log is unreadable."""
+
+        def read(store: LogStore) -> Entries:
+            layout, unindexed = self._scan(store)
+            return EntrySource(store, layout.windows, lambda: unindexed).read(wanted)
+
+        found = Entries()
+        if self._disk.replica.is_lost and not self._is_staged:
+            with suppress(LogDamaged, StartError):
+                found = await self._use(read)
+        found.is_repairing = self.is_repairing
+        # A staged log serves its entries again after the restart.
+        found.is_partial |= self._is_staged
+        return found
+
+    async def repair(self, peers: Peers, *, accepts_loss: bool) -> Outcome:
+        """Fetch the corrupt entries from peers, and stage the log if it is usable afterwards.
+
+        A client batch that is corrupt on all its replicas is recorded as lost. So is any other
+        range, but only with ``accepts_loss``. Raises SprawlError if the attempt should be repeated.
+        """
+        if self._is_staged:
+            return Outcome.STAGED
+        if not self._is_repairable:
+            return Outcome.STALLED
+        try:
+            return await self._repair(peers, accepts_loss=accepts_loss)
+        except (LogDamaged, StartError) as error:
+            _log.error("The quarantined log cannot be repaired: %s", error.detail)
+            self._is_repairable = False
+            return Outcome.STALLED
+
+    async def _repair(self, peers: Peers, *, accepts_loss: bool) -> Outcome:
+        layout, unindexed = await self._use(self._scan)
+        if not (corrupt := [one for one in unindexed if one.is_corrupt]):
+            await self._reinstate([], [])
+            return Outcome.STAGED
+        copies = await peers.fetch(matching.wanted_by_header(corrupt))
+        # Unless another log is quarantined, a snapshot is the safer way to continue.
+        is_last_resort = accepts_loss or (copies.is_complete and bool(copies.repairing))
+        fills = matching.match_by_checksum(corrupt, copies.entries)
+        unknown = [one for one in corrupt if not matching.is_identified(one, copies.entries)]
+        tail = [one for one in unindexed if one.lsn >= layout.sealed_lsn]
+        for one in unknown:
+            if not fills and one.lsn >= layout.sealed_lsn:
+                fills = await self._fill(peers, tail, tail.index(one), may_infer=is_last_resort)
+        if fills:
+            await self._use(lambda store: self._overwrite(store, fills))
+            return Outcome.PROGRESSED
+        if not is_last_resort or (unknown and not accepts_loss):
+            return Outcome.STALLED
+        await self._reinstate(corrupt, unknown)
+        return Outcome.STAGED
+
+    async def _fill(
+        self, peers: Peers, tail: Sequence[Stored], at: int, *, may_infer: bool
+    ) -> dict[int, bytes]:
+        """Fetch the entries of a range whose header did not identify it."""
+        sealed = await self._use(self._sealed_positions)
+        if (candidates := matching.candidates_for(tail, at, sealed)) is None:
+            return {}
+        found = (await peers.fetch([*candidates.must, *candidates.may])).entries
+        data = matching.fill_range(tail[at], candidates, found, may_infer=may_infer)
+        return {} if data is None else {tail[at].lsn: data}
+
+    async def _reinstate(self, lost: Sequence[Stored], unknown: Sequence[Stored]) -> None:
+        await self._use(lambda store: self._finish(store, lost, unknown))
+        async with self._lock:
+            stage_quarantined_log(self._directory)
+            self._is_staged = True
+
+    async def abandon(self, *, keeps_log: bool) -> None:
+        """Give up the repair. With ``keeps_log``, leave the log for the operator to delete."""
+        await self._disk.maintenance.put_states({}, [REPAIRING_STATE])
+        self.is_repairing = False
+        async with self._lock:
+            if keeps_log and has_quarantined_log(self._directory):
+                path = keep_quarantined_log(self._directory, self._boot)
+                _log.warning(
+                    "The corrupt log may have the only copy of some messages, and is kept in %s "
+                    "until you delete it",
+                    path,
+                )
+
+    async def delete(self) -> None:
+        """Delete the log, because snapshots have replaced it."""
+        async with self._lock:
+            self._layout = self._unindexed = None
+            await self._disk.pool.run(lambda: delete_quarantined_log(self._directory))
+
+    async def _use(self, work: Callable[[LogStore], T]) -> T:
+        def run() -> T:
+            with open_quarantined_log(self._directory, self._disk.clock) as store:
+                return work(store)
+
+        async def locked() -> T:
+            async with self._lock:
+                return await self._disk.pool.run(run)
+
+        # The lock must outlast the thread, even if a peer's request is cancelled.
+        return await asyncio.shield(locked())
+
+    # --- On a pool thread ---
+
+    def _scan(self, store: LogStore) -> tuple[Layout, list[Stored]]:
+        if self._layout is None:
+            self._layout = read_layout(store)
+        if self._unindexed is None:
+            for bounds in self._layout.unindexed:
+                restore_framing(store, *bounds)
+            self._unindexed = [
+                one for bounds in self._layout.unindexed for one in scan_entries(store, *bounds)
+            ]
+        return self._layout, self._unindexed
+
+    def _sealed_positions(self, store: LogStore) -> dict[int, matching.Position]:
+        """Return the last entry of each slot in the sealed log."""
+        layout, unindexed = self._scan(store)
+        found = [*cut_sequences(store), *snapshot_positions(store)]
+        for window in layout.windows:
+            for _, value in store.index_iter(window.first_lsn.to_bytes(8) + _SLOTS_SECTION):
+                found += last_sequences(value)
+        found += [
+            (one.header.slot, one.header.sequence, one.header.epoch)
+            for one in unindexed
+            if one.lsn < layout.sealed_lsn and one.header and one.header.is_replicated
+        ]
+        return {slot: (sequence, epoch) for slot, sequence, epoch in sorted(found)}
+
+    def _overwrite(self, store: LogStore, fills: dict[int, bytes]) -> None:
+        self._unindexed = None
+        for lsn, data in sorted(fills.items()):
+            overwrite(store, lsn, data)
+            _log.warning("Repaired log positions %d to %d from peers", lsn, lsn + len(data))
+
+    def _finish(self, store: LogStore, lost: Sequence[Stored], unknown: Sequence[Stored]) -> None:
+        """Record the ``lost`` ranges, of which ``unknown`` have no header, and verify the log."""
+        end_lsn = self._scan(store)[0].end_lsn
+        states = start_state(self._boot, end_lsn)
+        if clean_shutdown_lsn(store, Starts(self._boot, 0, was_clean=False)) is None:
+            states[UNVERIFIED_STATE] = b"1"
+        if lost:
+            losses = {one.lsn: one for one in load_losses(store)}
+            losses |= {one.lsn: _loss_of(one, is_known=one not in unknown) for one in lost}
+            headers = [one.header for one in lost if one.header and one not in unknown]
+            states |= loss_state(losses.values()) | seal_state(end_lsn)
+            states |= extended_end_states(store, [(h.slot, h.sequence, h.epoch) for h in headers])
+        if unknown:
+            # Any partition without a later batch may have lost offsets, which it must skip.
+            states |= damaged_state(known_damage(store, [one.end_lsn for one in unknown]))
+        make_journal(store.path / JOURNAL_NAME, self._boot)
+        store.state_put(states)
+        find_log(store, Starts(self._boot + 1, self._boot, was_clean=True))
+        for one in lost:
+            _log.error("No replica has log positions %d to %d intact", one.lsn, one.end_lsn)
+
+
+def _loss_of(lost: Stored, *, is_known: bool) -> Loss:
+    if (header := lost.header) is None or not is_known:
+        return Loss(lost.lsn, lost.end_lsn)
+    return Loss(
+        lost.lsn,
+        lost.end_lsn,
+        header.slot,
+        header.topic_id,
+        header.partition,
+        header.base,
+        header.base + header.records,
+        header=lost.data[:HEADER_BYTES],
+    )

@@ -1,0 +1,1 @@
+"""Repair the corrupt entries of a replica's log from the copies on other nodes."""

@@ -1,0 +1,324 @@
+"""Repair the corrupt batches of a running replica's sealed windows, in place.
+
+The index names each batch by slot, sequence and epoch, which identify the same bytes on all nodes.
+A batch is lost only after every other storage node has reported that it has no intact copy.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import takewhile
+from typing import Final, NamedTuple
+
+from sprawl.errors import DiskFull, LogDamaged, SprawlError, Unavailable
+from sprawl.limits import REMOTE_FETCH_BYTES_MAX, REMOTE_FETCH_RETRY_S, SLOTS_COUNT
+from sprawl.log.checkpoint import INTERNAL_ID_MAX
+from sprawl.log.corruption import Offsets
+from sprawl.log.floor_state import load_floors
+from sprawl.log.losses import Loss, load_losses, loss_state
+from sprawl.log.overwrite import overwrite, restore_framing
+from sprawl.log.repair import matching
+from sprawl.log.repair.interfaces import Disk, Engine
+from sprawl.log.repair.messages import Copies, Peers, Wanted
+from sprawl.log.stats import DamagedRange
+from sprawl.log.stored_entries import (
+    header_of,
+    is_corrupt,
+    is_intact,
+    read_unverified,
+    scan_entries,
+    splice,
+)
+from sprawl.log.streams import sequence_places
+from sprawl.log.windows import Located, Window
+from sprawl.model import short_id
+
+_log: Final = logging.getLogger("sprawl.log")
+# Batches and bytes per request. The response also has corrupt copies, and must not be partial.
+_REQUEST_BATCHES_MAX: Final = 1_024
+_REQUEST_BYTES: Final = REMOTE_FETCH_BYTES_MAX // 8
+# Interval at which peers are asked again for the batches that none of them had intact.
+_LOST_RETRY_S: Final = 60
+
+
+class _Corrupt(NamedTuple):
+    """A corrupt batch. ``wanted`` is None for a local record, which no peer has."""
+
+    batch: Located
+    window: Window
+    wanted: Wanted | None
+    data: bytes
+    is_readable: bool
+
+
+@dataclass(slots=True)
+class Repairs:
+    """The outcome for a partition's batches, by log position.
+
+    ``found`` has the intact entries, and no node has the ``lost`` ones. A retry may repair the
+    ``pending`` ones, for the reason ``why``, which is empty if the cloud tier has them.
+    """
+
+    found: dict[int, bytes] = field(default_factory=dict)
+    lost: set[int] = field(default_factory=set)
+    pending: set[int] = field(default_factory=set)
+    why: str = ""
+    needs_snapshot: bool = False
+    """Whether some batch cannot be repaired in place: peers are older, or compacted it differently."""
+
+
+class BatchRepair:
+    """Fetches corrupt batches from peers. The cluster sets ``peers``.
+
+    ``slot_of`` returns a partition's slot, and ``is_uploaded`` whether the cloud tier has a
+    partition's offset, which blocks.
+    """
+
+    def __init__(
+        self,
+        disk: Disk,
+        engine: Engine,
+        slot_of: Callable[[int, int], int | None],
+        is_uploaded: Callable[[int, int, int], bool],
+    ) -> None:
+        self.peers: Peers | None = None
+        self._disk: Final = disk
+        self._engine: Final = engine
+        self._slot_of: Final = slot_of
+        self._is_uploaded: Final = is_uploaded
+        self._lock: Final = asyncio.Lock()
+        self._retry_lost_at_s = 0.0
+        # The ranges that await a snapshot. They are retried along with the lost ones.
+        self._deferred: Final[set[Offsets]] = set()
+        floors = load_floors(disk.store)
+        self._losses: Final = {loss.lsn: loss for loss in load_losses(disk.store)}
+        for loss in self._losses.values():
+            if not loss.is_indexed:
+                disk.corruption.ignore_unindexed(loss.lsn, loss.end_lsn)
+            if loss.topic_id and loss.lsn >= floors.get(loss.slot, 0):
+                disk.corruption.record_unrecoverable(loss.offsets)
+
+    @property
+    def is_enabled(self) -> bool:
+        """Whether other nodes may have copies of the local batches."""
+        return self.peers is not None and self._disk.replica.is_replica
+
+    def lost_ranges(self) -> list[DamagedRange]:
+        """Return the retained client offsets that are known to have no intact copy."""
+        corruption, is_replica = self._disk.corruption, self._disk.replica.is_replica
+        return [
+            one
+            for one in corruption.listed
+            if one.topic_id > INTERNAL_ID_MAX
+            and self._engine.is_needed(one.topic_id, one.partition, one.end)
+            and (not is_replica or corruption.is_lost(one))
+        ]
+
+    async def round(self) -> bool:
+        """Repair all known corruption. Return False if that must wait for an unreachable peer."""
+        corruption, now_s = self._disk.corruption, asyncio.get_running_loop().time()
+        if not (corruption.count and self.is_enabled):
+            return True
+        if includes_lost := now_s >= self._retry_lost_at_s:
+            self._retry_lost_at_s = now_s + _LOST_RETRY_S
+            self._deferred.clear()
+        is_settled = True
+        for offsets in corruption.offset_ranges(includes_unrecoverable=includes_lost):
+            if offsets in self._deferred:
+                continue
+            try:
+                is_settled &= await self._repair_range(offsets)
+            except LogDamaged as error:
+                _log.debug("topic id %x needs a snapshot: %s", offsets[0], error.detail)
+                self._deferred.add(offsets)
+            except Unavailable:
+                return False
+        return is_settled
+
+    async def _repair_range(self, offsets: Offsets) -> bool:
+        topic_id, partition, first, end = offsets
+        disk = self._disk
+
+        def locate() -> list[Located]:
+            batches = disk.windows.batches(topic_id, partition, first)
+            return list(takewhile(lambda batch: batch.base < end, batches))
+
+        batches = await disk.index_repair.run(locate)
+        repairs = await self.repair(topic_id, partition, batches)
+        is_indexed = sum(batch.records for batch in batches) >= end - first
+        is_needed = self._engine.is_needed(topic_id, partition, end)
+        if repairs.needs_snapshot or (is_needed and not is_indexed):
+            self._deferred.add(offsets)
+        elif not repairs.pending:
+            lost = [(one.base, one.end) for one in batches if one.lsn in repairs.lost]
+            if lost != [(first, end)]:
+                disk.corruption.resolve(offsets)
+        return not repairs.why or repairs.needs_snapshot
+
+    async def repair(self, topic_id: int, partition: int, batches: Sequence[Located]) -> Repairs:
+        """Verify a partition's ``batches``, and replace the corrupt ones with copies from peers.
+
+        Raises Unavailable until the members are known, and LogDamaged for an unusable index.
+        """
+        assert self.peers is not None, "the log has no peers"
+        disk, result = self._disk, Repairs()
+        async with self._lock:
+            while batches:
+                inspect = partial(self._inspect, topic_id, partition, batches, result)
+                count, corrupt = await disk.index_repair.run(inspect)
+                if corrupt and await self._restore_framing(corrupt):
+                    count, corrupt = await disk.index_repair.run(inspect)
+                batches = batches[count:]
+                if corrupt:
+                    copies = await self.peers.fetch([one.wanted for one in corrupt if one.wanted])
+                    await self._apply(topic_id, partition, corrupt, copies, result)
+        return result
+
+    async def repair_entry(self, window: Window, lsn: int) -> None:
+        """Repair the indexed entry at ``lsn``. Raises Unavailable if that must wait for a peer."""
+        disk = self._disk
+        found = await disk.pool.run(lambda: list(disk.windows.batches_at(window, lsn, lsn + 1)))
+        for topic_id, partition, base, records, *_ in found:
+            offsets = topic_id, partition, base, base + records
+            disk.corruption.note(DamagedRange(*offsets, "the entry fails its checksum"))
+            if self.is_enabled and not await self._repair_range(offsets):
+                # The caller retries at once.
+                await asyncio.sleep(REMOTE_FETCH_RETRY_S)
+                raise Unavailable(f"offset {base} is corrupt, and a peer is down", retry_after_s=1)
+
+    async def repair_unindexed(self, window: Window, lsn: int, end_lsn: int) -> None:
+        """Try once to repair a range of a window without using its index."""
+        if self.peers is None or not self.is_enabled:
+            return
+        store = self._disk.store
+        with suppress(Unavailable):
+            await self._write(window, partial(restore_framing, store, lsn, end_lsn))
+            entries = await self._disk.pool.run(partial(scan_entries, store, lsn, end_lsn))
+            corrupt = [one for one in entries if one.is_corrupt]
+            copies = await self.peers.fetch(matching.wanted_by_header(corrupt))
+            fills = matching.match_by_checksum(corrupt, copies.entries)
+            for at, data in fills.items():
+                await self._write(window, partial(overwrite, store, at, data))
+
+    async def _restore_framing(self, corrupt: Sequence[_Corrupt]) -> bool:
+        """Make the bytes of batches readable, which needs no peer. Return whether any were not."""
+        unreadable = [one for one in corrupt if not one.is_readable]
+        for batch, window, *_ in unreadable:
+            bounds = batch.lsn, batch.lsn + batch.length
+            await self._write(window, partial(restore_framing, self._disk.store, *bounds))
+        return bool(unreadable)
+
+    def _inspect(
+        self, topic_id: int, partition: int, batches: Sequence[Located], result: Repairs
+    ) -> tuple[int, list[_Corrupt]]:
+        """Verify batches until one request is full. Return their number, and the corrupt ones."""
+        store, corrupt, size = self._disk.store, list[_Corrupt](), 0
+        slot = partition if topic_id <= INTERNAL_ID_MAX else self._slot_of(topic_id, partition)
+        places: dict[int, Wanted] = {}
+        listed: set[Window] = set()
+        for count, batch in enumerate(batches):
+            if corrupt and (size + batch.length > _REQUEST_BYTES or count >= _REQUEST_BATCHES_MAX):
+                return count, corrupt
+            window = self._disk.windows.containing(batch.lsn)
+            (stored,) = store.read_entries([(batch.lsn, batch.length)])
+            if window is None or not is_corrupt(stored):
+                if isinstance(stored, bytes):
+                    # A concurrent repair may have replaced it since the caller read it.
+                    result.found[batch.lsn] = stored
+                continue
+            if slot is not None and slot < SLOTS_COUNT and window not in listed:
+                listed.add(window)
+                sequence = 0
+                while found := sequence_places(store, window, slot, sequence):
+                    places |= {at: Wanted(slot, n, n + 1, n, epoch) for n, at, epoch in found}
+                    sequence = found[-1][0] + 1
+            data = read_unverified(store, batch.lsn, batch.lsn + batch.length)
+            corrupt.append(
+                _Corrupt(batch, window, places.get(batch.lsn), data, isinstance(stored, bytes))
+            )
+            size += batch.length
+        return len(batches), corrupt
+
+    async def _apply(
+        self,
+        topic_id: int,
+        partition: int,
+        corrupt: Sequence[_Corrupt],
+        copies: Copies,
+        result: Repairs,
+    ) -> None:
+        """Store the copies of ``corrupt`` batches, and classify the batches that have none."""
+        disk, before = self._disk, dict(self._losses)
+        intact: dict[int, list[bytes]] = {}
+        for entry in filter(is_intact, copies.entries.intact):
+            if ((header := header_of(entry)).topic_id, header.partition) == (topic_id, partition):
+                intact.setdefault(header.base, []).append(entry)
+        for batch, window, wanted, data, _ in corrupt:
+            offsets = topic_id, partition, batch.base, batch.end
+            same = sorted(intact.get(batch.base, ()), key=lambda one: len(one) != batch.length)
+            if copy := same[0] if same else splice(data, copies.entries.corrupt):
+                result.found[batch.lsn] = copy
+                if len(copy) != batch.length:
+                    result.needs_snapshot = True
+                    continue
+                await self._write(window, partial(overwrite, disk.store, batch.lsn, copy))
+                disk.corruption.resolve(offsets)
+                self._losses.pop(batch.lsn, None)
+                _log.warning("Repaired topic id %x, partition %d, offsets %d to %d", *offsets)
+            elif wanted and not copies.is_complete and batch.lsn not in self._losses:
+                result.pending.add(batch.lsn)
+                result.needs_snapshot |= bool(copies.older)
+                names = ", ".join(map(short_id, (*copies.unreachable, *copies.older)))
+                result.why = f"an intact copy may be on {names or 'another node'}"
+            elif await disk.pool.run(partial(self._is_uploaded, topic_id, partition, batch.base)):
+                # The peers have deleted their copies, and this node will soon.
+                result.pending.add(batch.lsn)
+                disk.corruption.resolve(offsets)
+            else:
+                result.lost.add(batch.lsn)
+                is_shared = any(len(one) == batch.length for one in copies.entries.corrupt)
+                is_removed = wanted and (wanted.slot, wanted.first) in copies.entries.removed
+                is_needed = self._engine.is_needed(topic_id, partition, batch.end)
+                if is_removed and is_needed and not (is_shared or batch.lsn in self._losses):
+                    # Compaction or retention removed it on a peer, so nothing may be lost.
+                    result.needs_snapshot = True
+                else:
+                    self._record_loss(batch, wanted.slot if wanted else 0, offsets)
+        if self._losses != before:
+            cut_lsn = disk.windows.all[0].first_lsn if disk.windows.all else 0
+            kept = (
+                one for one in self._losses.values() if one.lsn >= cut_lsn or not one.is_indexed
+            )
+            await disk.maintenance.put_states(loss_state(kept))
+
+    def _record_loss(self, batch: Located, slot: int, offsets: Offsets) -> None:
+        loss = Loss(batch.lsn, batch.lsn + batch.length, slot, *offsets, is_indexed=True)
+        self._disk.corruption.record_unrecoverable(loss.offsets)
+        if self._losses.setdefault(batch.lsn, loss) is loss:
+            _log.error(
+                "No replica has topic id %x, partition %d, offsets %d to %d intact", *offsets
+            )
+
+    async def _write(self, window: Window, change: Callable[[], None]) -> None:
+        """Change a window's bytes on the committer thread. Raises Unavailable."""
+        disk, failures = self._disk, list[SprawlError]()
+
+        def attempt() -> None:
+            try:
+                change()
+            except (DiskFull, LogDamaged) as error:
+                # Retrying would block the commits and jobs that free space.
+                failures.append(error)
+
+        async with disk.windows.rewriting:
+            if window not in disk.windows.all:
+                raise Unavailable("the window changed during its repair", retry_after_s=1)
+            disk.windows.has_sparse_rewrites = True
+            done = asyncio.Event()
+            disk.committer.do(attempt, done.set)
+            await done.wait()
+        if failures:
+            raise Unavailable(f"cannot store a repair: {failures[0].detail}", retry_after_s=1)

@@ -1,0 +1,60 @@
+"""The disk tier's repair operations, gathered for replication."""
+
+import asyncio
+from collections.abc import Sequence
+from typing import Final
+
+from sprawl._native import Replicas
+from sprawl.log.quarantined_log import QuarantinedLog
+from sprawl.log.repair.messages import Entries, Peers, Wanted
+from sprawl.log.repair.source import EntrySource
+from sprawl.log.stored_entries import header_of, scan_entries
+from sprawl.log.tier import DiskTier
+
+
+class DiskRepairs:
+    """Repairs the local log and its ``quarantined`` predecessor, and serves their entries."""
+
+    def __init__(self, replicas: Replicas, disk: DiskTier) -> None:
+        self._replicas: Final = replicas
+        self._disk: Final = disk
+        self.quarantined: Final = QuarantinedLog(disk)
+        self.repair_batches: Final = disk.batch_repair.round
+
+    def connect(self, peers: Peers) -> None:
+        """Set the nodes from which corrupt batches are fetched."""
+        self._disk.batch_repair.peers = peers
+
+    async def read(self, wanted: Sequence[Wanted]) -> Entries:
+        """Return the wanted entries for a peer, whether or not they are committed."""
+        disk = self._disk
+        if not disk.replica.is_replica:
+            return Entries()
+        found = await self.quarantined.read(wanted)
+        if found.intact or found.is_partial:
+            # The peer asks again for what is still missing, which the new log may have.
+            found.is_partial |= len(found.intact) < len(wanted) and not found.is_repairing
+            return found
+        ends = {
+            slot: (end, committed) for slot, _, _, end, _, committed in self._replicas.positions()
+        }
+        stored = [one for one in wanted if one.first < ends.get(one.slot, (0, 0))[0]]
+        if not stored:
+            return found
+        settled = asyncio.Event()
+        disk.committer.do(disk.settle_journal, settled.set)
+        await settled.wait()
+        own = await disk.index_repair.run(lambda: self._source().read(stored))
+        own.corrupt += found.corrupt
+        present = {(one.slot, one.sequence) for one in map(header_of, own.intact)}
+        own.removed = [
+            (one.slot, one.first)
+            for one in stored
+            if one.first < ends[one.slot][1] and (one.slot, one.first) not in present
+        ]
+        return own
+
+    def _source(self) -> EntrySource:
+        store, windows = self._disk.store, self._disk.windows.all
+        sealed_lsn = windows[-1].end_lsn if windows else store.cut_lsn()
+        return EntrySource(store, windows, lambda: scan_entries(store, sealed_lsn, store.ends()[1]))

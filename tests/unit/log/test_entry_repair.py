@@ -1,0 +1,137 @@
+"""A corrupt range is replaced by exactly its original bytes, or not at all."""
+
+import pytest
+
+from sprawl._native import cut_log, encode_batch, encode_envelope
+from sprawl.clock import SystemClock
+from sprawl.log.overwrite import overwrite, restore_framing
+from sprawl.log.repair import matching
+from sprawl.log.repair.messages import Wanted
+from sprawl.log.repair.source import EntrySource
+from sprawl.log.store import LogStore, Rewrite
+from sprawl.log.stored_entries import scan_entries, splice
+
+
+def entry(slot, sequence, *, at=0, epoch=1, size=10):
+    batch = encode_batch([(None, bytes([sequence + 1]) * size, None, 0)])
+    return encode_envelope(
+        batch,
+        slot=slot,
+        epoch=epoch,
+        partition=0,
+        sequence=sequence,
+        topic_id=100 + slot,
+        append_ns=at,
+        records_count=1,
+    )
+
+
+def flipped(data, at):
+    return data[:at] + bytes([data[at] ^ 4]) + data[at + 1 :]
+
+
+ENTRIES = [entry(at % 2, at // 2, at=at) for at in range(6)]
+SIZE = len(ENTRIES[0])
+
+
+@pytest.fixture
+def log_of(tmp_path):
+    stores = []
+
+    def create(entries):
+        directory = tmp_path / str(len(stores))
+        directory.mkdir()
+        store = LogStore(
+            directory, disk_bytes_max=0, is_new=True, clock=SystemClock(), is_volatile=True
+        )
+        stores.append(store)
+        store.put_commit(cut_log(0, entries))
+        return store
+
+    yield create
+    for store in stores:
+        store.close()
+
+
+def scan(store):
+    return scan_entries(store, 0, store.ends()[1])
+
+
+def fetch(peer, wanted):
+    return EntrySource(peer, (), lambda: scan(peer)).read(wanted)
+
+
+def fill(store, peer, *, may_infer):
+    tail = scan(store)
+    (at,) = (at for at, one in enumerate(tail) if one.is_corrupt)
+    candidates = matching.candidates_for(tail, at, {})
+    found = fetch(peer, [*candidates.must, *candidates.may])
+    return matching.fill_range(tail[at], candidates, found, may_infer=may_infer)
+
+
+def with_hole(log_of, first, end):
+    """Return a log with one fragment per entry, which lacks the entries in a range."""
+    store = log_of(ENTRIES[:1])
+    for at in range(1, len(ENTRIES)):
+        store.put_commit(cut_log(at * SIZE, [ENTRIES[at]]))
+    overwrite(store, first * SIZE, bytes((end - first) * SIZE))
+    return store
+
+
+@pytest.mark.parametrize("number", [2, 5])
+def test_a_flip_in_any_byte_of_an_entry_is_repaired(log_of, number):
+    store, peer = log_of(ENTRIES), log_of(ENTRIES)
+    for at in range(0, SIZE, 3):
+        overwrite(store, number * SIZE, flipped(ENTRIES[number], at))
+        corrupt = [one for one in scan(store) if one.is_corrupt]
+        fills = matching.match_by_checksum(corrupt, fetch(peer, matching.wanted_by_header(corrupt)))
+        data = fills.get(number * SIZE) or fill(store, peer, may_infer=False)
+        assert data == ENTRIES[number], at
+
+
+def test_sequence_gaps_account_for_a_range_without_headers(log_of):
+    store = with_hole(log_of, 1, 4)
+    assert fill(store, log_of(ENTRIES), may_infer=False) == b"".join(ENTRIES[1:4])
+    assert fill(store, log_of(ENTRIES[:3]), may_infer=True) is None
+
+
+def test_the_end_of_a_slot_is_inferred_only_on_request(log_of):
+    store, peer = with_hole(log_of, 4, 5), log_of([*ENTRIES, entry(7, 0, at=9)])
+    assert fill(store, peer, may_infer=False) is None
+    assert fill(store, peer, may_infer=True) == ENTRIES[4]
+
+
+def test_a_peer_with_another_history_returns_nothing(log_of):
+    peer = log_of([entry(0, 0), entry(0, 1, epoch=2), entry(0, 2, epoch=2)])
+    assert fetch(peer, [Wanted(0, 1, 2, anchor=2, epoch=3)]).intact == []
+    assert fetch(peer, [Wanted(0, 1, 2, anchor=0, epoch=1)]).intact == [entry(0, 1, epoch=2)]
+
+
+def test_only_a_batch_with_an_intact_header_is_identified(log_of):
+    for at, expected in ((SIZE - 2, True), (33, False)):
+        store = log_of(ENTRIES)
+        overwrite(store, SIZE, flipped(ENTRIES[1], at))
+        corrupt = scan(store)[1]
+        found = fetch(store, matching.wanted_by_header([corrupt]))
+        assert matching.is_identified(corrupt, found) == expected
+
+
+def test_copies_that_are_corrupt_in_different_places_are_spliced():
+    one, other = flipped(ENTRIES[0], 30), flipped(ENTRIES[0], SIZE - 1)
+    assert splice(one, [other]) == splice(other, [one]) == ENTRIES[0]
+    assert splice(one, [one]) is None
+
+
+@pytest.mark.parametrize("is_missing", [False, True])
+def test_an_entry_that_spans_a_bad_fragment_is_restored(log_of, is_missing):
+    entries = [ENTRIES[0], entry(0, 1, size=200_000), ENTRIES[1]]
+    store = log_of(entries)
+    key, value = list(store.iter_pieces(0))[1]
+    lsn = int.from_bytes(key)
+    store.rewrite(Rewrite(lsn, lsn + 1, [] if is_missing else [(key, flipped(value, 5))]))
+    assert any(one.is_corrupt for one in scan(store))
+    if is_missing:
+        overwrite(store, SIZE, entries[1])
+    else:
+        restore_framing(store, 0, store.ends()[1])
+    assert [(one.data, one.is_corrupt) for one in scan(store)] == [(one, False) for one in entries]
