@@ -12,7 +12,7 @@ from sprawl.broker.engine import (
     TopicSummary,
     UsageByTier,
 )
-from sprawl.cluster.reads.messages import TARGETS_MAX, Key
+from sprawl.cluster.reads.messages import STALE, TARGETS_MAX, Key
 from sprawl.cluster.reads.partitions import Partitions
 from sprawl.errors import Unavailable
 
@@ -43,14 +43,16 @@ async def refresh_topic(
 ) -> TopicInfo:
     """Return ``topic`` with current figures.
 
-    If a partition has no reachable replica, adds to ``warnings``, or raises Unavailable without it.
+    If a partition has no current replica, adds to ``warnings``, or raises Unavailable without it.
     """
     if partitions is None or engine.leads_topic(topic["name"]):
         return topic
     keys = partition_keys(topic["topic_id"], len(topic["partitions"]))
     found = await _describe(partitions, keys)
-    if missing := [key[1] for key in keys if key not in found]:
-        detail = f"partition {missing[0]} of topic {topic['name']} has no reachable replica"
+    missing = [key for key in keys if key not in found]
+    if unknown := missing or [key for key in keys if STALE in found[key]]:
+        lacks = "reachable replica" if missing else "leader at the moment"
+        detail = f"partition {unknown[0][1]} of topic {topic['name']} has no {lacks}"
         if warnings is None:
             raise Unavailable(detail, code="no_leader", retry_after_s=1)
         warnings.append(f"offsets and counts are incomplete: {detail}")
@@ -68,7 +70,7 @@ async def refresh_summaries(
     if partitions is None or engine.leads_all:
         return list(topics)
     current: list[TopicSummary] = []
-    missing = 0
+    missing = stale = 0
     while len(current) < len(topics):
         # Bound the work per step, because a page can have a million partitions.
         step: list[tuple[TopicSummary, list[Key]]] = []
@@ -80,10 +82,13 @@ async def refresh_summaries(
                 break
         found = await _describe(partitions, wanted)
         missing += len(wanted) - len(found)
+        stale += sum(STALE in info for info in found.values())
         for topic, keys in step:
             current.append({**topic, **totals([found[key] for key in keys if found.get(key)])})
     if missing:
         warnings.append(f"counts are incomplete: {missing} partitions have no reachable replica")
+    elif stale:
+        warnings.append(f"counts are incomplete: {stale} partitions have no leader at the moment")
     return current
 
 

@@ -147,6 +147,8 @@ _PROGRAMS: Final = {
             "from sprawl.cli.node import main; raise SystemExit(main())"
         ),
     ],
+    # Holds back replication acks, or rejects the link to one peer.
+    "impaired": [str(_ROOT / "tests/cluster/impaired_node.py")],
     # Applies one Raft entry per tick.
     "slow-replay": ["-m", "tests.cluster.slow_replay_node"],
     # Crashes while resyncing from a stale disk.

@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
 from sprawl._native import Page, RemoteReads
-from sprawl.cluster.reads.messages import Offsets, Result, Target
+from sprawl.cluster.reads.messages import STALE, Describe, Offsets, Result, Target
 from sprawl.errors import Unavailable
 from sprawl.limits import DISK_PAGE_BYTES
 from sprawl.log.reads import Want
@@ -25,15 +25,20 @@ class LocalPartitions:
         found = self._native.offsets(target.key, target.slot)
         return None if found is None else Offsets(*found)
 
-    def describe(
-        self, targets: Sequence[Target], *, with_ttls: bool = False
-    ) -> list[dict[str, object] | None]:
+    def describe(self, request: Describe) -> list[dict[str, object] | None]:
         """Return each partition's counts; an empty dict if its leader does not know it yet."""
+        targets = request.targets
         keys = [target.key for target in targets]
         found = self._native.describe(keys)
-        if with_ttls:
+        if request.with_ttls:
             pairs = zip(found, self._native.have_ttls(keys), strict=True)
             found = [info and {**info, "has_ttls": has_ttls} for info, has_ttls in pairs]
+        if request.marks_stale:
+            stored = {one.slot: one for one, info in zip(targets, found, strict=True) if info}
+            stale = {slot for slot, target in stored.items() if self.offsets(target) is None}
+            for target, info in zip(targets, found, strict=True):
+                if info and target.slot in stale:
+                    info[STALE] = True
         return [
             info or ({} if self.offsets(target) else None)
             for target, info in zip(targets, found, strict=True)

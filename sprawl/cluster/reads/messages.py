@@ -17,6 +17,9 @@ TARGETS_MAX: Final = 4_096
 WATCH_LEASE_S: Final = 4.0
 """How long a leader reports changes after the last request to watch a partition."""
 
+STALE: Final = "is_stale"
+"""The key that marks the counts of a replica which is not known to be current."""
+
 _Offset = Annotated[int, Meta(ge=0, le=OFFSET_MAX)]
 _Time = Annotated[int, Meta(ge=-OFFSET_MAX, le=OFFSET_MAX)]
 _T = TypeVar("_T")
@@ -59,10 +62,14 @@ class Read(Struct, frozen=True, array_like=True, tag=1):
 
 
 class Describe(Struct, frozen=True, array_like=True, tag=2):
-    """Requests each target's counts and usage. An empty map stands for an unknown partition."""
+    """Requests each target's counts and usage. An empty map stands for an unknown partition.
+
+    With ``marks_stale``, counts that may lack committed messages have the entry ``STALE``.
+    """
 
     targets: _Targets
     with_ttls: bool = False
+    marks_stale: bool = False
 
 
 class Search(Struct, frozen=True, array_like=True, tag=3):

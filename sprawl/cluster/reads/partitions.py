@@ -12,6 +12,7 @@ from sprawl.cluster.reads.local import LocalPartitions, ReadPage
 from sprawl.cluster.reads.messages import (
     DESCRIPTIONS,
     RESULTS,
+    STALE,
     TARGETS_MAX,
     Describe,
     Key,
@@ -100,24 +101,25 @@ class Partitions:
         """Return each partition's ``PartitionInfo`` from its leader, or else from a follower.
 
         The dict is empty if the partition is too new to have records. A partition without a
-        reachable replica is omitted. ``with_ttls`` adds ``has_ttls``, which is costly to compute.
+        reachable replica is omitted, and one without a current replica has the entry ``STALE``.
+        ``with_ttls`` adds ``has_ttls``, which is costly to compute.
         """
         found: dict[Key, dict[str, object]] = {}
+        stale: dict[Key, dict[str, object]] = {}
+
+        def new_request(targets: list[Target]) -> Describe:
+            return Describe(targets, with_ttls, marks_stale=True)
 
         async def ask(node_id: str | None, targets: list[Target]) -> None:
             if node_id == self.node_id:
-                infos = self.local.describe(targets, with_ttls=with_ttls)
+                infos = self.local.describe(new_request(targets))
             else:
                 infos = await self._request(
-                    node_id,
-                    targets,
-                    lambda some: Describe(some, with_ttls),
-                    DESCRIPTIONS,
-                    _DESCRIBE_TIMEOUT_S,
+                    node_id, targets, new_request, DESCRIPTIONS, _DESCRIBE_TIMEOUT_S
                 )
             for target, info in zip(targets, infos, strict=True):
                 if info is not None:
-                    found.setdefault(target.key, info)
+                    (stale if STALE in info else found).setdefault(target.key, info)
 
         routes = self.route(map(Target, keys))
         await asyncio.gather(*(ask(*route) for route in routes.items()))
@@ -129,7 +131,7 @@ class Partitions:
                 for node_id in replicas - {asked}:
                     fallback[node_id].append(target)
         await asyncio.gather(*(ask(*route) for route in fallback.items()))
-        return found
+        return stale | found
 
     async def search(self, node_id: str, request: Search) -> bytes:
         """Run a search on a node and return its response. Raises SprawlError."""

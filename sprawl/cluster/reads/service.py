@@ -59,7 +59,7 @@ class ReadService:
         if isinstance(request, Search):
             return await partitions.search(partitions.node_id, request)
         if isinstance(request, Describe):
-            return encode(partitions.local.describe(request.targets, with_ttls=request.with_ttls))
+            return encode(partitions.local.describe(request))
         if request.watch:
             self._notifier.watch(node_id, request.targets)
         return encode(await partitions.local.read(request.targets))

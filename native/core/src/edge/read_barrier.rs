@@ -49,7 +49,8 @@ pub(super) fn unreachable(log: &Log, handle: u32) -> Problem {
 impl Edge {
     /// Blocks a read that this node will serve until the leaders have responded. Returns true if it did.
     ///
-    /// A local replica is used as it is after a second. Without one, a failed request is an error.
+    /// A local replica is used after a second, and the response is then not `up_to_date`. Without
+    /// one, a failed request is an error.
     pub(super) fn await_offsets(
         &mut self,
         connection: &mut Connection,
@@ -73,13 +74,21 @@ impl Edge {
         let is_tailing =
             fetch.has_cursor() && retry::leader_wait_ns(head, &[]) > 0 && !fetch.is_ahead(log, None);
         let (round, since_ns) = *connection.read_barrier.get_or_insert((log.next_refresh_round(), now_ns));
-        let accepts_replica = is_tailing
-            || is_follower_read(head)
-            || self.no_quorum.is_some()
-            || now_ns >= since_ns + LEADER_WAIT_NS;
-        let mut waits = lacks_topics && now_ns < since_ns + LEADER_WAIT_NS;
+        let accepts_replica = is_tailing || is_follower_read(head) || self.no_quorum.is_some();
+        let is_late = now_ns >= since_ns + LEADER_WAIT_NS;
+        let mut waits = lacks_topics && !is_late;
         for part in parts {
             if accepts_replica && !log.is_remote(part) {
+                if log.is_unconfirmed(part) {
+                    // Do not wait: the response only lets later reads be `up_to_date` again.
+                    log.refresh(part, round);
+                }
+                continue;
+            }
+            if is_late && !log.is_remote(part) {
+                if !log.leads(part) && log.refresh(part, round) == Refresh::Pending {
+                    log.apply_report(part, None, 0);
+                }
                 continue;
             }
             waits |= log.leads(part)
@@ -90,7 +99,11 @@ impl Edge {
                         connection.read_barrier = None;
                         return Err(unreachable(log, part));
                     }
-                    Refresh::Failed => !log.knows_end(part),
+                    Refresh::Failed => {
+                        // Ask again: a new leader responds once it has committed earlier epochs.
+                        log.refresh(part, log.next_refresh_round());
+                        true
+                    }
                 };
         }
         connection.is_blocked |= waits;

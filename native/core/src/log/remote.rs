@@ -161,7 +161,13 @@ impl Log {
         if self.is_remote(handle) {
             return self.reported(handle).is_some() && !self.is_unreachable(handle);
         }
-        self.is_current(self.part(handle).slot)
+        self.is_current(self.part(handle).slot) && !self.is_unconfirmed(handle)
+    }
+
+    /// Returns whether a follower's last request for the leader's offsets failed or timed out.
+    #[must_use]
+    pub fn is_unconfirmed(&self, handle: u32) -> bool {
+        !self.leads(handle) && self.remote_entry(handle).is_some_and(|entry| entry.is_unreachable)
     }
 
     /// Returns the offsets of the local replica.

@@ -90,6 +90,12 @@ impl Log {
         })
     }
 
+    /// Returns whether this node has received a slot's metadata from a leader since startup.
+    pub(super) fn had_metadata(&self, slot: u16) -> bool {
+        self.stream_of(slot).is_none_or(|stream| !stream.is_behind)
+            || self.metadata.subscriber.was_current(slot)
+    }
+
     /// Returns whether [`Log::has_metadata`] holds for every slot.
     #[must_use]
     pub fn has_all_metadata(&self) -> bool {

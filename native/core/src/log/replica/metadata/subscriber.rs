@@ -25,6 +25,8 @@ struct Subscription {
 #[derive(Default)]
 pub(super) struct Subscriber {
     slots: HashMap<u16, Subscription>,
+    /// The slots for which an update has been applied since startup.
+    updated: hashbrown::HashSet<u16>,
     /// The fragments received so far from each peer.
     partial: HashMap<u16, Vec<u8>>,
     request_id: u32,
@@ -35,6 +37,10 @@ pub(super) struct Subscriber {
 impl Subscriber {
     pub fn is_current(&self, slot: u16, epoch: u32) -> bool {
         self.slots.get(&slot).is_some_and(|known| known.epoch == epoch && known.is_current)
+    }
+
+    pub fn was_current(&self, slot: u16) -> bool {
+        self.updated.contains(&slot)
     }
 
     /// Ends a subscription, so that updates in flight are ignored.
@@ -105,6 +111,7 @@ impl Log {
                 && self.stream_of(slot).is_some_and(|stream| stream.epoch == epoch);
             if is_applicable && self.apply_update(update) {
                 self.metadata.subscriber.slots.insert(slot, applied);
+                self.metadata.subscriber.updated.insert(slot);
             } else {
                 self.metadata.subscriber.cancel(slot);
             }

@@ -1,0 +1,36 @@
+"""A node with faults that otherwise need root.
+
+While the file ``HOLD_ACKS`` exists, it holds back its replication acks, as a slow fdatasync would.
+It rejects the link to the node ``UNLINKED_PEER``, as a firewall on the TCP port would.
+"""
+
+import asyncio
+import os
+import sys
+from pathlib import Path
+
+from sprawl.cli.node import main
+from sprawl.cluster.links import Links
+from sprawl.cluster.replication.messages import ACK_HEADER
+from sprawl.errors import LinkBroken
+
+_send, _admit = Links.send, Links.admit
+
+
+def _send_or_hold(self, node_id, channel, body):
+    hold = os.environ.get("HOLD_ACKS")
+    if hold and body.startswith(ACK_HEADER) and Path(hold).exists():
+        asyncio.get_running_loop().call_later(0.2, _send_or_hold, self, node_id, channel, body)
+        return True
+    return _send(self, node_id, channel, body)
+
+
+def _admit_others(self, connection, peer):
+    if peer.identity.node_id == os.environ.get("UNLINKED_PEER"):
+        raise LinkBroken("the test has cut this link")
+    _admit(self, connection, peer)
+
+
+if __name__ == "__main__":
+    Links.send, Links.admit = _send_or_hold, _admit_others
+    sys.exit(main())
