@@ -121,7 +121,7 @@ class Peers:
 
     def member_views(self, state: ClusterState) -> tuple[MemberView, ...]:
         """Return the members in ``state`` with their current liveness, sorted by id."""
-        liveness = self.liveness()
+        liveness, reports = self.liveness(), self.connectivity_reports()
         linked = {self._node_id, *self._links.node_ids}
         return tuple(
             MemberView(
@@ -137,6 +137,7 @@ class Peers:
                 is_decommissioned=node_id in state.decommissioned,
                 is_outdated=member.feature_level < FEATURE_REDRIVE,
                 liveness=liveness.get(node_id, "alive" if node_id in linked else "suspect"),
+                unreachable=reports.get(node_id) or frozenset(),
             )
             for node_id, member in sorted(state.members.items())
         )

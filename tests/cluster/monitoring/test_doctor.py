@@ -9,6 +9,7 @@ import pytest
 from sprawl.cli.ctl.app import main
 from tests.cluster.conftest import DISKLESS, ask, store, until
 from tests.cluster.monitoring.conftest import start_cluster, values
+from tests.cluster.sharded import start_sharded
 from tests.contract.test_cloud_tier import settings_of
 from tests.faults.s3_proxy import Rule, S3Proxy, reset_at
 from tests.unit.log.cloud import servers
@@ -85,3 +86,17 @@ def test_bucket_that_one_idle_node_cannot_reach(nodes, doctor, tmp_path):
             until(lambda: ("bucket_unreachable", "n2") in doctor(first), 120)
             outage.count = 0
             until(lambda: not doctor(first))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("count", [3, 4])
+def test_missing_link_between_two_other_nodes(nodes, doctor, count):
+    first, *_, last = start_sharded(nodes, count)
+    until(lambda: not doctor(first))
+    for unlinked in ("n1", ""):
+        assert last.stop() == 0
+        last.program, last.settings["UNLINKED_PEER"] = "impaired", unlinked
+        last.start()
+        until(
+            lambda cut=unlinked: ("link_down", "n1") in doctor(first) if cut else not doctor(first)
+        )
