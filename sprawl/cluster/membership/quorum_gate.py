@@ -11,9 +11,14 @@ from sprawl.cluster.membership.interfaces import Log, Routing
 from sprawl.cluster.membership.quorum import is_isolated, missing_quorum, missing_voters
 from sprawl.cluster.membership.raft_group import RaftGroup
 from sprawl.cluster.membership.router import Router
+from sprawl.model import short_id
 
 # Publishes are still accepted for this long after the Raft leader is lost.
 _ELECTION_GRACE_S: Final = 0.7
+_DISK_FULL: Final = (
+    "the disk of node {node} is full, so it cannot write its Raft journal or lead slots; "
+    "free space on it, or use another node"
+)
 
 
 class QuorumGate:
@@ -71,9 +76,15 @@ class QuorumGate:
         self._grace_timer = None
         state, linked, silent = self._raft.state, self._links.node_ids, self._links.unresponsive
         effective = replace(state, leader_id=None) if self._is_isolated() else state
-        self._engine.no_quorum = self.reason = missing_quorum(effective, set(linked) - silent)
+        responsive = frozenset(linked) - silent
+        reason = missing_quorum(effective, responsive)
+        if reason and not state.is_writable:
+            reason = _DISK_FULL.format(node=short_id(state.node_id))
+        self._engine.no_quorum = self.reason = reason
         self._router.set_unresponsive(silent if self.reason else frozenset())
-        self._engine.is_replaceable = len(state.voters) > 2
+        self._engine.is_replaceable = is_replaceable = len(state.voters) > 2
+        is_outdated = is_replaceable and not state.is_writable
+        self._router.set_stand_ins(responsive if is_outdated else frozenset())
         # In a two-node cluster both nodes have every committed message, so the survivor may serve
         # reads. A boot that never registered with its peer does not know what is committed.
         is_intact = self._log is not None and not self._log.is_lost

@@ -35,6 +35,10 @@ class Router:
         self._unresponsive: frozenset[str] = frozenset()
         # Peers that are alive in gossip but have no link to this node.
         self._partitioned: frozenset[str] = frozenset()
+        # Peers that receive requests in place of a leader; empty unless Raft is paused here.
+        self._stand_ins: frozenset[str] = frozenset()
+        # Nodes that last reported being unable to lead.
+        self._stalled: frozenset[str] = frozenset()
 
     def set_table(self, table: SlotTable) -> None:
         """Route by ``table``, treating the slots of unreachable leaders as leaderless.
@@ -48,7 +52,29 @@ class Router:
             groups = table.groups()
             slots = [slot for (leader, *_), led in groups if leader in indexes for slot in led]
             table = table.without_leaders(slots)
-        self._engine.set_slots(table)
+        self._engine.set_slots(self._with_stand_ins(table) if self._stand_ins else table)
+
+    def set_stand_ins(self, node_ids: frozenset[str]) -> None:
+        """Set the peers that may receive requests for slots whose leader this node cannot know.
+
+        A node with a full disk cannot write its Raft journal, so it does not learn who has taken
+        over its slots. Another replica does, and forwards the request once more.
+        """
+        before, self._stand_ins = self._stand_ins, node_ids
+        if before != node_ids and self._table is not None:
+            self.set_table(self._table)
+
+    def _with_stand_ins(self, table: SlotTable) -> SlotTable:
+        """Return ``table`` with another replica in place of each absent or unfit leader."""
+        names, entries = table.members, table.entries()
+        unfit = self._stalled | {self._raft.state.node_id}
+        for (leader, epoch, replicas, in_sync), slots in table.groups():
+            options = [index for index in replicas if names[index] in self._stand_ins]
+            if options and (leader is None or names[leader] in unfit):
+                best = min(options, key=lambda index: (names[index] in unfit, index != leader))
+                for slot in slots:
+                    entries[slot] = best, epoch, replicas, in_sync
+        return SlotTable(names, entries, table.table_epoch)
 
     def link_up(self, node_id: str) -> None:
         """Restore the routes to a peer and send the requests that were waiting for it."""
@@ -97,6 +123,10 @@ class Router:
 
     def update_latencies(self, loads: Mapping[str, Load]) -> None:
         """Update the latencies by which replica reads are routed, from polled load reports."""
+        stalled = frozenset(node_id for node_id, load in loads.items() if load.is_stuck)
+        before, self._stalled = self._stalled, stalled
+        if before != stalled and self._stand_ins and self._table is not None:
+            self.set_table(self._table)
         if (table := self._raft.state.table) is not None:
             self._latencies.learn(loads, table)
             self.update_read_routes()

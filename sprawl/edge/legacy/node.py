@@ -61,7 +61,8 @@ def ready(call: Call) -> Response:
         raise error_for(view.state, detail, retry_after_s=1)
     if view.cluster.leader_id is None:
         detail = f"node {view.node_id} has no known cluster leader"
-        if call.context.peers is not None and (obstacle := call.context.peers.join_error):
+        peers = call.context.peers
+        if peers is not None and (obstacle := peers.join_error or peers.missing_quorum or ""):
             detail += f"; {obstacle}"
         raise error_for("no_quorum", detail, retry_after_s=1)
     if call.context.peers is not None and (why := call.context.peers.missing_quorum):

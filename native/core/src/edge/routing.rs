@@ -229,7 +229,9 @@ impl Edge {
     /// Counts a request that reached the hop limit and returns its error.
     fn misrouted(&mut self) -> Problem {
         self.stats.misrouted_requests += 1;
-        no_leader(&format!("leaders are changing: the request was forwarded {FORWARD_HOPS_MAX} times"))
+        self.missing_quorum(false).unwrap_or_else(|| {
+            no_leader(&format!("leaders are changing: the request was forwarded {FORWARD_HOPS_MAX} times"))
+        })
     }
 
     /// Sets the expected latency (ns) of each peer. Unlisted peers are not selected for follower
