@@ -8,13 +8,16 @@ import httpx
 
 from tests.cluster.conftest import retry_unavailable
 from tests.faults.bucket import settings_of
+from tests.ports import free_port
 
 FROZEN = Path(__file__).with_name("frozen")
+RELEASES = {"0.1.0": "7a31de9f", "0.2.0": "2f444edf"}
+"""The git revision of each release."""
 
 
 @dataclass(frozen=True)
 class Case:
-    """One deployment. The generator verifies ``log_format`` and the feature ``level``."""
+    """One deployment. The generator verifies ``log_format`` and, for 0.1.0, the feature ``level``."""
 
     name: str
     nodes: int
@@ -24,15 +27,23 @@ class Case:
     cloud: bool = False
     diskless: bool = False
     hook: str = ""
+    backup: bool = False
+    release: str = "0.1.0"
+
+    @property
+    def id(self):
+        return f"{self.release}/{self.name}"
 
     @property
     def archive(self):
-        return FROZEN / f"{self.name}.tar.xz"
+        return FROZEN / f"{self.id}.tar.xz"
 
     def settings(self, folder):
         settings = {"SPRAWL_ENABLE_AI": "false", "SPRAWL_ADVERTISE_ADDR": "127.0.0.1"}
         # A diskless node discards its log after a reboot, so all runs report the same boot id.
         settings["COMPAT_BOOT_ID"] = "frozen"
+        if self.release != "0.1.0":
+            settings["SPRAWL_KAFKA_PORT"] = str(free_port())
         if self.diskless:
             settings["SPRAWL_STORAGE_DISK_ENABLED"] = "false"
         return settings | (settings_of(folder / "objects") if self.cloud else {})
@@ -53,6 +64,18 @@ CASES = (
     Case("5-diskless", 5, 5, level=2, diskless=True),
     Case("5-pruned", 5, 5, level=7),
     Case("5-mid-prune", 5, 5, level=7, killed=True, hook="mid-prune"),
+    Case("1-clean", 1, 6, backup=True, release="0.2.0"),
+    Case("1-killed", 1, 6, killed=True, release="0.2.0"),
+    Case("1-mid-compaction", 1, 6, killed=True, hook="compaction", release="0.2.0"),
+    Case("1-cloud", 1, 6, cloud=True, release="0.2.0"),
+    Case(
+        "1-cloud-mid-compaction", 1, 6, killed=True, cloud=True, hook="compaction", release="0.2.0"
+    ),
+    Case("3-killed", 3, 6, killed=True, release="0.2.0"),
+    Case("4-clean", 4, 6, release="0.2.0"),
+    Case("4-killed-floors", 4, 6, killed=True, hook="floors", release="0.2.0"),
+    Case("4-mid-compaction", 4, 6, killed=True, hook="compaction", release="0.2.0"),
+    Case("4-cloud", 4, 6, cloud=True, backup=True, release="0.2.0"),
 )
 
 
@@ -66,12 +89,13 @@ def call(node, method, path, body=None, **options):
 
 
 def is_formed(node, count):
-    """Return whether all ``count`` members vote and every slot has all its replicas."""
+    """Return whether a cluster of ``count`` members has its voters, and every slot has all its replicas."""
     # A joining node restarts itself after it has copied the log.
     with suppress(httpx.TransportError):
         members = call(node, "GET", "/v1/cluster")["members"]
         is_complete = sum(member["replicas"] for member in members) == 4096 * min(count, 3)
-        return is_complete and sum(member["voter"] for member in members) == count
+        voters = sum(member["voter"] for member in members)
+        return is_complete and len(members) == count and voters == (3 if count == 4 else count)
     return False
 
 
@@ -92,12 +116,12 @@ def read(node, topic, start="earliest", *, allow_gaps=False):
             return sorted(messages, key=lambda message: message["partition"]), start
 
 
-def pull(node, count):
-    """Lease exactly ``count`` messages from the subscription ``work``."""
+def pull(node, count, subscription="work"):
+    """Lease exactly ``count`` messages."""
     messages = []
     while len(messages) < count:
         body = {"max": count - len(messages), "wait_s": 30}
-        batch = call(node, "POST", "/v1/subscriptions/work:pull", body)["messages"]
+        batch = call(node, "POST", f"/v1/subscriptions/{subscription}:pull", body)["messages"]
         assert batch, f"only {len(messages)} of {count} messages were delivered"
         messages += batch
     return messages

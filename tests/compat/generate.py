@@ -1,8 +1,8 @@
-"""Write ``frozen/`` by running the release.
+"""Write ``frozen/VERSION`` by running a release.
 
-    .venv/bin/python -m tests.compat.generate "$(scripts/older.sh 7a31de9f)" [CASE | names]...
+    .venv/bin/python -m tests.compat.generate "$(scripts/older.sh 2f444edf)" (CASE | names | keys)...
 
-Each archive holds the data directories, the bucket if any, and ``expected.json``, which records
+Each archive holds the data directories, the bucket and backup if any, and ``expected.json``, which records
 what the release served. Run this to add a case, never to make a failing test pass.
 """
 
@@ -10,6 +10,7 @@ import json
 import os
 import re
 import signal
+import ssl
 import subprocess
 import sys
 import tarfile
@@ -20,9 +21,13 @@ from pathlib import Path
 import httpx
 
 from sprawl.log.store import FORMAT_STATE, counter_of, first_states
+from tests.cluster.changelog import compact, crash_during_compaction
 from tests.cluster.conftest import Nodes, until
-from tests.compat.cases import CASES, FROZEN, call, is_formed, pull, read
-from tests.compat.http_names import http_names
+from tests.cluster.sharded import SETTLE_S, make_node, until_settled
+from tests.compat.cases import CASES, FROZEN, RELEASES, call, is_formed, pull, read
+from tests.compat.features import write_features
+from tests.compat.http_names import http_names, kafka_names, start_sampled_node
+from tests.compat.resource_names import resource_names
 
 TOPICS = {"orders": 8, "audit.eu": 1}
 
@@ -39,6 +44,26 @@ def _start(case, nodes, folder, release):
     for node in nodes.all:
         until(lambda node=node: is_formed(node, case.nodes), 180)
     return nodes.all[0]
+
+
+def _grow(case, nodes, folder, release, count):
+    """Start nodes of 0.2.0 until there are ``count``."""
+    for number in range(len(nodes.all), count):
+        node = make_node(nodes, f"n{number}", *nodes.all[:1], **case.settings(folder))
+        # The release's own test program compacts recent messages, and can crash while it does.
+        node.root, node.program = release, "compacting"
+        node.spawn()
+    if count > 1:
+        until_settled(nodes.all)
+    until(nodes.all[0].is_ready)
+    return nodes.all[0]
+
+
+def _run(release, *arguments, cwd=None):
+    """Run Python with the release's modules, and return its output."""
+    variables = os.environ | {"PYTHONPATH": str(release)}
+    command = [sys.executable, *map(str, arguments)]
+    return subprocess.check_output(command, env=variables, cwd=cwd or release, text=True)
 
 
 def _publish(node, phase):
@@ -84,7 +109,8 @@ def _log_format(node):
     return state and counter_of(*state)
 
 
-def _populate(case, node):
+def _populate(case, nodes):
+    node = nodes[0]
     for topic, partitions in TOPICS.items():
         call(node, "PUT", f"/v1/topics/{topic}", {"partitions": partitions})
     call(node, "PUT", "/v1/subscriptions/work", {"topics": list(TOPICS), "from": "earliest"})
@@ -97,9 +123,9 @@ def _populate(case, node):
     early = {topic: read(node, topic) for topic in TOPICS}
     if case.log_format == 3:
         _compact(node)
-    elif case.cloud and not case.hook:
+    elif case.cloud and case.hook != "mid-upload":
         _move(node, "cloud")
-        until(lambda: _tier(node, 2)["messages"] == 16)
+        until(lambda: not any(_tier(one, at)["messages"] for one in nodes for at in (0, 1)))
     elif not case.diskless and case.level != 7:
         _move(node, "disk")
     acked = _consume(node)
@@ -128,7 +154,8 @@ def _stop(case, nodes):
     if case.hook.startswith("mid-"):
         until(lambda: any("suspended by hook" in node.log.read_text() for node in nodes))
     for node in nodes:
-        node.signal(signal.SIGKILL if case.killed else signal.SIGTERM)
+        if node.is_running():
+            node.signal(signal.SIGKILL if case.killed else signal.SIGTERM)
     for node in nodes:
         assert node.wait(60) == (-signal.SIGKILL if case.killed else 0)
 
@@ -138,36 +165,110 @@ def _portable(entry):
     return None if entry.issym() else entry.replace(uid=0, gid=0, uname="", gname="", deep=False)
 
 
-def freeze_case(case, nodes, folder, release):
-    first = _start(case, nodes, folder, release)
-    (folder / "expected.json").write_text(json.dumps(_populate(case, first)))
-    _stop(case, nodes.all)
-    levels = re.findall(r"feature level is (\d+)", first.log.read_text())
-    assert max(map(int, levels), default=1) == case.level, levels
-    assert case.diskless or _log_format(first) == case.log_format, _log_format(first)
-    with tarfile.open(case.archive, "w:xz") as archive:
+def _pack(folder, expected, name):
+    (folder / "expected.json").write_text(json.dumps(expected))
+    with tarfile.open(name, "w:xz") as archive:
         for path in sorted(folder.iterdir()):
             if path.suffix != ".log":
                 archive.add(path, path.name, filter=_portable)
 
 
-def freeze_names(nodes, release):
-    command = [sys.executable, Path(__file__).with_name("python_names.py")]
-    output = subprocess.check_output(command, env=os.environ | {"PYTHONPATH": str(release)})
-    (FROZEN / "python-names.txt").write_bytes(output)
-    node = nodes.make("n0")
-    node.root = release
-    node.start()
-    (FROZEN / "http-names.txt").write_text("\n".join(sorted(set(http_names(node)))) + "\n")
+def _run_first_release(case, nodes, folder, release):
+    first = _start(case, nodes, folder, release)
+    expected = _populate(case, nodes.all)
+    levels = re.findall(r"feature level is (\d+)", first.log.read_text())
+    assert max(map(int, levels), default=1) == case.level, levels
+    return expected
+
+
+def _compact_keys(nodes):
+    for node in nodes:
+        compact(node)
+    return len(read(nodes[0], "state")[0]) == 4 * 30
+
+
+def _run_later_release(case, nodes, folder, release):
+    first = _grow(case, nodes, folder, release, case.nodes - (case.hook == "floors"))
+    expected = {"features": write_features(first), **_populate(case, nodes.all)}
+    if case.hook == "compaction":
+        assert any(crash_during_compaction(node, 2) for node in nodes.all)
+    else:
+        until(lambda: _compact_keys(nodes.all))
+    if case.hook == "floors":
+        _grow(case, nodes, folder, release, case.nodes)
+        old = nodes.all[:-1]
+        until(lambda: all(first_states(node.directory, [b"floor:"])[0] for node in old), SETTLE_S)
+    if case.backup:
+        _run(
+            release, "-m", "sprawl.cli.ctl", "backup", "create", folder / "backup", "-n", first.url
+        )
+    assert not case.cloud or any(folder.glob("objects/*/sprawl/*/_sprawl/owner/0*"))
+    return expected
+
+
+def freeze_case(case, nodes, folder, release):
+    run = _run_first_release if case.release == "0.1.0" else _run_later_release
+    expected, first = run(case, nodes, folder, release), nodes.all[0]
+    _stop(case, nodes.all)
+    assert case.diskless or _log_format(first) == case.log_format, _log_format(first)
+    _pack(folder, expected, case.archive)
+
+
+def freeze_keys(folder, release, version):
+    """Freeze an auth file, a rotated key pair and a payload encrypted before the rotation."""
+
+    def ctl(line):
+        return _run(release, "-m", "sprawl.cli.ctl", *line.split(), cwd=folder).strip()
+
+    rights = {
+        "admin": "--admin",
+        "shop": "--publish orders.> --request-rate 500 --publish-rate 10MiB --connections 50",
+        "billing": "--read orders.> --describe audit.* --subscription billing-* --expires 2099-01-01",
+        "grafana": "--monitor",
+        "revoked": "--admin",
+    }
+    tokens = {
+        name: ctl(f"token create {name} --file auth.conf {it}") for name, it in rights.items()
+    }
+    ctl("token revoke revoked --file auth.conf")
+    ctl("key generate billing")
+    encrypt = (
+        "from sprawl.client.encryption import Encryption; "
+        "print(Encryption(recipients=['billing.pub']).encrypt('card 4242', key='order-1').hex())"
+    )
+    envelope = _run(release, "-c", encrypt, cwd=folder).strip()
+    ctl("key rotate billing")
+    _pack(folder, {"tokens": tokens, "envelope": envelope}, FROZEN / version / "keys.tar.xz")
+
+
+def freeze_names(nodes, release, version):
+    def write(file, lines):
+        (FROZEN / version / file).write_text("\n".join(sorted(set(lines))) + "\n")
+
+    write(
+        "python-names.txt", _run(release, Path(__file__).with_name("python_names.py")).splitlines()
+    )
+    node = start_sampled_node(nodes, version, release)
+    write("http-names.txt", http_names(node, version))
+    if version != "0.1.0":
+        write("kafka-names.txt", kafka_names(node))
+        write("resource-names.txt", resource_names(release))
 
 
 def main(release, *names):
     os.environ["ORT_DISABLE_TELEMETRY"] = "1"
-    release, cases = Path(release).resolve(), {case.name: case for case in CASES}
-    for name in names or ["names", *cases]:
+    # httpx would load the CA bundle for every request, which costs more than the request.
+    os.environ.pop("SSL_CERT_FILE", None)
+    os.environ["SSL_CERT_DIR"] = ssl.get_default_verify_paths().openssl_capath
+    release = Path(release).resolve()
+    (version,) = (version for version, revision in RELEASES.items() if revision == release.name)
+    cases = {case.name: case for case in CASES if case.release == version}
+    for name in names:
         with tempfile.TemporaryDirectory() as folder, closing(Nodes(Path(folder))) as nodes:
             if name == "names":
-                freeze_names(nodes, release)
+                freeze_names(nodes, release, version)
+            elif name == "keys":
+                freeze_keys(Path(folder), release, version)
             else:
                 freeze_case(cases[name], nodes, Path(folder), release)
 

@@ -1,9 +1,14 @@
-"""List the routes, parameters, JSON fields and metrics that a running node exposes."""
+"""List the routes, parameters, JSON fields, metrics and Kafka API versions that a running node exposes."""
+
+import re
 
 import httpx
 from prometheus_client.parser import text_string_to_metric_families
 
 from tests.compat.cases import call
+from tests.faults.bucket import settings_of
+from tests.kafka.wire import Wire
+from tests.ports import free_port
 
 # The OpenAPI document does not describe every field, so real responses are sampled too.
 _REQUESTS = (
@@ -23,6 +28,28 @@ _READS = (
     "/v1/slots?load=true /health?detailed=true /ready?detailed=true /status?detailed=true "
     "/consumer-groups/g /ai /ai/anomalies"
 )
+# Routes that 0.1.0 does not have.
+_LATER_READS = "/v1/consumer-groups /v1/whoami /v1/subscriptions/s/dead-letters"
+_API_VERSIONS = 18
+
+
+def start_sampled_node(nodes, version, root=None):
+    """Start an empty node with the optional parts of a release turned on."""
+    node = nodes.make("n0")
+    if version != "0.1.0":
+        node.settings.update(settings_of(node.log.with_name("objects")))
+        node.settings["SPRAWL_KAFKA_PORT"] = str(free_port())
+    node.root = root or node.root
+    node.start()
+    return node
+
+
+def kafka_names(node):
+    """Yield one line for each version of each Kafka API."""
+    with Wire(int(node.settings["SPRAWL_KAFKA_PORT"])) as wire:
+        for api in wire.call(_API_VERSIONS, 0, {}).api_keys:
+            for version in range(api.min_version, api.max_version + 1):
+                yield f"api {api.api_key} version {version}"
 
 
 def _fields(value, path):
@@ -50,7 +77,7 @@ def _properties(schemas, schema, path):
         yield from _properties(schemas, schema["items"], f"{path}[]")
 
 
-def http_names(node):
+def http_names(node, version):
     """Yield one line per name. The node must be empty."""
     document = call(node, "GET", "/openapi.json")
     for path, operations in document["paths"].items():
@@ -62,7 +89,8 @@ def http_names(node):
     schemas = document["components"]["schemas"]
     for name, schema in schemas.items():
         yield from _properties(schemas, schema, f"schema {name}")
-    for method, path, body in (*_REQUESTS, *(("GET", path, None) for path in _READS.split())):
+    reads = _READS if version == "0.1.0" else f"{_READS} {_LATER_READS}"
+    for method, path, body in (*_REQUESTS, *(("GET", path, None) for path in reads.split())):
         response = call(node, method, path, body, headers={"Accept": "application/json"})
         yield from _fields(response, f"field {method} {path} ")
     metrics = httpx.get(f"{node.url}/metrics", headers={"Accept": "text/plain"}, timeout=60)
@@ -70,3 +98,8 @@ def http_names(node):
         yield f"metric {family.name} {family.type}"
         for sample in family.samples:
             yield from (f"metric {family.name} label {label}" for label in sample.labels)
+    if version != "0.1.0":
+        # The generated reference also has the metrics that a single idle node does not report.
+        reference = (node.root / "docs/reference/metrics.md").read_text()
+        for name, kind in re.findall(r"^\| `(sprawl_[^`]+)` \| (\w+) ", reference, re.MULTILINE):
+            yield f"documented metric {name} {kind}"

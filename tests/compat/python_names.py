@@ -7,6 +7,7 @@ import inspect
 import pkgutil
 import sys
 from importlib import import_module
+from importlib.util import find_spec
 
 import click
 
@@ -64,7 +65,7 @@ def _definition(value, path, implied):
         for name in dir(value) if implied else vars(value):
             if not name.startswith("_") or name in ("__aenter__", "__aiter__", "__await__"):
                 # Data attributes are public only on errors and on the exported classes.
-                if is_error or value.__name__ in client.__all__:
+                if is_error or value.__name__ in client.__all__ or "testing" in path:
                     yield f"{path}.{name}"
                 if inspect.isroutine(member := getattr(value, name, None)):
                     yield from _signature(member, f"{path}.{name}", implied)
@@ -87,6 +88,13 @@ def python_names(*, implied):
                 continue
             if implied or module is client or value.__module__ == module.__name__:
                 yield from _definition(value, f"{module.__name__}.{name}", implied)
+    # Version 0.1.0 has none of these modules.
+    if find_spec("sprawl.streams"):
+        for module in map(import_module, ("sprawl.streams", "sprawl.testing")):
+            for name in module.__all__:
+                yield from _definition(getattr(module, name), f"{module.__name__}.{name}", implied)
+        plugin = vars(import_module("sprawl.testing.plugin"))
+        yield from (f"fixture {name}" for name in plugin if name.startswith("sprawl_"))
 
 
 if __name__ == "__main__":

@@ -1,22 +1,35 @@
-"""Directories and buckets written by the release open with nothing lost."""
+"""Directories and buckets written by the releases open with nothing lost."""
 
 import json
 import signal
-import tarfile
 from contextlib import closing
 
 import pytest
 
+from tests.cluster.changelog import compact
 from tests.cluster.conftest import Nodes, until
 from tests.cluster.sharded import SETTLE_S, make_node, until_settled
-from tests.compat.cases import CASES, call, is_formed, local_messages, pull, read
+from tests.compat.cases import CASES, call, local_messages, pull, read
+from tests.compat.deployment import (
+    assert_matches,
+    assert_readable,
+    pending_ids,
+    spawn,
+    start,
+    unpack,
+)
+from tests.compat.features import check_features, check_messages
 from tests.contract.test_tier_restore import ctl, restored
 from tests.faults.bucket import settings_of
 
 
+def _is_short(case):
+    return case.nodes == 1 and (case.release == "0.1.0" or case.name == "1-killed")
+
+
 def _parameters(cases):
     return [
-        pytest.param(case, id=case.name, marks=[pytest.mark.long] if case.nodes > 1 else [])
+        pytest.param(case, id=case.id, marks=[] if _is_short(case) else [pytest.mark.long])
         for case in cases
     ]
 
@@ -24,9 +37,7 @@ def _parameters(cases):
 @pytest.fixture
 def expected(case, tmp_path):
     """Unpack the case and return what the release served from it."""
-    with tarfile.open(case.archive) as archive:
-        archive.extractall(tmp_path, filter="data")
-    return json.loads((tmp_path / "expected.json").read_text())
+    return unpack(case.archive, tmp_path)
 
 
 @pytest.fixture
@@ -37,54 +48,13 @@ def nodes(case, tmp_path):
         yield cluster.all
 
 
-def _spawn(nodes):
-    seeds = ",".join(f"127.0.0.1:{node.bind_port}" for node in nodes)
-    for node in nodes:
-        # A node adopts data written under another port only from a subdirectory named for its own.
-        data = node.directory.rename(node.directory.with_suffix(".frozen"))
-        node.directory.mkdir()
-        data.rename(node.directory / str(node.bind_port))
-        if len(nodes) > 1:
-            node.settings["SPRAWL_CLUSTER_SEEDS"] = seeds
-        node.spawn()
-
-
-def _start(nodes):
-    _spawn(nodes)
-    for node in nodes:
-        until(node.is_ready)
-        until(lambda node=node: is_formed(node, len(nodes)))
-
-
-def _uploaded_count(node):
-    return call(node, "GET", "/v1/tiers")["tiers"][2]["messages"]
-
-
-def _assert_matches(actual, expected, path):
-    """Compare JSON values, allowing fields that were added since the release."""
-    if isinstance(expected, dict):
-        for key, value in expected.items():
-            _assert_matches(actual[key], value, f"{path}.{key}")
-    elif isinstance(expected, list):
-        assert len(actual) == len(expected), path
-        for index, value in enumerate(expected):
-            _assert_matches(actual[index], value, f"{path}[{index}]")
-    else:
-        assert actual == expected, path
-
-
-def _has_caught_up(node, expected):
-    topics = expected["messages"].items()
-    return all(len(read(node, topic)[0]) >= len(messages) for topic, messages in topics)
-
-
-def _assert_readable(node, expected):
-    for topic, messages in expected["messages"].items():
-        _assert_matches(read(node, topic)[0], messages, topic)
-        later = [one for one in messages if one["id"] not in expected["before_cursors"]]
-        _assert_matches(read(node, topic, expected["cursors"][topic])[0], later, f"{topic} cursor")
-    for path, response in expected["responses"].items():
-        _assert_matches(call(node, "GET", path), response, path)
+def _is_uploaded(case, nodes, count):
+    counts = [
+        [one["messages"] for one in call(node, "GET", "/v1/tiers")["tiers"]] for node in nodes
+    ]
+    if case.release == "0.1.0":
+        return max(in_cloud for *_, in_cloud in counts) == count
+    return not any(in_memory + on_disk for in_memory, on_disk, _ in counts)
 
 
 def _until_three_copies(nodes, expected):
@@ -103,24 +73,21 @@ def _disk_faults(node):
 
 @pytest.mark.parametrize("case", _parameters(CASES))
 def test_directories_keep_messages_cursors_and_progress(case, expected, nodes):
-    _start(nodes)
+    start(nodes)
     for node in nodes:
-        # A read of several partitions uses follower copies, which lag after a full restart.
-        if case.nodes > 1:
-            until(lambda node=node: _has_caught_up(node, expected))
-        _assert_readable(node, expected)
+        assert_readable(node, expected)
 
-    if case.nodes > 3:
+    if case.nodes > 3 and case.release == "0.1.0":
         _until_three_copies(nodes, expected)
-        _assert_readable(nodes[0], expected)
+        assert_readable(nodes[0], expected)
 
     node = nodes[-1]
     ids = {message["id"] for messages in expected["messages"].values() for message in messages}
     if case.cloud:
         call(node, "POST", "/store/tiers", {"topic": "orders", "tier": "cloud"})
         # Followers count an upload later than the node that commits it.
-        until(lambda: max(map(_uploaded_count, nodes)) == len(ids))
-        _assert_readable(node, expected)
+        until(lambda: _is_uploaded(case, nodes, len(ids)))
+        assert_readable(node, expected)
 
     if case.log_format < 5 and case.nodes > 1:
         result = ctl({}, "cluster", "upgrade", "--finish", "-n", node.url, "-o", "json")
@@ -128,8 +95,14 @@ def test_directories_keep_messages_cursors_and_progress(case, expected, nodes):
         assert json.loads(result.stdout)["status"] == "finished"
         assert not call(node, "POST", "/v1/cluster:upgrade")["changed"]
 
-    pending = sorted(ids - set(expected["acked"]))
+    pending = pending_ids(expected)
     assert sorted(message["id"] for message in pull(node, len(pending))) == pending
+    if "features" in expected:
+        check_features(node, expected["features"])
+    if case.hook == "compaction":
+        for each in nodes:
+            compact(each)
+        check_messages(node, expected["features"])
 
     call(node, "POST", "/v1/topics/audit.eu/messages", content="upgraded")
     (message,) = pull(node, 1)
@@ -148,7 +121,7 @@ def test_migration_to_another_placement_survives_kills(expected, nodes):
     for node, step in zip(nodes, steps, strict=False):
         node.settings["COMPAT_KILL_AT"] = step
     nodes[-1].settings["COMPAT_KILL_AT"] = "refill_step"
-    _spawn(nodes)
+    spawn(nodes)
 
     def have_all_died():
         for node in nodes:
@@ -161,9 +134,8 @@ def test_migration_to_another_placement_survives_kills(expected, nodes):
     until(have_all_died, SETTLE_S)
     _until_three_copies(nodes, expected)
     for node in nodes:
-        _assert_readable(node, expected)
-    ids = {message["id"] for messages in expected["messages"].values() for message in messages}
-    pending = sorted(ids - set(expected["acked"]))
+        assert_readable(node, expected)
+    pending = pending_ids(expected)
     assert sorted(message["id"] for message in pull(nodes[0], len(pending))) == pending
 
 
@@ -178,4 +150,25 @@ def test_bucket_alone_restores_the_uploaded_messages(expected, nodes, tmp_path):
     for topic, messages in expected["messages"].items():
         uploaded = [one for one in messages if one["id"] in expected["before_cursors"]]
         # A restore skips the offsets that the lost disk may have used.
-        _assert_matches(read(node, topic, allow_gaps=True)[0], uploaded, topic)
+        assert_matches(read(node, topic, allow_gaps=True)[0], uploaded, topic)
+    if "features" in expected:
+        check_messages(node, expected["features"])
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("case", _parameters(one for one in CASES if one.backup))
+def test_backup_restores_messages_and_progress(case, expected, tmp_path):
+    settings, backup = case.settings(tmp_path / "new"), str(tmp_path / "backup")
+    (tmp_path / "new").mkdir()
+    with closing(Nodes(tmp_path / "new")) as cluster:
+        node = cluster.make("restored", **settings)
+        target = ("--path", str(node.directory), "--bindPort", str(node.bind_port))
+        for arguments in (("verify", backup), ("restore", backup, *target)):
+            result = ctl(settings, "backup", *arguments)
+            assert result.returncode == 0, result.stderr
+        node.start()
+        for topic, messages in expected["messages"].items():
+            assert_matches(read(node, topic)[0], messages, topic)
+        pending = pending_ids(expected)
+        assert sorted(message["id"] for message in pull(node, len(pending))) == pending
+        check_features(node, expected["features"])

@@ -1,8 +1,6 @@
 """A released deployment survives kills during its first start and while it grows to five nodes."""
 
-import json
 import signal
-import tarfile
 from contextlib import closing
 
 import pytest
@@ -10,7 +8,7 @@ import pytest
 from tests.cluster.conftest import Nodes, until
 from tests.cluster.sharded import SETTLE_S, make_node, until_settled
 from tests.compat.cases import CASES, pull
-from tests.compat.test_frozen_data import _assert_readable
+from tests.compat.deployment import assert_readable, pending_ids, unpack
 
 _NAMES = ("1-mid-upload", "2-killed-format-4", "3-cloud")
 
@@ -21,9 +19,7 @@ _NAMES = ("1-mid-upload", "2-killed-format-4", "3-cloud")
     "case", [pytest.param(case, id=case.name) for case in CASES if case.name in _NAMES]
 )
 def test_released_data_is_sharded_despite_kills(case, tmp_path):
-    with tarfile.open(case.archive) as archive:
-        archive.extractall(tmp_path, filter="data")
-    expected = json.loads((tmp_path / "expected.json").read_text())
+    expected = unpack(case.archive, tmp_path)
     for path, response in expected["responses"].items():
         if path.startswith("/v1/topics/"):
             response["config"]["replicas"] = 3
@@ -64,8 +60,7 @@ def test_released_data_is_sharded_despite_kills(case, tmp_path):
 
         # The new replicas must serve everything without the node that had it first.
         old[0].kill()
-        _assert_readable(new[-1], expected)
-        ids = {message["id"] for messages in expected["messages"].values() for message in messages}
-        pending = sorted(ids - set(expected["acked"]))
+        assert_readable(new[-1], expected)
+        pending = pending_ids(expected)
         assert sorted(message["id"] for message in pull(new[-1], len(pending))) == pending
         assert not [node.name for node in nodes if "Traceback" in node.log.read_text()]

@@ -1,22 +1,35 @@
-"""Every public name of the release still exists."""
+"""Every public name of each release still exists."""
 
 from contextlib import closing
+from pathlib import Path
+
+import pytest
 
 from tests.cluster.conftest import Nodes
-from tests.compat.cases import FROZEN
-from tests.compat.http_names import http_names
+from tests.compat.cases import FROZEN, RELEASES
+from tests.compat.http_names import http_names, kafka_names, start_sampled_node
 from tests.compat.python_names import python_names
+from tests.compat.resource_names import resource_names
 
 
-def _assert_present(file, current):
-    missing = sorted(set((FROZEN / file).read_text().splitlines()) - set(current))
-    assert not missing, "\n".join(["removed or changed since the release:", *missing])
+def _assert_present(version, file, current):
+    missing = sorted(set((FROZEN / version / file).read_text().splitlines()) - set(current))
+    assert not missing, "\n".join([f"removed or changed since {version}:", *missing])
 
 
-def test_error_codes_settings_commands_and_client_signatures():
-    _assert_present("python-names.txt", python_names(implied=True))
+@pytest.mark.parametrize("version", RELEASES)
+def test_error_codes_settings_commands_and_client_signatures(version):
+    _assert_present(version, "python-names.txt", python_names(implied=True))
 
 
-def test_routes_fields_and_metrics(tmp_path):
+@pytest.mark.parametrize("version", RELEASES)
+def test_routes_fields_metrics_and_kafka_versions(version, tmp_path):
     with closing(Nodes(tmp_path)) as nodes:
-        _assert_present("http-names.txt", http_names(nodes.start("n0")))
+        node = start_sampled_node(nodes, version)
+        _assert_present(version, "http-names.txt", http_names(node, version))
+        if version != "0.1.0":
+            _assert_present(version, "kafka-names.txt", kafka_names(node))
+
+
+def test_custom_resources_and_chart_values():
+    _assert_present("0.2.0", "resource-names.txt", resource_names(Path(__file__).parents[2]))
