@@ -16,7 +16,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 _ROOT = Path(__file__).resolve().parents[1]
-# The release. A rolling upgrade from it must work.
+# The first release. A checkout that contains it also contains the later ones.
 OLDER = "7a31de9f"
 
 
@@ -465,7 +465,7 @@ FINDERS: dict[str, tuple[Callable[[], str | None], str]] = {
     "small-mount": (small_mount, "no permission to mount a small file system (run as root)"),
     "older-revision": (
         older_revision,
-        f"revision {OLDER} is not in this checkout (git fetch --unshallow); untested fault scenarios: N6 with mixed versions",
+        f"revision {OLDER} is not in this checkout (git fetch --unshallow); untested: rolling upgrades, and N6 with mixed versions",
     ),
     "strace": (
         strace,

@@ -1,0 +1,95 @@
+"""A cluster of the previous release is upgraded one node at a time, as docs/upgrading.md says."""
+
+import re
+import subprocess
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from tests.cluster.conftest import Nodes, ask, payloads, store, until
+from tests.cluster.sharded import SETTLE_S, make_node, until_settled
+from tests.compat.cases import RELEASES, call
+from tests.compat.traffic import Traffic
+from tests.faults.bucket import settings_of
+from tests.ports import free_port
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(1_800), pytest.mark.needs("older-revision")]
+
+_ROOT = Path(__file__).resolve().parents[2]
+_PREVIOUS = "0.2.0"
+# What a node logs when it cannot understand a peer.
+_MISUNDERSTOOD = re.compile(
+    r"Traceback|is down: (invalid|malformed|unknown|no handler)|invalid Raft frames|does not know type"
+)
+
+
+@pytest.fixture(scope="module")
+def release():
+    command = [str(_ROOT / "scripts/older.sh"), RELEASES[_PREVIOUS]]
+    return Path(subprocess.check_output(command, text=True).strip())
+
+
+@pytest.fixture
+def nodes(tmp_path):
+    with closing(Nodes(tmp_path)) as made:
+        yield made
+
+
+def _until_healthy(cluster):
+    """Wait for the state in which ``sprawlctl doctor`` passes and leadership is spread again."""
+    until_settled(cluster)
+    until(lambda: not any(ask(node, "/health")["problems"] for node in cluster), SETTLE_S)
+
+
+def _administer(cluster, step, *, has_bucket):
+    """Change metadata through each node, and see the change through the next one."""
+    for node, other in zip(cluster, [*cluster[1:], cluster[0]], strict=True):
+        name = f"{node.name}-{step}"
+        call(node, "PUT", f"/v1/topics/{name}", {"partitions": 4})
+        call(other, "PUT", f"/v1/subscriptions/{name}", {"topics": [name]})
+        store(other, name, "purged", headers={"Idempotency-Key": name})
+        call(node, "POST", f"/v1/topics/{name}:purge")
+        store(node, name, "kept", headers={"Idempotency-Key": f"{name}-kept"})
+        until(lambda node=other, name=name: payloads(node, name) == ["kept"])
+        assert ask(node, f"/v1/subscriptions/{name}")["config"]["topics"] == [name]
+        call(node, "DELETE", f"/v1/subscriptions/{name}")
+    if has_bucket:
+        before = _uploaded_count(cluster)
+        call(cluster[-1], "POST", "/store/tiers", {"topic": "jobs", "tier": "cloud"})
+        until(lambda: _uploaded_count(cluster) > before)
+
+
+def _uploaded_count(cluster):
+    return sum(ask(node, "/v1/tiers")["tiers"][2]["messages"] for node in cluster)
+
+
+@pytest.mark.parametrize(
+    ("count", "has_bucket"),
+    [pytest.param(3, False, id="three-nodes"), pytest.param(4, True, id="sharded-with-bucket")],
+)
+def test_rolling_upgrade_loses_and_duplicates_nothing(release, nodes, tmp_path, count, has_bucket):
+    settings = settings_of(tmp_path / "objects") if has_bucket else {}
+    for number in range(count):
+        port = str(free_port())
+        node = make_node(nodes, f"n{number}", *nodes.all[:1], SPRAWL_KAFKA_PORT=port, **settings)
+        node.root = release
+        node.spawn()
+    cluster = nodes.all
+    _until_healthy(cluster)
+
+    with Traffic(cluster) as traffic:
+        traffic.wait_for_progress()
+        for step, node in enumerate(cluster):
+            assert node.stop() == 0
+            traffic.wait_for_progress()
+            node.root = _ROOT
+            node.start()
+            _until_healthy(cluster)
+            traffic.wait_for_progress()
+            _administer(cluster, step, has_bucket=has_bucket)
+        traffic.finish()
+
+    for node in cluster:
+        lines = node.log.read_text().splitlines()
+        assert not list(filter(_MISUNDERSTOOD.search, lines)), node.name
