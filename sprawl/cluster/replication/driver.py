@@ -399,8 +399,8 @@ class Replication:
 
     @property
     def is_stuck(self) -> bool:
-        """Whether this node cannot lead, because its disk is stalled."""
-        return self._held.is_stuck
+        """Whether this node cannot lead, because its disk is stalled or full."""
+        return self._held.is_stuck or not self._state.is_writable
 
     @property
     def snapshot_progress(self) -> Progress:
