@@ -1,0 +1,187 @@
+"""Compare a snapshot with the model. Each check yields a description of every difference."""
+
+from collections import Counter
+from collections.abc import Iterator
+
+from tests.accounting.model import Delivery, Message, Model, Subscription
+from tests.accounting.snapshot import Json, Snapshot
+
+PENDING_STATES = frozenset({"waiting", "delayed", "blocked", "leased"})
+
+
+def check_removed_data(model: Model, snapshot: Snapshot) -> Iterator[str]:
+    """Find data that must never be visible, not even briefly."""
+    for topic in model.live_topics:
+        published = {message.id: message for message in topic.messages}
+        for found in snapshot.reads[topic.id]:
+            message = published.get(found["id"])
+            if message is None or message.payload != found["payload"]:
+                yield f"{topic.name} has a message that was not published: {found}"
+            elif message.removed_by is not None and not model.may_reappear(message):
+                yield f"{message} is readable again after {message.removed_by}"
+    for subscription in model.subscriptions:
+        listed = {found["id"] for found in snapshot.dead_letters[subscription.name]}
+        for letter in subscription.dead_letters:
+            if letter.state != "listed" and letter.id in listed:
+                yield f"{subscription.name} lists the {letter.state} dead letter {letter.id} again"
+
+
+def check_topics(model: Model, snapshot: Snapshot) -> Iterator[str]:
+    listed = {found["topic_id"]: (found["name"], found["messages"]) for found in snapshot.topics}
+    deleted = {found["topic_id"] for found in snapshot.deleted_topics}
+    for topic in model.topics:
+        extra = range(sum(map(model.may_reappear, topic.messages)) + 1)
+        entries = [(topic.name, len(topic.readable) + count) for count in extra]
+        expected = [None] if topic.is_deleted else entries
+        if listed.get(topic.id) not in expected:
+            yield f"topic {topic.id} is listed as {listed.get(topic.id)}, expected {expected}"
+        if (topic.id in deleted) != topic.is_deleted:
+            yield f"the list of deleted topics is wrong about {topic.name} ({topic.id})"
+    for topic in model.live_topics:
+        counts = Counter(found["id"] for found in snapshot.reads[topic.id])
+        for message in topic.readable:
+            if counts[message.id] != 1:
+                yield f"a read of {topic.name} returns {message} {counts[message.id]} times"
+
+
+def check_dead_letters(model: Model, snapshot: Snapshot) -> Iterator[str]:
+    for subscription in model.subscriptions:
+        name = subscription.name
+        listed = sorted(
+            (found["payload"], found["headers"]["dead-letter-origin"])
+            for found in snapshot.dead_letters[name]
+        )
+        expected = sorted((one.message.payload, one.message.id) for one in subscription.listed)
+        if listed != expected:
+            yield f"{name} lists the dead letters {listed}, expected {expected}"
+        stats, total = snapshot.stats[name], len(subscription.dead_letters)
+        if (stats["dead_letters"], stats["dead"]) != (total, 0):
+            counts = f"dead_letters={stats['dead_letters']} and dead={stats['dead']}"
+            yield f"{name} has {counts}, expected {total} and 0"
+
+
+def check_backlog(model: Model, snapshot: Snapshot) -> Iterator[str]:
+    for subscription in model.subscriptions:
+        name, stats = subscription.name, snapshot.stats[subscription.name]
+        found = Counter[tuple[str, int] | None]()
+        for row in stats["partitions"]:
+            is_copies = row["topic"].startswith("~redrive")
+            found[None if is_copies else (row["topic_id"], row["partition"])] += row["backlog"]
+        if stats["backlog"] != found.total():
+            yield f"{name} has backlog={stats['backlog']}, but its partitions have {found.total()}"
+        partitions: dict[tuple[str, int] | None, list[Delivery]] = {place: [] for place in found}
+        for one in subscription.deliveries.values():
+            if one.is_copy or not one.message.topic.is_deleted:
+                place = None if one.is_copy else (one.message.topic.id, one.message.partition)
+                partitions.setdefault(place, []).append(one)
+        for place, deliveries in partitions.items():
+            least, most = _backlog_bounds(subscription, deliveries, stats)
+            most += sum(model.may_reappear(one.message) for one in deliveries)
+            if not least <= found[place] <= most:
+                pending = [one.message.payload for one in deliveries if one.is_active]
+                yield (
+                    f"{name} has backlog={found[place]} in {place or 'its redrive topic'}, "
+                    f"expected {least} to {most}: {pending}"
+                )
+
+
+def _backlog_bounds(
+    subscription: Subscription, deliveries: list[Delivery], stats: Json
+) -> tuple[int, int]:
+    """Return the backlog that one partition may report. An estimate needs a documented cause."""
+    active = [one for one in deliveries if one.is_active]
+    least, most = len(active), len(active) + sum(map(subscription.may_repeat, deliveries))
+    if "backlog" in stats["estimated"]:
+        least -= sum(map(subscription.may_be_uncounted, active))
+        if most or subscription.was_reloaded:
+            most += sum(one.message.is_hole and not one.is_copy for one in deliveries)
+    return least, most
+
+
+def check_counters(model: Model, snapshot: Snapshot) -> Iterator[str]:
+    for subscription in model.subscriptions:
+        stats, lost = snapshot.stats[subscription.name], subscription.lost
+        is_exact = "backlog" not in stats["estimated"]
+        leased = [one for one in subscription.active if one.lease is not None]
+        valid = sum(model.is_valid(one.lease, snapshot.taken_s) for one in leased)
+        bounds = {
+            "lost": (lost.least + lost.deferred * is_exact, lost.most),
+            "dropped": (0, 0),
+        }
+        if not subscription.has_unknown_leases:
+            bounds["in_flight"] = valid, len(leased)
+        for field, (least, most) in bounds.items():
+            if not least <= stats[field] <= most:
+                yield f"{subscription.name} has {field}={stats[field]}, expected {least} to {most}"
+        parts = {field: stats[field] for field in ("in_flight", "waiting", "held", "delayed")}
+        if is_exact and sum(parts.values()) > stats["backlog"]:
+            yield f"{subscription.name} has {parts}, which exceeds backlog={stats['backlog']}"
+        if "lost" in stats["estimated"]:
+            yield f"{subscription.name} lacks the counters of a partition leader"
+
+
+def check_explanations(model: Model, snapshot: Snapshot) -> Iterator[str]:
+    for message in model.messages:
+        found = snapshot.explanations.get(message.payload)
+        if found is None or model.may_reappear(message):
+            continue
+        if message.removed_by is not None or message.topic.is_deleted:
+            if found.get("code") not in {"message_expired", "message_not_found"}:
+                yield f"explain of the removed message {message} returns {found}"
+            continue
+        states = {one["subscription"]: one for one in found.get("subscriptions", [])}
+        for subscription, delivery in model.deliveries_of(message):
+            expected = _expected_states(model, subscription, delivery, snapshot.taken_s)
+            state = states.get(subscription.name, found)
+            if state.get("state") not in expected:
+                yield f"explain of {message} is {state}, expected one of {sorted(expected)}"
+
+
+def _expected_states(
+    model: Model, subscription: Subscription, delivery: Delivery, now_s: float
+) -> frozenset[str]:
+    message = delivery.message
+    if delivery.state == "pending":
+        return _pending_states(model, subscription, delivery, now_s)
+    states = PENDING_STATES if subscription.may_repeat(delivery) else frozenset()
+    # After a seek back, a message can have several dead letters and copies.
+    letters = {one.state for one in subscription.dead_letters if one.message is message}
+    copies = _pending_copies(subscription, message)
+    for copy in copies:
+        states |= _pending_states(model, subscription, copy, now_s)
+    if "listed" in letters:
+        return states | {"dead_lettered"}
+    if copies:
+        return states
+    # The broker keeps no history per message, so it may not know why one is settled.
+    return states | {"acknowledged"} | ({"dead_lettered"} if "purged" in letters else set())
+
+
+def _pending_copies(subscription: Subscription, message: Message) -> list[Delivery]:
+    return [one for one in subscription.active if one.is_copy and one.message is message]
+
+
+def _pending_states(
+    model: Model, subscription: Subscription, delivery: Delivery, now_s: float
+) -> frozenset[str]:
+    if model.is_valid(delivery.lease, now_s):
+        return frozenset({"leased"})
+    if delivery.message.is_postponed:
+        return frozenset({"delayed"})
+    may_be_leased = delivery.lease is not None or subscription.has_unknown_leases
+    return PENDING_STATES if may_be_leased else PENDING_STATES - {"leased"}
+
+
+EVENTUAL_CHECKS = (
+    check_topics,
+    check_dead_letters,
+    check_backlog,
+    check_counters,
+    check_explanations,
+)
+"""The checks that may fail briefly, because counters and replicas are updated asynchronously."""
+
+
+def differences(model: Model, snapshot: Snapshot) -> list[str]:
+    """Return the findings of all eventual checks."""
+    return [problem for check in EVENTUAL_CHECKS for problem in check(model, snapshot)]

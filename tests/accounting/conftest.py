@@ -1,0 +1,5 @@
+"""Fixtures of the accounting test."""
+
+from tests.cluster.conftest import nodes
+
+__all__ = ["nodes"]

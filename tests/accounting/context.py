@@ -1,0 +1,207 @@
+"""What an operation works with, and the requests that several operations share."""
+
+import random
+import time
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from datetime import datetime
+from typing import Any, TypeVar
+
+from tests.accounting.checks import PENDING_STATES
+from tests.accounting.deployment import Deployment
+from tests.accounting.model import (
+    Delivery,
+    Lease,
+    Message,
+    Model,
+    Subscription,
+    Topic,
+    Verb,
+    Violation,
+)
+
+T = TypeVar("T")
+
+TOPIC_CONFIGS: dict[str, dict[str, Any]] = {
+    "jobs": {"partitions": 3},
+    # The lag keeps background compaction from racing with other operations.
+    "state": {"partitions": 2, "cleanup_policy": "compact", "min_compaction_lag_s": 3_600},
+}
+VERBS: tuple[Verb, ...] = ("ack", "nack", "term")
+
+
+class NotApplicable(Exception):
+    """The operation has nothing to act on. It must not have changed anything."""
+
+
+@dataclass
+class Context:
+    """The state of one run. Each method sends requests and updates the model."""
+
+    deployment: Deployment
+    random: random.Random
+    model: Model
+    steps: list[str] = field(default_factory=list)
+
+    def log(self, detail: str) -> None:
+        """Add a detail to the description of the current step."""
+        self.steps[-1] += f"\n      {detail}"
+
+    def choose(self, options: Sequence[T]) -> T:
+        if not options:
+            raise NotApplicable
+        return self.random.choice(options)
+
+    def choose_some(self, options: Sequence[T]) -> list[T]:
+        if not options:
+            raise NotApplicable
+        return self.random.sample(options, self.random.randint(1, len(options)))
+
+    def wait_until(self, what: str, condition: Callable[[], object], seconds: float = 120) -> None:
+        deadline_s = time.monotonic() + seconds
+        while not condition():
+            if time.monotonic() > deadline_s:
+                raise Violation(f"not within {seconds} s: {what}")
+            time.sleep(0.2)
+
+    def create_topic(self, name: str) -> None:
+        config = TOPIC_CONFIGS[name]
+        topic_id = self.deployment.call("PUT", f"/v1/topics/{name}", config)["topic_id"]
+        self.model.topics.append(Topic(topic_id, name, name, "cleanup_policy" in config))
+        self.log(f"{name} is {topic_id}")
+
+    def configure_topic(self, topic: Topic, **config: object) -> None:
+        self.deployment.call("PUT", f"/v1/topics/{topic.name}?mode=update", config)
+        self.log(f"{topic.name}: {config}")
+
+    def undelete_topic(self, topic: Topic) -> None:
+        """Restore a topic, under a new name if its own is taken."""
+        is_taken = any(other.name == topic.name for other in self.model.live_topics)
+        path = f"/v1/topics/{topic.name}:undelete?topic_id={topic.id}"
+        self.deployment.call("POST", path + "&rename=true" * is_taken, if_repeated=(404, 409))
+        topic.is_deleted = False
+        if is_taken:
+            topic.name += f"~restored-{topic.id}"
+        self.log(f"{topic.id} is {topic.name}")
+
+    def publish(self, topic: Topic, delay_s: float = 0, ttl_s: int = 0) -> Message:
+        payload = f"m{len(self.model.messages)}"
+        key = self.random.choice("abcd" if topic.is_compacted else [*"abcd", None, None])
+        options = {"Sprawl-Key": key, "Sprawl-Delay": delay_s, "Sprawl-TTL": ttl_s}
+        headers = {name: str(value) for name, value in options.items() if value}
+        # A retry is deduplicated only within a partition.
+        partition = self.random.randrange(TOPIC_CONFIGS[topic.original_name]["partitions"])
+        receipt = self.deployment.call(
+            "POST",
+            f"/v1/topics/{topic.name}/messages",
+            content=payload,
+            headers=headers | {"Idempotency-Key": payload},
+            params={} if key else {"partition": partition},
+        )
+        position = receipt["partition"], receipt["offset"]
+        message = Message(receipt["id"], payload, topic, *position, key, delay_s)
+        message.removable_by = "ttl" if ttl_s else None
+        self.model.publish(message)
+        self.log(f"{message} to {topic.name} {headers}")
+        return message
+
+    def observe_removals(self) -> None:
+        """Find out which of the messages that may have been removed are gone."""
+        for topic in self.model.live_topics:
+            if not (removable := [one for one in topic.readable if one.removable_by]):
+                continue
+            read = {
+                one["id"] for one in self.deployment.read_all(f"/v1/topics/{topic.name}/messages")
+            }
+            for message in removable:
+                # A read of several partitions can miss one whose leader is changing.
+                path = f"/v1/messages/{message.id}"
+                if message.id not in read and self.deployment.request("GET", path).is_client_error:
+                    assert message.removable_by is not None
+                    self.model.remove(message, message.removable_by)
+                    self.log(f"{message.payload} is removed by {message.removed_by}")
+
+    def settle_removed(self) -> None:
+        """End the leases of removed messages, as a slow consumer would."""
+        for subscription in self.model.subscriptions:
+            for one in subscription.leased:
+                if one.message.removed_by is not None and not one.is_copy:
+                    self.settle(subscription, one, self.random.choice(VERBS))
+
+    def pull(self, subscription: Subscription, count: int) -> list[Delivery]:
+        """Lease up to ``count`` messages, each of which must be pending."""
+        response = self.deployment.call("POST", f"{subscription.path}:pull", {"max": count})
+        subscription.has_unknown_leases |= self.deployment.was_retried
+        if any(gap["reason"] != "retention" for gap in response.get("gaps", [])):
+            raise Violation(f"{subscription.name} reports gaps: {response['gaps']}")
+        return [self._lease(subscription, found) for found in response["messages"]]
+
+    def _lease(self, subscription: Subscription, found: dict[str, Any]) -> Delivery:
+        key = found.get("headers", {}).get("redrive-letter", found["payload"])
+        self.log(f"{subscription.name} gets {found['payload']} ({found['id']}) #{found['attempt']}")
+        delivery = subscription.deliveries.get(key)
+        if delivery is None or delivery.message.payload != found["payload"]:
+            raise Violation(f"{subscription.name} got an unknown message: {found}")
+        if delivery.state != "pending" or delivery.lease is not None:
+            self._observe_elections()
+        # A consumer may still get a value that compaction has replaced.
+        is_replaced = delivery.state == "removed" and delivery.message.removed_by == "compaction"
+        if is_replaced or subscription.may_repeat(delivery):
+            delivery.state = "pending"
+        if not delivery.is_active or delivery.message.is_postponed:
+            raise Violation(f"{subscription.name} must not get {delivery}")
+        if self.model.is_valid(delivery.lease, time.time()):
+            raise Violation(f"{subscription.name} got {delivery.message} while it was leased")
+        until_s = datetime.fromisoformat(found["lease_until"]).timestamp()
+        delivery.lease = Lease(
+            found["ack_id"], found["id"], found["attempt"], until_s, self.model.epoch
+        )
+        return delivery
+
+    def settle(self, subscription: Subscription, delivery: Delivery, verb: Verb) -> None:
+        """Ack, nack or term a leased message. That must succeed while the lease is valid."""
+        lease = delivery.lease
+        assert lease is not None
+        if self.model.may_reappear(delivery.message):
+            verb = "ack"
+        body = {"ack_ids": [lease.ack_id]}
+        (result,) = self.deployment.call("POST", f"{subscription.path}:{verb}", body)["results"]
+        was_retried = self.deployment.was_retried
+        self.log(f"{subscription.name}: {verb} {delivery.message.payload} is {result}")
+        if result == "ok" or (was_retried and not self._is_pending(subscription, lease)):
+            subscription.settle(delivery, verb)
+            return
+        self._observe_elections()
+        is_removable = delivery.message.removable_by and not delivery.is_copy
+        is_excused = was_retried or is_removable or not self.model.is_valid(lease, time.time())
+        if result != "stale" or not is_excused:
+            raise Violation(f"{verb} of {delivery.message} in {subscription.name} is {result}")
+        subscription.release(delivery)
+
+    def drain(self, subscription: Subscription) -> None:
+        """Acknowledge everything that is due. Every pending message must arrive."""
+
+        def is_drained() -> bool:
+            self.observe_removals()
+            self.settle_removed()
+            while leased := [
+                one
+                for one in (*self.pull(subscription, 100), *subscription.leased)
+                if one.is_active
+            ]:
+                for one in dict.fromkeys(leased):
+                    self.settle(subscription, one, "ack")
+            return all(one.message.is_postponed for one in subscription.active)
+
+        self.wait_until(f"{subscription.name} delivers its pending messages", is_drained)
+        if self.model.live_topics == self.model.topics:
+            subscription.was_reloaded = False
+            for one in subscription.deliveries.values():
+                one.follows_removed = False
+
+    def _is_pending(self, subscription: Subscription, lease: Lease) -> bool:
+        path = f"{subscription.path}/messages/{lease.message_id}"
+        return self.deployment.request("GET", path).json().get("state") in PENDING_STATES
+
+    def _observe_elections(self) -> None:
+        self.model.observe_slot_epoch(self.deployment.epoch())

@@ -1,0 +1,306 @@
+"""The expected state of every message in every subscription. This module performs no I/O.
+
+Where the manual allows several results, the model keeps bounds and cites the rule.
+"""
+
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import Any, Literal
+
+Cause = Literal["ttl", "retention", "compaction", "purge"]
+State = Literal["pending", "acknowledged", "skipped", "dead_lettered", "removed"]
+Verb = Literal["ack", "nack", "term"]
+
+
+class Violation(AssertionError):
+    """The broker disagrees with the model."""
+
+
+@dataclass(eq=False)
+class Topic:
+    """One topic across deletions. ``name`` differs from ``original_name`` after a rename."""
+
+    id: str
+    name: str
+    original_name: str
+    is_compacted: bool
+    is_deleted: bool = False
+    messages: list["Message"] = field(default_factory=list, repr=False)
+
+    @property
+    def readable(self) -> list["Message"]:
+        return [message for message in self.messages if message.removed_by is None]
+
+
+@dataclass(eq=False)
+class Message:
+    """A message whose publish was acknowledged. Its payload is unique."""
+
+    id: str
+    payload: str
+    topic: Topic
+    partition: int
+    offset: int
+    key: str | None = None
+    delay_s: float = 0
+    removable_by: Cause | None = None
+    removed_by: Cause | None = None
+
+    def __str__(self) -> str:
+        return f"{self.payload} ({self.id})"
+
+    @property
+    def is_postponed(self) -> bool:
+        """Whether it is due only after the test."""
+        return self.delay_s > 60
+
+    @property
+    def is_hole(self) -> bool:
+        """Whether it was removed without moving the log start offset."""
+        return self.removed_by in {"ttl", "compaction"}
+
+    @property
+    def ordering_key(self) -> str | None:
+        return None if self.delay_s else self.key
+
+    def follows(self, other: "Message") -> bool:
+        is_same_partition = (self.topic, self.partition) == (other.topic, other.partition)
+        return is_same_partition and self.offset > other.offset
+
+
+@dataclass(frozen=True)
+class Lease:
+    """A delivery that the test holds. It is valid until ``until_s``, unless ``epoch`` ends."""
+
+    ack_id: str
+    message_id: str
+    attempt: int
+    until_s: float
+    epoch: tuple[int, int]
+
+
+@dataclass(eq=False)
+class Delivery:
+    """The state of a message, or of a redriven copy of it, in one subscription."""
+
+    message: Message
+    is_copy: bool = False
+    state: State = "pending"
+    lease: Lease | None = None
+    follows_removed: bool = False
+    """Whether an earlier keyed message of its partition was removed while it was pending."""
+
+    @property
+    def is_active(self) -> bool:
+        """Whether it is part of the backlog. A deleted topic's messages are not."""
+        return self.state == "pending" and (self.is_copy or not self.message.topic.is_deleted)
+
+
+@dataclass(eq=False)
+class DeadLetter:
+    """A dead letter. Its ``id`` is unknown until a listing has shown it."""
+
+    message: Message
+    id: str | None = None
+    state: Literal["listed", "redriven", "purged"] = "listed"
+
+
+@dataclass
+class LostCount:
+    """Bounds of a subscription's ``lost``.
+
+    ``deferred`` messages expired, and need not be counted while ``backlog`` is an estimate.
+    """
+
+    least: int = 0
+    deferred: int = 0
+    most: int = 0
+
+    def add(self, cause: Cause | None, *, is_certain: bool = True) -> None:
+        if cause == "purge":
+            return
+        self.most += 1
+        # Compaction counts only for a message that awaited redelivery.
+        if is_certain and cause == "ttl":
+            self.deferred += 1
+        elif is_certain and cause == "retention":
+            self.least += 1
+
+    def observe(self, count: int, *, is_final: bool) -> None:
+        """Narrow the bounds to an accepted ``count``, which can no longer grow if ``is_final``."""
+        self.deferred = max(0, self.deferred - (count - self.least))
+        self.least = count
+        if is_final:
+            self.most = count
+
+
+@dataclass(eq=False)
+class Subscription:
+    """A subscription. ``deliveries`` is keyed by payload, or for a copy by its dead letter's id."""
+
+    name: str
+    config: dict[str, Any]
+    deliveries: dict[str, Delivery] = field(default_factory=dict)
+    dead_letters: list[DeadLetter] = field(default_factory=list)
+    lost: LostCount = field(default_factory=LostCount)
+    was_reloaded: bool = False
+    """Whether its progress may have been restored since it was last drained."""
+    has_unknown_leases: bool = False
+    """Whether the response to a pull may have been lost."""
+
+    @property
+    def path(self) -> str:
+        return f"/v1/subscriptions/{self.name}"
+
+    @property
+    def active(self) -> list[Delivery]:
+        return [one for one in self.deliveries.values() if one.is_active]
+
+    @property
+    def leased(self) -> list[Delivery]:
+        return [one for one in self.deliveries.values() if one.lease is not None]
+
+    @property
+    def listed(self) -> list[DeadLetter]:
+        return [letter for letter in self.dead_letters if letter.state == "listed"]
+
+    def reads(self, topic: Topic) -> bool:
+        return topic.original_name in self.config["topics"]
+
+    def is_last_attempt(self, lease: Lease) -> bool:
+        return 0 < self.config["max_attempts"] <= lease.attempt
+
+    def may_repeat(self, delivery: Delivery) -> bool:
+        """Whether a settled message may be delivered again.
+
+        Progress stores no keys. If a pending message is removed before a restore has read its key,
+        all later keyed messages count as unsettled (docs/design/delivery.md, "Persistence").
+        """
+        is_settled = delivery.state in {"acknowledged", "dead_lettered"}
+        return self.was_reloaded and delivery.follows_removed and is_settled
+
+    def may_be_uncounted(self, delivery: Delivery) -> bool:
+        """Whether a pending message may be held by key order, which progress does not store."""
+        message = delivery.message
+        return self.was_reloaded and any(
+            message.ordering_key is not None
+            and message.ordering_key == other.message.ordering_key
+            and delivery.is_copy == other.is_copy
+            and other is not delivery
+            and (delivery.is_copy or message.follows(other.message))
+            for other in self.deliveries.values()
+        )
+
+    def settle(self, delivery: Delivery, verb: Verb) -> None:
+        """Apply an ack, nack or term that the broker accepted."""
+        lease, delivery.lease = delivery.lease, None
+        assert lease is not None
+        if verb == "ack":
+            delivery.state = "acknowledged"
+        elif not delivery.is_copy and delivery.message.removed_by is not None:
+            self.lose(delivery)
+        elif verb == "term" or self.is_last_attempt(lease):
+            delivery.state = "dead_lettered"
+            self.dead_letters.append(DeadLetter(delivery.message))
+
+    def release(self, delivery: Delivery) -> None:
+        """Forget a lease that has ended without effect."""
+        delivery.lease = None
+        if not delivery.is_copy and delivery.message.removed_by is not None:
+            self.lose(delivery)
+
+    def lose(self, delivery: Delivery) -> None:
+        """Count a pending message as removed."""
+        message = delivery.message
+        self.lost.add(message.removed_by, is_certain=not self.may_be_uncounted(delivery))
+        delivery.state = "removed"
+
+    def seek(self, delivery: Delivery, *, is_skipped: bool) -> None:
+        """Move the position after a message, or to or before it."""
+        delivery.lease, delivery.follows_removed = None, False
+        self.lost.deferred = 0
+        if is_skipped:
+            delivery.state = "skipped"
+        elif delivery.message.removed_by is None:
+            delivery.state = "pending"
+        else:
+            delivery.state = "removed"
+            # A seek back counts the expired messages after the new position again.
+            self.lost.most += delivery.message.removed_by == "ttl"
+
+    def redrive(self, letter: DeadLetter) -> None:
+        assert letter.id is not None
+        letter.state = "redriven"
+        self.deliveries[letter.id] = Delivery(letter.message, is_copy=True)
+
+
+@dataclass
+class Model:
+    """All topics and subscriptions."""
+
+    topics: list[Topic] = field(default_factory=list)
+    subscriptions: list[Subscription] = field(default_factory=list)
+    is_cluster: bool = False
+    faults: int = 0
+    """The number of crashes and failovers so far."""
+    slot_epoch: int = 0
+
+    @property
+    def epoch(self) -> tuple[int, int]:
+        """A value that changes whenever leases may have been lost."""
+        return self.faults, self.slot_epoch
+
+    @property
+    def live_topics(self) -> list[Topic]:
+        return [topic for topic in self.topics if not topic.is_deleted]
+
+    @property
+    def messages(self) -> list[Message]:
+        return [message for topic in self.topics for message in topic.messages]
+
+    def may_reappear(self, message: Message) -> bool:
+        """Whether another leader may still have a replaced value. Replicas compact separately."""
+        return self.is_cluster and message.removed_by == "compaction"
+
+    def deliveries_of(self, message: Message) -> Iterator[tuple[Subscription, Delivery]]:
+        for subscription in self.subscriptions:
+            if subscription.reads(message.topic):
+                yield subscription, subscription.deliveries[message.payload]
+
+    def publish(self, message: Message) -> None:
+        message.topic.messages.append(message)
+        for subscription in self.subscriptions:
+            if subscription.reads(message.topic):
+                subscription.deliveries[message.payload] = Delivery(message)
+
+    def remove(self, message: Message, cause: Cause) -> None:
+        """Record that a message is unreadable. A leased one stays pending until its lease ends."""
+        message.removed_by = cause
+        for subscription, delivery in self.deliveries_of(message):
+            if cause == "purge":
+                subscription.lost.deferred = 0
+            if subscription.may_repeat(delivery):
+                subscription.lost.add(cause, is_certain=False)
+            if message.ordering_key is not None and (
+                delivery.state == "pending" or subscription.was_reloaded
+            ):
+                for later in subscription.deliveries.values():
+                    if later.message.ordering_key is not None and not later.is_copy:
+                        later.follows_removed |= later.message.follows(message)
+            if delivery.state == "pending" and delivery.lease is None:
+                subscription.lose(delivery)
+
+    def reload(self, *, keeps_leases: bool = False) -> None:
+        """Record that subscriptions restore their progress."""
+        self.faults += not keeps_leases
+        for subscription in self.subscriptions:
+            subscription.was_reloaded = True
+
+    def observe_slot_epoch(self, slot_epoch: int) -> None:
+        if slot_epoch > self.slot_epoch:
+            self.slot_epoch = slot_epoch
+            self.reload()
+
+    def is_valid(self, lease: Lease | None, now_s: float) -> bool:
+        """Whether the broker must still honour a lease."""
+        return lease is not None and lease.epoch == self.epoch and now_s < lease.until_s - 2

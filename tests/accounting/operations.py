@@ -1,0 +1,337 @@
+"""The operations that a run chooses from.
+
+An operation sends requests through ``context.deployment`` and records their effect in
+``context.model``. It raises NotApplicable, usually through ``context.choose``, if it has nothing to
+act on. It returns only when its effect is decided, so that no timer races with the next step.
+"""
+
+import time
+from collections.abc import Callable
+from contextlib import suppress
+
+from tests.accounting.context import TOPIC_CONFIGS, VERBS, Context, NotApplicable
+from tests.accounting.model import DeadLetter, Message, Subscription, Topic, Violation
+
+Operation = Callable[[Context], None]
+
+OPERATIONS: dict[Operation, float] = {}
+"""Every operation, with its relative frequency."""
+
+_TOPICS_MAX = 4
+_TTL_S = 2
+
+
+def operation(weight: float) -> Callable[[Operation], Operation]:
+    def register(function: Operation) -> Operation:
+        OPERATIONS[function] = weight
+        return function
+
+    return register
+
+
+# Publishing
+
+
+@operation(6)
+def publish(context: Context) -> None:
+    topic = context.choose(context.model.live_topics)
+    for _ in range(context.random.randint(2, 6)):
+        context.publish(topic)
+
+
+@operation(2)
+def publish_delayed(context: Context) -> None:
+    topic = context.choose(context.model.live_topics)
+    for _ in range(context.random.randint(1, 3)):
+        context.publish(topic, delay_s=context.random.choice([0.2, 1, 3_600]))
+
+
+@operation(2)
+def expire(context: Context) -> None:
+    """Publish messages with a TTL among others, do something else, and wait until they expire."""
+    topic = context.choose([one for one in context.model.live_topics if not one.is_compacted])
+    began_s = time.monotonic()
+    messages = [context.publish(topic, ttl_s=ttl_s) for ttl_s in (_TTL_S, 0, _TTL_S, _TTL_S)]
+    context.random.choice([_lease, _lease, move_to_disk, edit, lambda _: None])(context)
+    context.observe_removals()
+    if time.monotonic() < began_s + _TTL_S and any(one.removed_by for one in messages):
+        raise Violation("a message expired early")
+    _await_removal(context, [one for one in messages if one.removable_by])
+
+
+# Consuming
+
+
+@operation(5)
+def pull(context: Context) -> None:
+    """Lease messages and keep them for later steps."""
+    _lease(context)
+
+
+def _lease(context: Context) -> None:
+    subscription = context.choose(context.model.subscriptions)
+    for one in context.pull(subscription, context.random.randint(1, 8)):
+        # A timeout of the last attempt would dead-letter the message at an unknown time.
+        if one.lease is not None and subscription.is_last_attempt(one.lease):
+            is_expiring = one.message.removable_by == "ttl"
+            context.settle(subscription, one, "ack" if is_expiring else context.choose(VERBS))
+
+
+@operation(8)
+def settle(context: Context) -> None:
+    """Ack, nack or term some messages, including ones that earlier steps leased."""
+    subscription = context.choose([one for one in context.model.subscriptions if one.active])
+    fresh = context.pull(subscription, context.random.randint(1, 8))
+    for one in subscription.leased:
+        if one in fresh or context.random.random() < 0.5:
+            # The dead letter of a deleted topic's message would be stored only after an undelete.
+            context.settle(subscription, one, context.choose(VERBS) if one.is_active else "ack")
+
+
+@operation(1)
+def drain(context: Context) -> None:
+    context.drain(context.choose(context.model.subscriptions))
+
+
+@operation(1.5)
+def seek(context: Context) -> None:
+    subscription = context.choose(context.model.subscriptions)
+    start = context.choose(["earliest", "earliest", "latest"])
+    context.deployment.call("POST", f"{subscription.path}:seek", {"from": start})
+    context.log(f"{subscription.name} to {start}")
+    for one in subscription.deliveries.values():
+        if start == "latest" or not one.is_copy:
+            subscription.seek(one, is_skipped=start == "latest")
+
+
+@operation(1)
+def seek_partition(context: Context) -> None:
+    subscription = context.choose(context.model.subscriptions)
+    topic = context.choose([one for one in context.model.live_topics if subscription.reads(one)])
+    target = context.choose(topic.readable)
+    offset = {"topic": topic.name, "partition": target.partition, "offset": target.offset}
+    context.deployment.call("POST", f"{subscription.path}:seek", {"offsets": [offset]})
+    context.log(f"{subscription.name} to {target}")
+    for message in topic.messages:
+        if message.partition == target.partition:
+            delivery = subscription.deliveries[message.payload]
+            subscription.seek(delivery, is_skipped=target.follows(message))
+
+
+@operation(2)
+def edit(context: Context) -> None:
+    subscription = context.choose(context.model.subscriptions)
+    name, values = context.choose(
+        [
+            ("order", ["key", "none"]),
+            ("max_in_flight", [3, 1_000]),
+            ("retry", [[0], [0.3]]),
+            ("hold_retention", [False, True]),
+            ("dead_letter", [f"{subscription.name}.dead", "shared.dead"]),
+        ]
+    )
+    value = context.choose([one for one in values if one != subscription.config.get(name)])
+    subscription.config[name] = value
+    context.deployment.call("PUT", f"{subscription.path}?replace=true", subscription.config)
+    context.log(f"{subscription.name}: {name}={value}")
+    context.model.reload(keeps_leases=True)
+
+
+# Dead letters
+
+
+@operation(3)
+def redrive(context: Context) -> None:
+    subscription, letters = _run_dead_letter_job(context, "redrive")
+    for letter in letters:
+        subscription.redrive(letter)
+
+
+@operation(1.5)
+def purge_dead_letters(context: Context) -> None:
+    for letter in _run_dead_letter_job(context, "purge-dead-letters")[1]:
+        letter.state = "purged"
+
+
+def _run_dead_letter_job(context: Context, action: str) -> tuple[Subscription, list[DeadLetter]]:
+    subscription = context.choose([one for one in context.model.subscriptions if one.listed])
+    letters = context.choose_some(subscription.listed)
+    body: dict[str, object] = {"id": f"step-{len(context.steps)}"}
+    if len(letters) < len(subscription.listed):
+        body["filter"] = {"ids": [letter.id for letter in letters]}
+    context.log(f"{subscription.name}: {[(one.message.payload, one.id) for one in letters]}")
+    job = context.deployment.call("POST", f"{subscription.path}:{action}", body)
+
+    def has_ended() -> bool:
+        if job["state"] == "running":
+            job.update(context.deployment.call("GET", f"{subscription.path}:redrive"))
+        return job["state"] != "running"
+
+    context.wait_until(f"the job {action} ends", has_ended)
+    if (job["state"], job["messages"]) != ("done", len(letters)):
+        raise Violation(f"{action} of {len(letters)} dead letters ended as {job}")
+    return subscription, letters
+
+
+# Removing messages
+
+
+@operation(1)
+def purge_topic(context: Context) -> None:
+    topic = context.choose([one for one in context.model.live_topics if one.readable])
+    context.deployment.call("POST", f"/v1/topics/{topic.name}:purge", {})
+    context.log(topic.name)
+    for message in topic.readable:
+        message.removable_by = "purge"
+    _await_removal(context, topic.readable)
+
+
+@operation(2)
+def lower_retention(context: Context) -> None:
+    """Limit a topic's age or count, and lift the limit again once it has taken effect."""
+    topics = [one for one in context.model.live_topics if one.readable and not one.is_compacted]
+    topic = context.choose(topics)
+    name = context.choose(["age_s", "count"])
+    # Both limits are 1, so a count keeps the newest message of each partition.
+    excess = [
+        one
+        for one in topic.readable
+        if name == "age_s" or any(later.follows(one) for later in topic.readable)
+    ]
+    for message in excess:
+        if not _is_held(context, message):
+            message.removable_by = "retention"
+    context.configure_topic(topic, retention={name: 1})
+    if any(one.config.get("hold_retention") for one in context.model.subscriptions):
+        # A hold lags behind the acks, so it may keep more than the model knows.
+        _reclaim(context)
+    else:
+        _await_removal(context, excess)
+    context.configure_topic(topic, retention={name: None})
+
+
+@operation(1.5)
+def compact(context: Context) -> None:
+    topic = context.choose([one for one in context.model.live_topics if one.is_compacted])
+    for message in topic.readable:
+        is_replaced = any(one.key == message.key and one.follows(message) for one in topic.readable)
+        if is_replaced and not _is_held(context, message):
+            message.removable_by = "compaction"
+    context.configure_topic(topic, min_compaction_lag_s=0)
+    _move(context, topic, "cloud" if context.deployment.has_bucket else "disk")
+    _reclaim(context)
+    context.configure_topic(topic, min_compaction_lag_s=3_600)
+
+
+def _is_held(context: Context, message: Message) -> bool:
+    return any(
+        one.state == "pending" and (one.message is message or message.follows(one.message))
+        for subscription in context.model.subscriptions
+        if subscription.config.get("hold_retention")
+        for one in subscription.deliveries.values()
+        if not one.is_copy
+    )
+
+
+def _reclaim(context: Context) -> None:
+    for node in context.deployment.running:
+        response = context.deployment.request("POST", "/store/compact", node)
+        if response.is_error and response.json()["code"] != "operation_in_progress":
+            raise Violation(f"POST /store/compact failed: {response.text}")
+
+
+def _await_removal(context: Context, messages: list[Message]) -> None:
+    def are_removed() -> bool:
+        context.observe_removals()
+        return all(message.removed_by for message in messages)
+
+    context.wait_until(f"{[one.payload for one in messages]} are removed", are_removed)
+
+
+# Deleting topics
+
+
+@operation(1.5)
+def delete_topic(context: Context) -> None:
+    """Delete a topic, and often create another one with its name."""
+    model = context.model
+    topic = context.choose([one for one in model.live_topics if one.readable])
+    context.deployment.call("DELETE", f"/v1/topics/{topic.name}", if_repeated=(404,))
+    context.log(f"{topic.name} ({topic.id})")
+    topic.is_deleted = True
+    for subscription in model.subscriptions:
+        subscription.lost.deferred = 0
+    may_create = topic.name in TOPIC_CONFIGS and len(model.topics) < _TOPICS_MAX
+    if may_create and context.random.random() < 0.6:
+        context.create_topic(topic.name)
+
+
+@operation(4)
+def undelete_topic(context: Context) -> None:
+    context.undelete_topic(context.choose([one for one in context.model.topics if one.is_deleted]))
+
+
+# Tiers
+
+
+@operation(1)
+def move_to_disk(context: Context) -> None:
+    _move(context, context.choose(context.model.live_topics), "disk")
+
+
+@operation(1)
+def move_to_cloud(context: Context) -> None:
+    if not context.deployment.has_bucket:
+        raise NotApplicable
+    _move(context, context.choose(context.model.live_topics), "cloud")
+
+
+def _move(context: Context, topic: Topic, tier: str) -> None:
+    deployment = context.deployment
+    deployment.call("POST", "/store/tiers", {"topic": topic.name, "tier": tier})
+    context.log(f"{topic.name} to {tier}")
+
+    def is_moved() -> bool:
+        partitions = deployment.call("GET", f"/v1/topics/{topic.name}")["partitions"]
+        return sum(one["tiers"][tier]["messages"] for one in partitions) >= len(topic.readable)
+
+    if tier == "cloud":
+        # An upload that takes longer overlaps with the next steps, which is valid too.
+        with suppress(Violation):
+            context.wait_until("the upload ends", is_moved, seconds=5)
+
+
+# Faults
+
+
+@operation(1.5)
+def restart(context: Context) -> None:
+    """Stop or kill all nodes, and start them again."""
+    is_graceful = context.choose([True, False])
+    context.log("SIGTERM" if is_graceful else "SIGKILL")
+    for node in context.deployment.running:
+        context.deployment.stop(node, is_graceful=is_graceful)
+    context.deployment.start_stopped()
+    context.model.reload(keeps_leases=is_graceful and not context.deployment.is_cluster)
+
+
+@operation(1.5)
+def fail_over(context: Context) -> None:
+    """Stop or kill the leader of a partition. The next steps run without it."""
+    deployment = context.deployment
+    if not deployment.is_cluster or deployment.stopped:
+        raise NotApplicable
+    topic = context.choose(context.model.live_topics)
+    partition = context.choose(deployment.call("GET", f"/v1/topics/{topic.name}")["partitions"])
+    node = context.choose([one for one in deployment.nodes if one.name == partition["leader"]])
+    is_graceful = context.choose([True, False])
+    context.log(f"{'SIGTERM' if is_graceful else 'SIGKILL'} {node.name}")
+    deployment.stop(node, is_graceful=is_graceful)
+    context.model.reload()
+
+
+@operation(4)
+def rejoin(context: Context) -> None:
+    context.log(context.choose(context.deployment.stopped).name)
+    context.deployment.start_stopped()
+    context.model.reload()

@@ -1,0 +1,40 @@
+"""Every acknowledged message stays accounted for, however features and faults are combined."""
+
+import os
+from pathlib import Path
+
+import pytest
+
+from tests.accounting import operations as op
+from tests.accounting.runner import run
+from tests.cluster.conftest import Nodes
+
+_FIRST = int(os.environ.get("SPRAWL_ACCOUNTING_FIRST", "0"))
+_SEEDS = range(_FIRST, _FIRST + int(os.environ.get("SPRAWL_ACCOUNTING_SEEDS", "4")))
+_STEPS = int(os.environ.get("SPRAWL_ACCOUNTING_STEPS", "100"))
+
+
+def test_each_operation_on_one_node(nodes: Nodes, tmp_path: Path) -> None:
+    steps = [
+        *(op.settle, op.settle, op.publish_delayed, op.redrive, op.expire, op.restart),
+        *(op.seek, op.settle, op.edit, op.compact, op.pull, op.delete_topic, op.publish),
+        *(op.move_to_cloud, op.undelete_topic, op.settle, op.purge_dead_letters, op.restart),
+        *(op.seek_partition, op.lower_retention, op.move_to_disk, op.purge_topic, op.publish),
+    ]
+    run(nodes, 1, tmp_path / "bucket", 1, steps)
+
+
+def test_failover_on_four_nodes(nodes: Nodes) -> None:
+    steps = [
+        *(op.settle, op.settle, op.expire, op.delete_topic, op.fail_over, op.undelete_topic),
+        *(op.redrive, op.edit, op.lower_retention, op.rejoin, op.seek, op.settle, op.purge_topic),
+    ]
+    run(nodes, 4, None, 1, steps)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(1_800)
+@pytest.mark.parametrize("seed", _SEEDS)
+@pytest.mark.parametrize("count", [1, 4], ids=["one_node", "four_nodes"])
+def test_random_operations(nodes: Nodes, tmp_path: Path, count: int, seed: int) -> None:
+    run(nodes, count, tmp_path / "bucket" if seed % 2 else None, seed, _STEPS)
