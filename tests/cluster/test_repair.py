@@ -58,7 +58,7 @@ def start_all(cluster):
 def with_stale_replica(nodes, *, count=3, is_clean=True, is_sealed=False):
     """Return stopped nodes. The first two have all of ``SENT``, and the third only its start."""
     cluster = start_sharded(nodes, count)
-    until_all_vote(cluster)
+    until(lambda: sum(one["voter"] for one in ask(cluster[0], "/v1/cluster")["members"]) >= 3)
     for payload in SENT[:STALE_END]:
         store(cluster[0], "t", payload)
     replicas = partition_row(cluster[0], "t")["replicas"]
