@@ -56,7 +56,8 @@ class QuorumGate:
         self._links.is_leaderless = state.leader_id is None
         if state.leader_id not in (None, state.node_id):
             self._is_transferring = False
-        may_elect = state.leader_id is None and not self._is_isolated()
+        # With a full disk there is no election to wait for, and the slots may have failed over.
+        may_elect = state.leader_id is None and state.is_writable and not self._is_isolated()
         if may_elect and before and (before != state.node_id or self._is_transferring):
             loop = asyncio.get_running_loop()
             self._grace_timer = loop.call_later(_ELECTION_GRACE_S, self._apply)
