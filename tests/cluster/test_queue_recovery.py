@@ -1,5 +1,6 @@
 """Dead letters and leases on four nodes, where no node stores every slot."""
 
+import httpx
 import pytest
 
 from sprawl.limits import PAYLOAD_BYTES_MAX
@@ -7,7 +8,7 @@ from tests.cluster.conftest import until
 from tests.cluster.sharded import start_sharded, until_settled
 from tests.contract import dead_letter_scenarios as scenarios
 from tests.contract.queue_calls import Queue
-from tests.contract.tier_calls import post, put
+from tests.contract.tier_calls import WAIT_S, post, put
 
 pytestmark = pytest.mark.long
 KEYS = "abcdefghijklmnop"
@@ -22,6 +23,17 @@ def test_dead_letters_are_complete_and_listed(nodes):
     for kind, headers in scenarios.HEADERS.items():
         scenarios.keep_every_byte(one, kind, headers)
     scenarios.keep_every_byte(two, "largest", scenarios.HEADERS["large"], PAYLOAD_BYTES_MAX)
+
+
+def test_each_dead_letter_is_stored_once_across_a_failover(nodes):
+    cluster = start_sharded(nodes, 4)
+
+    def crash():
+        cluster[2].kill()
+        cluster[2].start()
+        until_settled(cluster)
+
+    scenarios.crash_while_storing(cluster[0], "crash", crash)
 
 
 def test_leases_survive_edits_restarts_and_a_drain(nodes):
@@ -49,6 +61,8 @@ def test_leases_survive_edits_restarts_and_a_drain(nodes):
         node.start()
         until_settled(cluster)
         check()
-    post(cluster[0], f"/v1/cluster/members/{cluster[3].name}:drain", {}).raise_for_status()
+    url = f"{cluster[0].url}/v1/cluster/members/{cluster[3].name}:drain"
+    httpx.post(url, timeout=WAIT_S).raise_for_status()
+    check()
     assert cluster[3].stop() == 0
     check()

@@ -57,6 +57,20 @@ def fail_again_after_resubscribing(node, name):
         queue.edit(topics=[name])
 
 
+def crash_while_storing(node, name, crash):
+    """Call ``crash`` once some dead letters of a second failure are stored, and count them all."""
+    put(node, name, partitions=8)
+    queue, keys = Queue(node, name, topics=[name]), [str(number) for number in range(200)]
+    queue.publish("job", keys)
+    queue.respond("term", queue.take(len(keys)))
+    queue.call("seek", **{"from": "earliest"})
+    queue.respond("term", queue.take(len(keys)))
+    until("storing begins", lambda: queue.stat("dead_letters") > len(keys))
+    crash()
+    until("all are settled", lambda: queue.stat("dead_letters") == 2 * len(keys))
+    assert sorted(letter.key.decode() for letter in listed(queue)) == sorted(2 * keys)
+
+
 def terminate_after_ttl(node, name):
     queue = Queue(node, name, lease_s=600)
     queue.publish("job", ttl_s=3)

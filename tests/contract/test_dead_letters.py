@@ -49,6 +49,11 @@ def test_only_one_header_of_each_broker_name_is_exempt(extra):
 
 
 @pytest.mark.long
+def test_each_dead_letter_is_stored_once_across_a_crash(broker):
+    scenarios.crash_while_storing(broker, "crash", lambda: (broker.kill(), broker.start()))
+
+
+@pytest.mark.long
 def test_message_at_the_size_limit_is_dead_lettered_and_redriven(broker):
     scenarios.keep_every_byte(broker, "largest", scenarios.HEADERS["large"], PAYLOAD_BYTES_MAX)
 

@@ -3,6 +3,8 @@
 import pytest
 
 from sprawl.client.sync import Client
+from tests.contract.dead_letter_scenarios import listed, run_job
+from tests.contract.queue_calls import Queue
 from tests.contract.test_cloud_tier import cloud, minio_place, to_cloud
 from tests.contract.test_redrive import failed_queue, keys_of
 from tests.contract.test_tier_restore import another, restored
@@ -38,3 +40,16 @@ def test_redrive_and_purge_survive_a_restore_from_the_bucket(start, cloud, tmp_p
             assert (keys, offsets(new, "jobs")) == (list("bac"), [])
             assert letters.purge().state == "done"
             assert offsets(new, "jobs.dead") == []
+
+
+@pytest.mark.long
+@pytest.mark.needs("minio")
+@pytest.mark.parametrize("kind", ["minio"])
+def test_dead_letter_above_the_header_limits_is_read_from_the_bucket(start, cloud):
+    queue, headers = Queue(start(**cloud), "wide"), {f"h{at}": "v" for at in range(64)}
+    queue.publish("job", headers=headers)
+    queue.respond("term", queue.take(1))
+    (letter,) = listed(queue)
+    to_cloud(queue.node, "wide.dead")
+    assert (listed(queue), run_job(queue, "redrive")) == ([letter], 1)
+    assert queue.take(1)[0]["headers"].items() >= headers.items()

@@ -147,9 +147,7 @@ def test_nack_delay_survives_crash_and_config_update(start: Start) -> None:
     assert _settle(node, "nack", "work", [soon], delay_s=3) == ["ok"]
     config = {"topics": ["jobs"], "order": "none", "retry": [3600]}
     assert _call(node, "PUT", "work?replace=true", config).status_code == 200
-    (again,) = _pull(node, "work")
-    assert again["offset"] == scheduled["offset"], "it was in flight"
-    assert _settle(node, "nack", "work", [again]) == ["ok"]
+    assert _settle(node, "nack", "work", [scheduled]) == ["ok"]
     node.kill()
     node.start()
     assert _texts(_pull(node, "work", wait_s=WAIT_S)) == ["soon"]
@@ -785,13 +783,12 @@ def test_pause_seek_and_update(start: Start) -> None:
     assert _call(node, "POST", "work:resume").status_code == 200
     first = _pull(node, "work", max=3)
     assert _settle(node, "ack", "work", first[:2]) == ["ok", "ok"]
-    # An update keeps the position.
+    # An update keeps the position and the leases.
     changed = {"topics": ["jobs"], "from": "earliest", "order": "key"}
     assert _call(node, "PUT", "work?replace=maybe", changed).json()["code"] == "invalid_parameter"
     assert _call(node, "PUT", "work?replace=true", changed).status_code == 200
-    again = _pull(node, "work")
-    assert (_texts(again), again[0]["attempt"]) == (["2"], 2)
-    assert _settle(node, "ack", "work", first[2:] + again) == ["stale", "ok"]
+    assert _pull(node, "work") == []
+    assert _settle(node, "ack", "work", first[2:]) == ["ok"]
     (third,) = _pull(node, "work")
     assert third["payload"] == "3"
     assert _call(node, "POST", "work:seek", {"from": "offset:1"}).status_code == 200
