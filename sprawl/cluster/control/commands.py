@@ -51,6 +51,8 @@ FEATURE_DELAYS: Final = 8
 FEATURE_REPAIR: Final = 9
 # `ForceRemove` raises a cluster to this level.
 FEATURE_FORCED_REMOVAL: Final = 9
+# Dead letters that exceed the header limits.
+FEATURE_EXTRA_HEADERS: Final = 9
 # The level that this version advertises. Version 0.2.0 advertises 8.
 SUPPORTED_FEATURE_LEVEL: Final = 9
 

@@ -14,6 +14,7 @@ from sprawl.clock import SECOND_NS
 from sprawl.cluster.control import ClusterState
 from sprawl.cluster.control.commands import (
     FEATURE_DELAYS,
+    FEATURE_EXTRA_HEADERS,
     FEATURE_QUORUM,
     FEATURE_REPAIR,
     Command,
@@ -43,7 +44,6 @@ from sprawl.limits import (
 )
 from sprawl.model import short_id
 
-_FEATURE_EXTRA_HEADERS: Final = 9
 _log: Final = logging.getLogger("sprawl.cluster")
 # Requests on the ack channel, each followed by the sender's bucket binding. The response is empty
 # on success, or else the reason for the rejection.
@@ -348,7 +348,7 @@ class Replication:
             member.feature_level < FEATURE_DELAYS for member in state.members.values()
         )
         self._held.replicas.has_members_without_extra_headers = any(
-            member.feature_level < _FEATURE_EXTRA_HEADERS for member in state.members.values()
+            member.feature_level < FEATURE_EXTRA_HEADERS for member in state.members.values()
         )
         self.log_repair.rpc.older = {
             name for name, member in state.members.items() if member.feature_level < FEATURE_REPAIR
