@@ -406,13 +406,23 @@ GROUPS_MAX: Final = 100_000
 GROUP_OFFSETS_MAX: Final = 1_000_000
 # Members of one group.
 GROUP_MEMBERS_MAX: Final = 1_000
-# Characters of the name of a group.
-GROUP_NAME_LENGTH_MAX: Final = 249
+# Bytes of the name of a group.
+GROUP_NAME_LENGTH_MAX: Final = KIB
 # Bytes of a request that creates a consumer group.
 GROUP_METADATA_BYTES_MAX: Final = 16 * KIB
 # Session timeouts that a Kafka consumer may request.
 GROUP_SESSION_S_MIN: Final = 1
 GROUP_SESSION_S_MAX: Final = 1_800
+# Session timeout of a member with `group.protocol=consumer`.
+GROUP_CONSUMER_SESSION_S: Final = 45
+# Its heartbeat interval, and the interval while it waits for or revokes partitions.
+GROUP_HEARTBEAT_S: Final = 3
+GROUP_RECONCILING_HEARTBEAT_S: Final = 0.5
+# Partitions that a group with `group.protocol=consumer` can subscribe to.
+GROUP_PARTITIONS_MAX: Final = 10_000
+# Characters of a Kafka consumer's regular expression, and states of the compiled expression.
+GROUP_REGEX_LENGTH_MAX: Final = 4_096
+GROUP_REGEX_STATES_MAX: Final = 8_192
 # Time that an empty Kafka group waits for further members before its first rebalance.
 GROUP_INITIAL_DELAY_S: Final = 0.5
 # Time after which a Kafka group with neither members nor offsets is deleted.

@@ -144,6 +144,9 @@ class Reader(Protocol):
 class Engine(Protocol):
     """The log and its topics."""
 
+    has_all_metadata: bool
+    """Whether this node knows the committed topics and subscriptions of every slot."""
+
     @property
     def levels(self) -> Sequence[str]:
         """The durability levels that this node offers, weakest first."""

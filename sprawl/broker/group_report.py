@@ -99,6 +99,7 @@ def report_group(groups: Groups, name: str) -> GroupReport:
             PartitionReport(topic, number, None, committed)
             for topic, by_partition in offsets.items()
             for number, committed in by_partition.items()
+            if committed.offset >= 0
         ],
     )
 
@@ -111,6 +112,9 @@ async def report_with_assignments(engine: Engine, groups: Groups, name: str) -> 
     assigned: dict[str, list[tuple[str, int]]] = {}
     if legacy is not None and not membership.members:
         assigned = legacy.partitions_by_member(lambda topic: counts[topic] or 1)
+    elif membership.group_type == "consumer":
+        for one in membership.members:
+            assigned[one.member_id] = sorted((at.topic, at.number) for at in one.assigned)
     elif membership.protocol_type == CONSUMER:
         async for one in paced(membership.members):
             subscribed = {topic: counts[topic] for topic in one.topics}

@@ -15,7 +15,7 @@ from collections.abc import Callable, Collection, Container, Iterator, Mapping, 
 from dataclasses import dataclass, replace
 from itertools import islice
 from operator import gt
-from typing import Any, Final, Literal, Protocol
+from typing import Any, Final, Literal, NamedTuple, Protocol
 
 import orjson
 import xxhash
@@ -26,6 +26,7 @@ from sprawl.delivery.memberships import Memberships, is_membership, slot_of_memb
 from sprawl.delivery.records import Records, slot_of_subscription
 from sprawl.errors import Conflict, InvalidRequest, NotFound, RateLimited
 from sprawl.limits import (
+    GROUP_NAME_LENGTH_MAX,
     GROUP_OFFSETS_MAX,
     GROUPS_MAX,
     GROUPS_STATE_BYTES_MAX,
@@ -33,13 +34,18 @@ from sprawl.limits import (
 )
 
 _GROUP: Final = b"g"
-# Partition counts, topic ids and commit metadata are separate records, which older versions ignore.
-_COUNTS: Final = b"c"
 _OFFSET: Final = b"o"
+# The following are separate records, which older versions ignore.
+_COUNTS: Final = b"c"
+_NEGATIVE_OFFSET: Final = b"n"
+_LEADER_EPOCH: Final = b"x"
 _TOPIC: Final = b"i"
 _METADATA: Final = b"d"
+_OFFSET_KINDS: Final = (_METADATA, _LEADER_EPOCH, _TOPIC, _NEGATIVE_OFFSET, _OFFSET)
 _OF_TOPIC: Final = struct.Struct(">Qq")
 _NO_TOPIC: Final = _OF_TOPIC.pack(0, -1)
+_OF_EPOCH: Final = struct.Struct(">iq")
+_NO_EPOCH: Final = _OF_EPOCH.pack(-1, -1)
 _TIDIED_COUNT: Final = 8
 
 Place = tuple[str, str, int]
@@ -57,6 +63,11 @@ def subscription_of(group: str) -> str:
 def slot_of_group(group: str) -> int:
     """Return the slot that stores a group, its offsets and its subscription."""
     return slot_of_subscription(subscription_of(group))
+
+
+def is_name_too_long(group: str) -> bool:
+    """Return True if a group name exceeds the limit. A name may contain any character."""
+    return len(group.encode()) > GROUP_NAME_LENGTH_MAX
 
 
 def is_shared(subscription_id: str) -> bool:
@@ -97,15 +108,26 @@ class Group:
         return assigned
 
 
+class Commit(NamedTuple):
+    """What a client commits for one partition."""
+
+    offset: int
+    metadata: str = ""
+    leader_epoch: int = -1
+
+
 class Committed(Struct, frozen=True):
     """A group's next offset in a partition, and the commit time in Unix nanoseconds."""
 
     offset: int
+    """A Kafka client may store a negative offset, which means that the group has no position."""
     at_ns: int
     topic_id: int = 0
     """0 if the topic did not exist or an older version wrote the offset."""
     metadata: str = ""
     """Text that a Kafka client stored with the offset."""
+    leader_epoch: int = -1
+    """The Kafka leader epoch of the last consumed record, or -1."""
 
 
 class Topics(Protocol):
@@ -157,15 +179,11 @@ class Groups:
                 counts = tuple(orjson.loads(found.get(_COUNTS + key[1:], b"[]")))
                 if len(counts) == len(group.topics):
                     self._counts[group.name] = counts
-            elif key[:1] == _OFFSET:
-                name, topic, partition, offset, at_ns = orjson.loads(value)
-                topic_id, known_ns = _OF_TOPIC.unpack(found.get(_TOPIC + key[1:], _NO_TOPIC))
-                # Older versions rewrite only the offset, so the topic record may be stale.
-                topic_id = topic_id if known_ns == at_ns else 0
-                known_ns, metadata = orjson.loads(found.get(_METADATA + key[1:], b'[-1,""]'))
-                metadata = metadata if known_ns == at_ns else ""
-                self._index((name, topic, partition), Committed(offset, at_ns, topic_id, metadata))
-                self._slots.add(slot_of_group(name))
+            elif key[:1] in (_OFFSET, _NEGATIVE_OFFSET):
+                # Both exist if an older version committed last.
+                place, committed = _read_offset(found, key[1:])
+                self._index(place, committed)
+                self._slots.add(slot_of_group(place[0]))
             elif is_membership(key):
                 self._slots.add(slot_of_membership(key))
         self.memberships.load(found)
@@ -299,8 +317,8 @@ class Groups:
     def delete_offset(self, place: Place) -> None:
         """Delete the offset of a (group, topic, partition), if there is one."""
         if place in self._offsets:
-            digest = _offset_key(place)[1:]
-            self._write(place[0], [(kind + digest, None) for kind in (_METADATA, _TOPIC, _OFFSET)])
+            digest = _offset_digest(place)
+            self._write(place[0], [(kind + digest, None) for kind in _OFFSET_KINDS])
             self._unindex(place)
 
     def _places(self, name: str) -> list[Place]:
@@ -379,9 +397,11 @@ class Groups:
         ]
 
     def _find(self, place: Place) -> Committed | None:
-        """Return the committed offset, ignoring one from an earlier topic with the same name."""
+        """Return the committed offset, unless it is negative or from an earlier topic."""
         found = self._offsets.get(place)
-        if found is None or not found.topic_id:
+        if found is None or found.offset < 0:
+            return None
+        if not found.topic_id:
             return found
         return found if self._topic_id(place[1]) in (0, found.topic_id) else None
 
@@ -406,27 +426,26 @@ class Groups:
         """
         name, topic, partition = place
         self.require_no_members(name)
-        self.store_offsets(name, topic, {partition: (offset, "")})
+        self.store_offsets(name, topic, {partition: Commit(offset)})
         return self._offsets[place]
 
-    def store_offsets(self, name: str, topic: str, offsets: Mapping[int, tuple[int, str]]) -> None:
-        """Append (offset, metadata) for each partition, unconditionally. Raises RateLimited."""
+    def store_offsets(self, name: str, topic: str, offsets: Mapping[int, Commit]) -> None:
+        """Append a commit for each partition, unconditionally. Raises RateLimited."""
         at_ns, topic_id = self._now_ns(), self._topic_id(topic)
         commits = {
-            (name, topic, partition): Committed(offset, at_ns, topic_id, metadata)
-            for partition, (offset, metadata) in offsets.items()
+            (name, topic, partition): Committed(offset, at_ns, topic_id, metadata, leader_epoch)
+            for partition, (offset, metadata, leader_epoch) in offsets.items()
         }
         self.check_new_topics(name, (topic,))
         self._check_offset_limits(commits)
         records: list[tuple[bytes, bytes | None]] = []
         for place, committed in commits.items():
-            key = _offset_key(place)
-            if committed.metadata:
-                records.append((_METADATA + key[1:], orjson.dumps([at_ns, committed.metadata])))
-            elif self._metadata_size(place):
-                records.append((_METADATA + key[1:], None))
-            records.append((_TOPIC + key[1:], _OF_TOPIC.pack(topic_id, at_ns)))
-            records.append((key, orjson.dumps([*place, committed.offset, at_ns])))
+            previous = self._offsets.get(place)
+            values = _offset_values(place, committed)
+            stale = () if previous is None else _offset_values(place, previous)
+            digest = _offset_digest(place)
+            records += ((kind + digest, value) for kind, value in values.items())
+            records += ((kind + digest, None) for kind in stale if kind not in values)
         self._write(name, records)
         for place, committed in commits.items():
             self._index(place, committed)
@@ -513,9 +532,9 @@ def group_slots(records: Mapping[bytes, bytes]) -> dict[bytes, int]:
     for key, value in records.items():
         if is_group(key):
             slots[key] = slots[_COUNTS + key[1:]] = slot_of_group(read_group(value).name)
-        elif key[:1] == _OFFSET:
-            slots[key] = slots[_TOPIC + key[1:]] = slot_of_group(orjson.loads(value)[0])
-            slots[_METADATA + key[1:]] = slots[key]
+        elif key[:1] in (_OFFSET, _NEGATIVE_OFFSET):
+            slot = slot_of_group(orjson.loads(value)[0])
+            slots |= {kind + key[1:]: slot for kind in _OFFSET_KINDS}
         elif is_membership(key):
             slots[key] = slot_of_membership(key)
     return slots
@@ -525,5 +544,33 @@ def _group_key(name: str) -> bytes:
     return _GROUP + xxhash.xxh3_64_digest(name.encode())
 
 
-def _offset_key(place: Place) -> bytes:
-    return _OFFSET + xxhash.xxh3_128_digest(orjson.dumps(place))
+def _offset_digest(place: Place) -> bytes:
+    return xxhash.xxh3_128_digest(orjson.dumps(place))
+
+
+def _offset_values(place: Place, committed: Committed) -> dict[bytes, bytes]:
+    """Encode a commit as record values by kind. The offset comes last."""
+    at_ns, values = committed.at_ns, {}
+    if committed.metadata:
+        values[_METADATA] = orjson.dumps([at_ns, committed.metadata])
+    if committed.leader_epoch != -1:
+        values[_LEADER_EPOCH] = _OF_EPOCH.pack(committed.leader_epoch, at_ns)
+    values[_TOPIC] = _OF_TOPIC.pack(committed.topic_id, at_ns)
+    kind = _NEGATIVE_OFFSET if committed.offset < 0 else _OFFSET
+    return values | {kind: orjson.dumps([*place, committed.offset, at_ns])}
+
+
+def _read_offset(found: Mapping[bytes, bytes], digest: bytes) -> tuple[Place, Committed]:
+    value = found.get(_OFFSET + digest) or found[_NEGATIVE_OFFSET + digest]
+    name, topic, partition, offset, at_ns = orjson.loads(value)
+    topic_id, topic_ns = _OF_TOPIC.unpack(found.get(_TOPIC + digest, _NO_TOPIC))
+    metadata_ns, metadata = orjson.loads(found.get(_METADATA + digest, b'[-1,""]'))
+    leader_epoch, epoch_ns = _OF_EPOCH.unpack(found.get(_LEADER_EPOCH + digest, _NO_EPOCH))
+    # Older versions rewrite only some of the records, so the others may be stale.
+    return (name, topic, partition), Committed(
+        offset,
+        at_ns,
+        topic_id if topic_ns == at_ns else 0,
+        metadata if metadata_ns == at_ns else "",
+        leader_epoch if epoch_ns == at_ns else -1,
+    )

@@ -7,7 +7,7 @@ import logging
 import struct
 import zlib
 from collections.abc import Callable, Collection, Mapping, Sequence
-from typing import Final, Literal, Protocol
+from typing import Final, Literal, NamedTuple, Protocol
 
 import xxhash
 from msgspec import DecodeError, Struct, msgpack, structs
@@ -22,11 +22,41 @@ _KEY: Final = struct.Struct(">cH13sB")
 # The log appends up to 1 MiB of records atomically.
 _CHUNKS_MAX: Final = 16
 
-GroupState = Literal["Empty", "PreparingRebalance", "CompletingRebalance", "Stable"]
+GroupState = Literal["Empty", "PreparingRebalance", "CompletingRebalance", "Reconciling", "Stable"]
+GroupType = Literal["classic", "consumer"]
+"""The rebalance protocol of a group, as in the ``group.protocol`` setting of clients."""
 
 
-class Member(Struct, frozen=True, kw_only=True):
-    """A group member. ``protocols`` maps its assignors to their metadata, preferred first."""
+class TopicMetadata(NamedTuple):
+    """What an assignment depends on. A recreated topic has another id."""
+
+    topic_id: int
+    partitions_count: int
+
+
+class Partition(NamedTuple):
+    """A partition that the coordinator assigns."""
+
+    topic: str
+    topic_id: int
+    number: int
+
+
+class Subscription(Struct, frozen=True, omit_defaults=True):
+    """What a member of the consumer protocol has requested."""
+
+    names: frozenset[str] = frozenset()
+    regex: str = ""
+    assignor: str = ""
+    rack_id: str | None = None
+
+
+class Member(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """A group member.
+
+    A classic member has ``protocols``, which maps its assignors to their metadata, preferred first,
+    and an ``assignment``. The fields from ``subscription`` on belong to the consumer protocol.
+    """
 
     member_id: str
     instance_id: str | None = None
@@ -34,16 +64,25 @@ class Member(Struct, frozen=True, kw_only=True):
     client_host: str = ""
     session_timeout_s: float
     rebalance_timeout_s: float
-    protocols: dict[str, bytes]
+    protocols: dict[str, bytes] = {}
     topics: frozenset[str] = frozenset()
     """The topics that it subscribes to and may read."""
     assignment: bytes = b""
     user: str = ""
     """The name of the credential that it joined with, if authentication is on."""
+    subscription: Subscription = Subscription()
+    epoch: int = 0
+    previous_epoch: int = 0
+    target: frozenset[Partition] = frozenset()
+    """The partitions that the assignor chose for it."""
+    assigned: frozenset[Partition] = frozenset()
+    """The partitions that it may consume."""
+    revoking: frozenset[Partition] = frozenset()
+    """The partitions that it must give up, and has not confirmed yet."""
 
 
 class Membership(Struct, frozen=True):
-    """A snapshot of a group's generation and members."""
+    """A snapshot of a group's generation, or group epoch, and members."""
 
     name: str
     state: GroupState = "Empty"
@@ -54,6 +93,9 @@ class Membership(Struct, frozen=True):
     members: tuple[Member, ...] = ()
     owner: str = ""
     """The name of the first member's credential, if authentication is on."""
+    group_type: GroupType = "classic"
+    topic_metadata: dict[str, TopicMetadata] | None = None
+    """The subscribed topics that existed when the generation started, or None if unknown."""
 
     @property
     def topics(self) -> set[str]:
@@ -62,7 +104,9 @@ class Membership(Struct, frozen=True):
 
     def without_members(self) -> "Membership":
         """Return the snapshot of an empty group in the same generation."""
-        return structs.replace(self, state="Empty", protocol="", leader_id="", members=())
+        return structs.replace(
+            self, state="Empty", protocol="", leader_id="", members=(), topic_metadata=None
+        )
 
 
 class Coordinator(Protocol):

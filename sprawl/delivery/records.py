@@ -12,6 +12,8 @@ other system topics.
 | ``o``, XXH3-128 of group, topic and partition | JSON: the committed offset |
 | ``i``, same hash | topic id u64, and the commit time of the ``o`` record i64 |
 | ``d``, same hash | JSON: that commit time, and the metadata of a Kafka commit |
+| ``x``, same hash | leader epoch i32 of a Kafka commit, and that commit time i64 |
+| ``n``, same hash | replaces the ``o`` record while the offset is negative |
 | ``e``, slot u16, 13 bytes of the group name's XXH3-128, chunk u8 | Kafka members; see ``memberships`` |
 | ``p``, subscription u64, topic u64, partition u16 | progress, encoded by native code |
 | ``q``, same fields | revision u32, then the progress of a sharded subscription |

@@ -52,13 +52,14 @@ def test_members_of_a_group_divide_the_partitions(start: Start) -> None:
             "outcome": "none",
         },
     )
-    # A name that cannot appear in a URL path could never be deleted.
     for path, body in (
         ("/consumer-groups", {"topic": "t"}),
         ("/offsets", {"topic": "t", "offset": 1}),
     ):
-        status, rejected = _call(node, "POST", path, body | {"group_id": "a/b"})
+        status, rejected = _call(node, "POST", path, body | {"group_id": "é" * 513})
         assert (status, rejected["code"]) == (400, "invalid_member")
+        assert _call(node, "POST", path, body | {"group_id": "a/b"})[1]["group_id"] == "a/b"
+        assert _call(node, "DELETE", "/consumer-groups/a%2Fb")[0] == 200
 
 
 def test_adding_partitions_starts_new_generation(start: Start) -> None:

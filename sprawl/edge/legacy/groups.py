@@ -10,7 +10,14 @@ from sprawl.broker.group_access import require_group
 from sprawl.broker.group_offsets import commit_offset, reset_offset
 from sprawl.broker.pacing import paced
 from sprawl.broker.topic_name import check_topic_name
-from sprawl.delivery.groups import Committed, Group, Groups, Place, subscription_of
+from sprawl.delivery.groups import (
+    Committed,
+    Group,
+    Groups,
+    Place,
+    is_name_too_long,
+    subscription_of,
+)
 from sprawl.edge.call import Call
 from sprawl.edge.first_use import reroute_on_first_use
 from sprawl.edge.formats import json_response, rfc3339
@@ -155,10 +162,9 @@ def _group_name(call: Call, fields: dict[str, object]) -> str | None:
 
 
 def check_group_name(name: str) -> None:
-    """Raise InvalidRequest if a group name is too long or contains a slash."""
-    if len(name) > GROUP_NAME_LENGTH_MAX or "/" in name:
-        wanted = f"at most {GROUP_NAME_LENGTH_MAX} characters without '/'"
-        raise _invalid_field("group_id", wanted, name)
+    """Raise InvalidRequest if a group name is too long."""
+    if is_name_too_long(name):
+        raise _invalid_field("group_id", f"at most {GROUP_NAME_LENGTH_MAX} bytes", name)
 
 
 def _describe(call: Call, group: Group) -> dict[str, object]:

@@ -1,5 +1,6 @@
-"""Kafka's classic consumer groups.
+"""Kafka's consumer groups.
 
-``state_machine`` is the protocol, ``coordinator`` adds timers and storage, and the ``*_api``
-modules handle requests. Offsets are stored by ``sprawl.delivery.groups`` and shared with HTTP.
+``classic_group`` and ``consumer_group`` are the state machines of the two rebalance protocols.
+``coordinator`` adds timers and storage, and the ``*_api`` modules handle requests. Offsets are
+stored by ``sprawl.delivery.groups`` and shared with HTTP.
 """

@@ -3,7 +3,9 @@
 from collections.abc import Awaitable, Iterable, Mapping
 from typing import Final
 
-from sprawl.broker.group_access import may_participate, require_describe_group
+from sprawl.broker.group_access import may_participate, next_owner, require_describe_group
+from sprawl.delivery.groups import is_name_too_long
+from sprawl.delivery.memberships import Member
 from sprawl.errors import SprawlError
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.errors import ErrorCode
@@ -19,6 +21,11 @@ _CODES: Final = {
     "too_many_requests": ErrorCode.policy_violation,
     "no_leader": ErrorCode.not_coordinator,
 }
+# OffsetCommit and DeleteGroups. Old clients without a group id commit to the group "".
+_EMPTY_NAME_API_KEYS: Final = (8, 42)
+# Bit sets of Kafka's ACL operations: DESCRIBE and DESCRIBE_CONFIGS; READ, DELETE and ALTER_CONFIGS.
+_DESCRIBE_OPERATIONS: Final = 1 << 8 | 1 << 10
+_USE_OPERATIONS: Final = 1 << 3 | 1 << 6 | 1 << 11
 
 
 async def group_outcome(call: Call, operation: Awaitable[Fields | None]) -> Fields:
@@ -45,15 +52,32 @@ def may_use(call: Call, name: str, topics: Iterable[str] = ()) -> bool:
     return may_participate(call.principal, call.node.authenticator, call.node.groups, name, topics)
 
 
+def authorized_operations(call: Call, name: str) -> Fields:
+    """Return the field that lists the caller's rights on a visible group, if it was requested."""
+    if not getattr(call.request, "include_authorized_operations", False):
+        return {}
+    extra = _USE_OPERATIONS if may_use(call, name) else 0
+    return {"authorized_operations": _DESCRIBE_OPERATIONS | extra}
+
+
 def require_usable(
     coordinator: GroupCoordinator, call: Call, name: str, topics: Iterable[str] = ()
 ) -> None:
     """Raise unless this node coordinates the group and ``may_use`` is true."""
-    if not 0 < len(name) <= GROUP_NAME_LENGTH_MAX or "/" in name:
-        raise Rejected(ErrorCode.invalid_group_id)
+    if is_name_too_long(name):
+        reason = f"a group id has at most {GROUP_NAME_LENGTH_MAX} bytes"
+        raise Rejected(ErrorCode.invalid_group_id, reason)
+    if not name and call.request.__api_key__ not in _EMPTY_NAME_API_KEYS:
+        raise Rejected(ErrorCode.invalid_group_id, "the group id is empty")
     coordinator.require_serving(name)
     if not may_use(call, name, topics):
         raise rights.forbidden(call.principal, f"use consumer group {name!r}")
+
+
+def owner_after_join(call: Call) -> str:
+    """Return the owner that the request's group has once the caller is a member."""
+    node = call.node
+    return next_owner(call.principal, node.authenticator, node.groups, call.request.group_id)
 
 
 async def prepare_write(coordinator: GroupCoordinator, call: Call, name: str) -> None:
@@ -63,6 +87,22 @@ async def prepare_write(coordinator: GroupCoordinator, call: Call, name: str) ->
         # This moves groups from the leader of slot 0 to their own slots' leaders.
         await call.node.upgrade.begin_if_unused()
         require_usable(coordinator, call, name)
+
+
+async def wait_for_removal(
+    coordinator: GroupCoordinator, call: Call, member: Member | None
+) -> None:
+    """Wait until a member's departure is durable, and audit it if another client removed it."""
+    name = call.request.group_id
+    if member is None or (
+        call.login.group_member == (name, member.member_id) and member.user in ("", call.user)
+    ):
+        await coordinator.wait_durable()
+        return
+    details = {"member_id": member.member_id, "client_id": member.client_id}
+    if member.instance_id is not None:
+        details["instance_id"] = member.instance_id
+    await wait_and_audit(coordinator, call, "remove_group_member", name, details)
 
 
 async def wait_and_audit(

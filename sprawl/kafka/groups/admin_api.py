@@ -1,23 +1,28 @@
-"""Handle ListGroups, DescribeGroups and DeleteGroups."""
+"""Handle ListGroups, DescribeGroups, ConsumerGroupDescribe and DeleteGroups."""
 
 from typing import Final
 
 from sprawl.broker.group_access import may_describe_group, require_group
 from sprawl.broker.pacing import paced
 from sprawl.delivery.groups import group_not_found
+from sprawl.delivery.memberships import Member, Membership
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.groups.access import (
+    authorized_operations,
     group_outcome,
     require_usable,
     require_visible,
     wait_and_audit,
 )
+from sprawl.kafka.groups.assignors import DEFAULT_ASSIGNOR
 from sprawl.kafka.groups.coordinator import GroupCoordinator
+from sprawl.kafka.groups.heartbeat_api import assignment_fields
+from sprawl.kafka.rejection import Rejected
 
-_GROUP_TYPE: Final = "classic"
 # Earlier versions of DescribeGroups report an unknown group as dead, without an error.
 _NOT_FOUND_VERSION: Final = 6
+_CONSUMER_MEMBER_TYPE: Final = 1
 
 
 async def list_groups(call: Call) -> Fields:
@@ -27,24 +32,34 @@ async def list_groups(call: Call) -> Fields:
     groups = call.node.groups
     states = {state.strip().lower() for state in getattr(call.request, "states_filter", ())}
     types = {kind.strip().lower() for kind in getattr(call.request, "types_filter", ())}
-    names = sorted(groups.names()) if not types or _GROUP_TYPE in types else []
     listed = []
-    async for name in paced(names):
+    async for name in paced(sorted(groups.names())):
         if not (groups.exists(name) and may_describe_group(call.principal, groups, name)):
             continue
         group = groups.memberships.current(name)
-        if not states or group.state.lower() in states:
+        if (not states or group.state.lower() in states) and (
+            not types or group.group_type in types
+        ):
             fields = {"protocol_type": group.protocol_type, "group_state": group.state}
-            listed.append({"group_id": name, "group_type": _GROUP_TYPE, **fields})
+            listed.append({"group_id": name, "group_type": group.group_type, **fields})
     return {"error_code": ErrorCode.none, "groups": listed}
 
 
 async def describe_groups(coordinator: GroupCoordinator, call: Call) -> Fields:
-    """Return each group's state and members."""
+    """Return each classic group's state and members."""
     described = [
         {"group_id": name, "group_state": "Dead"}
         | await group_outcome(call, _describe(coordinator, call, name))
         async for name in paced(dict.fromkeys(call.request.groups))
+    ]
+    return {"groups": described}
+
+
+async def consumer_group_describe(coordinator: GroupCoordinator, call: Call) -> Fields:
+    """Describe groups of the consumer protocol. For the others, clients try DescribeGroups."""
+    described = [
+        {"group_id": name} | await group_outcome(call, _describe_consumers(coordinator, call, name))
+        async for name in paced(dict.fromkeys(call.request.group_ids))
     ]
     return {"groups": described}
 
@@ -74,13 +89,14 @@ def _is_loading(call: Call) -> bool:
 
 async def _describe(coordinator: GroupCoordinator, call: Call, name: str) -> Fields:
     require_visible(coordinator, call, name)
-    if not call.node.groups.exists(name):
-        if call.version >= _NOT_FOUND_VERSION:
-            raise group_not_found(name)
-        return {}
     group = call.node.groups.memberships.current(name)
+    if not call.node.groups.exists(name) or group.group_type != "classic":
+        if call.version < _NOT_FOUND_VERSION:
+            return authorized_operations(call, name)
+        raise _not_found(call, group)
     is_stable = group.state == "Stable"
     return {
+        **authorized_operations(call, name),
         "group_state": group.state,
         "protocol_type": group.protocol_type,
         "protocol_data": group.protocol if is_stable else "",
@@ -96,3 +112,42 @@ async def _describe(coordinator: GroupCoordinator, call: Call, name: str) -> Fie
             for one in group.members
         ],
     }
+
+
+async def _describe_consumers(coordinator: GroupCoordinator, call: Call, name: str) -> Fields:
+    require_visible(coordinator, call, name)
+    group = call.node.groups.memberships.current(name)
+    if group.group_type != "consumer":
+        raise _not_found(call, group)
+    return {
+        **authorized_operations(call, name),
+        "group_state": group.state,
+        "group_epoch": group.generation,
+        "assignment_epoch": group.generation,
+        "assignor_name": group.protocol or DEFAULT_ASSIGNOR,
+        "members": [_consumer_fields(one) async for one in paced(group.members)],
+    }
+
+
+def _consumer_fields(member: Member) -> Fields:
+    return {
+        "member_id": member.member_id,
+        "instance_id": member.instance_id,
+        "rack_id": member.subscription.rack_id,
+        "member_epoch": member.epoch,
+        "client_id": member.client_id,
+        "client_host": f"/{member.client_host}",
+        "subscribed_topic_names": sorted(member.subscription.names),
+        "subscribed_topic_regex": member.subscription.regex or None,
+        "assignment": assignment_fields(member.assigned),
+        "target_assignment": assignment_fields(member.target),
+        "member_type": _CONSUMER_MEMBER_TYPE,
+    }
+
+
+def _not_found(call: Call, group: Membership) -> Rejected:
+    """Return the error for a group that is missing, or that the other describe API covers."""
+    reason = group_not_found(group.name).detail
+    if call.node.groups.exists(group.name):
+        reason = f"consumer group {group.name[:64]!r} uses the {group.group_type} protocol"
+    return Rejected(ErrorCode.group_id_not_found, reason)

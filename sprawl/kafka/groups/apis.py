@@ -5,18 +5,21 @@ from functools import partial
 from sprawl.edge.call import Context
 from sprawl.edge.interfaces import Spawn
 from sprawl.kafka.api import Api
-from sprawl.kafka.groups import admin_api, discovery_api, membership_api, offsets_api
+from sprawl.kafka.groups import admin_api, discovery_api, heartbeat_api, membership_api, offsets_api
 from sprawl.kafka.groups.coordinator import GroupCoordinator
+from sprawl.kafka.groups.topics import RegexResolver
 
 
 def group_apis(node: Context, spawn: Spawn) -> list[Api]:
     """Start the node's group coordinator and return its APIs."""
     coordinator = GroupCoordinator(node)
     spawn("kafka.groups", coordinator.run())
+    heartbeat = partial(heartbeat_api.heartbeat, coordinator, RegexResolver(node.engine))
+    describe = partial(admin_api.consumer_group_describe, coordinator)
     return [
-        Api(8, 2, 8, partial(offsets_api.offset_commit, coordinator)),
-        Api(9, 1, 8, partial(offsets_api.offset_fetch, coordinator)),
-        Api(10, 0, 4, discovery_api.find_coordinator),
+        Api(8, 2, 10, partial(offsets_api.offset_commit, coordinator)),
+        Api(9, 1, 10, partial(offsets_api.offset_fetch, coordinator)),
+        Api(10, 0, 6, discovery_api.find_coordinator),
         Api(11, 0, 9, partial(membership_api.join_group, coordinator)),
         Api(12, 0, 4, partial(membership_api.heartbeat, coordinator)),
         Api(13, 0, 5, partial(membership_api.leave_group, coordinator)),
@@ -25,4 +28,6 @@ def group_apis(node: Context, spawn: Spawn) -> list[Api]:
         Api(16, 0, 5, admin_api.list_groups),
         Api(42, 0, 2, partial(admin_api.delete_groups, coordinator)),
         Api(47, 0, 0, partial(offsets_api.offset_delete, coordinator)),
+        Api(68, 0, 1, heartbeat, version_max_in_upgrade=-1),
+        Api(69, 0, 1, describe, version_max_in_upgrade=-1),
     ]

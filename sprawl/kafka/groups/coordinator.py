@@ -13,16 +13,22 @@ from collections import Counter
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
 from math import inf
-from typing import Final
+from typing import Final, TypeVar
+
+from msgspec.structs import replace
 
 from sprawl.broker.pacing import paced
 from sprawl.delivery.groups import subscription_of
-from sprawl.delivery.memberships import Member, Membership
+from sprawl.delivery.memberships import GroupType, Member, Membership
 from sprawl.edge.call import Context
 from sprawl.errors import SprawlError
 from sprawl.kafka.errors import ErrorCode
-from sprawl.kafka.groups.state_machine import ClassicGroup, Identity, Join, Reply
+from sprawl.kafka.groups.classic_group import ClassicGroup, Join, Reply
+from sprawl.kafka.groups.consumer_group import ConsumerGroup, Heartbeat, HeartbeatReply
+from sprawl.kafka.groups.members import Identity
+from sprawl.kafka.groups.topics import look_up_topics
 from sprawl.kafka.rejection import Rejected
 from sprawl.limits import (
     GROUP_IDLE_S,
@@ -36,7 +42,9 @@ from sprawl.security import audit
 
 _log: Final = logging.getLogger("sprawl.kafka")
 
-_Group = ClassicGroup[asyncio.Future[Reply]]
+_Classic = ClassicGroup[asyncio.Future[Reply]]
+_Group = _Classic | ConsumerGroup
+_G = TypeVar("_G", bound=_Group)
 
 
 @dataclass(slots=True)
@@ -54,6 +62,7 @@ class GroupCoordinator:
         self._node: Final = node
         self._store: Final = node.groups.memberships
         self._loop: Final = asyncio.get_running_loop()
+        self._look_up: Final = partial(look_up_topics, node.engine)
         self._active: Final[dict[str, _Active]] = {}
         self._spare_bytes = GROUPS_STATE_BYTES_MAX
         self._bytes_by_owner: Final = Counter[str]()
@@ -101,7 +110,7 @@ class GroupCoordinator:
         """Add or update a member, set the group's owner, and wait for the generation to start."""
         self._node.groups.require_capacity(name)
         waiter: asyncio.Future[Reply] = self._loop.create_future()
-        with self._changing(name) as group:
+        with self._changing(self._classic(name, ErrorCode.inconsistent_group_protocol)) as group:
             group.join(request, waiter, self._loop.time(), self._spare_bytes_of(owner))
             group.set_owner(owner)
         return await self._durable_reply(name, waiter)
@@ -115,7 +124,7 @@ class GroupCoordinator:
     ) -> Reply:
         """Wait for a member's assignment. ``protocol`` is the type and name that it expects."""
         waiter: asyncio.Future[Reply] = self._loop.create_future()
-        with self._changing(name) as group:
+        with self._changing(self._classic(name)) as group:
             # A stale member must be told to rejoin; a protocol mismatch is fatal to clients.
             group.heartbeat(identity, self._loop.time())
             group.check_protocol(*protocol)
@@ -125,20 +134,57 @@ class GroupCoordinator:
 
     def heartbeat(self, name: str, identity: Identity) -> None:
         """Renew a member's session. Raises Rejected if it must rejoin."""
-        self._group(name).heartbeat(identity, self._loop.time())
+        self._classic(name).heartbeat(identity, self._loop.time())
 
-    def check_commit(self, name: str, identity: Identity) -> None:
+    def consumer_heartbeat(self, name: str, request: Heartbeat, owner: str) -> HeartbeatReply:
+        """Handle a heartbeat of the consumer protocol. The reply may not be durable yet."""
+        self._node.groups.require_capacity(name)
+        with self._changing(self._consumer(name)) as group:
+            reply = group.heartbeat(request, self._loop.time(), self._spare_bytes_of(owner))
+            group.set_owner(owner)
+        return reply
+
+    def consumer_leave(self, name: str, identity: Identity) -> Member:
+        """Handle the last heartbeat of a member of the consumer protocol, and return the member."""
+        with self._changing(self._consumer(name)) as group:
+            return group.leave(identity, self._loop.time())
+
+    def consumer_member(self, name: str, member_id: str) -> Member | None:
+        """Return a member of the consumer protocol. Raises Rejected if the group is classic."""
+        return self._consumer(name).member(member_id)
+
+    def check_commit(self, name: str, identity: Identity, *, has_member_epoch: bool) -> None:
         """Raise Rejected unless the sender may commit offsets now."""
-        self._group(name).check_commit(identity, self._loop.time())
+        if isinstance(group := self._group(name), ConsumerGroup):
+            group.check_commit(identity, has_member_epoch=has_member_epoch)
+        else:
+            group.check_commit(identity, self._loop.time())
+
+    def check_fetch(self, name: str, identity: Identity) -> None:
+        """Raise Rejected if a stale member of the consumer protocol fetches offsets."""
+        if isinstance(group := self._group(name), ConsumerGroup):
+            group.check_epoch(identity)
+
+    def is_topic_recreated(self, name: str, member_id: str, topic: str, topic_id: int) -> bool:
+        """Return True if a member's assignment is for an earlier topic with this name."""
+        if isinstance(group := self._group(name), ConsumerGroup):
+            return group.is_topic_recreated(member_id, topic, topic_id)
+        return group.is_topic_recreated(topic, topic_id)
+
+    def rebalance(self, name: str) -> None:
+        """Make the members of a classic group rejoin. Other groups follow their topics anyway."""
+        if isinstance(group := self._group(name), ClassicGroup):
+            with self._changing(group):
+                group.rebalance(self._loop.time())
 
     def leave(self, name: str, identity: Identity) -> Member | None:
         """Remove and return a member. Raises Rejected if it is unknown or fenced."""
-        with self._changing(name) as group:
+        with self._changing(self._group(name)) as group:
             return group.leave(identity, self._loop.time())
 
     def set_owner(self, name: str, owner: str) -> None:
         """Set the owner of a group that has members."""
-        with self._changing(name) as group:
+        with self._changing(self._group(name)) as group:
             group.set_owner(owner)
 
     def load(self, stored: Membership) -> None:
@@ -155,8 +201,9 @@ class GroupCoordinator:
         if active.timer is not None:
             active.timer.cancel()
         self._charge(active, 0)
-        for waiter in active.group.waiters():
-            _resolve(waiter, Reply(ErrorCode.not_coordinator))
+        if isinstance(active.group, ClassicGroup):
+            for waiter in active.group.waiters():
+                _resolve(waiter, Reply(ErrorCode.not_coordinator))
 
     def snapshot(self, name: str) -> Membership | None:
         """Return a group's current members, or None if it is inactive."""
@@ -165,23 +212,53 @@ class GroupCoordinator:
     def _group(self, name: str) -> _Group:
         if name in self._active:
             return self._active[name].group
-        return ClassicGroup(self._store.stored(name), self._loop.time(), lambda: str(uuid.uuid4()))
+        return self._resume(self._store.stored(name))
+
+    def _resume(self, stored: Membership) -> _Group:
+        now_s = self._loop.time()
+        if stored.group_type == "consumer":
+            return ConsumerGroup(stored, now_s, self._look_up)
+        return ClassicGroup(stored, now_s, lambda: str(uuid.uuid4()), self._look_up)
+
+    def _classic(self, name: str, code: ErrorCode = ErrorCode.unknown_member_id) -> _Classic:
+        group = self._convert(name, "classic", code)
+        assert isinstance(group, ClassicGroup)
+        return group
+
+    def _consumer(self, name: str) -> ConsumerGroup:
+        group = self._convert(name, "consumer", ErrorCode.group_id_not_found)
+        assert isinstance(group, ConsumerGroup)
+        return group
+
+    def _convert(self, name: str, group_type: GroupType, code: ErrorCode) -> _Group:
+        """Return a group with the given protocol. Only an empty group can change its protocol."""
+        group = self._group(name)
+        if isinstance(group, ConsumerGroup) == (group_type == "consumer"):
+            return group
+        if (current := group.snapshot()).members:
+            reason = (
+                f"consumer group {name[:64]!r} has members with group.protocol="
+                f"{current.group_type}; stop them all before starting one with "
+                f"group.protocol={group_type}"
+            )
+            raise Rejected(code, reason)
+        return self._resume(replace(current.without_members(), group_type=group_type))
 
     @contextmanager
-    def _changing(self, name: str) -> Iterator[_Group]:
+    def _changing(self, group: _G) -> Iterator[_G]:
         """Yield a group, then store it and send its replies. A rejection leaves no state."""
-        group = self._group(name)
         yield group
         self._schedule(group)
-        if group.is_dirty or name not in self._store.names:
+        if group.is_dirty or group.name not in self._store.names:
             try:
                 self._save(group)
             except SprawlError:
-                self.load(self._store.stored(name))
+                self.load(self._store.stored(group.name))
                 raise
-        for waiter, reply in group.replies:
-            _resolve(waiter, reply)
-        group.replies.clear()
+        if isinstance(group, ClassicGroup):
+            for waiter, reply in group.replies:
+                _resolve(waiter, reply)
+            group.replies.clear()
 
     def _save(self, group: _Group) -> None:
         snapshot = group.snapshot()
@@ -194,6 +271,7 @@ class GroupCoordinator:
     def _schedule(self, group: _Group) -> None:
         """Register a group as active, account for its memory and set its timer."""
         active = self._active.setdefault(group.name, _Active(group))
+        active.group = group
         self._charge(active, group.size_bytes)
         if active.timer is not None:
             active.timer.cancel()
@@ -235,7 +313,7 @@ class GroupCoordinator:
     def _on_timer(self, group: _Group) -> None:
         try:
             if group.next_deadline_s < inf:
-                with self._changing(group.name):
+                with self._changing(group):
                     group.expire(self._loop.time())
             elif self._node.groups.committed_topics(group.name):
                 self.unload(group.name)

@@ -14,6 +14,7 @@ from sprawl.kafka.rejection import Rejected
 from sprawl.security import rights
 
 _GROUP_KEY_TYPE: Final = 0
+_TRANSACTION_KEY_TYPE: Final = 1
 _LOOKUP_TIMEOUT_S: Final = 2
 _NO_BROKER: Final = {"node_id": -1, "host": "", "port": -1}
 
@@ -33,10 +34,13 @@ async def _result(call: Call, key: str) -> Fields:
 
 
 async def _find(call: Call, name: str) -> Fields:
-    if getattr(call.request, "key_type", _GROUP_KEY_TYPE) != _GROUP_KEY_TYPE:
+    key_type = getattr(call.request, "key_type", _GROUP_KEY_TYPE)
+    if key_type == _TRANSACTION_KEY_TYPE:
         # librdkafka retries every other code until it times out, without showing the message.
         code = ErrorCode.transactional_id_authorization_failed
         raise Rejected(code, "Sprawl does not support transactions; unset transactional.id")
+    if key_type != _GROUP_KEY_TYPE:
+        raise Rejected(ErrorCode.invalid_request, f"key type {key_type} is not supported")
     if not rights.may_describe_subscription(call.principal, name, ()):
         raise rights.forbidden(call.principal, f"see consumer group {name[:256]!r}")
     if (broker := await _serving_broker(call, slot_of_group(name))) is None:
@@ -51,11 +55,11 @@ async def _serving_broker(call: Call, slot: int) -> Broker | None:
     if call.node.groups.in_slots:
         return call.brokers.leader_of_slot(slot)
     # The leader of slot 0 may still serve all groups, and a proxy node cannot tell. See where an
-    # HTTP request is routed. No group name matches the prefix.
+    # HTTP request is routed. The parameters keep the page small.
     with suppress(TimeoutError):
         async with asyncio.timeout(_LOOKUP_TIMEOUT_S):
             page = await call.node.api.get(
-                "/v1/consumer-groups", {"leader_of": slot, "prefix": "/"}
+                "/v1/consumer-groups", {"leader_of": slot, "prefix": "/", "limit": 1}
             )
         return next((one for one in call.brokers.live() if one.node_id == page["node_id"]), None)
     return None

@@ -4,7 +4,6 @@ import time
 from contextlib import suppress
 from typing import Any, Final
 
-from sprawl.broker.group_access import next_owner
 from sprawl.broker.pacing import paced
 from sprawl.broker.topic_name import check_topic_name
 from sprawl.delivery.consumer_protocol import CONSUMER, subscribed_topics
@@ -12,9 +11,16 @@ from sprawl.delivery.memberships import Member
 from sprawl.errors import InvalidRequest
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.errors import ErrorCode
-from sprawl.kafka.groups.access import group_outcome, prepare_write, require_usable, wait_and_audit
+from sprawl.kafka.groups.access import (
+    group_outcome,
+    owner_after_join,
+    prepare_write,
+    require_usable,
+    wait_for_removal,
+)
+from sprawl.kafka.groups.classic_group import Join, Reply
 from sprawl.kafka.groups.coordinator import GroupCoordinator
-from sprawl.kafka.groups.state_machine import Identity, Join, Reply
+from sprawl.kafka.groups.members import Identity
 from sprawl.kafka.rejection import Rejected
 from sprawl.limits import (
     GROUP_MEMBER_BYTES_MAX,
@@ -43,7 +49,7 @@ async def join_group(coordinator: GroupCoordinator, call: Call) -> Fields:
             requires_id=call.version >= _REQUIRES_ID_VERSION,
             can_skip_assignment=call.version >= _SKIP_ASSIGNMENT_VERSION,
         )
-        reply = await coordinator.join(request.group_id, wanted, _owner(call))
+        reply = await coordinator.join(request.group_id, wanted, owner_after_join(call))
         if reply.member_id:
             call.login.group_member = request.group_id, reply.member_id
         return _reply_fields(reply)
@@ -83,7 +89,7 @@ async def heartbeat(coordinator: GroupCoordinator, call: Call) -> Fields:
             # Renew first, so that a slow confirmation does not expire the session.
             coordinator.heartbeat(request.group_id, identity)
             if call.user and not call.node.groups.memberships.stored(request.group_id).owner:
-                coordinator.set_owner(request.group_id, _owner(call))
+                coordinator.set_owner(request.group_id, owner_after_join(call))
         finally:
             await coordinator.require_current(request.group_id, since_s)
 
@@ -96,14 +102,7 @@ async def leave_group(coordinator: GroupCoordinator, call: Call) -> Fields:
 
     async def leave(identity: Identity) -> None:
         coordinator.require_serving(name)
-        member = coordinator.leave(name, identity)
-        if member is None or _is_own_member(call, member):
-            await coordinator.wait_durable()
-            return
-        details = {"member_id": member.member_id, "client_id": member.client_id}
-        if member.instance_id is not None:
-            details["instance_id"] = member.instance_id
-        await wait_and_audit(coordinator, call, "remove_group_member", name, details)
+        await wait_for_removal(coordinator, call, coordinator.leave(name, identity))
 
     async def leave_all() -> Fields | None:
         require_usable(coordinator, call, name)
@@ -124,17 +123,6 @@ def identity_of(request: Any, generation: int = -1) -> Identity:
     """Return the member that a request of any version names."""
     instance_id = getattr(request, "group_instance_id", None) or None
     return Identity(request.member_id, instance_id, generation)
-
-
-def _owner(call: Call) -> str:
-    node = call.node
-    return next_owner(call.principal, node.authenticator, node.groups, call.request.group_id)
-
-
-def _is_own_member(call: Call, member: Member) -> bool:
-    """Return True if a member is leaving by itself, rather than being removed by another client."""
-    is_same_connection = call.login.group_member == (call.request.group_id, member.member_id)
-    return is_same_connection and member.user in ("", call.user)
 
 
 def _member(call: Call) -> Member:
@@ -174,7 +162,7 @@ def _reply_fields(reply: Reply) -> Fields:
         "error_code": reply.error,
         "generation_id": reply.generation,
         "protocol_type": reply.protocol_type or None,
-        "protocol_name": reply.protocol,
+        "protocol_name": reply.protocol or None,
         "leader": reply.leader_id,
         "member_id": reply.member_id,
         "skip_assignment": reply.skip_assignment,

@@ -3,13 +3,15 @@
 import time
 from collections.abc import Iterable, Mapping
 from functools import partial
-from typing import Any
+from typing import Any, Final
+from uuid import UUID
 
+from sprawl._native import topic_id_parse
 from sprawl.broker.group_offsets import reset_offset
 from sprawl.broker.pacing import paced
 from sprawl.broker.subscription_access import require_manage
 from sprawl.delivery.consumer_protocol import CONSUMER
-from sprawl.delivery.groups import Committed, group_not_found, subscription_of
+from sprawl.delivery.groups import Commit, Committed, group_not_found, subscription_of
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.groups.access import (
@@ -21,25 +23,42 @@ from sprawl.kafka.groups.access import (
     wait_and_audit,
 )
 from sprawl.kafka.groups.coordinator import GroupCoordinator
+from sprawl.kafka.groups.members import Identity
 from sprawl.kafka.groups.membership_api import identity_of
+from sprawl.kafka.leader_epochs import leader_epoch
+from sprawl.kafka.rejection import Rejected
+from sprawl.kafka.topic_ids import topic_name_of, topic_uuid
 from sprawl.limits import OFFSET_METADATA_BYTES_MAX
 from sprawl.security import rights
 
 _Errors = dict[tuple[str, int], ErrorCode]
-_Commits = dict[str, dict[int, tuple[int, str]]]
+_Commits = dict[str, dict[int, Commit]]
+_Topics = list[tuple[str, Any]]
+"""The topics of a request with their names. The name for an unknown topic id is empty."""
+
+# The first version of OffsetFetch with an error code for the whole group.
+_GROUP_ERROR_VERSION: Final = 2
+# The first versions of OffsetCommit and OffsetFetch with member epochs, and with topic ids.
+_MEMBER_EPOCH_VERSION: Final = 9
+_TOPIC_ID_VERSION: Final = 10
 
 
 async def offset_commit(coordinator: GroupCoordinator, call: Call) -> Fields:
     """Store offsets, and respond once they are synced on a majority."""
     request, name = call.request, call.request.group_id
+    topics = _named(call, request.topics)
     errors: _Errors = {}
 
     async def commit() -> None:
         await prepare_write(coordinator, call, name)
         identity = identity_of(request, request.generation_id_or_member_epoch)
-        coordinator.check_commit(name, identity)
-        errors.update(_partition_errors(call))
-        commits = _valid_commits(request.topics, errors)
+        _check_sender(coordinator, call, identity)
+        # A topic may have been recreated during the wait.
+        topics[:] = _named(call, request.topics)
+        errors.update(_partition_errors(call, topics))
+        if identity.generation >= 0 and call.version < _TOPIC_ID_VERSION:
+            _reject_stale_commits(coordinator, call, topics, errors)
+        commits = _valid_commits(topics, errors)
         require_usable(coordinator, call, name, commits)
         call.node.groups.check_new_topics(name, commits)
         changes = ""
@@ -50,7 +69,7 @@ async def offset_commit(coordinator: GroupCoordinator, call: Call) -> Fields:
             await _seek_shared_subscription(call, name, commits)
             # A member may have joined during the seek.
             coordinator.require_serving(name)
-            coordinator.check_commit(name, identity)
+            _check_sender(coordinator, call, identity)
         for topic, offsets in commits.items():
             call.node.groups.store_offsets(name, topic, offsets)
         if changes:
@@ -59,7 +78,7 @@ async def offset_commit(coordinator: GroupCoordinator, call: Call) -> Fields:
             await coordinator.wait_durable()
 
     result = await group_outcome(call, commit())
-    return {"topics": _partition_results(request.topics, errors, result["error_code"])}
+    return {"topics": _partition_results(topics, errors, result["error_code"])}
 
 
 async def offset_fetch(coordinator: GroupCoordinator, call: Call) -> Fields:
@@ -82,7 +101,8 @@ async def offset_delete(coordinator: GroupCoordinator, call: Call) -> Fields:
         membership = groups.memberships.current(name)
         if membership.protocol_type != CONSUMER:
             groups.require_no_members(name)
-        errors, subscribed, deleted = _partition_errors(call), membership.topics, []
+        topics = _named(call, request.topics)
+        errors, subscribed, deleted = _partition_errors(call, topics), membership.topics, []
         for topic in request.topics:
             for place in ((topic.name, one.partition_index) for one in topic.partitions):
                 if topic.name in subscribed:
@@ -93,40 +113,82 @@ async def offset_delete(coordinator: GroupCoordinator, call: Call) -> Fields:
         if deleted:
             details = {"partitions": ",".join(deleted)}
             await wait_and_audit(coordinator, call, "delete_offsets", name, details)
-        return {"topics": _partition_results(request.topics, errors, ErrorCode.none)}
+        return {"topics": _partition_results(topics, errors, ErrorCode.none)}
 
     return await group_outcome(call, delete())
 
 
-def _partition_errors(call: Call) -> _Errors:
+def _named(call: Call, topics: Iterable[Any]) -> _Topics:
+    if call.version < _TOPIC_ID_VERSION:
+        return [(one.name, one) for one in topics]
+    return [(topic_name_of(call.node.engine, one.topic_id) or "", one) for one in topics]
+
+
+def _check_sender(coordinator: GroupCoordinator, call: Call, identity: Identity) -> None:
+    name, has_member_epoch = call.request.group_id, call.version >= _MEMBER_EPOCH_VERSION
+    if identity.generation >= 0 and not call.node.groups.exists(name):
+        raise group_not_found(name) if has_member_epoch else Rejected(ErrorCode.illegal_generation)
+    coordinator.check_commit(name, identity, has_member_epoch=has_member_epoch)
+
+
+def _partition_errors(call: Call, topics: _Topics) -> _Errors:
     """Find the partitions of a request that do not exist or that the caller may not read."""
     errors: _Errors = {}
     counts: dict[str, int] = {}
-    for topic in call.request.topics:
+    for name, topic in topics:
         code = ErrorCode.unknown_topic_or_partition
-        if not rights.may_read(call.principal, topic.name):
-            call.deny(rights.forbidden(call.principal, f"read {topic.name[:256]!r}").detail)
+        if not name and call.version >= _TOPIC_ID_VERSION:
+            code = ErrorCode.unknown_topic_id
+        elif not rights.may_read(call.principal, name):
+            call.deny(rights.forbidden(call.principal, f"read {name[:256]!r}").detail)
             code = ErrorCode.topic_authorization_failed
-        elif topic.name not in counts and (found := call.node.engine.topic_get(topic.name)):
-            counts[topic.name] = len(found["partitions"])
+        elif name not in counts and (found := call.node.engine.topic_get(name)):
+            counts[name] = len(found["partitions"])
         for one in topic.partitions:
-            if not 0 <= one.partition_index < counts.get(topic.name, 0):
-                errors[topic.name, one.partition_index] = code
+            if not 0 <= one.partition_index < counts.get(name, 0):
+                errors[name, one.partition_index] = code
     return errors
 
 
-def _valid_commits(topics: Iterable[Any], errors: _Errors) -> _Commits:
+def _reject_stale_commits(
+    coordinator: GroupCoordinator, call: Call, topics: _Topics, errors: _Errors
+) -> None:
+    """Add an error for each offset that a member has read from an earlier topic of the same name.
+
+    Only the leader epoch of a commit can prove that the member has moved on to the current topic.
+    """
+    group, member_id = call.request.group_id, call.request.member_id
+    epochs: dict[tuple[str, int], int] = {}
+    for name in {name for name, _ in topics}:
+        found = call.node.engine.topic_get(name)
+        topic_id = found and topic_id_parse(found["topic_id"])
+        if found and topic_id and coordinator.is_topic_recreated(group, member_id, name, topic_id):
+            for number, partition in enumerate(found["partitions"]):
+                epochs[name, number] = leader_epoch(found["created_ns"], partition["epoch"])
+    stale = {
+        place: ErrorCode.unknown_topic_or_partition
+        for name, topic in topics
+        for one in topic.partitions
+        if (place := (name, one.partition_index)) in epochs and place not in errors
+        if getattr(one, "committed_leader_epoch", -1) < epochs[place]
+    }
+    if stale:
+        errors.update(stale)
+        coordinator.rebalance(group)
+
+
+def _valid_commits(topics: _Topics, errors: _Errors) -> _Commits:
     """Collect the offsets to store, and add the invalid ones to ``errors``."""
     commits: _Commits = {}
-    for topic in topics:
+    for name, topic in topics:
         for one in topic.partitions:
-            place, metadata = (topic.name, one.partition_index), one.committed_metadata or ""
+            place, metadata = (name, one.partition_index), one.committed_metadata or ""
             if len(metadata.encode()) > OFFSET_METADATA_BYTES_MAX:
                 errors.setdefault(place, ErrorCode.offset_metadata_too_large)
-            elif one.committed_offset < 0:
-                errors.setdefault(place, ErrorCode.offset_out_of_range)
             elif place not in errors:
-                commits.setdefault(topic.name, {})[place[1]] = one.committed_offset, metadata
+                epoch = getattr(one, "committed_leader_epoch", -1)
+                commit = Commit(one.committed_offset, metadata, epoch)
+                commits.setdefault(name, {})[one.partition_index] = commit
     return commits
 
 
@@ -134,7 +196,7 @@ def _describe_changes(current: Mapping[str, Mapping[int, Committed]], commits: _
     return ",".join(
         f"{topic}:{partition}={offset}"
         for topic, offsets in commits.items()
-        for partition, (offset, _) in offsets.items()
+        for partition, (offset, *_) in offsets.items()
         if (known := current.get(topic, {}).get(partition)) is None or known.offset != offset
     )
 
@@ -145,57 +207,82 @@ async def _seek_shared_subscription(call: Call, name: str, commits: _Commits) ->
     if subscription_of(name) in node.delivery:
         require_manage(call.principal, node.delivery, subscription_of(name))
         for topic, offsets in commits.items():
-            async for partition, (offset, _) in paced(offsets.items()):
-                place = name, topic, partition
-                await reset_offset(node.delivery, node.groups, place, offset)
+            async for partition, (offset, *_) in paced(offsets.items()):
+                if offset >= 0:
+                    await reset_offset(node.delivery, node.groups, (name, topic, partition), offset)
 
 
-def _partition_results(topics: Iterable[Any], errors: _Errors, default: ErrorCode) -> list[Fields]:
+def _partition_results(topics: _Topics, errors: _Errors, default: ErrorCode) -> list[Fields]:
     return [
         {
-            "name": topic.name,
+            "name": name,
+            "topic_id": getattr(topic, "topic_id", None),
             "partitions": [
-                {"partition_index": at, "error_code": errors.get((topic.name, at), default)}
+                {"partition_index": at, "error_code": errors.get((name, at), default)}
                 for at in (one.partition_index for one in topic.partitions)
             ],
         }
-        for topic in topics
+        for name, topic in topics
     ]
 
 
 async def _fetch_group(
     coordinator: GroupCoordinator, call: Call, received_s: float, request: Any
 ) -> Fields:
+    name = request.group_id
     stored: dict[str, dict[int, Committed]] = {}
 
     async def read() -> None:
-        await coordinator.require_current(request.group_id, received_s)
-        if not may_use(call, request.group_id):
-            require_visible(coordinator, call, request.group_id)
-        found = call.node.groups.offsets_of(request.group_id)
+        await coordinator.require_current(name, received_s)
+        if not may_use(call, name):
+            require_visible(coordinator, call, name)
+        if call.version >= _MEMBER_EPOCH_VERSION and (
+            request.member_id or request.member_epoch >= 0
+        ):
+            coordinator.check_fetch(name, Identity(request.member_id, None, request.member_epoch))
+        found = call.node.groups.offsets_of(name)
         # A commit that is still in flight could be lost in a failover.
         await coordinator.wait_durable()
         stored.update({one: found[one] for one in rights.visible_topics(call.principal, found)})
 
-    result = await group_outcome(call, read())
-    wanted = {topic: set(stored[topic]) for topic in stored} if request.topics is None else {}
-    for one in request.topics or ():
-        wanted.setdefault(one.name, set()).update(one.partition_indexes)
+    result = await group_outcome(call, read()) | {"group_id": name}
+    if result["error_code"] and call.version >= _GROUP_ERROR_VERSION:
+        return result
     topics = []
-    for topic, numbers in wanted.items():
+    for (topic, uuid), numbers in _wanted_partitions(call, request, stored).items():
         code, offsets = result["error_code"], stored.get(topic, {})
-        if not rights.may_describe(call.principal, topic):
+        if not topic and call.version >= _TOPIC_ID_VERSION:
+            code = ErrorCode.unknown_topic_id
+        elif not rights.may_describe(call.principal, topic):
             code = ErrorCode.topic_authorization_failed
-        partitions = [_offset_fields(at, offsets.get(at), code) for at in sorted(numbers)]
-        topics.append({"name": topic, "partitions": partitions})
-    return result | {"group_id": request.group_id, "topics": topics}
+        partitions = [_offset_fields(at, offsets.get(at), code) for at in dict.fromkeys(numbers)]
+        topics.append({"name": topic, "topic_id": uuid, "partitions": partitions})
+    return result | {"topics": topics}
+
+
+def _wanted_partitions(
+    call: Call, request: Any, stored: Mapping[str, Mapping[int, Committed]]
+) -> dict[tuple[str, UUID | None], list[int]]:
+    """Return the partitions that an OffsetFetch asks for, by topic name and id."""
+    wanted: dict[tuple[str, UUID | None], list[int]] = {}
+    if request.topics is not None:
+        for name, topic in _named(call, request.topics):
+            key = name, getattr(topic, "topic_id", None)
+            wanted.setdefault(key, []).extend(topic.partition_indexes)
+        return wanted
+    for name, offsets in stored.items():
+        if call.version < _TOPIC_ID_VERSION:
+            wanted[name, None] = list(offsets)
+        elif found := call.node.engine.topic_get(name):
+            wanted[name, topic_uuid(found["topic_id"])] = list(offsets)
+    return wanted
 
 
 def _offset_fields(partition: int, committed: Committed | None, code: ErrorCode) -> Fields:
     return {
         "partition_index": partition,
         "committed_offset": -1 if committed is None else committed.offset,
-        "committed_leader_epoch": -1,
+        "committed_leader_epoch": -1 if committed is None else committed.leader_epoch,
         "metadata": "" if committed is None else committed.metadata,
         "error_code": code,
     }

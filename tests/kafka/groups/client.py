@@ -9,6 +9,7 @@ from tests.kafka.wire import Wire
 COMMIT, FETCH, FIND, JOIN, HEARTBEAT, LEAVE, SYNC, DESCRIBE, LIST = range(8, 17)
 API_VERSIONS, CREATE_TOPICS, DELETE_TOPICS, DESCRIBE_CONFIGS = 18, 19, 20, 32
 CREATE_PARTITIONS, DELETE_GROUPS, DELETE_OFFSETS = 37, 42, 47
+CONSUMER_HEARTBEAT, CONSUMER_DESCRIBE = 68, 69
 
 
 class Client(Wire):
@@ -29,6 +30,19 @@ class Client(Wire):
 
     def ask(self, key, /, **fields):
         return self.call(key, self.versions[key], self.fields | fields)
+
+    def commit(self, topic, offset, **fields):
+        """Commit an offset in partition 0, and return the error code."""
+        topics = [{"name": topic, "partitions": [{"committed_offset": offset, **fields}]}]
+        return self.ask(COMMIT, topics=topics).topics[0].partitions[0].error_code
+
+    def consumer_heartbeat(self, epoch, **fields):
+        unchanged = {"rebalance_timeout": timedelta(milliseconds=-1), "topic_partitions": None}
+        return self.ask(CONSUMER_HEARTBEAT, **unchanged | {"member_epoch": epoch} | fields)
+
+    def join_consumer(self, *topics, **fields):
+        first = {"member_epoch": 0, "topic_partitions": [], "subscribed_topic_names": topics}
+        return self.ask(CONSUMER_HEARTBEAT, **first | fields)
 
     def start_join(self):
         if self.versions[JOIN] >= 4 and "group_instance_id" not in self.fields:

@@ -9,6 +9,7 @@ import pytest
 from confluent_kafka import Consumer, KafkaException, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
+from sprawl.kafka.topic_ids import topic_uuid
 from sprawl.testing import Cluster, Node
 from sprawl.testing.ports import reserve_port
 
@@ -55,6 +56,13 @@ class Member:
     def _revoked(self, _, partitions):
         self.revoked += [one.partition for one in partitions]
         self.owned.difference_update(one.partition for one in partitions)
+
+    def try_commit(self):
+        """Commit the consumed offsets, and return whether that succeeded."""
+        try:
+            return not any(one.error for one in self.consumer.commit(asynchronous=False))
+        except KafkaException:
+            return False
 
     def poll(self):
         while (message := self.consumer.poll(0)) is not None:
@@ -103,6 +111,14 @@ class Deployment:
         result(self.admin().create_topics([NewTopic(name, partitions, **config)]))
         return name
 
+    def topic_uuid(self, name):
+        return topic_uuid(self.get(f"/v1/topics/{name}")["topic_id"])
+
+    def recreate(self, name, partitions=1):
+        path = f"/v1/topics/{name}"
+        self.call("DELETE", path).raise_for_status()
+        self.call("PUT", path, json={"partitions": partitions}).raise_for_status()
+
     def publish(self, topic, values, partition=0):
         for value in values:
             path = f"/v1/topics/{topic}/messages?partition={partition}"
@@ -138,12 +154,13 @@ class Deployment:
         return eventually(attempt)[0]
 
     def _consumer_config(self, group, config):
+        is_classic = config.get("group_protocol") != "consumer"
         return {
             **self.config,
             "group.id": group,
             "auto.offset.reset": "earliest",
             "enable.auto.commit": False,
-            "heartbeat.interval.ms": 100,
+            **({"heartbeat.interval.ms": 100} if is_classic else {}),
             "fetch.wait.max.ms": 100,
             **{name.replace("_", "."): value for name, value in config.items()},
         }

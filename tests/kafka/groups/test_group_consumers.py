@@ -9,6 +9,7 @@ from confluent_kafka import OFFSET_INVALID, KafkaException, Producer
 
 from sprawl.cli.ctl.app import main
 from tests.kafka.groups.deployment import TIMEOUT_S, error_name, eventually, result, unique
+from tests.kafka.wire import Wire
 
 
 @pytest.mark.parametrize(
@@ -51,6 +52,24 @@ def test_static_member_restarts_without_a_rebalance_and_expires_later(sprawl):
     assert (a.owned, sprawl.group(group)["generation"]) == (owned, generation)
     a.consumer.close()
     eventually(lambda: len(b.owned) == 2, b)
+
+
+@pytest.mark.long
+def test_partition_added_while_a_static_member_restarts_is_assigned(sprawl):
+    topic, group = sprawl.topic(), unique("g")
+    member = sprawl.member(group, topic, group_instance_id="a")
+    eventually(lambda: member.owned, member)
+    member.consumer.close()
+    sprawl.call("PUT", f"/v1/topics/{topic}", json={"partitions": 2}).raise_for_status()
+    for node in sprawl.nodes:
+        eventually(lambda node=node: partitions_count(node, topic) == 2)
+    member = sprawl.member(group, topic, group_instance_id="a")
+    eventually(lambda: member.owned == {0, 1}, member)
+
+
+def partitions_count(node, topic):
+    with Wire(node.settings["kafkaPort"]) as wire:
+        return len(wire.metadata(topic).topics[0].partitions)
 
 
 async def test_aiokafka_resumes_from_an_offset_set_over_http(sprawl):

@@ -212,6 +212,22 @@ def test_an_automatically_created_topic_is_audited_with_its_user(sprawl):
     eventually(lambda: audited(sprawl, f"put_topic outcome=ok user=app .*{topic}"))
 
 
+def test_consumer_protocol_obeys_the_access_rules(sprawl):
+    name = unique("g")
+    owner = connect(sprawl, "app", name, member_id="a")
+    assert owner.join_consumer("secret.pay").error_code == ErrorCode.topic_authorization_failed
+    joined = owner.join_consumer(subscribed_topic_regex=r".*\.(eu|pay)")
+    assert [one.topic_id for one in joined.assignment.topic_partitions] == [
+        sprawl.topic_uuid("orders.eu")
+    ]
+    for user in ("any-name", "team"):
+        other = connect(sprawl, user, name, member_id="a")
+        assert other.join_consumer().error_code == other.consumer_heartbeat(-1).error_code == DENIED
+        assert other.ask(api.CONSUMER_DESCRIBE, group_ids=[name]).groups[0].error_code == DENIED
+    assert not connect(sprawl, "wide", name, member_id="a").consumer_heartbeat(-1).error_code
+    eventually(lambda: audited(sprawl, f"remove_group_member outcome=ok user=wide .*{name}"))
+
+
 def test_members_cannot_exceed_the_topic_and_protocol_limits(sprawl):
     name = unique("g")
     topics = [f"orders.{number}" for number in range(limits.SUBSCRIPTION_TOPICS_MAX + 1)]

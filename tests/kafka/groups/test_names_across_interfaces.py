@@ -133,7 +133,7 @@ def test_consumer_follows_a_seek_and_an_edit(sprawl, client):
 
 @pytest.mark.parametrize(
     "name",
-    ["a b:c", "100%", "%2F", "a?b#c", "é日本", "..", "x\ny\x1b[2J\x9b", "😀" * 249],
+    ["team/a/", "a b:c", "100%", "%2F", "a?b#c", "é日本", "..", "x\ny\x1b[2J\x9b", "😀" * 256],
     ids=lambda name: ascii(name[:8]),
 )
 def test_group_name(sprawl, ctl, name):

@@ -6,7 +6,7 @@ import pytest
 
 from sprawl.broker.group_lag import GroupLag
 from sprawl.delivery.consumer_protocol import assigned_partitions, subscribed_topics
-from sprawl.delivery.groups import slot_of_group
+from sprawl.delivery.groups import Commit, slot_of_group
 from sprawl.delivery.legacy_records import LEGACY_PREFIXES, legacy_by_slot
 from sprawl.delivery.memberships import Member, Membership
 from sprawl.limits import SUBSCRIPTION_SERIES_MAX
@@ -33,7 +33,7 @@ def test_snapshots_of_any_size_replace_each_other():
 def test_all_records_move_with_the_slot_and_are_deleted_with_the_group():
     groups = (log := Log()).open()
     groups.memberships.save(membership(10))
-    groups.store_offsets("g", "t", {0: (5, "kept"), 1: (6, "replaced")})
+    groups.store_offsets("g", "t", {0: Commit(5, "kept"), 1: Commit(6, "replaced")})
     groups.reset(("g", "t", 1), 2)
     assert [one.metadata for one in log.open().offsets_of("g")["t"].values()] == ["kept", ""]
     assert all(key.startswith(LEGACY_PREFIXES) for key in log.records)
@@ -61,3 +61,18 @@ async def test_groups_with_the_least_lag_share_a_metric_label():
     values = sampler.values(lambda _: True)
     assert len(values) == SUBSCRIPTION_SERIES_MAX + 1
     assert (values["before-start"].lag, values[OTHER].lag) == (990, 1 + 2 + 3)
+
+
+def test_leader_epochs_and_negative_offsets_survive_a_restart():
+    log = Log()
+    groups = log.open()
+    for commit in (Commit(5, "a", 7), Commit(-1, "b"), Commit(6), Commit(-2, "", 3)):
+        groups.store_offsets("g", "t", {0: commit})
+        found = log.open().offsets_of("g")["t"][0]
+        assert (found.offset, found.metadata, found.leader_epoch) == commit
+        has_position = commit.offset >= 0
+        assert bool(groups.committed_in("g", {"t"})) == has_position
+        # Older versions read only this kind of record, and expect no negative offset.
+        assert any(key.startswith(b"o") for key in log.records) == has_position
+    groups.delete("g")
+    assert not log.records

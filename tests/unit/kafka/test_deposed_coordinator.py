@@ -7,8 +7,9 @@ import pytest
 
 from sprawl import limits
 from sprawl.delivery.memberships import Member
+from sprawl.kafka.groups.classic_group import Join
 from sprawl.kafka.groups.coordinator import GroupCoordinator
-from sprawl.kafka.groups.state_machine import Identity, Join
+from sprawl.kafka.groups.members import Identity
 from sprawl.kafka.rejection import Rejected
 from tests.unit.delivery.group_log import Log
 

@@ -10,7 +10,7 @@ from sprawl.delivery import groups as groups_module
 from sprawl.delivery.memberships import Member
 from sprawl.errors import RateLimited
 from sprawl.kafka.groups import coordinator as coordinator_module
-from sprawl.kafka.groups.state_machine import Join
+from sprawl.kafka.groups.classic_group import Join
 from sprawl.kafka.rejection import Rejected
 from tests.unit.delivery.group_log import Log
 
@@ -25,7 +25,7 @@ async def test_one_owner_cannot_use_up_the_memory_for_members(monkeypatch):
     member = Member(member_id="", session_timeout_s=60, rebalance_timeout_s=60, protocols=protocols)
     request = Join(member, "connect")
     await asyncio.gather(*(coordinator.join(name, request, "greedy") for name in "ab"))
-    with pytest.raises(Rejected, match="group_max_size_reached"):
+    with pytest.raises(Rejected, match="memory for group members"):
         await coordinator.join("c", request, "greedy")
     assert not (await coordinator.join("d", request, "modest")).error
     for name in "ab":

@@ -8,9 +8,10 @@ from math import inf
 import pytest
 
 from sprawl import limits
-from sprawl.delivery.memberships import Member, Membership
+from sprawl.delivery.memberships import Member, Membership, TopicMetadata
 from sprawl.kafka.errors import ErrorCode
-from sprawl.kafka.groups.state_machine import ClassicGroup, Identity, Join
+from sprawl.kafka.groups.classic_group import ClassicGroup, Join
+from sprawl.kafka.groups.members import Identity
 from sprawl.kafka.rejection import Rejected
 
 SESSION_S, REBALANCE_S = 10, 30
@@ -23,10 +24,13 @@ class Harness:
         self.now = 0
         self.numbers = itertools.count()
         self.ids, self.instances, self.last, self.pending = {}, {}, {}, set()
+        self.topics = {"t": TopicMetadata(1, 1)}
         self.resume(Membership("g"))
 
     def resume(self, stored):
-        self.group = ClassicGroup(stored, self.now, lambda: str(next(self.numbers)))
+        self.group = ClassicGroup(
+            stored, self.now, lambda: str(next(self.numbers)), lambda *_: dict(self.topics)
+        )
         self.pending.clear()
 
     def join(self, client, protocols=None, instance=None, session_s=SESSION_S, topics="t", **flags):
@@ -156,6 +160,23 @@ def test_restarted_static_leader_keeps_its_partitions(can_skip):
     assert h.error("check_commit", "a") == "fenced_instance_id"
 
 
+@pytest.mark.parametrize("changed", [TopicMetadata(1, 2), TopicMetadata(2, 1)])
+@pytest.mark.parametrize("instance", "ab")
+def test_static_member_that_missed_a_topic_change_rebalances(instance, changed):
+    h = stable("ab", static=True)
+    h.resume(h.group.snapshot())
+    h.topics["t"] = changed
+    assert h.join("restarted", instance=instance, can_skip_assignment=True) is None
+    assert h.group.state == "PreparingRebalance"
+
+
+def test_follower_reports_new_partitions_while_the_leader_is_down():
+    h = stable("ab", static=True)
+    assert h.join("b").generation == 1
+    h.topics["t"] = TopicMetadata(1, 2)
+    assert h.join("b") is None
+
+
 def test_static_member_with_new_topics_rebalances():
     h = stable("ab", static=True)
     assert h.join("B", instance="b", topics="tu") is None
@@ -197,7 +218,7 @@ def test_state_is_bounded():
     h = Harness()
     with pytest.raises(Rejected, match="invalid_session_timeout"):
         h.join("a", session_s=limits.GROUP_SESSION_S_MAX + 1)
-    with pytest.raises(Rejected, match="group_max_size_reached"):
+    with pytest.raises(Rejected, match="memory for group members"):
         h.join("a", {"range": bytes(limits.GROUP_STATE_BYTES_MAX)})
     for client in range(limits.GROUP_MEMBERS_MAX):
         h.join(client, requires_id=True)

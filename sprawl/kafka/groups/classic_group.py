@@ -20,21 +20,17 @@ from msgspec.structs import replace
 from sprawl import limits
 from sprawl.delivery.memberships import GroupState, Member, Membership
 from sprawl.kafka.errors import ErrorCode
+from sprawl.kafka.groups.members import (
+    MEMBER_BYTES,
+    Identity,
+    TopicLookup,
+    check_growth,
+    check_topics_count,
+    member_bytes,
+)
 from sprawl.kafka.rejection import Rejected
 
 Waiter = TypeVar("Waiter")
-
-# Estimated memory overhead of a member, and of each of its protocols and topics.
-_MEMBER_BYTES: Final = 1024
-_ITEM_BYTES: Final = 128
-
-
-class Identity(NamedTuple):
-    """The member and generation that a request claims."""
-
-    member_id: str
-    instance_id: str | None = None
-    generation: int = -1
 
 
 class Join(NamedTuple):
@@ -77,13 +73,17 @@ class ClassicGroup(Generic[Waiter]):
     durable, and arranges to call ``expire`` at ``next_deadline_s``.
     """
 
-    def __init__(self, stored: Membership, now_s: float, new_id: Callable[[], str]) -> None:
+    def __init__(
+        self, stored: Membership, now_s: float, new_id: Callable[[], str], look_up: TopicLookup
+    ) -> None:
         self.name: Final = stored.name
         self.state = stored.state
         self.owner = stored.owner
         self.replies: Final[list[tuple[Waiter, Reply]]] = []
         self.is_dirty = False
         self._new_id: Final = new_id
+        self._look_up: Final = look_up
+        self._topic_metadata = stored.topic_metadata
         self._generation = stored.generation
         self._protocol_type = stored.protocol_type
         self._protocol = stored.protocol
@@ -104,7 +104,7 @@ class ClassicGroup(Generic[Waiter]):
     @property
     def size_bytes(self) -> int:
         """The estimated memory use."""
-        return self._members_bytes + _MEMBER_BYTES * len(self._issued)
+        return self._members_bytes + MEMBER_BYTES * len(self._issued)
 
     @property
     def next_deadline_s(self) -> float:
@@ -123,6 +123,7 @@ class ClassicGroup(Generic[Waiter]):
             self._leader_id,
             tuple(session.member for session in self._sessions.values()),
             self.owner,
+            topic_metadata=self._topic_metadata,
         )
 
     def join(self, request: Join, waiter: Waiter, now_s: float, spare_bytes: float = inf) -> None:
@@ -165,7 +166,7 @@ class ClassicGroup(Generic[Waiter]):
         session = self._sessions[identity.member_id]
         assigns = self.state == "CompletingRebalance" and identity.member_id == self._leader_id
         if assigns:
-            self._check_growth(sum(map(len, assignments.values())), spare_bytes)
+            check_growth(self.size_bytes, sum(map(len, assignments.values())), spare_bytes)
         self._reply(session, Reply(ErrorCode.rebalance_in_progress), now_s)
         session.waiter, session.needs_sync = waiter, False
         if assigns:
@@ -198,6 +199,16 @@ class ClassicGroup(Generic[Waiter]):
         # Members commit during PreparingRebalance, before they give up their partitions.
         if self.state == "CompletingRebalance":
             raise Rejected(ErrorCode.rebalance_in_progress)
+
+    def is_topic_recreated(self, topic: str, topic_id: int) -> bool:
+        """Return True if the generation's assignment is for an earlier topic with this name."""
+        known = (self._topic_metadata or {}).get(topic)
+        return known is not None and known.topic_id != topic_id
+
+    def rebalance(self, now_s: float) -> None:
+        """Make the members of a stable group rejoin."""
+        if self.state == "Stable":
+            self._start_rebalance(now_s)
 
     def leave(self, identity: Identity, now_s: float) -> Member | None:
         """Remove and return a member, or None for an unused id. The instance id alone suffices."""
@@ -273,15 +284,17 @@ class ClassicGroup(Generic[Waiter]):
             raise Rejected(ErrorCode.group_max_size_reached)
         if known is None or member.topics != known.topics:
             others = (one.member for one in self._sessions.values() if one.member is not known)
-            topics = member.topics.union(*(other.topics for other in others))
-            if len(topics) > limits.SUBSCRIPTION_TOPICS_MAX:
-                raise Rejected(ErrorCode.policy_violation)
-        freed = 0 if known is None else _size_bytes(known) - len(known.assignment)
-        self._check_growth(_size_bytes(member) - freed, spare_bytes)
+            check_topics_count(member.topics.union(*(other.topics for other in others)))
+        freed = 0 if known is None else member_bytes(known) - len(known.assignment)
+        check_growth(self.size_bytes, member_bytes(member) - freed, spare_bytes)
 
-    def _check_growth(self, added_bytes: int, spare_bytes: float) -> None:
-        if added_bytes > max(0, min(spare_bytes, limits.GROUP_STATE_BYTES_MAX - self.size_bytes)):
-            raise Rejected(ErrorCode.group_max_size_reached)
+    def _has_stale_topics(self) -> bool:
+        """Return True if a subscribed topic has changed since the generation started.
+
+        The leader normally notices this, but not if it was restarting at the time.
+        """
+        known = self._topic_metadata
+        return known is not None and known != self._look_up(self.snapshot().topics, known)
 
     def _has_timed_out(self, session: _Session[Waiter], now_s: float) -> bool:
         if session.waiter is not None:
@@ -298,15 +311,15 @@ class ClassicGroup(Generic[Waiter]):
         if (session := self._sessions.get(member.member_id)) is None:
             self._sessions[member.member_id] = _Session(member, now_s + member.session_timeout_s)
         else:
-            self._members_bytes -= _size_bytes(session.member)
+            self._members_bytes -= member_bytes(session.member)
             session.member = member
-        self._members_bytes += _size_bytes(member)
+        self._members_bytes += member_bytes(member)
         if member.instance_id is not None:
             self._instances[member.instance_id] = member.member_id
 
     def _remove(self, member: Member, error: ErrorCode, now_s: float) -> None:
         self._reply(self._sessions.pop(member.member_id), Reply(error), now_s)
-        self._members_bytes -= _size_bytes(member)
+        self._members_bytes -= member_bytes(member)
         if member.instance_id is not None:
             del self._instances[member.instance_id]
 
@@ -325,7 +338,9 @@ class ClassicGroup(Generic[Waiter]):
         self._sessions[member.member_id].expires_s = now_s + member.session_timeout_s
         is_changed = list(known.protocols.items()) != list(member.protocols.items())
         # The leader rejoins a stable group when it sees new partitions.
-        is_forced = self.state == "Stable" and member.member_id == self._leader_id
+        is_forced = self.state == "Stable" and (
+            member.member_id == self._leader_id or self._has_stale_topics()
+        )
         if is_changed or is_forced or self.state == "PreparingRebalance":
             return None
         return self._reply_for(member)
@@ -344,6 +359,7 @@ class ClassicGroup(Generic[Waiter]):
             self.state != "Stable"
             or member.topics != known.topics
             or self._vote() != self._protocol
+            or self._has_stale_topics()
         ):
             return None
         if is_leader and request.can_skip_assignment:
@@ -396,6 +412,7 @@ class ClassicGroup(Generic[Waiter]):
         if not self._sessions:
             self._generation += 1
             self._protocol = self._leader_id = ""
+            self._topic_metadata = None
             self._phase_ends_s = self._delay_ends_s = inf
             self._enter("Empty")
             return
@@ -414,6 +431,7 @@ class ClassicGroup(Generic[Waiter]):
     def _start_generation(self, leader_id: str, now_s: float) -> None:
         self._generation += 1
         self._leader_id, self._protocol = leader_id, self._vote()
+        self._topic_metadata = self._look_up(self.snapshot().topics, self._topic_metadata or {})
         self._enter("CompletingRebalance")
         self._start_phase(now_s)
         for session in self._sessions.values():
@@ -427,9 +445,3 @@ class ClassicGroup(Generic[Waiter]):
         common = set(offers[0]).intersection(*offers)
         votes = Counter(next(name for name in offer if name in common) for offer in offers)
         return max(votes, key=lambda name: (votes[name], name == self._protocol))
-
-
-def _size_bytes(member: Member) -> int:
-    names = (member.client_id, member.instance_id or "", *member.protocols, *member.topics)
-    data_bytes = len(member.assignment) + sum(map(len, member.protocols.values()))
-    return _MEMBER_BYTES + _ITEM_BYTES * len(names) + sum(map(len, names)) + data_bytes

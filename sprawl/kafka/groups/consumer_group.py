@@ -1,0 +1,395 @@
+"""The consumer rebalance protocol (KIP-848) for one group, without I/O or a clock.
+
+A change of members, subscriptions or topics increments the group epoch and gives each member a
+target assignment. A member converges on its target through its own heartbeats: it revokes the
+partitions that it loses, moves to the group epoch, and receives each new partition once the
+previous owner has released it. Invariants:
+
+- A partition is in ``assigned`` or ``revoking`` of at most one member.
+- A request that raises Rejected changes no membership.
+- An instance id belongs to at most one member.
+"""
+
+from collections import Counter
+from collections.abc import Iterable, Mapping
+from collections.abc import Set as AbstractSet
+from dataclasses import dataclass
+from math import inf
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from sprawl import limits
+from sprawl.delivery.consumer_protocol import CONSUMER
+from sprawl.delivery.memberships import GroupState, Member, Membership, Partition, TopicMetadata
+from sprawl.kafka.errors import ErrorCode
+from sprawl.kafka.groups.assignors import ASSIGNORS, DEFAULT_ASSIGNOR
+from sprawl.kafka.groups.members import (
+    ITEM_BYTES,
+    Identity,
+    TopicLookup,
+    check_growth,
+    check_topics_count,
+    member_bytes,
+)
+from sprawl.kafka.rejection import Rejected
+
+JOIN_EPOCH: Final = 0
+LEAVE_EPOCH: Final = -1
+STATIC_LEAVE_EPOCH: Final = -2
+"""The epoch of a static member that has stopped, and keeps its partitions for one session."""
+
+# A partition is in a target, in an assignment and in the set of owned partitions.
+_PARTITION_BYTES: Final = 3 * ITEM_BYTES
+_TOPICS_REFRESH_S: Final = 1.0
+
+Owned = AbstractSet[tuple[int | None, int]]
+"""The (topic id, partition) pairs that a member reports."""
+
+
+class Heartbeat(NamedTuple):
+    """A heartbeat. ``member`` has the epoch and subscription of its sender, and no partitions."""
+
+    member: Member
+    owned: Owned | None = None
+    """None if unchanged."""
+    is_full: bool = False
+    """Whether the client sent all fields, as it does after an error or a lost response."""
+
+
+class HeartbeatReply(NamedTuple):
+    """The response to a heartbeat. ``assigned`` is None if the member already has it."""
+
+    epoch: int
+    assigned: frozenset[Partition] | None
+    interval_s: float
+
+
+@dataclass(slots=True)
+class _Session:
+    member: Member
+    expires_s: float
+    revoke_by_s: float = inf
+
+    @property
+    def deadline_s(self) -> float:
+        return min(self.expires_s, self.revoke_by_s)
+
+
+class ConsumerGroup:
+    """One group. Times are monotonic seconds.
+
+    After each call, the driver stores a snapshot if ``is_dirty``, responds once that is durable, and
+    arranges to call ``expire`` at ``next_deadline_s``.
+    """
+
+    def __init__(self, stored: Membership, now_s: float, look_up: TopicLookup) -> None:
+        self.name: Final = stored.name
+        self.owner = stored.owner
+        self.is_dirty = False
+        self._look_up: Final = look_up
+        self._epoch = stored.generation
+        self._resumed_epoch: Final = stored.generation
+        self._assignor = stored.protocol
+        self._topic_metadata = stored.topic_metadata or {}
+        self._refresh_s = now_s
+        self._sessions: Final[dict[str, _Session]] = {}
+        self._instances: Final[dict[str, str]] = {}
+        self._owned: Final[set[Partition]] = set()
+        self._members_bytes = 0
+        for member in stored.members:
+            self._put(member, now_s)
+
+    @property
+    def state(self) -> GroupState:
+        """Stable once every member has its target."""
+        if not self._sessions:
+            return "Empty"
+        return "Stable" if all(map(self._is_reconciled, self._members())) else "Reconciling"
+
+    @property
+    def size_bytes(self) -> int:
+        """The estimated memory use."""
+        return self._members_bytes + _PARTITION_BYTES * _partitions_count(self._topic_metadata)
+
+    @property
+    def next_deadline_s(self) -> float:
+        """The next time at which ``expire`` may have work, or infinity for an empty group."""
+        return min((session.deadline_s for session in self._sessions.values()), default=inf)
+
+    def snapshot(self) -> Membership:
+        """Return the state from which another coordinator can resume."""
+        return Membership(
+            self.name,
+            self.state,
+            self._epoch,
+            CONSUMER,
+            self._assignor,
+            members=self._members(),
+            owner=self.owner,
+            group_type="consumer",
+            topic_metadata=self._topic_metadata,
+        )
+
+    def member(self, member_id: str) -> Member | None:
+        """Return a member, or None if it is unknown."""
+        return self._sessions[member_id].member if member_id in self._sessions else None
+
+    def heartbeat(
+        self, request: Heartbeat, now_s: float, spare_bytes: float = inf
+    ) -> HeartbeatReply:
+        """Add or renew a member, and move it towards its target."""
+        sender = request.member
+        known = self._joining(sender) if sender.epoch == JOIN_EPOCH else self._renewing(request)
+        before = self._update(known, sender, now_s, spare_bytes)
+        member = self._reconcile(before, request.owned)
+        self._put(member, now_s)
+        self._sessions[member.member_id].expires_s = now_s + member.session_timeout_s
+        # A new epoch alone is not stored; see ``_has_epoch``. Otherwise each member of a large
+        # group would cause a snapshot in each rebalance.
+        is_changed = (member.assigned, member.revoking) != (before.assigned, before.revoking)
+        self.is_dirty |= is_changed
+        is_unaware = request.owned is not None and request.owned != _ids(member.assigned)
+        is_sent = is_changed or is_unaware or request.is_full or sender.epoch == JOIN_EPOCH
+        interval_s: float = limits.GROUP_HEARTBEAT_S
+        if not self._is_reconciled(member):
+            interval_s = limits.GROUP_RECONCILING_HEARTBEAT_S
+        return HeartbeatReply(member.epoch, member.assigned if is_sent else None, interval_s)
+
+    def leave(self, identity: Identity, now_s: float) -> Member:
+        """Remove or, for STATIC_LEAVE_EPOCH, suspend a member. The instance id alone suffices."""
+        member_id = identity.member_id or self._instances.get(identity.instance_id or "", "")
+        member = self._find(member_id, identity.instance_id)
+        if identity.generation == STATIC_LEAVE_EPOCH:
+            stopped = replace(member, epoch=STATIC_LEAVE_EPOCH, previous_epoch=STATIC_LEAVE_EPOCH)
+            self._put(_with_target(stopped, member.target), now_s)
+            self._sessions[member_id].expires_s = now_s + member.session_timeout_s
+            self.is_dirty = True
+        else:
+            self._evict([member], now_s)
+        return member
+
+    def check_commit(self, identity: Identity, *, has_member_epoch: bool = True) -> None:
+        """Raise Rejected unless the sender may commit. Non-members may if the group is empty."""
+        if identity.generation < 0 and not self._sessions:
+            return
+        if identity.member_id in self._sessions and not has_member_epoch:
+            raise Rejected(ErrorCode.unsupported_version)
+        self.check_epoch(identity)
+
+    def check_epoch(self, identity: Identity) -> None:
+        """Raise Rejected unless the sender is a member in its current epoch."""
+        if not self._has_epoch(self._find(identity.member_id), identity.generation):
+            raise Rejected(ErrorCode.stale_member_epoch)
+
+    def is_topic_recreated(self, member_id: str, topic: str, topic_id: int) -> bool:
+        """Return True if a member still has partitions of an earlier topic with this name."""
+        member, known = self._find(member_id), self._topic_metadata.get(topic)
+        if known is not None and known.topic_id == topic_id and self._is_reconciled(member):
+            return False
+        held = member.assigned | member.revoking
+        return any(one.topic == topic and one.topic_id != topic_id for one in held)
+
+    def set_owner(self, owner: str) -> None:
+        """Record the name of the credential that the group belongs to."""
+        self.is_dirty |= owner != self.owner
+        self.owner = owner
+
+    def expire(self, now_s: float) -> None:
+        """Remove the members that stopped sending heartbeats, or did not revoke in time."""
+        if late := [one.member for one in self._sessions.values() if one.deadline_s <= now_s]:
+            self._evict(late, now_s)
+
+    # Validation
+
+    def _find(self, member_id: str, instance_id: str | None = None) -> Member:
+        current_id = member_id if instance_id is None else self._instances.get(instance_id, "")
+        if current_id not in self._sessions:
+            raise Rejected(ErrorCode.unknown_member_id, "the member is not in the group; rejoin")
+        if current_id != member_id:
+            reason = f"another member has joined with the instance id {instance_id!r}"
+            raise Rejected(ErrorCode.fenced_instance_id, reason)
+        return self._sessions[member_id].member
+
+    def _joining(self, sender: Member) -> Member | None:
+        """Return the member that a joining one continues or replaces."""
+        known = self.member(sender.member_id)
+        if known is not None:
+            if known.instance_id != sender.instance_id:
+                raise Rejected(ErrorCode.invalid_request, "a member cannot change its instance id")
+            return known
+        known = self.member(self._instances.get(sender.instance_id or "", ""))
+        if known is not None and known.epoch != STATIC_LEAVE_EPOCH:
+            reason = (
+                f"the instance id {sender.instance_id!r} is in use; stop its consumer, or wait "
+                "until its session times out"
+            )
+            raise Rejected(ErrorCode.unreleased_instance_id, reason)
+        if known is None and len(self._sessions) >= limits.GROUP_MEMBERS_MAX:
+            reason = f"a group has at most {limits.GROUP_MEMBERS_MAX} members"
+            raise Rejected(ErrorCode.group_max_size_reached, reason)
+        return known
+
+    def _renewing(self, request: Heartbeat) -> Member:
+        sender = request.member
+        known = self._find(sender.member_id, sender.instance_id)
+        # The response with the current epoch may have been lost.
+        is_retry = sender.epoch == known.previous_epoch and (
+            request.owned is not None and request.owned <= _ids(known.assigned | known.revoking)
+        )
+        if not (is_retry or self._has_epoch(known, sender.epoch)):
+            reason = f"the member epoch is {known.epoch}, not {sender.epoch}; rejoin"
+            raise Rejected(ErrorCode.fenced_member_epoch, reason)
+        return known
+
+    def _has_epoch(self, member: Member, epoch: int) -> bool:
+        """Also accept a later epoch, which a previous coordinator may have sent but not stored."""
+        return epoch == member.epoch or JOIN_EPOCH < member.epoch < epoch <= self._resumed_epoch
+
+    def _is_reconciled(self, member: Member) -> bool:
+        has_target = member.assigned == member.target and not member.revoking
+        return member.epoch == self._epoch and has_target
+
+    # Members
+
+    def _members(self) -> tuple[Member, ...]:
+        return tuple(session.member for session in self._sessions.values())
+
+    def _update(
+        self, known: Member | None, sender: Member, now_s: float, spare_bytes: float
+    ) -> Member:
+        """Store what a heartbeat says about its sender, and start a new epoch if necessary."""
+        member = sender if known is None else _continuing(known, sender)
+        needs_epoch = (
+            known is None
+            or known.topics != member.topics
+            or known.subscription != member.subscription
+        )
+        metadata = self._topic_metadata
+        if needs_epoch or now_s >= self._refresh_s:
+            others = (one.topics for one in self._members() if one is not known)
+            check_topics_count(topics := member.topics.union(*others))
+            metadata = self._look_up(topics, metadata)
+        if member != known:
+            self._check_growth(known, member, metadata if needs_epoch else None, spare_bytes)
+            if known is not None and known.member_id != member.member_id:
+                self._remove(known)
+            self._put(member, now_s)
+            self.is_dirty = True
+        if metadata is not self._topic_metadata:
+            self._refresh_s = now_s + _TOPICS_REFRESH_S
+            if needs_epoch or metadata != self._topic_metadata:
+                self._start_epoch(metadata, now_s)
+        return self._sessions[member.member_id].member
+
+    def _check_growth(
+        self,
+        known: Member | None,
+        member: Member,
+        metadata: Mapping[str, TopicMetadata] | None,
+        spare_bytes: float,
+    ) -> None:
+        """Check the limits. ``metadata`` has the group's topics if the subscription changes."""
+        added_bytes = member_bytes(member) - (0 if known is None else member_bytes(known))
+        if metadata is not None and not metadata.keys() <= self._topic_metadata.keys():
+            count, count_max = _partitions_count(metadata), limits.GROUP_PARTITIONS_MAX
+            if count > count_max:
+                reason = f"the group's topics have {count} partitions, but the limit is {count_max}"
+                raise Rejected(ErrorCode.policy_violation, reason)
+            added_bytes += _PARTITION_BYTES * (count - _partitions_count(self._topic_metadata))
+        check_growth(self.size_bytes, added_bytes, spare_bytes)
+
+    def _put(self, member: Member, now_s: float) -> None:
+        """Add a member, or update one without renewing its session."""
+        if (session := self._sessions.get(member.member_id)) is None:
+            session = _Session(member, now_s + member.session_timeout_s)
+        elif session.member is member:
+            return
+        else:
+            self._release(session.member)
+        session.member = member
+        self._sessions[member.member_id] = session
+        self._members_bytes += member_bytes(member)
+        self._owned.update(member.assigned, member.revoking)
+        if member.instance_id is not None:
+            self._instances[member.instance_id] = member.member_id
+        revoke_by_s = min(session.revoke_by_s, now_s + member.rebalance_timeout_s)
+        session.revoke_by_s = revoke_by_s if member.revoking else inf
+
+    def _release(self, member: Member) -> None:
+        self._members_bytes -= member_bytes(member)
+        self._owned.difference_update(member.assigned, member.revoking)
+        if member.instance_id is not None:
+            del self._instances[member.instance_id]
+
+    def _remove(self, member: Member) -> None:
+        self._release(self._sessions.pop(member.member_id).member)
+
+    def _evict(self, members: Iterable[Member], now_s: float) -> None:
+        for member in members:
+            self._remove(member)
+        topics = frozenset[str]().union(*(member.topics for member in self._members()))
+        self._start_epoch(self._look_up(topics, self._topic_metadata), now_s)
+
+    # Rebalances
+
+    def _start_epoch(self, metadata: dict[str, TopicMetadata], now_s: float) -> None:
+        members = self._members()
+        votes = Counter(one.subscription.assignor for one in members if one.subscription.assignor)
+        assignor = max(votes, key=votes.__getitem__, default=DEFAULT_ASSIGNOR)
+        targets = ASSIGNORS[assignor](members, metadata)
+        for member in members:
+            if (target := frozenset(targets[member.member_id])) != member.target:
+                self._put(_with_target(member, target), now_s)
+        self._epoch += 1
+        self._assignor = assignor if members else ""
+        self._topic_metadata = metadata
+        self.is_dirty = True
+
+    def _reconcile(self, member: Member, owned: Owned | None) -> Member:
+        """Take the next step towards the target. Only a reported ``owned`` releases partitions."""
+        if self._is_reconciled(member):
+            return member
+        if member.revoking and (owned is None or not owned.isdisjoint(_ids(member.revoking))):
+            return member
+        kept, lost = member.assigned & member.target, member.assigned - member.target
+        if lost and (owned is None or not owned.isdisjoint(_ids(lost))):
+            return replace(member, assigned=kept, revoking=lost)
+        free = (member.target - self._owned) | (member.target & member.revoking)
+        return replace(
+            member,
+            epoch=self._epoch,
+            previous_epoch=member.previous_epoch if member.epoch == self._epoch else member.epoch,
+            assigned=kept | free,
+            revoking=frozenset(),
+        )
+
+
+def _continuing(known: Member, sender: Member) -> Member:
+    """Combine the sender's own fields with the state of the member that it is or replaces."""
+    is_joining = sender.epoch == JOIN_EPOCH
+    epoch = JOIN_EPOCH if is_joining else max(known.epoch, sender.epoch)
+    return replace(
+        sender,
+        instance_id=known.instance_id,
+        epoch=epoch,
+        previous_epoch=known.previous_epoch if epoch == known.epoch else epoch,
+        target=known.target,
+        assigned=known.assigned,
+        revoking=known.revoking,
+    )
+
+
+def _with_target(member: Member, target: frozenset[Partition]) -> Member:
+    if member.epoch != STATIC_LEAVE_EPOCH:
+        return replace(member, target=target)
+    # A stopped member consumes nothing, so it has nothing to revoke.
+    return replace(member, target=target, assigned=member.assigned & target, revoking=frozenset())
+
+
+def _ids(partitions: Iterable[Partition]) -> Owned:
+    return {(one.topic_id, one.number) for one in partitions}
+
+
+def _partitions_count(metadata: Mapping[str, TopicMetadata]) -> int:
+    return sum(topic.partitions_count for topic in metadata.values())

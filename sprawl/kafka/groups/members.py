@@ -1,0 +1,48 @@
+"""The types and limits that the state machines of both group protocols share."""
+
+from collections.abc import Callable, Collection, Iterable, Mapping
+from typing import Final, NamedTuple
+
+from sprawl import limits
+from sprawl.delivery.memberships import Member, TopicMetadata
+from sprawl.kafka.errors import ErrorCode
+from sprawl.kafka.rejection import Rejected
+
+# Estimated memory overhead of a member, and of each of its protocols, topics and partitions.
+MEMBER_BYTES: Final = 1024
+ITEM_BYTES: Final = 128
+
+TopicLookup = Callable[[Iterable[str], Mapping[str, TopicMetadata]], dict[str, TopicMetadata]]
+"""Returns the metadata of those named topics that exist, given its previous result."""
+
+
+class Identity(NamedTuple):
+    """The member that a request claims to be, and its generation or member epoch."""
+
+    member_id: str
+    instance_id: str | None = None
+    generation: int = -1
+
+
+def member_bytes(member: Member) -> int:
+    """Estimate a member's memory use, without the partitions that the coordinator assigns."""
+    wanted = member.subscription
+    names = (member.client_id, member.instance_id or "", *member.protocols, *member.topics)
+    names += tuple(wanted.names - member.topics)
+    data_bytes = len(member.assignment) + sum(map(len, member.protocols.values()))
+    data_bytes += len(wanted.regex) + len(wanted.rack_id or "")
+    return MEMBER_BYTES + ITEM_BYTES * len(names) + sum(map(len, names)) + data_bytes
+
+
+def check_growth(size_bytes: int, added_bytes: int, spare_bytes: float) -> None:
+    """Raise Rejected if a group would exceed its own memory limit, or what the node has left."""
+    if added_bytes > max(0, min(spare_bytes, limits.GROUP_STATE_BYTES_MAX - size_bytes)):
+        reason = "the memory for group members is used up; use fewer members or topics"
+        raise Rejected(ErrorCode.group_max_size_reached, reason)
+
+
+def check_topics_count(topics: Collection[str]) -> None:
+    """Raise Rejected if a group would subscribe to too many topics."""
+    if len(topics) > limits.SUBSCRIPTION_TOPICS_MAX:
+        reason = f"a group can subscribe to at most {limits.SUBSCRIPTION_TOPICS_MAX} topics"
+        raise Rejected(ErrorCode.policy_violation, reason)

@@ -1,0 +1,97 @@
+"""Resolve the subscriptions of group members to the topics that exist."""
+
+import time
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Final, NamedTuple
+
+from sprawl._native import topic_id_parse
+from sprawl.broker.engine import Engine
+from sprawl.broker.find_topic import all_topics
+from sprawl.broker.pacing import paced
+from sprawl.delivery.memberships import TopicMetadata
+from sprawl.delivery.redrive_topics import is_redrive_topic
+from sprawl.kafka.errors import ErrorCode
+from sprawl.kafka.groups.members import check_topics_count
+from sprawl.kafka.groups.topic_regex import InvalidRegex, TopicRegex
+from sprawl.kafka.rejection import Rejected
+from sprawl.limits import SUBSCRIPTION_TOPICS_MAX
+from sprawl.security import rights
+from sprawl.security.principal import Principal
+
+# How long a result is reused: at least this time, and a multiple of the time that its scan took.
+_REUSE_S_MIN: Final = 1.0
+_REUSE_FACTOR: Final = 50
+_CACHED_ITEMS_MAX: Final = 50_000
+# The cost of a cache entry, as a number of topic names.
+_ENTRY_ITEMS: Final = 20
+
+
+def look_up_topics(
+    engine: Engine, names: Iterable[str], previous: Mapping[str, TopicMetadata]
+) -> dict[str, TopicMetadata]:
+    """Return the id and partition count of each of the topics that exists."""
+    found = {}
+    for name in names:
+        if (topic := engine.topic_get(name)) is not None:
+            topic_id = topic_id_parse(topic["topic_id"]) or 0
+            found[name] = TopicMetadata(topic_id, len(topic["partitions"]))
+        elif name in previous and not engine.has_all_metadata:
+            # A node that is catching up cannot tell a deleted topic from one that it lacks.
+            found[name] = previous[name]
+    return found
+
+
+class _Result(NamedTuple):
+    topics: frozenset[str]
+    expires_s: float
+
+
+class RegexResolver:
+    """Finds the topics that match a regular expression, and caches them for each credential."""
+
+    def __init__(self, engine: Engine) -> None:
+        self._engine: Final = engine
+        self._cache: Final[dict[tuple[str, str], _Result]] = {}
+        self._cached_items = 0
+
+    async def resolve(self, regex: str, principal: Principal | None) -> frozenset[str]:
+        """Return the matching topics that the caller may read. Raises Rejected."""
+        key = regex, "" if principal is None else principal.name
+        result, started_s = self._cache.get(key), time.monotonic()
+        if result is None or result.expires_s <= started_s:
+            scan = self._scan(_compile(regex), principal)
+            topics = frozenset([name async for name in paced(scan) if name is not None])
+            reuse_s = max(_REUSE_S_MIN, _REUSE_FACTOR * (time.monotonic() - started_s))
+            self._store(key, result := _Result(topics, started_s + reuse_s))
+        check_topics_count(result.topics)
+        return result.topics
+
+    def _scan(self, regex: TopicRegex, principal: Principal | None) -> Iterator[str | None]:
+        """Yield the matches, up to one more than the limit, and None after each unit of work."""
+        count = 0
+        for topic in all_topics(self._engine):
+            name = topic["name"]
+            is_visible = not is_redrive_topic(name) and rights.may_read(principal, name)
+            is_match = is_visible and (yield from regex.match(name))
+            yield name if is_match else None
+            if (count := count + is_match) > SUBSCRIPTION_TOPICS_MAX:
+                return
+
+    def _store(self, key: tuple[str, str], result: _Result) -> None:
+        self._evict(key)
+        self._cache[key] = result
+        self._cached_items += _ENTRY_ITEMS + len(result.topics)
+        while self._cached_items > _CACHED_ITEMS_MAX:
+            self._evict(next(iter(self._cache)))
+
+    def _evict(self, key: tuple[str, str]) -> None:
+        if (result := self._cache.pop(key, None)) is not None:
+            self._cached_items -= _ENTRY_ITEMS + len(result.topics)
+
+
+def _compile(regex: str) -> TopicRegex:
+    try:
+        return TopicRegex(regex)
+    except InvalidRegex as error:
+        reason = f"the regular expression {regex[:256]!r} is invalid: {error}"
+        raise Rejected(ErrorCode.invalid_regular_expression, reason) from None
