@@ -2295,8 +2295,30 @@ class KafkaFetch:
     def feed(self, index: int, page: Page | None) -> None:
         """Supply a page, or None if it could not be read."""
 
-    def respond(self, now_ns: int) -> bytes | Slice:
+    def respond(self, connection: KafkaConnection, now_ns: int) -> bytes | Slice:
         """Encode the response. Afterwards, ``wants`` predicts the reads of the next request."""
+
+def kafka_topics_with_lowered_epochs(engine: object) -> list[str]:
+    """Return the topics that were undeleted in place of a younger topic with their name."""
+
+@final
+class KafkaEpochSearch:
+    """Finds the offset at which a leader epoch ends in one partition."""
+
+    def __new__(
+        cls, engine: object, topic: str, partition: int, current_epoch: int, epoch: int
+    ) -> KafkaEpochSearch:
+        """Start a search. ``engine`` must be an ``Engine``."""
+
+    def step(self, now_ns: int) -> tuple[int, int, int] | None:
+        """Do bounded work. Return the error code, epoch and end offset once they are known."""
+
+    @property
+    def want(self) -> tuple[int, int, int, int, int, int] | None:
+        """The read from a lower tier that the next step needs."""
+
+    def feed(self, page: Page) -> None:
+        """Supply the page that ``want`` requested."""
 
 @final
 class KafkaOffsetSearch:

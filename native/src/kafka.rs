@@ -102,7 +102,7 @@ impl KafkaFetch {
     }
 
     fn is_past_end(&self) -> bool {
-        self.inner.is_past_end(&mut self.engine.get().lock().edge)
+        self.inner.is_past_end(&self.engine.get().lock().edge)
     }
 
     fn confirm_leadership(&mut self) {
@@ -118,9 +118,14 @@ impl KafkaFetch {
         self.inner.feed(index, page.map(|page| Arc::clone(&page.inner)));
     }
 
-    fn respond(&mut self, py: Python<'_>, now_ns: i64) -> PyResult<Py<PyAny>> {
+    fn respond(
+        &mut self,
+        py: Python<'_>,
+        connection: &mut KafkaConnection,
+        now_ns: i64,
+    ) -> PyResult<Py<PyAny>> {
         let state = &mut *self.engine.get().lock();
-        self.inner.respond(&mut state.edge, now_ns, &mut state.out);
+        connection.inner.respond(&mut state.edge, &mut self.inner, now_ns, &mut state.out);
         if state.out.len() < UNCOPIED_BYTES_MIN {
             let response = PyBytes::new(py, &state.out);
             state.out.clear();
@@ -163,4 +168,50 @@ impl KafkaOffsetSearch {
             search.reader.feed(&self.engine.get().lock().edge.log, Arc::clone(&page.inner));
         }
     }
+}
+
+#[pyclass(module = "sprawl._native")]
+pub struct KafkaEpochSearch {
+    engine: Py<Engine>,
+    inner: Result<kafka::EpochSearch, ErrorCode>,
+}
+
+#[pymethods]
+impl KafkaEpochSearch {
+    #[new]
+    fn new(engine: Py<Engine>, topic: &str, partition: i32, current_epoch: i32, epoch: i32) -> Self {
+        let inner =
+            kafka::EpochSearch::new(&mut engine.get().lock().edge, topic, partition, current_epoch, epoch);
+        Self { engine, inner }
+    }
+
+    fn step(&mut self, now_ns: i64) -> Option<(i16, i32, i64)> {
+        let edge = &mut self.engine.get().lock().edge;
+        match self.inner.as_mut().map_err(|code| *code).and_then(|search| search.step(edge, now_ns)) {
+            Ok(found) => found.map(|(epoch, offset)| (0, epoch, offset)),
+            Err(code) => Some((code as i16, -1, -1)),
+        }
+    }
+
+    #[getter]
+    fn want(&self) -> Option<WantTuple> {
+        self.inner
+            .as_ref()
+            .ok()?
+            .reader
+            .want_few(&self.engine.get().lock().edge.log, 1)
+            .as_ref()
+            .map(want_tuple)
+    }
+
+    fn feed(&mut self, page: &Page) {
+        if let Ok(search) = &mut self.inner {
+            search.reader.feed(&self.engine.get().lock().edge.log, Arc::clone(&page.inner));
+        }
+    }
+}
+
+#[pyfunction]
+pub fn kafka_topics_with_lowered_epochs(engine: &Engine) -> Vec<String> {
+    kafka::topics_with_lowered_epochs(&engine.lock().edge.log)
 }

@@ -50,7 +50,7 @@ mod _native {
     #[pymodule_export]
     use super::journal::JournalFile;
     #[pymodule_export]
-    use super::kafka::{KafkaConnection, KafkaFetch, KafkaOffsetSearch};
+    use super::kafka::{kafka_topics_with_lowered_epochs, KafkaConnection, KafkaEpochSearch, KafkaFetch, KafkaOffsetSearch};
     #[pymodule_export]
     use super::lifespans::Lifespans;
     #[pymodule_export]

@@ -182,7 +182,7 @@ class Connection(asyncio.Protocol):
     def _take_step(self, step: int | str | bytes | KafkaFetch) -> None:
         match step:
             case KafkaFetch():
-                self._start(complete_fetch(self._services, self._pages, step))
+                self._start(complete_fetch(self._services, self._pages, self._native, step))
             case bytes():
                 self._start(self._dispatcher.respond(step, self._login))
             case True:

@@ -2,15 +2,20 @@
 
 from collections.abc import Mapping
 from datetime import timedelta
-from io import BytesIO
+from io import SEEK_CUR, BytesIO
 from typing import Any, Final
 
 from kio.index import load_response_schema
 from kio.serial import entity_writer
+from kio.serial.writers import write_unsigned_varint
+from kio.static.primitive import uvarint
 
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.schema import Field, fields_of
 
+PADDING: Final = "padding_bytes"
+"""The key of the number of bytes to add to a flexible response, as a tagged field that clients skip."""
+_PADDING_TAG: Final = 127
 _EMPTY: Final[dict[str | type, object]] = {
     "string": "",
     "bytes": b"",
@@ -35,6 +40,11 @@ def encode_frame(schema: Any, header: Mapping[str, Any], body: Mapping[str, Any]
     out = BytesIO()
     for struct, values in ((schema.__header_schema__, header), (schema, body)):
         entity_writer(struct)(out, _build(struct, values))
+    if schema.__flexible__ and (size := body.get(PADDING)):
+        out.seek(-1, SEEK_CUR)  # the count of tagged fields, which is 0
+        for number in (1, _PADDING_TAG, size):
+            write_unsigned_varint(out, uvarint(number))
+        out.write(bytes(size))
     return out.tell().to_bytes(4) + out.getvalue()
 
 

@@ -5,7 +5,7 @@ import time
 from contextlib import suppress
 from typing import Final
 
-from sprawl._native import KafkaFetch
+from sprawl._native import KafkaConnection, KafkaFetch
 from sprawl.edge.services import Services
 from sprawl.kafka.read_ahead import ReadAhead
 from sprawl.log.reads import Want
@@ -17,7 +17,9 @@ _PAUSE_FACTOR: Final = 100
 _PAUSE_S_MAX: Final = 0.1
 
 
-async def complete_fetch(services: Services, pages: ReadAhead, fetch: KafkaFetch) -> memoryview:
+async def complete_fetch(
+    services: Services, pages: ReadAhead, connection: KafkaConnection, fetch: KafkaFetch
+) -> memoryview:
     """Return the response once it has enough data or its wait has expired."""
     on_disk: set[int] = set()
 
@@ -41,7 +43,7 @@ async def complete_fetch(services: Services, pages: ReadAhead, fetch: KafkaFetch
     for want in wants:
         if not await load(*want):
             await asyncio.gather(*(load(*other) for other in wants))
-    response = fetch.respond(services.context.view.now_ns())
+    response = fetch.respond(connection, services.context.view.now_ns())
     for index, following in fetch.wants() if on_disk else ():
         if index in on_disk:
             pages.prefetch(following)

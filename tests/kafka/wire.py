@@ -3,6 +3,7 @@
 import socket
 from datetime import timedelta
 from itertools import count
+from uuid import UUID
 
 from aiokafka.record.default_records import DefaultRecordBatchBuilder
 from aiokafka.record.memory_records import MemoryRecords
@@ -30,8 +31,18 @@ def batches(data):
     return found
 
 
+def batch_epochs(partition):
+    """Return the leader epoch of each fetched batch."""
+    found, rest = [], partition.records
+    while rest:
+        found.append(int.from_bytes(rest[12:16], signed=True))
+        rest = rest[12 + int.from_bytes(rest[8:12]) :]
+    return found
+
+
 def values(partition):
-    return [record.value for one in batches(partition.records) for record in one]
+    found = batches(partition.records)
+    return [record.value for one in found if not one.is_control_batch for record in one]
 
 
 def frame(key, version, fields, number=0):
@@ -39,14 +50,21 @@ def frame(key, version, fields, number=0):
     return encode_frame(load_request_schema(key, version), header, fields)
 
 
+def topic_fields(topic):
+    """Identify a topic by name or UUID."""
+    return {"topic_id": topic} if isinstance(topic, UUID) else {"name": topic, "topic": topic}
+
+
 def produce_request(topic, records, partition=0, acks=-1):
-    data = [{"name": topic, "partition_data": [{"index": partition, "records": records}]}]
+    data = [{**topic_fields(topic), "partition_data": [{"index": partition, "records": records}]}]
     return {"acks": acks, "timeout": timedelta(seconds=30), "topic_data": data}
 
 
-def fetch_request(topic, offset=0, partition=0, wait_s=0, min_bytes=1, max_bytes=1 << 20):
+def fetch_request(
+    topic, offset=0, partition=0, wait_s=0, min_bytes=1, max_bytes=1 << 20, *, epoch=-1
+):
     wanted = {"partition": partition, "fetch_offset": offset, "partition_max_bytes": max_bytes}
-    topics = [{"topic": topic, "partitions": [wanted]}]
+    topics = [{**topic_fields(topic), "partitions": [wanted | {"current_leader_epoch": epoch}]}]
     return {"max_wait": timedelta(seconds=wait_s), "min_bytes": min_bytes, "topics": topics}
 
 
@@ -102,8 +120,16 @@ class Wire:
         return self.call(LIST_OFFSETS, version, {"topics": topics}).topics[0].partitions[0]
 
     def metadata(self, *names, version=9, **fields):
-        topics = [{"name": name} for name in names] or None
+        topics = [topic_fields(name) for name in names] or None
         return self.call(METADATA, version, {"topics": topics, **fields})
+
+    def leader_epoch(self, topic, partition=0):
+        return self.metadata(topic).topics[0].partitions[partition].leader_epoch
+
+    def epoch_end(self, topic, epoch, current=-1, version=4):
+        wanted = {"leader_epoch": epoch, "current_leader_epoch": current}
+        topics = [{"topic": topic, "partitions": [wanted]}]
+        return self.call(23, version, {"topics": topics}).topics[0].partitions[0]
 
     def login(self, token):
         assert not self.call(17, 1, {"mechanism": "PLAIN"}).error_code

@@ -52,7 +52,7 @@ fn serve(input: &[u8], chunk_bytes: usize) -> Vec<u8> {
                 Step::Fetch(mut fetch) => {
                     assert!(fetch.is_ready(&mut edge) || fetch.wait_ms > 0);
                     assert!(fetch.wants(&mut edge).is_empty());
-                    fetch.respond(&mut edge, now_ns, &mut out);
+                    connection.respond(&mut edge, &mut fetch, now_ns, &mut out);
                 }
             }
         }

@@ -18,7 +18,12 @@ def read_all(wire, topic):
     found, position = [], 0
     while position < wire.offset(topic, -1).offset:
         fetched = batches(wire.fetch(topic, position).records)
-        found += [(one.offset, one.value) for records in fetched for one in records]
+        found += [
+            (one.offset, one.value)
+            for records in fetched
+            if not records.is_control_batch
+            for one in records
+        ]
         assert fetched[-1].next_offset > position
         position = fetched[-1].next_offset
     return found

@@ -6,14 +6,12 @@ import time
 import pytest
 
 from sprawl.kafka.errors import ErrorCode
-from tests.cluster.conftest import until
 from tests.kafka.listener.conftest import connect, http
 from tests.kafka.wire import (
     FETCH,
     METADATA,
     PRODUCE,
     batch,
-    batches,
     fetch_request,
     frame,
     produce_request,
@@ -22,21 +20,26 @@ from tests.kafka.wire import (
 
 
 def test_every_version_matches_the_published_schema(wire, topic):
-    offsets = [wire.produce(topic, batch(b"x"), version=v).base_offset for v in range(3, 9)]
-    assert offsets == list(range(6))
-    for version in range(4, 12):
-        fetched = wire.fetch(topic, 4, version=version)
-        assert (values(fetched), fetched.high_watermark) == ([b"x", b"x"], 6)
+    uuid = wire.metadata(topic, version=13).topics[0].topic_id
+    for offset, version in enumerate(range(3, 14)):
+        sent = wire.produce(topic if version < 13 else uuid, batch(b"x"), version=version)
+        assert sent.base_offset == offset
+    for version in range(4, 19):
+        fetched = wire.fetch(topic if version < 13 else uuid, 9, version=version)
+        assert (values(fetched), fetched.high_watermark) == ([b"x", b"x"], 11)
     for version in range(1, 7):
-        assert [wire.offset(topic, at, version).offset for at in (-2, -1)] == [0, 6]
-    [broker] = wire.call(60, 0, {}).brokers
-    for version in range(10):
+        assert [wire.offset(topic, at, version).offset for at in (-2, -1)] == [0, 11]
+    for version in range(2, 5):
+        assert wire.epoch_end(topic, wire.leader_epoch(topic), version=version).end_offset == 11
+    for version in range(3):
+        [broker] = wire.call(60, version, {}).brokers
+    for version in range(14):
         assert (
             wire.metadata(topic, version=version).topics[0].partitions[0].leader_id
             == broker.broker_id
         )
         assert topic in [one.name for one in wire.metadata(version=version).topics]
-    assert len({wire.call(22, version, {}).producer_id for version in range(5)}) == 5
+    assert len({wire.call(22, version, {}).producer_id for version in range(6)}) == 6
 
 
 def test_newer_clients_get_the_supported_versions_without_transactions(wire):
@@ -51,7 +54,7 @@ def test_newer_clients_get_the_supported_versions_without_transactions(wire):
 def test_batches_are_returned_as_they_were_sent(wire, topic, codec):
     sent = batch(b"a" * 200, None, codec=codec)
     assert not wire.produce(topic, sent).error_code
-    assert wire.fetch(topic).records == sent
+    assert wire.fetch(topic).records == sent[:12] + wire.leader_epoch(topic).to_bytes(4) + sent[16:]
 
 
 def test_pipelined_responses_keep_their_order(wire, topic):
@@ -78,13 +81,6 @@ def test_fetch_waits_for_min_bytes_and_respects_max_bytes(node, wire, topic):
     assert values(wire.fetch(topic, max_bytes=200)) == [b"a"]
     assert values(wire.fetch(topic, 1, max_bytes=1)) == [bytes(500)]
     assert wire.fetch(topic, 2, wait_s=0.01).records == b""
-
-
-def test_fetch_advances_past_expired_records(node, wire, topic):
-    wire.produce(topic, batch(b"kept"))
-    http(node, "POST", f"/v1/topics/{topic}/messages", content="x", headers={"Sprawl-TTL": "1"})
-    until(lambda: not values(wire.fetch(topic, 1)))
-    assert [one.next_offset for one in batches(wire.fetch(topic, 1, wait_s=200).records)] == [2]
 
 
 def test_list_offsets_searches_by_record_timestamp(wire, topic):

@@ -96,7 +96,11 @@ def test_topic_rights_apply_and_hide_other_topics(secured):
         assert consumer.produce("orders.new", batch(b"no")).error_code == DENIED
         assert values(consumer.fetch("orders.new")) == [b"yes"]
         assert producer.fetch("orders.new").error_code == DENIED
+        uuid = producer.metadata("orders.new", version=13).topics[0].topic_id
+        assert consumer.produce(uuid, batch(b"no"), version=13).error_code == DENIED
+        assert producer.fetch(uuid, version=13).error_code == DENIED
         for hidden in ("secret", "absent"):
+            assert consumer.epoch_end(hidden, 0).error_code == DENIED
             assert producer.produce(hidden, batch(b"x")).error_code == DENIED
             assert consumer.fetch(hidden).error_code == DENIED
             assert consumer.offset(hidden, -1).error_code == DENIED

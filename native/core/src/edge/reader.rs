@@ -140,6 +140,8 @@ pub struct Reader {
     pub left: Option<u64>,
     /// Whether gaps are collected for a page response.
     pub reports_gaps: bool,
+    /// Whether the offsets that a restore skipped are reported as `lost_tail` instead of `damaged`.
+    pub crosses_restore_jumps: bool,
     /// Whether the read starts at `earliest` or at a time instead of an explicit offset.
     pub names_no_offset: bool,
 }
@@ -172,6 +174,7 @@ impl Reader {
             partition: None,
             left: None,
             reports_gaps: false,
+            crosses_restore_jumps: false,
             names_no_offset: false,
         }
     }
@@ -675,7 +678,8 @@ impl Pull<'_, '_> {
     fn hole(&mut self, log: &Log, to: u64, out: &mut Vec<u8>) {
         let place = self.reader.places[self.at];
         if let Some((to, reason)) = log.hole(place.part, place.next, to) {
-            self.reader.write_gap(self.at, to, reason, out);
+            let is_jump = self.reader.crosses_restore_jumps && log.is_restore_jump(place.next, to);
+            self.reader.write_gap(self.at, to, if is_jump { "lost_tail" } else { reason }, out);
         }
     }
 

@@ -55,6 +55,10 @@ pub struct Edge {
     pub(super) scanned: usize,
     /// Budget for the bytes of responses that wait for a commit.
     pub(super) held_responses: Credit,
+    /// Budget for the memory of Kafka fetch sessions.
+    pub(super) fetch_sessions: Credit,
+    /// Budget for the memory of the positions that Kafka connections last fetched.
+    pub(super) fetch_positions: Credit,
     /// The commit sequence that the latest response waits for, or 0 for none.
     pub(super) hold: u64,
 }
@@ -83,6 +87,8 @@ impl Edge {
             forwarded: Credit::of(FORWARDED_BYTES_MAX as u64),
             scanned: 0,
             held_responses: Credit::of(HELD_RESPONSES_BYTES_MAX as u64),
+            fetch_sessions: Credit::of(super::kafka::FETCH_STATE_BYTES_MAX),
+            fetch_positions: Credit::of(super::kafka::FETCH_STATE_BYTES_MAX),
             hold: 0,
         }
     }

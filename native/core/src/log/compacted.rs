@@ -45,6 +45,17 @@ impl Log {
         self.is_sparse(topic) && (width <= LOST_TAIL_OFFSETS / 2 || !has_jumped())
     }
 
+    /// Returns whether a restore from a bucket skipped the missing offsets `[from, to)`.
+    #[must_use]
+    pub fn is_restore_jump(&self, from: u64, to: u64) -> bool {
+        // A restore marks positions inside the first envelope, where no corrupt range can end. The
+        // other replicas of a restored log have no such marks.
+        match self.disk.as_ref().map_or(0, |disk| disk.lost_lsns.1) {
+            0 => to - from > LOST_TAIL_OFFSETS / 2,
+            lsn => lsn <= crate::envelope::ENVELOPE_LEN as u64 && to >= LOST_TAIL_OFFSETS,
+        }
+    }
+
     /// Lists the partitions of all topics for which [`Log::is_sparse`] holds, including deleted ones.
     #[must_use]
     pub fn compacted_partitions(&self, now_ns: i64) -> Vec<CompactedPartition> {

@@ -3,7 +3,7 @@
 //! Produce requests are pipelined: each is appended on arrival, and its response is held until the
 //! commit. Any other request starts only after all earlier responses have been released.
 
-use super::fetch::Fetch;
+use super::fetch::{Consumer, Fetch};
 use super::produce::{self, Caller, Producer};
 use super::wire::{Decoder, Malformed};
 use crate::access::{Denial, Grant};
@@ -16,6 +16,8 @@ use std::sync::Arc;
 
 const PRODUCE: i16 = 0;
 const FETCH: i16 = 1;
+const PRODUCE_FIRST_FLEXIBLE: i16 = 9;
+const FETCH_FIRST_FLEXIBLE: i16 = 12;
 /// The API key, version, correlation id and length of the client id.
 const HEADER_BYTES_MIN: usize = 10;
 
@@ -45,6 +47,7 @@ struct HeldResponse {
 pub struct Connection {
     caller: Caller,
     producer: Producer,
+    consumer: Consumer,
     buffer: Vec<u8>,
     held: VecDeque<HeldResponse>,
     held_bytes: usize,
@@ -60,6 +63,7 @@ impl Connection {
         Self {
             caller: Caller { address, grant: None, denial: None },
             producer: Producer::default(),
+            consumer: Consumer::default(),
             buffer: Vec::new(),
             held: VecDeque::new(),
             held_bytes: 0,
@@ -158,10 +162,17 @@ impl Connection {
         }
     }
 
+    /// Appends the response to a Fetch that [`Connection::receive`] returned. Afterwards,
+    /// [`Fetch::wants`] predicts the reads of the client's next request.
+    pub fn respond(&mut self, edge: &mut Edge, fetch: &mut Fetch, now_ns: i64, out: &mut Vec<u8>) {
+        fetch.respond(edge, &mut self.consumer, now_ns, out);
+    }
+
     /// Frees the buffers and budgets of a closed connection.
     pub fn forget(&mut self, edge: &mut Edge) {
         edge.bodies.give_back(self.buffer.len() as u64);
         edge.held_responses.give_back(self.held_bytes as u64);
+        self.consumer.forget(edge);
         *self = Self::new(self.caller.address);
     }
 
@@ -208,11 +219,14 @@ impl Connection {
         let (version, correlation_id) = (fields.i16()?, fields.i32()?);
         fields.string()?; // client id
         let step = match (key, version, &self.caller.grant) {
-            (PRODUCE, 3..=8, Some(_)) => {
-                self.produce(edge, &mut fields, version, correlation_id, now_ns, out)?
+            (PRODUCE, 3..=13, Some(_)) => {
+                fields.begin_body(version, PRODUCE_FIRST_FLEXIBLE)?;
+                self.produce(edge, &mut fields, correlation_id, now_ns, out)?
             }
-            (FETCH, 4..=11, Some(_)) => {
-                let mut fetch = Fetch::parse(&mut fields, version, correlation_id, &mut self.caller)?;
+            (FETCH, 4..=18, Some(_)) => {
+                fields.begin_body(version, FETCH_FIRST_FLEXIBLE)?;
+                let mut fetch =
+                    Fetch::parse(edge, &mut fields, correlation_id, &mut self.caller, &mut self.consumer)?;
                 fetch.rotate(edge.log.next_random() as usize);
                 edge.stats.fetch_requests += 1;
                 Some(Step::Fetch(fetch))
@@ -233,12 +247,11 @@ impl Connection {
         &mut self,
         edge: &mut Edge,
         fields: &mut Decoder<'_>,
-        version: i16,
         correlation_id: i32,
         now_ns: i64,
         out: &mut Vec<u8>,
     ) -> Result<Option<Step>, Malformed> {
-        let request = produce::Request::parse(fields)?;
+        let request = produce::Request::parse(&edge.log, fields)?;
         let started_ns = *self.started_ns.get_or_insert(now_ns);
         let appended = self.producer.append(edge, &mut self.caller, &request, started_ns, now_ns);
         let mark = edge.take_hold();
@@ -259,7 +272,7 @@ impl Connection {
             return Ok(has_failed.then(|| Step::Close("a Produce request with acks=0 was rejected".into())));
         }
         let start = out.len();
-        request.respond(version, correlation_id, &outcomes, out);
+        request.respond(correlation_id, &outcomes, out);
         edge.stats.bytes_out += (out.len() - start) as u64;
         if mark == 0 && self.held.is_empty() {
             edge.publish_latency.complete_with_tick(publishes);

@@ -1,13 +1,17 @@
-//! Fetch, versions 4 to 11, without fetch sessions.
+//! Fetch, versions 4 to 18.
 //!
 //! The driver waits until [`Fetch::is_ready`] or the timeout, loads the pages that
-//! [`Fetch::wants`] lists, and calls [`Fetch::respond`]. Each step checks leadership again.
+//! [`Fetch::wants`] lists, and has the connection respond. Each step checks leadership again.
 
+use super::epochs::Epochs;
 use super::error::ErrorCode;
-use super::partition::{batch_reader, led_partition, take_corruption};
+use super::gaps::write_gap_marker;
+use super::partition::{batch_reader, led_partition, require_leader, resolve_name, take_corruption};
+use super::positions::Positions;
 use super::produce::Caller;
-use super::records::{batches, write_batch, write_gap};
-use super::wire::{Decoder, Encode, Malformed, Topic};
+use super::records::{batches, write_batch};
+use super::session::{Requested, Selection, Session, FINAL_EPOCH};
+use super::wire::{Decoder, Encode, Format, Malformed, Topic, TopicRef};
 use crate::access::Denial;
 use crate::edge::page::{Page, Want};
 use crate::edge::position::Place;
@@ -20,12 +24,65 @@ use std::sync::Arc;
 const PAGES_MAX: usize = 4;
 /// The bytes read from the log at a time. They stay in the CPU cache until they are copied.
 const SLICE_BYTES: usize = 64 * 1024;
+/// The first version that gets gap markers. kafka-go, which stops at version 10, would deliver them.
+const GAP_MARKER_VERSION: i16 = 11;
+
+/// What a connection remembers between its Fetch requests.
+#[derive(Default)]
+pub(super) struct Consumer {
+    session: Session,
+    positions: Positions,
+}
+
+impl Consumer {
+    /// Returns the memory to the node's budgets.
+    pub fn forget(&mut self, edge: &mut Edge) {
+        self.session.close(edge);
+        self.positions.clear(edge);
+    }
+
+    /// Checks the caller's right and the client's leader epochs, and looks up the partitions.
+    fn resolve(&mut self, edge: &mut Edge, caller: &mut Caller, topic: Topic<Requested>) -> Topic<Partition> {
+        let (mut topic, requested) = topic;
+        resolve_name(&edge.log, &mut topic);
+        let access = if topic.is_unresolved() {
+            Err(ErrorCode::UnknownTopicId)
+        } else if caller.grant.as_ref().is_some_and(|grant| grant.may_read(&topic.name)) {
+            Ok(())
+        } else {
+            caller.denial = Some(Denial::Read(topic.name.to_string()));
+            Err(ErrorCode::TopicAuthorizationFailed)
+        };
+        let partitions =
+            requested.into_iter().map(|Requested { number, leader_epoch, offset, bytes_max }| {
+                let place = access.and_then(|()| {
+                    let place = led_partition(edge, &topic.name, number)?;
+                    Epochs::of(&edge.log, place).check(leader_epoch)?;
+                    Ok(Place { next: self.positions.request(edge, &topic.name, place, offset)?, ..place })
+                });
+                Partition {
+                    number,
+                    leader_epoch,
+                    offset,
+                    bytes_max,
+                    place,
+                    page: None,
+                    is_leader_confirmed: false,
+                }
+            });
+        let partitions = partitions.collect();
+        (topic, partitions)
+    }
+}
 
 struct Partition {
     number: i32,
+    leader_epoch: i32,
+    /// The client's position.
     offset: i64,
     bytes_max: usize,
-    error: Option<ErrorCode>,
+    /// Where to read. This is beyond `offset` if the offsets between them have no records.
+    place: Result<Place, ErrorCode>,
     page: Option<Arc<Page>>,
     is_leader_confirmed: bool,
 }
@@ -35,19 +92,21 @@ impl Partition {
         self.offset > edge.log.part(place.part).end as i64
     }
 
-    fn locate(&self, edge: &mut Edge, topic: &str) -> Result<Place, ErrorCode> {
-        self.error.map_or(Ok(()), Err)?;
-        let place = led_partition(edge, topic, self.number)?;
+    fn locate(&self, edge: &mut Edge) -> Result<Place, ErrorCode> {
+        let place = self.place?;
+        require_leader(edge, place)?;
+        Epochs::of(&edge.log, place).check(self.leader_epoch)?;
         if self.is_past_end(edge, place) && !self.is_leader_confirmed {
             return Err(ErrorCode::NotLeaderOrFollower);
         }
         let range = edge.log.resolve(place.part, Start::Earliest)..=edge.log.part(place.part).end;
-        let next = u64::try_from(self.offset).ok().filter(|offset| range.contains(offset));
-        Ok(Place { next: next.ok_or(ErrorCode::OffsetOutOfRange)?, ..place })
+        let is_in_range = u64::try_from(self.offset).is_ok_and(|offset| range.contains(&offset));
+        is_in_range.then_some(place).ok_or(ErrorCode::OffsetOutOfRange)
     }
 
     /// Appends the batches that fit in `room` bytes. The first batch of a response always fits.
-    /// Advances `offset` past them. Stops before corrupt data, and fails if it starts there.
+    /// Advances `offset` past them, and returns the offset at which the next read starts. Stops
+    /// before corrupt data, and fails if it starts there.
     fn read(
         &mut self,
         edge: &mut Edge,
@@ -56,7 +115,8 @@ impl Partition {
         is_first: bool,
         now_ns: i64,
         out: &mut Vec<u8>,
-    ) -> Result<(), ErrorCode> {
+    ) -> Result<u64, ErrorCode> {
+        let epochs = Epochs::of(&edge.log, place);
         let mut reader = batch_reader(place);
         if let Some(page) = &self.page {
             reader.feed(&edge.log, Arc::clone(page));
@@ -76,9 +136,9 @@ impl Partition {
                 let fits = written + bytes.len() <= room && *scanned < KAFKA_TURN_BYTES_MAX;
                 if !(fits || is_first && written == 0) {
                     *scanned += pulled.scanned;
-                    return Ok(());
+                    return Ok(place.next.max(self.offset as u64));
                 }
-                write_batch(&header, bytes, inflated, out);
+                write_batch(&header, bytes, epochs.of_batch(header.leader_epoch), inflated, out);
                 self.offset = header.base_offset + i64::from(header.last_offset_delta) + 1;
                 *scanned += inflated.len();
                 stats.delivered_messages += u64::from(header.records_count.unsigned_abs());
@@ -89,18 +149,17 @@ impl Partition {
                 break;
             }
         }
-        if out.len() == start && next > place.next {
-            write_gap(next, out);
-            self.offset = next as i64;
-        }
-        Ok(())
+        Ok(next)
     }
 }
 
 /// A Fetch request that has no response yet.
 pub struct Fetch {
-    version: i16,
+    format: Format,
     correlation_id: i32,
+    /// The id of the session, which is 0 without one, or the error of the whole request.
+    session_id: Result<i32, ErrorCode>,
+    is_incremental: bool,
     /// The longest time to wait for data.
     pub wait_ms: usize,
     bytes_min: usize,
@@ -110,40 +169,28 @@ pub struct Fetch {
 
 impl Fetch {
     pub(super) fn parse(
+        edge: &mut Edge,
         fields: &mut Decoder<'_>,
-        version: i16,
         correlation_id: i32,
         caller: &mut Caller,
+        consumer: &mut Consumer,
     ) -> Result<Self, Malformed> {
-        let since = |first: i16, bytes: usize| if version >= first { bytes } else { 0 };
-        fields.i32()?; // replica id
+        let format = fields.format;
+        if format.version < 15 {
+            fields.i32()?; // replica id
+        }
         let wait_ms = fields.size()?.min(FETCH_WAIT_S_MAX as usize * 1000);
         let bytes_min = fields.size()?.min(KAFKA_TURN_BYTES_MAX);
         let bytes_max = fields.size()?.min(KAFKA_TURN_BYTES_MAX);
-        fields.take(1 + since(7, 8))?; // isolation level, session id and epoch
-        let mut topics = fields.topics(|fields| {
-            let number = fields.i32()?;
-            fields.take(since(9, 4))?; // leader epoch
-            let offset = fields.i64()?;
-            fields.take(since(5, 8))?; // a follower's log start offset
-            Ok(Partition {
-                number,
-                offset,
-                bytes_max: fields.size()?,
-                error: None,
-                page: None,
-                is_leader_confirmed: false,
-            })
-        })?;
-        for (name, partitions) in &mut topics {
-            if !caller.grant.as_ref().is_some_and(|grant| grant.may_read(name)) {
-                caller.denial = Some(Denial::Read(name.to_string()));
-                for partition in partitions {
-                    partition.error = Some(ErrorCode::TopicAuthorizationFailed);
-                }
-            }
-        }
-        Ok(Self { version, correlation_id, wait_ms, bytes_min, bytes_max, topics })
+        fields.take(1)?; // isolation level
+        let selection = parse_selection(fields)?;
+        let is_incremental = selection.is_incremental();
+        let (session_id, requested) = match consumer.session.apply(edge, selection) {
+            Ok((id, topics)) => (Ok(id), topics),
+            Err(code) => (Err(code), Vec::new()),
+        };
+        let topics = requested.into_iter().map(|topic| consumer.resolve(edge, caller, topic)).collect();
+        Ok(Self { format, correlation_id, session_id, is_incremental, wait_ms, bytes_min, bytes_max, topics })
     }
 
     /// Changes which partitions are served first, because a response may not have room for all.
@@ -156,23 +203,20 @@ impl Fetch {
         }
     }
 
-    fn partitions(&self) -> impl Iterator<Item = (&str, &Partition)> {
-        self.topics.iter().flat_map(|(name, all)| all.iter().map(move |one| (&**name, one)))
+    fn partitions(&self) -> impl Iterator<Item = &Partition> {
+        self.topics.iter().flat_map(|(_, all)| all)
     }
 
     /// Returns the handles of the partitions to watch for new records.
     pub fn handles(&self, edge: &mut Edge) -> Vec<u32> {
-        self.partitions()
-            .filter_map(|(name, one)| one.locate(edge, name).ok())
-            .map(|place| place.part)
-            .collect()
+        self.partitions().filter_map(|one| one.locate(edge).ok()).map(|place| place.part).collect()
     }
 
     /// Returns true if there is enough data, a gap or an error to respond with.
     pub fn is_ready(&self, edge: &mut Edge) -> bool {
         let mut bytes = 0;
-        for (name, partition) in self.partitions() {
-            let Ok(place) = partition.locate(edge, name) else { return true };
+        for partition in self.partitions() {
+            let Ok(place) = partition.locate(edge) else { return true };
             let mut next = place.next;
             for batch in edge.log.batches(place.part, next) {
                 bytes += batch.bytes.len();
@@ -185,15 +229,13 @@ impl Fetch {
                 return true;
             }
         }
-        self.bytes_min == 0 || self.wait_ms == 0
+        self.bytes_min == 0 || self.wait_ms == 0 || self.topics.is_empty()
     }
 
     /// Returns true if an offset is beyond the local log. A newer leader may have assigned it, so
     /// it is reported as out of range only after [`Fetch::confirm_leadership`].
-    pub fn is_past_end(&self, edge: &mut Edge) -> bool {
-        self.partitions().filter(|(_, one)| one.error.is_none()).any(|(name, one)| {
-            led_partition(edge, name, one.number).is_ok_and(|place| one.is_past_end(edge, place))
-        })
+    pub fn is_past_end(&self, edge: &Edge) -> bool {
+        self.partitions().any(|one| one.place.is_ok_and(|place| one.is_past_end(edge, place)))
     }
 
     /// Records that this node has applied all failovers that preceded the request.
@@ -205,8 +247,8 @@ impl Fetch {
 
     /// Lists the reads from lower tiers that the response needs, each with an index for [`Fetch::feed`].
     pub fn wants(&self, edge: &mut Edge) -> Vec<(usize, Want)> {
-        let wants = self.partitions().enumerate().filter_map(|(index, (name, partition))| {
-            let place = partition.locate(edge, name).ok()?;
+        let wants = self.partitions().enumerate().filter_map(|(index, partition)| {
+            let place = partition.locate(edge).ok()?;
             Some((index, batch_reader(place).want(&edge.log)?))
         });
         wants.take(PAGES_MAX).collect()
@@ -215,61 +257,162 @@ impl Fetch {
     /// Supplies a page, or `None` if it could not be read.
     pub fn feed(&mut self, index: usize, page: Option<Arc<Page>>) {
         if let Some(partition) = self.topics.iter_mut().flat_map(|(_, all)| all).nth(index) {
-            partition.error = page.is_none().then_some(ErrorCode::KafkaStorageError);
+            if page.is_none() {
+                partition.place = Err(ErrorCode::KafkaStorageError);
+            }
             partition.page = page;
         }
     }
 
-    /// Appends the response. Afterwards, [`Fetch::wants`] predicts the reads of the client's next request.
-    pub fn respond(&mut self, edge: &mut Edge, now_ns: i64, out: &mut Vec<u8>) {
+    pub(super) fn respond(
+        &mut self,
+        edge: &mut Edge,
+        consumer: &mut Consumer,
+        now_ns: i64,
+        out: &mut Vec<u8>,
+    ) {
+        let (format, session_id) = (self.format, self.session_id.unwrap_or(0));
         let bytes_max =
             if edge.unsent.is_used_up() { self.bytes_max.min(SLICE_BYTES) } else { self.bytes_max };
-        let mut written = 0;
         edge.scanned = 0;
-        let frame = out.begin_sized();
+        let frame = out.reserve_length();
         out.put_i32(self.correlation_id);
+        out.end_struct(format);
         out.put_i32(0); // throttle time
-        if self.version >= 7 {
-            out.put_i16(0); // error code
-            out.put_i32(0); // no session was created
+        if format.version >= 7 {
+            out.put_i16(self.session_id.err().map_or(0, |code| code as i16));
+            out.put_i32(session_id);
         }
-        out.put_i32(self.topics.len() as i32);
-        for (name, partitions) in &mut self.topics {
-            out.put_string(name);
-            out.put_i32(partitions.len() as i32);
+        let positions = &mut consumer.positions;
+        let mut writer = PartitionWriter { format, positions, bytes_max, record_bytes: 0, now_ns };
+        let (topics_at, mut topic_count) = (out.reserve_length(), 0);
+        for (topic, partitions) in &mut self.topics {
+            let mut cached = consumer.session.topic(session_id, topic);
+            let topic_start = out.len();
+            out.put_topic(format, topic);
+            let (partitions_at, mut count) = (out.reserve_length(), 0);
             for partition in partitions {
-                let place = partition.locate(edge, name);
-                out.put_i32(partition.number);
-                let status = out.len();
-                Self::write_status(self.version, edge, place, out);
-                let records = out.begin_sized();
-                let room = partition.bytes_max.min(bytes_max.saturating_sub(written));
-                if let Some(place) = place.ok().filter(|it| it.next < edge.log.part(it.part).visible) {
-                    let start = out.len();
-                    if let Err(code) = partition.read(edge, place, room, written == 0, now_ns, out) {
-                        out[status..status + 2].copy_from_slice(&(code as i16).to_be_bytes());
-                        partition.error = Some(code);
-                    }
-                    written += out.len() - start;
+                let (start, record_bytes) = (out.len(), writer.record_bytes);
+                let offsets = writer.write(edge, topic, partition, out);
+                let has_changed = cached.as_mut().is_none_or(|it| it.report(partition.number, offsets));
+                if has_changed || !self.is_incremental || writer.record_bytes > record_bytes {
+                    count += 1;
+                } else {
+                    out.truncate(start);
                 }
-                out.end_sized(records);
             }
+            if count == 0 && self.is_incremental {
+                out.truncate(topic_start);
+                continue;
+            }
+            out.set_length(format, partitions_at, count);
+            out.end_struct(format);
+            topic_count += 1;
         }
+        out.set_length(format, topics_at, topic_count);
+        out.end_struct(format);
         out.end_sized(frame);
         edge.stats.bytes_out += (out.len() - frame) as u64;
     }
+}
 
-    fn write_status(version: i16, edge: &mut Edge, place: Result<Place, ErrorCode>, out: &mut Vec<u8>) {
-        let high_watermark = place.map_or(-1, |it| edge.log.part(it.part).visible as i64);
-        out.put_i16(place.err().map_or(0, |code| code as i16));
-        out.put_i64(high_watermark);
-        out.put_i64(high_watermark); // last stable offset
-        if version >= 5 {
-            out.put_i64(place.map_or(-1, |it| edge.log.resolve(it.part, Start::Earliest) as i64));
-        }
-        out.put_i32(0); // aborted transactions
-        if version >= 11 {
+fn parse_selection(fields: &mut Decoder<'_>) -> Result<Selection, Malformed> {
+    let Format { version, .. } = fields.format;
+    let since = |first: i16, bytes: usize| if version >= first { bytes } else { 0 };
+    let (session_id, session_epoch) =
+        if version >= 7 { (fields.i32()?, fields.i32()?) } else { (-1, FINAL_EPOCH) };
+    let topics = fields.topics(|fields| {
+        let number = fields.i32()?;
+        let leader_epoch = if version >= 9 { fields.i32()? } else { -1 };
+        let offset = fields.i64()?;
+        fields.take(since(12, 4) + since(5, 8))?; // a follower's last epoch and log start offset
+        let bytes_max = fields.size()?;
+        fields.end_struct()?;
+        Ok(Requested { number, leader_epoch, offset, bytes_max })
+    })?;
+    let forgotten = if version >= 7 { fields.topics(Decoder::i32)? } else { Vec::new() };
+    let has_topic_ids = fields.format.has_topic_ids();
+    Ok(Selection { session_id, session_epoch, has_topic_ids, topics, forgotten })
+}
+
+/// Encodes the partitions of one response.
+struct PartitionWriter<'a> {
+    format: Format,
+    positions: &'a mut Positions,
+    bytes_max: usize,
+    /// The bytes of all batches written so far.
+    record_bytes: usize,
+    now_ns: i64,
+}
+
+impl PartitionWriter<'_> {
+    /// Appends a partition. Returns its high watermark and log start offset, unless it has an error.
+    fn write(
+        &mut self,
+        edge: &mut Edge,
+        topic: &TopicRef,
+        partition: &mut Partition,
+        out: &mut Vec<u8>,
+    ) -> Option<(i64, i64)> {
+        let format = self.format;
+        out.put_i32(partition.number);
+        let status = out.len();
+        // The error code, high watermark, last stable offset and log start offset.
+        out.resize(status + if format.version >= 5 { 26 } else { 18 }, 0);
+        out.put_length(format, 0); // aborted transactions
+        if format.version >= 11 {
             out.put_i32(-1); // preferred read replica
         }
+        let records = out.reserve_length();
+        partition.place =
+            partition.locate(edge).and_then(|place| self.write_records(edge, topic, partition, place, out));
+        let length = out.len() - records - 4;
+        self.record_bytes += length;
+        out.set_length(format, records, length);
+        out.end_struct(format);
+
+        let offsets = partition.place.ok().map(|place| {
+            let start = edge.log.resolve(place.part, Start::Earliest) as i64;
+            let visible = edge.log.part(place.part).visible;
+            // For a client that stays before a final gap, the partition ends there, so it has no lag.
+            let end =
+                if place.next >= visible { partition.offset.min(visible as i64) } else { visible as i64 };
+            (end, start)
+        });
+        let (end, start) = offsets.unwrap_or((-1, -1));
+        let code = partition.place.err().map_or(0, |code| code as i16);
+        out[status..status + 2].copy_from_slice(&code.to_be_bytes());
+        out[status + 2..status + 10].copy_from_slice(&end.to_be_bytes());
+        out[status + 10..status + 18].copy_from_slice(&end.to_be_bytes());
+        if format.version >= 5 {
+            out[status + 18..status + 26].copy_from_slice(&start.to_be_bytes());
+        }
+        offsets
+    }
+
+    /// Appends the batches from `place` on, and returns where the next read starts.
+    fn write_records(
+        &mut self,
+        edge: &mut Edge,
+        topic: &TopicRef,
+        partition: &mut Partition,
+        place: Place,
+        out: &mut Vec<u8>,
+    ) -> Result<Place, ErrorCode> {
+        let (start, visible) = (out.len(), edge.log.part(place.part).visible);
+        let mut next = place.next;
+        if next < visible {
+            let room = partition.bytes_max.min(self.bytes_max.saturating_sub(self.record_bytes));
+            next = partition.read(edge, place, room, self.record_bytes == 0, self.now_ns, out)?;
+        }
+        if next as i64 > partition.offset {
+            let is_remembered = self.format.version < GAP_MARKER_VERSION
+                && self.positions.record_gap(&topic.name, place, partition.offset, next);
+            if !is_remembered && (out.len() == start || next >= visible) {
+                write_gap_marker(next, Epochs::of(&edge.log, place).current(), self.now_ns / 1_000_000, out);
+                partition.offset = next as i64;
+            }
+        }
+        Ok(Place { next, ..place })
     }
 }

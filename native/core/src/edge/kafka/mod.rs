@@ -2,15 +2,23 @@
 //! the driver (`sprawl/kafka`) complete and size-limited. See `docs/design/kafka.md`.
 
 mod connection;
+mod epochs;
 mod error;
 mod fetch;
+mod gaps;
 mod offsets;
 mod partition;
+mod positions;
 mod produce;
 mod records;
+mod session;
 mod wire;
 
 pub use connection::{Connection, Step};
+pub use epochs::{topics_with_lowered_epochs, EpochSearch};
 pub use error::ErrorCode;
 pub use fetch::Fetch;
 pub use offsets::OffsetSearch;
+
+/// Memory for the fetch sessions of a node, and separately for its last fetch positions.
+pub(super) const FETCH_STATE_BYTES_MAX: u64 = 32 * 1024 * 1024;

@@ -1,11 +1,29 @@
 //! Resolves the partitions that requests name.
 
 use super::error::ErrorCode;
+use super::wire::TopicRef;
 use crate::edge::encode::Form;
 use crate::edge::position::{place, Place};
 use crate::edge::reader::{Filter, Reader};
 use crate::edge::Edge;
 use crate::{ids, log};
+
+/// Sets the name of a topic that a request identifies by UUID, unless it is unknown or deleted.
+pub(super) fn resolve_name(log: &log::Log, topic: &mut TopicRef) {
+    let found = topic.id().and_then(|id| log.topics().find_id(id)).map(|index| log.topics().get(index));
+    if let Some(found) = found.filter(|it| it.deleted_ns == 0) {
+        topic.name = found.name_str().into();
+    }
+}
+
+/// Checks that a partition from [`led_partition`] still exists, and that this node still leads it.
+pub(super) fn require_leader(edge: &Edge, place: Place) -> Result<(), ErrorCode> {
+    if edge.log.is_deleted(place.topic, place.topic_id) {
+        return Err(ErrorCode::UnknownTopicOrPartition);
+    }
+    let may_be_replaced = edge.no_quorum.is_some() && edge.is_replaceable;
+    (edge.log.leads(place.part) && !may_be_replaced).then_some(()).ok_or(ErrorCode::NotLeaderOrFollower)
+}
 
 /// Returns offset 0 of a partition, provided that this node is its leader.
 pub(super) fn led_partition(edge: &mut Edge, name: &str, number: i32) -> Result<Place, ErrorCode> {
@@ -32,6 +50,7 @@ pub(super) fn led_partition(edge: &mut Edge, name: &str, number: i32) -> Result<
 pub(super) fn batch_reader(place: Place) -> Reader {
     let mut reader = Reader::new(vec![place], Form::Binary, false, Filter::default(), None);
     reader.reports_gaps = true;
+    reader.crosses_restore_jumps = true;
     reader
 }
 

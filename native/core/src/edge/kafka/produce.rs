@@ -1,15 +1,15 @@
-//! Produce, versions 3 to 8. Batches are verified and appended as the client encoded them.
+//! Produce, versions 3 to 13. Batches are verified and appended as the client encoded them.
 
 use super::error::ErrorCode;
-use super::partition::led_partition;
-use super::wire::{Decoder, Encode, Malformed, Topic};
+use super::partition::{led_partition, resolve_name};
+use super::wire::{Decoder, Encode, Format, Malformed, Topic};
 use crate::access::{Denial, Grant};
 use crate::batch::{self, Header, Verified};
 use crate::edge::admission::Address;
 use crate::edge::Edge;
 use crate::limits::{KAFKA_REQUEST_ITEMS_MAX, KAFKA_TURN_BYTES_MAX};
 use crate::log::durable::Level;
-use crate::log::Options;
+use crate::log::{Log, Options};
 use crate::problem::{Code, Problem};
 use std::collections::HashMap;
 use xxhash_rust::xxh3::xxh3_64;
@@ -19,26 +19,36 @@ const MILLISECOND_NS: i64 = 1_000_000;
 const BACKPRESSURE_MS_MAX: i32 = 5_000;
 
 pub(super) struct Request<'a> {
+    format: Format,
     pub acks: i16,
     timeout_ms: i32,
     topics: Vec<Topic<(i32, &'a [u8])>>,
 }
 
 impl<'a> Request<'a> {
-    pub fn parse(fields: &mut Decoder<'a>) -> Result<Self, Malformed> {
+    pub fn parse(log: &Log, fields: &mut Decoder<'a>) -> Result<Self, Malformed> {
         fields.string()?; // transactional id; transactional batches fail verification
         let (acks, timeout_ms) = (fields.i16()?, fields.i32()?);
-        Ok(Self { acks, timeout_ms, topics: fields.topics(|fields| Ok((fields.i32()?, fields.bytes()?)))? })
+        let mut topics = fields.topics(|fields| {
+            let partition = (fields.i32()?, fields.bytes()?);
+            fields.end_struct().map(|()| partition)
+        })?;
+        for (topic, _) in &mut topics {
+            resolve_name(log, topic);
+        }
+        Ok(Self { format: fields.format, acks, timeout_ms, topics })
     }
 
-    pub fn respond(&self, version: i16, correlation_id: i32, outcomes: &[Outcome], out: &mut Vec<u8>) {
-        let frame = out.begin_sized();
+    pub fn respond(&self, correlation_id: i32, outcomes: &[Outcome], out: &mut Vec<u8>) {
+        let (format, version) = (self.format, self.format.version);
+        let frame = out.reserve_length();
         out.put_i32(correlation_id);
-        out.put_i32(self.topics.len() as i32);
+        out.end_struct(format);
+        out.put_length(format, self.topics.len());
         let mut outcomes = outcomes.iter();
-        for (name, partitions) in &self.topics {
-            out.put_string(name);
-            out.put_i32(partitions.len() as i32);
+        for (topic, partitions) in &self.topics {
+            out.put_topic(format, topic);
+            out.put_length(format, partitions.len());
             for ((number, _), outcome) in partitions.iter().zip(&mut outcomes) {
                 let rejection = outcome.as_ref().err();
                 out.put_i32(*number);
@@ -49,15 +59,15 @@ impl<'a> Request<'a> {
                     out.put_i64(outcome.as_ref().map_or(-1, |it| it.log_start_offset as i64));
                 }
                 if version >= 8 {
-                    out.put_i32(0); // errors of individual records
-                    match rejection.and_then(|it| it.message.as_deref()) {
-                        Some(message) => out.put_string(message),
-                        None => out.put_i16(-1),
-                    }
+                    out.put_length(format, 0); // errors of individual records
+                    out.put_string(format, rejection.and_then(|it| it.message.as_deref()));
                 }
+                out.end_struct(format);
             }
+            out.end_struct(format);
         }
         out.put_i32(0); // throttle time
+        out.end_struct(format);
         out.end_sized(frame);
     }
 }
@@ -128,15 +138,18 @@ impl Producer {
     ) -> Result<Vec<Outcome>, i64> {
         let may_wait =
             (now_ns - started_ns) / MILLISECOND_NS < request.timeout_ms.min(BACKPRESSURE_MS_MAX).into();
-        let batches = request.topics.iter().flat_map(|(name, all)| all.iter().map(move |one| (name, one)));
+        let batches = request.topics.iter().flat_map(|(topic, all)| all.iter().map(move |one| (topic, one)));
         let mut pause_ns = None;
-        for (name, &(number, bytes)) in batches.skip(self.outcomes.len()) {
+        for (topic, &(number, bytes)) in batches.skip(self.outcomes.len()) {
+            let name = &*topic.name;
             if edge.scanned >= KAFKA_TURN_BYTES_MAX {
                 pause_ns = Some(0);
                 break;
             }
             let outcome = if !(-1..=1).contains(&request.acks) {
                 Err(ErrorCode::InvalidRequiredAcks.into())
+            } else if topic.is_unresolved() {
+                Err(ErrorCode::UnknownTopicId.into())
             } else if caller.grant.as_ref().is_some_and(|grant| grant.may_publish(name)) {
                 self.append_batch(edge, caller.address, name, number, bytes, now_ns)
             } else {

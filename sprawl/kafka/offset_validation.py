@@ -1,0 +1,79 @@
+"""OffsetForLeaderEpoch, and the leader epochs in ListOffsets (KIP-320)."""
+
+import asyncio
+from typing import Any
+
+from sprawl._native import KafkaEpochSearch
+from sprawl.broker.pacing import paced
+from sprawl.errors import Unavailable
+from sprawl.kafka.api import Call, Fields
+from sprawl.kafka.errors import ErrorCode
+from sprawl.kafka.leader_epochs import leader_epoch
+from sprawl.kafka.offsets import list_offsets
+from sprawl.security import rights
+
+
+async def offset_for_leader_epoch(call: Call) -> Fields:
+    """Return where each requested epoch ends, which tells a consumer if its position is valid."""
+    found: dict[tuple[str, int, int, int], Fields] = {}
+    topics = []
+    async for topic in paced(call.request.topics):
+        partitions = []
+        async for one in paced(topic.partitions):
+            key = topic.topic, one.partition, one.current_leader_epoch, one.leader_epoch
+            if key not in found:
+                found[key] = await _find_end(call, topic.topic, one) | {"partition": one.partition}
+            partitions.append(found[key])
+        topics.append({"topic": topic.topic, "partitions": partitions})
+    return {"topics": topics}
+
+
+async def _find_end(call: Call, topic: str, wanted: Any) -> Fields:
+    if not rights.may_describe(call.principal, topic):
+        call.deny(rights.forbidden(call.principal, f"describe {topic[:256]!r}").detail)
+        return {"error_code": ErrorCode.topic_authorization_failed}
+    search = KafkaEpochSearch(
+        call.node.engine, topic, wanted.partition, wanted.current_leader_epoch, wanted.leader_epoch
+    )
+    while (found := search.step(call.node.view.now_ns())) is None:
+        await asyncio.sleep(0)
+        if (want := search.want) is not None:
+            try:
+                search.feed(await call.node.disk.page(want))
+            except Unavailable:
+                return {"error_code": ErrorCode.kafka_storage_error}
+    code, epoch, offset = found
+    return {"error_code": ErrorCode(code), "leader_epoch": epoch, "end_offset": offset}
+
+
+async def list_offsets_with_epochs(call: Call) -> Fields:
+    """Serve ListOffsets, fence clients with another leader epoch, and add the current one."""
+    response = await list_offsets(call)
+    if call.version < 4:
+        return response
+    epochs: dict[str, list[int]] = {}
+    async for topic, results in paced(zip(call.request.topics, response["topics"], strict=True)):
+        for wanted, result in zip(topic.partitions, results["partitions"], strict=True):
+            if not result.get("error_code"):
+                if topic.name not in epochs:
+                    epochs[topic.name] = _current_epochs(call, topic.name)
+                result.update(_check_epoch(epochs[topic.name], wanted, result))
+    return response
+
+
+def _current_epochs(call: Call, name: str) -> list[int]:
+    if (topic := call.node.engine.topic_get(name)) is None:
+        return []
+    return [leader_epoch(topic["created_ns"], one["epoch"]) for one in topic["partitions"]]
+
+
+def _check_epoch(epochs: list[int], wanted: Any, result: Fields) -> Fields:
+    if wanted.partition_index >= len(epochs):
+        code = ErrorCode.unknown_topic_or_partition
+    elif wanted.current_leader_epoch in (-1, current := epochs[wanted.partition_index]):
+        return {"leader_epoch": current if result["offset"] >= 0 else -1}
+    elif wanted.current_leader_epoch < current:
+        code = ErrorCode.fenced_leader_epoch
+    else:
+        code = ErrorCode.unknown_leader_epoch
+    return {"error_code": code, "offset": -1, "timestamp": -1}

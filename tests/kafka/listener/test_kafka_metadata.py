@@ -1,0 +1,67 @@
+"""Metadata and DescribeCluster."""
+
+from contextlib import closing
+from uuid import uuid4
+
+import confluent_kafka
+import pytest
+
+from sprawl.kafka.encoder import PADDING, encode_response
+from sprawl.kafka.errors import ErrorCode
+from sprawl.kafka.metadata import _padding_bytes
+from sprawl.kafka.topic_ids import topic_uuid
+from tests.kafka.listener.conftest import address, http, kafka_node
+from tests.kafka.wire import METADATA, batch
+
+
+def list_topics(node):
+    config = {"bootstrap.servers": address(node), "group.id": "g"}
+    with closing(confluent_kafka.Consumer(config)) as consumer:
+        return consumer.list_topics(timeout=60).topics
+
+
+@pytest.mark.long
+def test_librdkafka_lists_many_short_topic_names(tmp_path):
+    names = {*(f"orders-{number}" for number in range(60)), *"abcdefghijklmnopqrstuvwxyz"}
+    with kafka_node(tmp_path) as node:
+        for name in names:
+            http(node, "PUT", f"/v1/topics/{name}", json={"durability": "memory"})
+        assert list_topics(node).keys() == names
+
+
+@pytest.mark.parametrize("host", ["a", "n1", "kafka", "kafka-0", "10.0.0.1"])
+@pytest.mark.parametrize("count", [1, 3, 200])
+def test_a_response_is_a_quarter_of_what_librdkafka_needs_for_its_brokers(host, count):
+    brokers = [{"node_id": number, "host": host, "port": 9092} for number in range(count)]
+    fields = {"brokers": brokers, PADDING: _padding_bytes(brokers)}
+    frame = encode_response(METADATA, 13, 0, fields)
+    assert int.from_bytes(frame[:4]) == len(frame) - 4
+    assert 4 * len(frame[9:]) >= count * (64 + -(-(len(host) + 1) // 8) * 8)
+
+
+def test_topics_are_found_by_id_until_they_are_deleted(node, wire, topic):
+    uuid = topic_uuid(http(node, "GET", f"/v1/topics/{topic}")["topic_id"])
+    assert wire.metadata(topic, version=10).topics[0].topic_id == uuid
+    assert wire.metadata(uuid, version=12).topics == wire.metadata(topic, version=12).topics
+    assert wire.metadata(uuid, version=11).topics[0].error_code == ErrorCode.invalid_request
+    http(node, "DELETE", f"/v1/topics/{topic}")
+    assert wire.metadata(topic, version=12).topics[0].topic_id != uuid
+    for unknown in (uuid, uuid4()):
+        [described] = wire.metadata(unknown, version=13).topics
+        assert (described.name, described.topic_id) == (None, unknown)
+        results = wire.produce(unknown, batch(b"x"), version=13), wire.fetch(unknown, version=13)
+        assert {one.error_code for one in (described, *results)} == {ErrorCode.unknown_topic_id}
+    assert wire.offset(topic, -1).offset == 0
+
+
+def test_authorized_operations_are_listed_on_request(wire, topic):
+    assert wire.metadata(topic).topics[0].topic_authorized_operations == -(2**31)
+    [described] = wire.metadata(topic, include_topic_authorized_operations=True).topics
+    cluster = wire.call(60, 2, {"include_cluster_authorized_operations": True})
+    assert described.topic_authorized_operations == 0b0_1101_1111_1000
+    assert cluster.cluster_authorized_operations == 0b1_1111_1010_0000
+
+
+def test_only_broker_endpoints_are_described(wire):
+    codes = [wire.call(60, 1, {"endpoint_type": kind}).error_code.name for kind in (1, 2, 3)]
+    assert codes == ["none", "mismatched_endpoint_type", "unsupported_endpoint_type"]
