@@ -108,7 +108,7 @@ def test_the_next_coordinator_finishes_a_replacement(nodes, cloud):
         upload(first, *others)
     until(lambda: crash_during_compaction(first, 8))
     log.check(others[0])
-    log.compact_fully(*others, keeps_tombstones=False)
+    log.compact_fully(*others, keeps_tombstones=True)
     first.start()
     log.compact_fully(first, *others, keeps_tombstones=False)
     assert cloud.verify().unnamed_objects == 0
