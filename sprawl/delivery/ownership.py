@@ -55,6 +55,8 @@ _ALL: Final = frozenset(range(SLOTS_COUNT))
 _TURN_S: Final = 0.005
 # Slots per read, and records applied between checks of the time.
 _AT_ONCE: Final = 64
+# Key type of the log start offset records.
+_START_OFFSET: Final = b"t"
 
 CommittedRecords = Iterable[tuple[bytes, bytes | None]]
 """Committed keys and values in log order. None is a tombstone."""
@@ -479,6 +481,9 @@ class Ownership:
             slot, key = split_key(whole_key)
             if slot is None:
                 self._apply_unprefixed(key, value)
+                continue
+            if key.startswith(_START_OFFSET):
+                # The engine writes these, also in slots whose legacy records were not copied yet.
                 continue
             if slot not in self._used:
                 # The slot's live legacy records are copied into it before any other record.
