@@ -23,6 +23,9 @@ class Disk(Protocol):
     def stats(self) -> DiskStats:
         """Return the tier's current statistics without blocking."""
 
+    async def save_start_offsets(self) -> None:
+        """Persist the log start offsets that retention has raised."""
+
     async def evict_memory(self) -> None:
         """Evict from memory everything that is already on disk."""
 

@@ -502,6 +502,10 @@ class DiskTier:
             self._early_maintenance = self._loop.create_task(self.maintain(), name="log.bound")
             self._early_maintenance.add_done_callback(_log_failure)
 
+    async def save_start_offsets(self) -> None:
+        """Persist the log start offsets that retention has raised, and wait for the sync."""
+        await self.maintenance.save_start_offsets()
+
     async def evict_memory(self) -> None:
         """Seal all current messages into indexed log windows and evict them from memory.
 

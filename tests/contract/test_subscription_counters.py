@@ -115,3 +115,15 @@ def test_a_loss_is_not_counted_again_after_a_restart(start: Start) -> None:
     node.start()
     assert [message["offset"] for message in pull(node)] == [3]
     assert ask(node, PATH)["lost"] == 2
+
+
+def test_lost_messages_stay_removed_after_retention_is_raised_and_a_crash(start: Start) -> None:
+    node = start()
+    subscribe(node)
+    publish(node, 3)
+    put(node, "jobs", retention={"count": 1})
+    until_readable(node, 1)
+    put(node, "jobs", retention={"count": None})
+    node.kill()
+    node.start()
+    assert (partition(node, "jobs")["low_offset"], counts(node)) == (2, (1, 0, 2))

@@ -51,6 +51,9 @@ async def put(call: Call) -> Response:
     await call.wait_propagated()
     if outcome == "created":
         return json_response(_details(found, call.view.cluster), 201)
+    if call.context.tier is not None:
+        # After a crash, the new settings may not remove what the old ones did.
+        await call.context.tier.save_start_offsets()
     return json_response(await _current_details(call, found))
 
 
