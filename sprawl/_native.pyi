@@ -33,14 +33,16 @@ def encode_batch(
     ],
     codec: int = 0,
     producer: tuple[int, int, int] | None = None,
+    *,
+    is_extended: bool = False,
 ) -> bytes:
     """Encode (key, value, headers, timestamp_ms) tuples as one RecordBatch v2.
 
     Base offset and leader epoch are 0. The reserved headers 0x01 (TTL, 4 bytes), 0x02 (idempotency
     key) and 0x03 (content type) are validated. Codecs are 0 none, 1 gzip, 2 snappy, 3 lz4 and 4
     zstd; records stay uncompressed if they do not shrink or would exceed the ratio limit.
-    ``producer`` is (id, epoch, first sequence). Raises SprawlError (``invalid_batch``,
-    ``too_large``, ``unsupported_media_type``).
+    ``producer`` is (id, epoch, first sequence). ``is_extended`` lifts the limits on keys and
+    headers. Raises SprawlError (``invalid_batch``, ``too_large``, ``unsupported_media_type``).
     """
 
 def decode_batches(
@@ -1259,7 +1261,7 @@ class Engine:
 
     def compacted_partitions(
         self, now_ns: int
-    ) -> list[tuple[tuple[int, int], tuple[int, int], int, int, int, int, int]]:
+    ) -> list[tuple[tuple[int, int], tuple[int, int], int, int, int, int, int, int | None]]:
         """Return the fields of every ``sprawl.log.compaction.plan.Partition``."""
 
     def recount_stored(
@@ -2246,12 +2248,17 @@ class KafkaConnection:
     def receive(
         self, data: bytes, now_ns: int
     ) -> tuple[
-        bytes | None, list[int], tuple[str, str] | None, int | str | bytes | KafkaFetch | None
+        bytes | None,
+        list[int],
+        tuple[str, str] | None,
+        str | None,
+        int | str | bytes | KafkaFetch | None,
     ]:
-        """Process input. Return responses, commit sequences, a denied action and topic, and a step.
+        """Process input. Return responses, commit sequences, a denial, a rejection and a step.
 
-        The step is None to wait for input, True to wait for a commit, nanoseconds to pause, a
-        request or Fetch to respond to, or the reason to close.
+        A denial is an action and a topic, and a rejection describes an invalid batch. The step is
+        None to wait for input, True to wait for a commit, nanoseconds to pause, a request or Fetch
+        to respond to, or the reason to close.
         """
 
     def buffer(self, data: bytes) -> None:
@@ -2322,15 +2329,33 @@ class KafkaEpochSearch:
 
 @final
 class KafkaOffsetSearch:
-    """Resolves a ListOffsets timestamp in one partition."""
+    """Scans one partition for the first record whose timestamp is at least a given one."""
 
     def __new__(
-        cls, engine: object, topic: str, partition: int, timestamp_ms: int
+        cls,
+        engine: object,
+        topic: str,
+        partition: int,
+        timestamp_ms: int,
+        offsets: tuple[int, int] | None = None,
     ) -> KafkaOffsetSearch:
-        """Start a search. ``engine`` must be an ``Engine``."""
+        """Start in a range of offsets, or at that append time. ``engine`` must be an ``Engine``."""
 
-    def step(self, now_ns: int) -> tuple[int, int, int] | None:
-        """Do bounded work. Return the error code, offset and timestamp once they are known."""
+    @staticmethod
+    def partition_offsets(
+        engine: object, topic: str, partition: int
+    ) -> tuple[int, tuple[int, int], int, int, int]:
+        """Return an error code, the topic id and epoch, and three offsets of a partition.
+
+        They are the log start offset, the end of the cloud-only records and the high watermark.
+        """
+
+    def step(self, now_ns: int) -> tuple[int, int, int, tuple[int, int], bool]:
+        """Do bounded work.
+
+        Return an error code, the next offset, the bytes read, the step's largest timestamp with its
+        offset, and whether the search has ended.
+        """
 
     @property
     def want(self) -> tuple[int, int, int, int, int, int] | None:

@@ -5,6 +5,7 @@ use pyo3::pybacked::PyBackedBytes;
 use pyo3::types::{PyBytes, PyDict, PyList, PyString, PyTuple};
 use sprawl_core::batch::{self, is_reserved, BatchError, Builder, Codec, Header, Record, Reserved};
 use sprawl_core::cursor::{self, Entry};
+use sprawl_core::delay::is_delay_header;
 use sprawl_core::envelope::{Envelope, ENVELOPE_LEN, KIND_BATCH};
 use sprawl_core::ids::{self, MessageId, Position};
 use sprawl_core::problem::{Code, Problem};
@@ -34,7 +35,7 @@ fn optional<'a, 'py>(member: Borrowed<'a, 'py, PyAny>) -> PyResult<Option<Borrow
     Ok(Some(member.cast::<PyBytes>()?))
 }
 
-fn push(builder: &mut Builder, item: &Bound<'_, PyAny>) -> PyResult<()> {
+fn push(builder: &mut Builder, item: &Bound<'_, PyAny>, is_extended: bool) -> PyResult<()> {
     let item = item.cast::<PyTuple>()?;
     if item.len() != 4 {
         return Err(PyTypeError::new_err(format!(
@@ -51,10 +52,11 @@ fn push(builder: &mut Builder, item: &Bound<'_, PyAny>) -> PyResult<()> {
         value: value.as_ref().map(|value| value.as_bytes()),
         ..Record::default()
     };
-    if headers.is_none() {
+    if headers.is_none() && !is_extended {
         return builder.push(&record).map(|_| ()).map_err(batch_error);
     }
-    let headers: Vec<(PyBackedBytes, Option<PyBackedBytes>)> = headers.extract()?;
+    let headers: Vec<(PyBackedBytes, Option<PyBackedBytes>)> =
+        headers.extract::<Option<_>>()?.unwrap_or_default();
     let mut reserved = Reserved::default();
     for (name, value) in &headers {
         if is_reserved(name) {
@@ -68,24 +70,27 @@ fn push(builder: &mut Builder, item: &Bound<'_, PyAny>) -> PyResult<()> {
         .iter()
         .filter(|(name, _)| !is_reserved(name))
         .map(|(name, value)| (&name[..], value.as_deref()));
-    builder.push_with(&record, own).map(|_| ()).map_err(batch_error)
+    let pushed =
+        if is_extended { builder.push_extended(&record, own) } else { builder.push_with(&record, own) };
+    pushed.map(|_| ()).map_err(batch_error)
 }
 
 #[pyfunction]
-#[pyo3(signature = (records, codec=0, producer=None))]
+#[pyo3(signature = (records, codec=0, producer=None, *, is_extended=false))]
 fn encode_batch<'py>(
     py: Python<'py>,
     records: &Bound<'py, PyAny>,
     codec: u8,
     producer: Option<(i64, i16, i32)>,
+    is_extended: bool,
 ) -> PyResult<Bound<'py, PyBytes>> {
     let codec = Codec::from_number(codec).map_err(batch_error)?;
     let producer = producer.map(Into::into);
     let mut builder = Builder::new();
     if let Ok(records) = records.cast::<PyList>() {
-        records.iter().try_for_each(|item| push(&mut builder, &item))?;
+        records.iter().try_for_each(|item| push(&mut builder, &item, is_extended))?;
     } else {
-        records.try_iter()?.try_for_each(|item| push(&mut builder, &item?))?;
+        records.try_iter()?.try_for_each(|item| push(&mut builder, &item?, is_extended))?;
     }
     if builder.is_empty() {
         return Err(to_py(Problem::new(Code::InvalidBatch, "batch of 0 records, at least 1 is required")));
@@ -111,7 +116,7 @@ fn record_tuple<'py>(
     let headers = PyList::empty(py);
     let (mut stored, mut nulls) = (record.headers, Vec::new());
     let stored = std::iter::from_fn(|| stored.next_nullable());
-    for (name, value) in stored.filter(|(name, _)| !sprawl_core::delay::is_delay_header(name)) {
+    for (name, value) in stored.filter(|(name, value)| !is_delay_header(name, value.unwrap_or_default())) {
         if value.is_none() {
             nulls.push(headers.len());
         }
@@ -169,7 +174,12 @@ fn checked_records<'a>(
 ) -> Result<batch::Records<'a>, BatchError> {
     let header = Header::parse(bytes).map_err(|error| moved(error, at))?;
     if header.is_some_and(|header| header.length <= bytes.len() && !header.has_valid_crc(bytes)) {
-        return Err(BatchError { code: Code::BadChecksum, at: at + 17, reason: "CRC32C mismatch".into() });
+        return Err(BatchError {
+            code: Code::BadChecksum,
+            at: at + 17,
+            reason: "CRC32C mismatch".into(),
+            record: None,
+        });
     }
     batch::records(bytes, scratch).map_err(|error| moved(error, at))
 }
@@ -187,6 +197,7 @@ fn verify_batches(py: Python<'_>, data: &[u8]) -> PyResult<Vec<PyVerified>> {
                 code: Code::InvalidBatch,
                 at,
                 reason: format!("batch is incomplete after {} bytes", data.len() - at),
+                record: None,
             })?;
             out.push((verified.length, verified.count(), verified.ttl_s_min, verified.is_compressed));
             at += verified.length;

@@ -907,7 +907,7 @@ impl Engine {
         };
         let cleanup_policy =
             choice(config, "cleanup_policy", &CleanupPolicy::ALL, CleanupPolicy::as_str, implied_policy)?;
-        let new = Config {
+        let mut new = Config {
             partitions: member(config, "partitions", old.partitions)?,
             level: if asked_level == kept_level { old.level } else { level(&asked_level, log.levels())? },
             ttl_s: member(config, "ttl_s", old.ttl_s)?,
@@ -929,8 +929,9 @@ impl Engine {
             was_compacted: old.is_sparse() && !cleanup_policy.compacts(),
             tombstone_retention_s: member(config, "tombstone_retention_s", old.tombstone_retention_s)?,
             min_compaction_lag_s: member(config, "min_compaction_lag_s", old.min_compaction_lag_s)?,
-            purged_below: old.purged_below,
+            ..old.clone()
         };
+        new.kafka = crate::kafka_config::updated(config, &old, &new)?;
         let now_ns = log.now_ns();
         match log.put_topic(name.as_bytes(), &new, now_ns).map_err(to_py)? {
             Put::Created => Ok("created"),
@@ -1206,7 +1207,10 @@ fn stored<'py>(
     }
     answer.set_item("key", found.key.as_deref().map(|key| text_or_bytes(py, key)))?;
     let (headers, mut nulls) = (PyList::empty(py), Vec::new());
-    for (name, value) in found.headers.iter().filter(|(name, _)| !sprawl_core::delay::is_delay_header(name)) {
+    for (name, value) in &found.headers {
+        if sprawl_core::delay::is_delay_header(name, value.as_deref().unwrap_or_default()) {
+            continue;
+        }
         if value.is_none() {
             nulls.push(headers.len());
         }
@@ -1264,6 +1268,9 @@ fn topic_info<'py>(py: Python<'py>, log: &mut Log, index: u32) -> PyResult<Bound
     members.set_item("min_compaction_lag_s", config.min_compaction_lag_s)?;
     members.set_item("partitioner", config.partitioner.as_str())?;
     members.set_item("max_message_bytes", config.message_bytes_max)?;
+    if let Some(kafka) = &config.kafka {
+        members.set_item("kafka", crate::kafka_config::to_dict(py, kafka)?)?;
+    }
     let answer = PyDict::new(py);
     answer.set_item("name", topic.name_str())?;
     answer.set_item("topic_id", id_text(topic.id))?;

@@ -15,8 +15,10 @@ use std::sync::Arc;
 /// The size from which a Fetch response takes over the output buffer instead of copying it.
 const UNCOPIED_BYTES_MIN: usize = 256 * 1024;
 
-/// Responses, commit sequences to wait for, a denied action and topic, and the next step.
-type Received<'py> = (Option<Bound<'py, PyBytes>>, Vec<u64>, Option<(&'static str, String)>, Py<PyAny>);
+/// Responses, commit sequences to wait for, a denied action and topic, the description of an
+/// invalid batch, and the next step.
+type Received<'py> =
+    (Option<Bound<'py, PyBytes>>, Vec<u64>, Option<(&'static str, String)>, Option<String>, Py<PyAny>);
 
 #[pyclass(module = "sprawl._native")]
 pub struct KafkaConnection {
@@ -51,7 +53,13 @@ impl KafkaConnection {
             Some(Denial::Read(topic)) => Some(("read", topic)),
             _ => None,
         };
-        Ok(((!out.is_empty()).then(|| PyBytes::new(py, &out)), self.inner.take_marks(), denial, step))
+        Ok((
+            (!out.is_empty()).then(|| PyBytes::new(py, &out)),
+            self.inner.take_marks(),
+            denial,
+            self.inner.take_rejection(),
+            step,
+        ))
     }
 
     fn buffer(&mut self, data: &[u8]) {
@@ -137,6 +145,12 @@ impl KafkaFetch {
     }
 }
 
+/// An error code, the topic id and epoch, the log start offset, the end of the cloud-only records
+/// and the high watermark.
+type Offsets = (i16, (u64, u32), u64, u64, u64);
+/// An error code and the fields of `Scanned`.
+type Scanned = (i16, u64, usize, (i64, i64), bool);
+
 #[pyclass(module = "sprawl._native")]
 pub struct KafkaOffsetSearch {
     engine: Py<Engine>,
@@ -146,15 +160,32 @@ pub struct KafkaOffsetSearch {
 #[pymethods]
 impl KafkaOffsetSearch {
     #[new]
-    fn new(engine: Py<Engine>, topic: &str, partition: i32, timestamp_ms: i64) -> Self {
-        let inner = kafka::OffsetSearch::new(&mut engine.get().lock().edge, topic, partition, timestamp_ms);
+    #[pyo3(signature = (engine, topic, partition, timestamp_ms, offsets=None))]
+    fn new(
+        engine: Py<Engine>,
+        topic: &str,
+        partition: i32,
+        timestamp_ms: i64,
+        offsets: Option<(u64, u64)>,
+    ) -> Self {
+        let inner =
+            kafka::OffsetSearch::new(&mut engine.get().lock().edge, topic, partition, timestamp_ms, offsets);
         Self { engine, inner }
     }
 
-    fn step(&mut self, now_ns: i64) -> Option<(i16, i64, i64)> {
-        match &mut self.inner {
-            Ok(search) => search.step(&mut self.engine.get().lock().edge, now_ns).map(|(at, ms)| (0, at, ms)),
-            Err(code) => Some((*code as i16, -1, -1)),
+    #[staticmethod]
+    fn partition_offsets(engine: &Engine, topic: &str, partition: i32) -> Offsets {
+        match kafka::PartitionOffsets::new(&mut engine.lock().edge, topic, partition) {
+            Ok(it) => (0, it.history, it.earliest, it.cloud_end, it.latest),
+            Err(code) => (code as i16, (0, 0), 0, 0, 0),
+        }
+    }
+
+    fn step(&mut self, now_ns: i64) -> Scanned {
+        let edge = &mut self.engine.get().lock().edge;
+        match self.inner.as_mut().map_err(|code| *code).and_then(|search| search.step(edge, now_ns)) {
+            Ok(it) => (0, it.end, it.bytes, it.largest, it.is_done),
+            Err(code) => (code as i16, 0, 0, (-1, -1), true),
         }
     }
 

@@ -15,6 +15,7 @@ mod engine;
 mod errors;
 mod journal;
 mod kafka;
+mod kafka_config;
 mod lifespans;
 mod partition_info;
 mod reader;
@@ -50,7 +51,9 @@ mod _native {
     #[pymodule_export]
     use super::journal::JournalFile;
     #[pymodule_export]
-    use super::kafka::{kafka_topics_with_lowered_epochs, KafkaConnection, KafkaEpochSearch, KafkaFetch, KafkaOffsetSearch};
+    use super::kafka::{
+        kafka_topics_with_lowered_epochs, KafkaConnection, KafkaEpochSearch, KafkaFetch, KafkaOffsetSearch,
+    };
     #[pymodule_export]
     use super::lifespans::Lifespans;
     #[pymodule_export]

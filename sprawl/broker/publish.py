@@ -41,7 +41,8 @@ class Record(NamedTuple):
     def encode(self, now_ns: int) -> bytes:
         """Encode the record as a batch. Raises InvalidRequest or TooLarge."""
         reserved = headers_of(None, self.content_type, None, self.idempotency_key) or []
-        return encode_batch([(self.key, self.value, [*reserved, *self.headers], now_ns // _MS_NS)])
+        record = self.key, self.value, [*reserved, *self.headers], now_ns // _MS_NS
+        return encode_batch([record], is_extended=True)
 
 
 async def publish(

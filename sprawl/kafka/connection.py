@@ -41,12 +41,14 @@ class Connection(asyncio.Protocol):
         pages: ReadAhead,
         registry: set["Connection"],
         log_close: Callable[[str, str], None],
+        log_rejection: Callable[[str, str], None],
     ) -> None:
         self._services: Final = services
         self._dispatcher: Final = dispatcher
         self._pages: Final = pages
         self._registry: Final = registry
         self._log_close: Final = log_close
+        self._log_rejection: Final = log_rejection
         self._now_ns: Final = services.context.view.now_ns
         self._task: asyncio.Task[_Response] | None = None
         self._commits_pending = 0
@@ -107,7 +109,7 @@ class Connection(asyncio.Protocol):
             if self._native.buffered > limits.HEAD_BYTES_MAX:
                 self._pause_reading()
             return
-        responses, marks, denial, step = self._native.receive(data, self._now_ns())
+        responses, marks, denial, rejection, step = self._native.receive(data, self._now_ns())
         if buffered and self._native.buffered < buffered + len(data):
             # A request was completed.
             self._active_s = time.monotonic()
@@ -122,6 +124,8 @@ class Connection(asyncio.Protocol):
             action, topic = denial
             reason = forbidden(self._login.principal, f"{action} {topic[:256]!r}").detail
             self._login.record_denial("Fetch" if action == "read" else "Produce", reason)
+        if rejection is not None:
+            self._log_rejection(self._login.address, rejection)
         if step is not None:
             self._take_step(step)
 

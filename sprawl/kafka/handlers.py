@@ -1,5 +1,7 @@
 """The table of supported APIs. The ApiVersions response is derived from it."""
 
+from functools import partial
+
 from sprawl.edge.call import Context
 from sprawl.edge.interfaces import Spawn
 from sprawl.kafka import sasl
@@ -9,6 +11,7 @@ from sprawl.kafka.groups.apis import group_apis
 from sprawl.kafka.metadata import describe_cluster, metadata
 from sprawl.kafka.offset_validation import list_offsets_with_epochs, offset_for_leader_epoch
 from sprawl.kafka.producers import init_producer_id
+from sprawl.kafka.time_index import TimeIndexes
 
 
 def build_apis(node: Context, spawn: Spawn) -> list[Api]:
@@ -18,7 +21,7 @@ def build_apis(node: Context, spawn: Spawn) -> list[Api]:
         # From version 13, Produce and Fetch need topic ids, which Metadata from 0.2.0 lacks.
         Api(0, 0, 13, None, version_max_in_upgrade=12),
         Api(1, 4, 18, None, version_max_in_upgrade=12),  # Fetch
-        Api(2, 1, 6, list_offsets_with_epochs),
+        Api(2, 1, 10, partial(list_offsets_with_epochs, TimeIndexes())),
         Api(3, 0, 13, metadata),
         Api(17, 0, 1, sasl.handshake, is_public=True),
         Api(22, 0, 5, init_producer_id),

@@ -10,6 +10,7 @@ from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.leader_epochs import leader_epoch
 from sprawl.kafka.offsets import list_offsets
+from sprawl.kafka.time_index import TimeIndexes
 from sprawl.security import rights
 
 
@@ -46,9 +47,9 @@ async def _find_end(call: Call, topic: str, wanted: Any) -> Fields:
     return {"error_code": ErrorCode(code), "leader_epoch": epoch, "end_offset": offset}
 
 
-async def list_offsets_with_epochs(call: Call) -> Fields:
+async def list_offsets_with_epochs(indexes: TimeIndexes, call: Call) -> Fields:
     """Serve ListOffsets, fence clients with another leader epoch, and add the current one."""
-    response = await list_offsets(call)
+    response = await list_offsets(indexes, call)
     if call.version < 4:
         return response
     epochs: dict[str, list[int]] = {}

@@ -8,6 +8,7 @@ from functools import partial
 from socket import socket
 from typing import Final
 
+from sprawl.cluster.links.log_throttle import LogThrottle
 from sprawl.edge.interfaces import Spawn
 from sprawl.edge.services import Services
 from sprawl.edge.tls_handshakes import TlsAcceptor
@@ -34,8 +35,15 @@ class KafkaServer:
         services.caps.idle.add_source(self._connections)
         self._servers: Final[list[asyncio.Server]] = []
         self._log_lines_left = _LOG_LINES_PER_S
+        self._rejections: Final = LogThrottle()
         self._factory: Final = partial(
-            Connection, services, dispatcher, pages, self._connections, self._log_close
+            Connection,
+            services,
+            dispatcher,
+            pages,
+            self._connections,
+            self._log_close,
+            self._log_rejection,
         )
         self._tls: TlsAcceptor | None = None
         if services.certificate is not None:
@@ -77,3 +85,11 @@ class KafkaServer:
         if self._log_lines_left > 0:
             self._log_lines_left -= 1
             _log.warning("closing the Kafka connection of %s: %s", address, reason)
+
+    def _log_rejection(self, address: str, description: str) -> None:
+        error_name = description.partition(" ")[0]
+        if self._log_lines_left > 0 and self._rejections.should_log(
+            error_name, address, time.monotonic()
+        ):
+            self._log_lines_left -= 1
+            _log.warning("rejected a Kafka batch from %s: %s", address, description)

@@ -68,7 +68,7 @@ FORMAT_QUEUES: Final = 6
 """The format of a log that has had a delayed message, a purge or a redrive."""
 
 FORMAT_EXTRA_HEADERS: Final = 7
-"""The format of a log that has had a dead letter above the header limits."""
+"""The format of a log that has had an extended batch or a topic with Kafka settings."""
 
 FORMAT: Final = FORMAT_EXTRA_HEADERS
 """The newest log format.

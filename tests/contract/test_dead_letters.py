@@ -4,7 +4,6 @@ import httpx
 import pytest
 
 from sprawl._native import encode_batch
-from sprawl.errors import TooLarge
 from sprawl.limits import MIB, PAYLOAD_BYTES_MAX
 from sprawl.log.store import FORMAT_EXTRA_HEADERS, FORMAT_STATE, counter_of, first_states
 from tests.contract import dead_letter_scenarios as scenarios
@@ -40,12 +39,15 @@ def test_dead_letter_and_redrive_keep_every_header(broker, kind):
     scenarios.keep_every_byte(broker, kind, scenarios.HEADERS[kind])
 
 
-@pytest.mark.parametrize(
-    "extra", [[(b"dead-letter-other", b"")], [(b"redrive-count", b"1")] * 2], ids=["name", "repeat"]
-)
-def test_only_one_header_of_each_broker_name_is_exempt(extra):
-    with pytest.raises(TooLarge, match="header count"):
-        encode_batch([(None, b"", scenarios.HEADERS["many"] + extra, 0)])
+@pytest.mark.parametrize("extra", [b"dead-letter-other", b"redrive-count", b"dead-letter-origin"])
+def test_a_broker_header_does_not_lift_the_limits_of_a_publish(broker, extra):
+    record = None, b"", [*scenarios.HEADERS["many"], (extra, b"1")], 0
+    response = httpx.post(
+        f"{broker.url}/v1/topics/limited/messages",
+        content=encode_batch([record], is_extended=True),
+        headers={"Content-Type": "application/x-sprawl-batch"},
+    )
+    assert response.status_code == 413 and "header count" in response.text
 
 
 @pytest.mark.long

@@ -1,8 +1,9 @@
 //! The record header that delays delivery to subscriptions.
 //!
-//! Its name is empty. No version accepts that name for a user header, but released clients can decode
-//! it, which is not true of an unknown one-byte reserved name. A relative delay is kept as given,
-//! which makes a retried publish identical to the first one.
+//! Its name is empty, because released clients can decode that, which is not true of an unknown
+//! one-byte reserved name. Its value has a prefix, which distinguishes it from a Kafka producer's
+//! header with that name. A relative delay is kept as given, which makes a retried publish identical
+//! to the first one.
 
 use crate::edge::time::{parse_duration, parse_rfc3339};
 
@@ -11,11 +12,11 @@ pub const DELAY_PREFIX: &str = "sprawl-delay=";
 /// Starts a value that is an RFC 3339 time.
 pub const AT_PREFIX: &str = "sprawl-at=";
 
-/// Returns `true` for the name of the delay header.
+/// Returns `true` for the delay header.
 #[inline]
 #[must_use]
-pub fn is_delay_header(name: &[u8]) -> bool {
-    name.is_empty()
+pub fn is_delay_header(name: &[u8], value: &[u8]) -> bool {
+    name.is_empty() && split(value).is_some()
 }
 
 /// Builds the header value. Returns `None` for a delay of 0, which needs no header.
@@ -34,7 +35,7 @@ pub(crate) fn split(value: &[u8]) -> Option<(&'static str, &[u8])> {
 /// Returns when a record is due, or `None` if it was already due when it was appended.
 #[inline]
 pub fn due_ns<'a>(mut headers: impl Iterator<Item = (&'a [u8], &'a [u8])>, append_ns: i64) -> Option<i64> {
-    let (_, value) = headers.find(|(name, _)| is_delay_header(name))?;
+    let (_, value) = headers.find(|(name, value)| is_delay_header(name, value))?;
     parse(value, append_ns).filter(|due_ns| *due_ns > append_ns)
 }
 

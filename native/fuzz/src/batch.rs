@@ -1,6 +1,6 @@
 //! Fuzzes batch parsing, on raw input and with the length, magic and checksum fixed up so that
 //! records are reached.
-use sprawl_core::batch::{records, verify, Builder, Record, HEADER_LEN};
+use sprawl_core::batch::{records, verify, verify_extended, with_timestamp, Builder, Record, HEADER_LEN};
 
 /// Verifies `data` both ways; what verifies must read back, and encode again to the same records.
 pub fn run(data: &[u8]) {
@@ -21,7 +21,10 @@ pub fn run(data: &[u8]) {
 
 fn check(data: &[u8]) {
     let mut scratch = Vec::new();
-    let verified = verify(data).ok().flatten();
+    let verified = verify_extended(data, &mut scratch).ok().flatten();
+    if let Some(verified) = verified.filter(|it| !it.is_extended) {
+        assert_eq!(verify(data), Ok(Some(verified)));
+    }
     let Ok(found) = records(data, &mut scratch) else {
         assert!(verified.is_none());
         return;
@@ -31,6 +34,11 @@ fn check(data: &[u8]) {
     let found = found.expect("a verified batch reads back");
     assert!(verified.length <= data.len());
     assert_eq!(verified.count() as usize, found.len());
+    if let Ok(restamped) = with_timestamp(data, 7) {
+        let mut scratch = Vec::new();
+        let again = records(&restamped, &mut scratch).expect("our own batch").flatten();
+        assert!(again.map(|it| (it.timestamp_ms, it.value)).eq(found.iter().map(|it| (7, it.value))));
+    }
     let mut builder = Builder::new();
     for record in &found {
         let again = Record {
@@ -42,13 +50,10 @@ fn check(data: &[u8]) {
             idempotency_key: record.idempotency_key,
             content_type: record.content_type.map(str::as_bytes),
         };
-        // Re-encoding uses the first timestamp as the base, which can overflow a delta or the size
-        // limit.
-        if let Err(error) = builder.push_with(&again, record.headers) {
-            assert!(
-                error.reason.contains("timestamp") || error.reason.contains("batch_bytes_max"),
-                "{error}"
-            );
+        // Re-encoding uses the first timestamp as the base, which can overflow a delta or a limit
+        // of the batch.
+        if let Err(error) = builder.push_extended(&again, record.headers.nullable()) {
+            assert!(error.reason.contains("timestamp") || error.reason.contains("batch_"), "{error}");
             return;
         }
     }

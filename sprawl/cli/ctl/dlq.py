@@ -158,7 +158,7 @@ def row_of(letter: Message) -> dict[str, object]:
 async def _republish(client: Client, letter: Message) -> dict[str, object]:
     """Republish a message without its dead-letter headers, and return the receipt as a row."""
     original_headers = {
-        name.decode(): value
+        name.decode(errors="replace"): value
         for name, value in reversed(letter.raw_headers)
         if not name.startswith(_PREFIX.encode())
     }

@@ -15,12 +15,14 @@ from sprawl.delivery.config import PushConfig
 from sprawl.delivery.push.secret import sign
 from sprawl.delivery.push.target import Target
 from sprawl.errors import InvalidRequest
+from sprawl.limits import KEY_BYTES_MAX, RECORD_HEADERS_BYTES_MAX, RECORD_HEADERS_COUNT_MAX
 
 _TOKEN: Final = re.compile(r"[A-Za-z0-9!#$%&'*+.^_`|~-]+", re.ASCII)
 _VALUE: Final = re.compile(r"[ -~]*", re.ASCII)
 _PRINTABLE: Final = "".join(map(chr, range(0x20, 0x7F)))
 # Characters that the CloudEvents HTTP binding does not percent-encode.
 _PLAIN: Final = "".join(c for c in _PRINTABLE if c not in ' "%')
+_BROKER_PREFIXES: Final = ("dead-letter-", "redrive-")
 _TRACE: Final = frozenset({"traceparent", "tracestate"})
 _RESERVED: Final = re.compile(
     r"host|connection|content-.*|transfer-encoding|te|trailer|upgrade|expect|keep-alive|proxy-.*"
@@ -91,17 +93,31 @@ def _cloud_event_headers(message: Mapping[str, Any], topic: str) -> dict[str, st
         "ce-type": "sprawl.message",
         "ce-time": message["timestamp"],
     }
-    if "key" in message:
+    if "key" in message and len(message["key"]) <= KEY_BYTES_MAX:
         headers["ce-partitionkey"] = quote(message["key"], safe=_PLAIN)
     return headers
 
 
 def _published(headers: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
-    """Convert message headers to HTTP headers, omitting names that HTTP does not allow."""
+    """Convert message headers to HTTP headers, omitting names that HTTP does not allow.
+
+    Kafka producers can store more headers than HTTP servers accept, so those beyond the limits of
+    an HTTP publish are omitted and counted. The broker's own headers have limits of their own.
+    """
+    used, omitted = {False: (0, 0), True: (0, 0)}, 0
     for name, value in headers.items():
         if _TOKEN.fullmatch(name) is None:
             continue
         raw = value.encode() if isinstance(value, str) else b64decode(value["base64"])
+        is_from_broker = name.startswith(_BROKER_PREFIXES)
+        count, size = used[is_from_broker]
+        size += len(name) + len(raw)
+        if count == RECORD_HEADERS_COUNT_MAX or size > RECORD_HEADERS_BYTES_MAX:
+            omitted += 1
+            continue
+        used[is_from_broker] = count + 1, size
         lower = name.lower()
         is_known = lower in _TRACE or lower.startswith("ce-")
         yield lower if is_known else f"sprawl-header-{lower}", quote(raw, safe=_PRINTABLE)
+    if omitted:
+        yield "sprawl-omitted-headers", f"{omitted}"

@@ -16,6 +16,8 @@ PULL_BYTES_DEFAULT: Final = 1024 * 1024
 
 # The largest integer that every JSON implementation represents exactly is 2**53 - 1.
 _Amount = Annotated[int, Meta(ge=0, le=(1 << 53) - 1)]
+_INT_MAX: Final = (1 << 31) - 1
+_Long = Annotated[int, Meta(ge=0, le=(1 << 63) - 1)]
 _Ttl = Annotated[int, Meta(ge=0, le=limits.TTL_S_MAX)]
 _Lease = Annotated[float, Meta(ge=0.1, le=limits.LEASE_S_MAX)]
 _Delay = Annotated[float, Meta(ge=0, le=limits.LEASE_S_MAX)]
@@ -55,6 +57,19 @@ class Retention(_Strict):
     count: _Amount | UnsetType | None = UNSET
 
 
+class KafkaConfig(_Strict):
+    """Topic settings that follow Kafka's configuration. Null removes a limit or a hint."""
+
+    timestamp_type: Literal["CreateTime", "LogAppendTime"] | UnsetType = UNSET
+    timestamp_before_max_ms: _Long | UnsetType | None = UNSET
+    timestamp_after_max_ms: _Long | UnsetType | None = UNSET
+    max_batch_bytes: Annotated[int, Meta(ge=0, le=_INT_MAX)] | UnsetType | None = UNSET
+    min_insync_replicas: Annotated[int, Meta(ge=1, le=_INT_MAX)] | UnsetType = UNSET
+    max_compaction_lag_s: Annotated[int, Meta(ge=1, le=limits.TTL_S_MAX)] | UnsetType | None = UNSET
+    retention_bytes_is_minimum: bool | UnsetType = UNSET
+    hints: dict[str, str | None] | UnsetType = UNSET
+
+
 class TopicConfig(_Strict):
     """Topic settings. Omitted fields keep their current value. `replicas` is a minimum."""
 
@@ -71,6 +86,7 @@ class TopicConfig(_Strict):
     min_compaction_lag_s: _Ttl | UnsetType = UNSET
     partitioner: Literal["xxh3", "murmur2"] | UnsetType = UNSET
     max_message_bytes: Annotated[int, Meta(ge=1, le=limits.PAYLOAD_BYTES_MAX)] | UnsetType = UNSET
+    kafka: KafkaConfig | UnsetType = UNSET
 
 
 class Filter(_Strict):

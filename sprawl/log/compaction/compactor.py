@@ -174,7 +174,8 @@ class Compactor:
             return True
         if last.end < awaited <= partition.end and last.first_shadowing == _NO_OFFSET:
             return True
-        return self._now_ns() - last.full_pass_ns >= COMPACTION_FULL_PASS_S * SECOND_NS and not (
+        interval_s = min(COMPACTION_FULL_PASS_S, partition.max_lag_s or COMPACTION_FULL_PASS_S)
+        return self._now_ns() - last.full_pass_ns >= interval_s * SECOND_NS and not (
             last.is_clean and last.end >= partition.end
         )
 

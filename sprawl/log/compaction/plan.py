@@ -37,6 +37,8 @@ class Partition(NamedTuple):
     """Later records are within the minimum compaction lag."""
     tombstone_cutoff_ns: int
     """Tombstone retention that began by this time has ended."""
+    max_lag_s: int | None = None
+    """The longest time between two full passes, if the topic limits it."""
 
 
 class Engine(Protocol):
@@ -44,7 +46,7 @@ class Engine(Protocol):
 
     def compacted_partitions(
         self, now_ns: int
-    ) -> Sequence[tuple[PartitionId, tuple[int, int], int, int, int, int, int]]:
+    ) -> Sequence[tuple[PartitionId, tuple[int, int], int, int, int, int, int, int | None]]:
         """Return the fields of every ``Partition``."""
 
     def is_sparse(self, topic_id: int) -> bool:

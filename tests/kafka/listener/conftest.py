@@ -19,8 +19,8 @@ def kafka_node(directory, **settings):
 
 
 class KafkaNodes(Nodes):
-    def make(self, name, *seeds):
-        return super().make(name, *seeds, SPRAWL_KAFKA_PORT=str(free_port()))
+    def make(self, name, *seeds, **settings):
+        return super().make(name, *seeds, SPRAWL_KAFKA_PORT=str(free_port()), **settings)
 
 
 @contextmanager

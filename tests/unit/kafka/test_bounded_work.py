@@ -37,7 +37,8 @@ def test_a_time_search_limits_decompression_per_step():
         connection.receive(frame(PRODUCE, 8, produce_request("t", records)), NOW_NS)
     engine.end_tick(NOW_NS)
     search = KafkaOffsetSearch(engine, "t", 0, 3)
-    assert [search.step(NOW_NS) for _ in range(3)] == [None, None, (0, 10, 3)]
+    steps = [search.step(NOW_NS)[3:] for _ in range(3)]
+    assert steps == [((1, 0), False), ((2, 5), False), ((3, 10), True)]
 
 
 async def test_a_long_response_without_topics_is_encoded_on_a_thread(monkeypatch):

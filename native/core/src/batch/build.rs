@@ -1,16 +1,13 @@
 //! Encodes records into a batch: bytes are appended to one buffer, the header is written at the
 //! end.
-use super::header_limits::{headers_fit, HeaderBudget};
+use super::http_limits::{check_count, check_key, HeaderUsage};
 use super::reserved::{
     check_idempotency_key, check_ttl, content_type_code, content_type_fault, content_type_text, is_reserved,
     CONTENT_TYPE, IDEMPOTENCY_KEY, TTL,
 };
 use super::varint::{varint_len, Small};
-use super::verify::check_header_name;
 use super::{BatchError, Codec, Header, RecordRef, HEADER_LEN};
-use crate::limits::{
-    BATCH_BYTES_MAX, BATCH_RECORDS_MAX, INFLATED_RATIO_MAX, KEY_BYTES_MAX, PAYLOAD_BYTES_MAX,
-};
+use crate::limits::{BATCH_BYTES_MAX, INFLATED_RATIO_MAX, PAYLOAD_BYTES_MAX};
 
 /// One record to encode, borrowed.
 #[derive(Clone, Copy, Debug, Default)]
@@ -50,8 +47,8 @@ impl From<(i64, i16, i32)> for Producer {
 
 /// Builds a batch. [`Builder::clear`] allows reuse without reallocating.
 ///
-/// Every record is checked against the limits, so the result passes [`super::verify`]. A failed
-/// push leaves the builder unchanged.
+/// Every record is checked, so the result passes [`super::verify`], or [`super::verify_extended`] if
+/// it has copies of stored records. A failed push leaves the builder unchanged.
 #[derive(Clone, Debug, Default)]
 pub struct Builder {
     records: Vec<u8>,
@@ -140,7 +137,7 @@ impl Builder {
             idempotency_key: record.idempotency_key,
             content_type: record.content_type.map(str::as_bytes),
         };
-        self.push_with(&copy, record.headers.nullable())
+        self.push_extended(&copy, record.headers.nullable())
     }
 
     /// Like [`Builder::push`], but takes the headers from an iterator. A `None` value is Kafka's
@@ -155,6 +152,19 @@ impl Builder {
         V: Into<Option<&'h [u8]>>,
     {
         let headers = headers.map(|(name, value)| (name, value.into()));
+        let (at, mut usage) = (self.encoded_len(), HeaderUsage::default());
+        check_key(record.key, at)?;
+        headers.clone().try_for_each(|(name, value)| usage.add(name, value, at))?;
+        self.push_extended(record, headers)
+    }
+
+    /// Like [`Builder::push_with`], but allows any key and headers that fit the batch.
+    #[inline(always)]
+    pub fn push_extended<'h>(
+        &mut self,
+        record: &Record<'_>,
+        headers: impl Iterator<Item = (&'h [u8], Option<&'h [u8]>)> + Clone,
+    ) -> Result<u32, BatchError> {
         let sizes = self.sizes(record, headers.clone())?;
         let (delta, at) = (self.next_delta, self.records.len());
         // Longest: length 5, attributes 1, timestamp 10, offset 5, key length 5, value length 5.
@@ -189,18 +199,15 @@ impl Builder {
         Ok(delta)
     }
 
-    /// Checks a record against every limit and counts its bytes.
+    /// Checks that a record fits the batch, and counts its bytes.
     #[inline(always)]
     fn sizes<'h>(
         &self,
         record: &Record<'_>,
-        mut headers: impl Iterator<Item = (&'h [u8], Option<&'h [u8]>)> + Clone,
+        headers: impl Iterator<Item = (&'h [u8], Option<&'h [u8]>)>,
     ) -> Result<Sizes, BatchError> {
         let at = self.encoded_len();
-        let (key_len, value_len) = (record.key.map_or(0, <[u8]>::len), record.value.map_or(0, <[u8]>::len));
-        if key_len > KEY_BYTES_MAX {
-            return Err(BatchError::above(at, "key bytes", key_len, "key_bytes_max", KEY_BYTES_MAX));
-        }
+        let value_len = record.value.map_or(0, <[u8]>::len);
         if value_len > PAYLOAD_BYTES_MAX {
             return Err(BatchError::above(
                 at,
@@ -210,28 +217,19 @@ impl Builder {
                 PAYLOAD_BYTES_MAX,
             ));
         }
-        if self.next_delta as usize >= BATCH_RECORDS_MAX {
-            let count = self.next_delta as usize + 1;
-            return Err(BatchError::above(at, "record count", count, "batch_records_max", BATCH_RECORDS_MAX));
-        }
+        check_count(self.next_delta as usize + 1, at)?;
         let base = if self.count == 0 { record.timestamp_ms } else { self.base_timestamp_ms };
         let Some(timestamp_delta) = record.timestamp_ms.checked_sub(base) else {
             let reason = format!("timestamp {} is too far from the batch's {base}", record.timestamp_ms);
             return Err(BatchError::invalid(at, reason));
         };
-        let (mut headers_count, mut headers_len, mut headers_bytes) = (0, 0, 0);
-        for (name, value) in headers.clone() {
+        let (mut headers_count, mut headers_len) = (0, 0);
+        for (name, value) in headers {
             headers_count += 1;
-            headers_bytes += name.len() + value.map_or(0, <[u8]>::len);
-            check_header_name(name, value, at)?;
             if is_reserved(name) {
                 return Err(BatchError::invalid(at, format!("header name 0x{:02x} is reserved", name[0])));
             }
             headers_len += prefixed_len(name.len()) + value.map_or(1, |value| prefixed_len(value.len()));
-        }
-        if !headers_fit(headers_count, headers_bytes) {
-            let mut budget = HeaderBudget::default();
-            headers.try_for_each(|(name, value)| budget.add(name, value, at))?;
         }
         if record.ttl_s.is_some() || record.idempotency_key.is_some() || record.content_type.is_some() {
             let (count, bytes) = reserved_len(record).map_err(|reason| BatchError::invalid(at, reason))?;

@@ -10,12 +10,14 @@ pub struct BatchError {
     pub at: usize,
     /// Description of the failure, with the limit and the offending value.
     pub reason: String,
+    /// The index of the invalid record in its batch, if verification found one.
+    pub record: Option<i32>,
 }
 
 impl BatchError {
     #[cold]
     pub(crate) fn new(code: Code, at: usize, reason: impl Into<String>) -> Self {
-        Self { code, at, reason: reason.into() }
+        Self { code, at, reason: reason.into(), record: None }
     }
 
     #[cold]
@@ -33,6 +35,12 @@ impl BatchError {
     #[cold]
     pub(super) fn ends(at: usize, thing: &str) -> Self {
         Self::invalid(at, format!("{thing} ends outside of its record or is not a valid varint"))
+    }
+
+    /// Attributes the error to the record at `index`.
+    #[cold]
+    pub(super) fn in_record(self, index: i32) -> Self {
+        Self { record: Some(index), ..self }
     }
 
     /// Adds `base` to the error's byte position.

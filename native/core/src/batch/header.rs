@@ -9,6 +9,8 @@ const UNCOUNTED_LEN: usize = 12;
 /// First byte that the checksum covers.
 pub(super) const CHECKED_FROM: usize = 21;
 const MAGIC: u8 = 2;
+/// The attribute bit for the timestamp type `LogAppendTime`. Stored batches never have it.
+pub(super) const LOG_APPEND_TIME: i16 = 0x08;
 
 /// The header of a batch, field by field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,27 +3,30 @@
 //! A batch holds records of one partition and is stored as encoded. Parsers return `Ok(None)` for
 //! incomplete input and an error for invalid input, and check lengths and counts before allocating.
 //!
-//! [`records`] can read any batch that [`verify`] accepts, and [`verify`] accepts what a
-//! [`Builder`] writes. The checksum excludes the base offset and leader epoch, so [`stamp`] sets
-//! them without rehashing.
+//! [`records`] can read any batch that [`verify_extended`] accepts, which includes what a
+//! [`Builder`] writes. [`verify`] also applies the limits of HTTP publishes. The checksum excludes
+//! the base offset and leader epoch, so [`stamp`] sets them without rehashing.
 
 mod build;
 mod codec;
+mod copies;
 mod error;
 mod header;
-mod header_limits;
+mod http_limits;
 mod keyed;
 mod record;
 mod reserved;
 mod sparse;
+mod timestamps;
 pub(crate) mod varint;
 mod verify;
 
 pub use build::{Builder, Producer, Record};
 pub use codec::Codec;
+pub use copies::{is_copy, BROKER_HEADERS_BYTES_MAX};
 pub use error::BatchError;
 pub use header::{stamp, Header, HEADER_LEN};
-pub use header_limits::{headers_fit, is_broker_header, BROKER_HEADERS_BYTES_MAX};
+pub use http_limits::is_extended;
 pub use keyed::{content_hash, key_hash, keyed, keyed_with, Keyed};
 pub use record::{least_ttl_s, records, Headers, RecordRef, Records};
 pub use reserved::{
@@ -31,4 +34,5 @@ pub use reserved::{
     IDEMPOTENCY_KEY, TTL,
 };
 pub use sparse::remove_records;
-pub use verify::{verify, verify_records, verify_with, Verified};
+pub use timestamps::{mark_append_time, with_timestamp};
+pub use verify::{verify, verify_extended, verify_records, verify_with, Verified};

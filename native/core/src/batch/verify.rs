@@ -1,17 +1,19 @@
 //! Validates a producer's batch in one pass, without per-record allocation.
-use super::header_limits::{headers_fit, HeaderBudget};
+use super::copies::is_dead_letter;
+use super::header::LOG_APPEND_TIME;
+use super::http_limits::{check_count, check_key, HeaderUsage};
 use super::record::{parts, walk_headers, Parts};
-use super::reserved::Reserved;
 use super::varint::Reader;
 use super::{BatchError, Codec, Header, HEADER_LEN};
-use crate::delay::{self, is_delay_header};
-use crate::limits::{BATCH_RECORDS_MAX, KEY_BYTES_MAX, PAYLOAD_BYTES_MAX};
+use crate::delay::is_delay_header;
+use crate::limits::{BATCH_BYTES_MAX, KEY_BYTES_MAX, PAYLOAD_BYTES_MAX};
 use crate::problem::Code;
 
 const CODEC_MASK: i16 = 0x07;
-const LOG_APPEND_TIME: i16 = 0x08;
 const TRANSACTIONAL: i16 = 0x10;
 const CONTROL: i16 = 0x20;
+/// Bytes of a decompressed record. Readers re-encode it in a batch of its own, with other deltas.
+const RECORD_BYTES_MAX: usize = BATCH_BYTES_MAX - 1024;
 
 /// Summary of a batch that passed validation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,8 +32,8 @@ pub struct Verified {
     pub has_keys: bool,
     /// Whether a record has a delay header.
     pub has_delays: bool,
-    /// Whether a record is within the header limits only without the headers that the broker adds.
-    pub has_extra_headers: bool,
+    /// Whether the batch exceeds the limits of HTTP publishes.
+    pub is_extended: bool,
     /// Bytes of the largest payload.
     pub value_bytes_max: usize,
     /// Whether the records are compressed.
@@ -39,7 +41,7 @@ pub struct Verified {
 }
 
 impl Verified {
-    /// Records in the batch, 1 to `BATCH_RECORDS_MAX`.
+    /// Records in the batch, at least 1.
     pub fn count(&self) -> u32 {
         self.header.records_count as u32
     }
@@ -50,13 +52,30 @@ impl Verified {
 /// In this order: length bounds, magic, checksum, attributes (codec only; no control, transactional
 /// or log-append-time batches), counts, producer numbers, then every record: inflated within its
 /// bounds by what comes out, offset deltas 0, 1, 2, …, sizes of key, value and headers, header
-/// names UTF-8, reserved headers well-formed.
+/// names UTF-8, reserved headers well-formed. The limits of HTTP publishes apply, unless the batch
+/// is a dead letter.
 pub fn verify(bytes: &[u8]) -> Result<Option<Verified>, BatchError> {
     verify_with(bytes, &mut Vec::new())
 }
 
 /// [`verify`] with a buffer that keeps its capacity between compressed batches.
 pub fn verify_with(bytes: &[u8], scratch: &mut Vec<u8>) -> Result<Option<Verified>, BatchError> {
+    match verify_batch(bytes, scratch, false) {
+        Err(_) if is_dead_letter(bytes) => verify_extended(bytes, scratch),
+        result => result,
+    }
+}
+
+/// Like [`verify_with`], but allows any number of records, and any keys and headers that fit.
+pub fn verify_extended(bytes: &[u8], scratch: &mut Vec<u8>) -> Result<Option<Verified>, BatchError> {
+    verify_batch(bytes, scratch, true)
+}
+
+fn verify_batch(
+    bytes: &[u8],
+    scratch: &mut Vec<u8>,
+    may_extend: bool,
+) -> Result<Option<Verified>, BatchError> {
     let Some(header) = Header::parse(bytes)? else { return Ok(None) };
     let Some(batch) = bytes.get(..header.length) else { return Ok(None) };
     if !header.has_valid_crc(batch) {
@@ -64,30 +83,41 @@ pub fn verify_with(bytes: &[u8], scratch: &mut Vec<u8>) -> Result<Option<Verifie
         let reason = format!("CRC32C {:#010x} of the header is not {found:#010x} of the bytes", header.crc);
         return Err(BatchError::new(Code::BadChecksum, 17, reason));
     }
-    verify_records(header, batch, scratch).map(Some)
+    verify_contents(header, batch, scratch, may_extend).map(Some)
 }
 
-/// Verifies a complete batch except for its CRC, for bytes that a log entry's checksum covers.
+/// Verifies a stored batch except for its CRC, for bytes that a log entry's checksum covers.
 pub fn verify_records(header: Header, batch: &[u8], scratch: &mut Vec<u8>) -> Result<Verified, BatchError> {
+    verify_contents(header, batch, scratch, true)
+}
+
+fn verify_contents(
+    header: Header,
+    batch: &[u8],
+    scratch: &mut Vec<u8>,
+    may_extend: bool,
+) -> Result<Verified, BatchError> {
+    let mut summary = Summary { may_extend, ..Summary::default() };
+    summary.exceeds(check_count(header.records_count.max(0) as usize, 57))?;
     check_fields(&header)?;
     let body = &batch[HEADER_LEN..];
     let codec = header.codec()?;
-    let ttl = match codec {
-        Codec::None => walk(&header, body).map_err(|error| error.moved(HEADER_LEN))?,
+    let summary = match codec {
+        Codec::None => walk(&header, body, summary).map_err(|error| error.moved(HEADER_LEN))?,
         codec => {
             codec.inflate(body, scratch)?;
-            walk(&header, scratch)?
+            walk(&header, scratch, summary)?
         }
     };
     Ok(Verified {
         length: header.length,
         header,
-        ttl_s_min: (ttl.count > 0).then_some(ttl.min_s),
-        ttl_count: ttl.count,
-        has_keys: ttl.has_keys,
-        has_delays: ttl.has_delays,
-        has_extra_headers: ttl.has_extra_headers,
-        value_bytes_max: ttl.value_bytes_max,
+        ttl_s_min: summary.ttl_s_min,
+        ttl_count: summary.ttl_count,
+        has_keys: summary.has_keys,
+        has_delays: summary.has_delays,
+        is_extended: summary.is_extended,
+        value_bytes_max: summary.value_bytes_max,
         is_compressed: codec != Codec::None,
     })
 }
@@ -111,15 +141,6 @@ fn check_fields(header: &Header) -> Result<(), BatchError> {
     if count < 1 {
         return Err(BatchError::invalid(57, format!("{count} records, at least 1 is required")));
     }
-    if count as usize > BATCH_RECORDS_MAX {
-        return Err(BatchError::above(
-            57,
-            "record count",
-            count as usize,
-            "batch_records_max",
-            BATCH_RECORDS_MAX,
-        ));
-    }
     if header.last_offset_delta != count - 1 {
         let delta = header.last_offset_delta;
         return Err(BatchError::invalid(
@@ -135,22 +156,34 @@ fn check_fields(header: &Header) -> Result<(), BatchError> {
     Ok(())
 }
 
+/// What [`Verified`] reports about the records so far.
 #[derive(Default)]
-struct Ttl {
-    min_s: u32,
-    count: u32,
+#[allow(clippy::struct_excessive_bools, reason = "independent properties of the records")]
+struct Summary {
+    may_extend: bool,
+    ttl_s_min: Option<u32>,
+    ttl_count: u32,
     value_bytes_max: usize,
     has_keys: bool,
     has_delays: bool,
-    has_extra_headers: bool,
+    is_extended: bool,
 }
 
-fn walk(header: &Header, records: &[u8]) -> Result<Ttl, BatchError> {
-    let mut reader = Reader::new(records);
-    let mut ttl = Ttl { min_s: u32::MAX, ..Ttl::default() };
-    for index in 0..header.records_count {
+impl Summary {
+    /// Takes the result of checking an HTTP limit, and passes an error on unless it is allowed.
+    #[inline(always)]
+    fn exceeds(&mut self, checked: Result<(), BatchError>) -> Result<(), BatchError> {
+        if checked.is_err() && self.may_extend {
+            self.is_extended = true;
+            return Ok(());
+        }
+        checked
+    }
+
+    #[inline(always)]
+    fn add_record(&mut self, header: &Header, reader: &mut Reader<'_>, index: i32) -> Result<(), BatchError> {
         let start = reader.at;
-        let parts = parts(&mut reader)?;
+        let parts = parts(reader)?;
         if parts.offset_delta != index {
             let delta = parts.offset_delta;
             return Err(BatchError::invalid(start, format!("offset delta {delta} is not {index}")));
@@ -162,10 +195,7 @@ fn walk(header: &Header, records: &[u8]) -> Result<Ttl, BatchError> {
                 format!("timestamp delta {delta} leaves the range of 64 bits"),
             ));
         }
-        let (key, value) = (parts.key.map_or(0, <[u8]>::len), parts.value.map_or(0, <[u8]>::len));
-        if key > KEY_BYTES_MAX {
-            return Err(BatchError::above(start, "key bytes", key, "key_bytes_max", KEY_BYTES_MAX));
-        }
+        let value = parts.value.map_or(0, <[u8]>::len);
         if value > PAYLOAD_BYTES_MAX {
             return Err(BatchError::above(
                 start,
@@ -175,45 +205,44 @@ fn walk(header: &Header, records: &[u8]) -> Result<Ttl, BatchError> {
                 PAYLOAD_BYTES_MAX,
             ));
         }
-        ttl.value_bytes_max = ttl.value_bytes_max.max(value);
-        if parts.headers_count > 0 {
-            let reserved = check_headers(&parts, &mut ttl)?;
-            if let Some(own_s @ 1..) = reserved.ttl_s {
-                ttl.min_s = ttl.min_s.min(own_s);
-                ttl.count += 1;
-            }
-            ttl.has_keys |= reserved.idempotency_key.is_some();
+        self.value_bytes_max = self.value_bytes_max.max(value);
+        if parts.headers_count > 0 || parts.key.is_some_and(|key| key.len() > KEY_BYTES_MAX) {
+            self.add_metadata(&parts, start, reader.at - start)?;
         }
+        Ok(())
+    }
+
+    /// Checks the key and headers of the record of `length` bytes at `start`.
+    fn add_metadata(&mut self, parts: &Parts<'_>, start: usize, length: usize) -> Result<(), BatchError> {
+        self.exceeds(check_key(parts.key, start))?;
+        let mut usage = HeaderUsage::default();
+        let reserved = walk_headers(parts, |name, value, at| {
+            self.has_delays |= is_delay_header(name, value.unwrap_or_default());
+            if self.is_extended {
+                return Ok(());
+            }
+            self.exceeds(usage.add(name, value, at))
+        })?;
+        if length > RECORD_BYTES_MAX {
+            return Err(BatchError::above(start, "record bytes", length, "the limit of", RECORD_BYTES_MAX));
+        }
+        if let Some(own_s @ 1..) = reserved.ttl_s {
+            self.ttl_s_min = Some(self.ttl_s_min.map_or(own_s, |min_s| min_s.min(own_s)));
+            self.ttl_count += 1;
+        }
+        self.has_keys |= reserved.idempotency_key.is_some();
+        Ok(())
+    }
+}
+
+fn walk(header: &Header, records: &[u8], mut summary: Summary) -> Result<Summary, BatchError> {
+    let mut reader = Reader::new(records);
+    for index in 0..header.records_count {
+        summary.add_record(header, &mut reader, index).map_err(|error| error.in_record(index))?;
     }
     if reader.at != records.len() {
         let rest = records.len() - reader.at;
         return Err(BatchError::invalid(reader.at, format!("{rest} bytes after the last record")));
     }
-    Ok(ttl)
-}
-
-fn check_headers<'a>(parts: &Parts<'a>, found: &mut Ttl) -> Result<Reserved<'a>, BatchError> {
-    let (mut count, mut bytes) = (0, 0);
-    let reserved = walk_headers(parts, |name, value, at| {
-        count += 1;
-        bytes += name.len() + value.map_or(0, <[u8]>::len);
-        found.has_delays |= is_delay_header(name);
-        check_header_name(name, value, at)
-    })?;
-    if !headers_fit(count, bytes) {
-        let mut budget = HeaderBudget::default();
-        walk_headers(parts, |name, value, at| budget.add(name, value, at))?;
-        found.has_extra_headers = true;
-    }
-    Ok(reserved)
-}
-
-/// Checks that a header name is UTF-8, and is empty only for a delay.
-pub(super) fn check_header_name(name: &[u8], value: Option<&[u8]>, at: usize) -> Result<(), BatchError> {
-    if name.is_empty() && value.and_then(delay::split).is_none() {
-        return Err(BatchError::invalid(at, "header name is empty"));
-    }
-    std::str::from_utf8(name)
-        .map(|_| ())
-        .map_err(|error| BatchError::invalid(at, format!("header name is not UTF-8 ({error})")))
+    Ok(summary)
 }

@@ -6,6 +6,9 @@ use crate::delay::is_delay_header;
 use crate::http::response::{chunk, write_number};
 use crate::ids::topic_id_text;
 use crate::json::{is_embeddable, write_string};
+use crate::limits::RECORD_HEADERS_COUNT_MAX;
+use std::borrow::Cow;
+use std::collections::BTreeSet;
 
 /// The output format of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -108,7 +111,7 @@ pub fn write_members(out: &mut Vec<u8>, clock: &mut Clock, origin: &Origin<'_>, 
 }
 
 fn user_headers<'a>(record: &RecordRef<'a>) -> impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)> {
-    record.headers.nullable().filter(|(name, _)| !is_delay_header(name))
+    record.headers.nullable().filter(|(name, value)| !is_delay_header(name, value.unwrap_or_default()))
 }
 
 fn write_headers(out: &mut Vec<u8>, record: &RecordRef<'_>) {
@@ -117,18 +120,23 @@ fn write_headers(out: &mut Vec<u8>, record: &RecordRef<'_>) {
         return;
     }
     out.extend_from_slice(b",\"headers\":{");
-    let mut written: Vec<&[u8]> = Vec::new();
+    // A list is faster for a few names, but its search is quadratic.
+    let (mut written, mut further): (Vec<Cow<'_, str>>, _) = (Vec::new(), BTreeSet::new());
     let mut is_lossy = false;
     for (name, value) in headers {
-        if written.contains(&name) {
+        let name = String::from_utf8_lossy(name);
+        let is_full = written.len() == RECORD_HEADERS_COUNT_MAX;
+        if written.contains(&name) || (is_full && !further.insert(name.clone())) {
             is_lossy = true;
             continue; // JSON keys must be unique; the first header wins
         }
         if !written.is_empty() {
             out.push(b',');
         }
-        written.push(name);
-        write_string(out, &String::from_utf8_lossy(name));
+        write_string(out, &name);
+        if !is_full {
+            written.push(name);
+        }
         out.push(b':');
         is_lossy |= value.is_none();
         write_header_value(out, value.unwrap_or_default());

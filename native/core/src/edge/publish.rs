@@ -392,8 +392,8 @@ impl Edge {
     pub fn publish_record(&mut self, topic: &str, bytes: &[u8], now_ns: i64, out: &mut Vec<u8>) {
         let receipt = self.publish_into(topic, None, now_ns, |edge, index| {
             let incomplete = || Problem::new(Code::InvalidBatch, "the batch is incomplete");
-            let verified = batch::verify(bytes)?.ok_or_else(incomplete)?;
             let mut scratch = Vec::new();
+            let verified = batch::verify_extended(bytes, &mut scratch)?.ok_or_else(incomplete)?;
             let first = batch::records(bytes, &mut scratch)?.next().ok_or_else(incomplete)??;
             let keys =
                 NewRecord { key: first.key, idempotency_key: first.idempotency_key, ..NewRecord::default() };

@@ -250,7 +250,7 @@ impl Log {
         records.iter().map(|record| self.publish_one(topic, record, &options, now_ns, true)).collect()
     }
 
-    /// Appends a batch that [`batch::verify`] accepted, without waiting for the end of the tick.
+    /// Appends a batch that [`batch::verify_extended`] accepts, without waiting for the end of the tick.
     ///
     /// # Errors
     /// The batch is rejected and nothing is stored.
@@ -294,9 +294,15 @@ impl Log {
         if verified.has_delays {
             self.check_batch_delays(topic, bytes, now_ns)?;
         }
-        if verified.has_extra_headers {
-            self.admit_extra_headers()?;
+        if verified.is_extended {
+            self.admit_extended("a batch beyond the limits of HTTP publishes")?;
         }
+        let (topic_ttl, window_s, uses_append_time) = match self.topics.get(topic).config.as_deref() {
+            Some(config) => (config.ttl_s, config.dedup_window_s, config.uses_append_time()),
+            None => (0, super::topics::Config::default().dedup_window_s, false),
+        };
+        let restamped = uses_append_time.then(|| batch::with_timestamp(bytes, millis(now_ns))).transpose()?;
+        let bytes = restamped.as_deref().unwrap_or(bytes);
         self.keys.reserve_many(keys.len(), now_ns)?;
         let receipt = receipt(0, 0, false);
         let total = ENVELOPE_LEN + bytes.len();
@@ -307,7 +313,6 @@ impl Log {
             self.pinned_bytes += total as u64;
         }
         let base = self.parts[handle as usize].end;
-        let topic_ttl = self.topics.get(topic).config.as_deref().map_or(0, |c| c.ttl_s);
         // Records without their own TTL use the topic's.
         let topics = (topic_ttl > 0 && verified.ttl_count < count).then_some(topic_ttl);
         let ttl = verified.ttl_s_min.map(u64::from).into_iter().chain(topics).min();
@@ -324,7 +329,6 @@ impl Log {
         if let Some(producer) = producer {
             self.producers(handle).record(producer, header.records_count, base, append_ms);
         }
-        let window_s = self.topics.get(topic).config().dedup_window_s;
         let until_ns = now_ns + seconds(window_s);
         for Keyed { delta, key, content } in keys {
             let offset = base + u64::from(delta);

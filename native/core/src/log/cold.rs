@@ -333,7 +333,12 @@ impl ColdRange {
             start + u64::try_from(offsets).map_or(span, |offsets| offsets.min(span))
         };
         let by_count = if excess.records > 0 { behind(excess.records, held.records) } else { low };
-        let by_bytes = if excess.bytes > 0 { behind(excess.bytes, held.bytes) } else { low };
+        let by_bytes = match excess.bytes {
+            0 => low,
+            // Round down, so that no more than the excess is removed.
+            bytes if excess.is_bytes_maximum => (behind(bytes + 1, held.bytes).saturating_sub(1)).max(low),
+            bytes => behind(bytes, held.bytes),
+        };
         by_count.max(if is_newest { by_bytes.min(self.end - 1) } else { by_bytes })
     }
 }

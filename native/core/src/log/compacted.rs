@@ -26,6 +26,8 @@ pub struct CompactedPartition {
     pub cutoff_ns: i64,
     /// Tombstone retention that began by this time has ended.
     pub tombstone_cutoff_ns: i64,
+    /// The longest time between two full passes, if the topic limits it.
+    pub max_lag_s: Option<u64>,
 }
 
 impl Log {
@@ -80,6 +82,7 @@ impl Log {
                     tombstone_cutoff_ns: self
                         .lapses
                         .kept_since(now_ns, seconds(config.tombstone_retention_s)),
+                    max_lag_s: config.kafka.as_ref().and_then(|kafka| kafka.max_compaction_lag_s),
                 });
             }
         }

@@ -15,7 +15,7 @@ impl Log {
         mut headers: impl Iterator<Item = (&'a [u8], &'a [u8])>,
         append_ns: i64,
     ) -> Option<i64> {
-        let (_, value) = headers.find(|(name, _)| is_delay_header(name))?;
+        let (_, value) = headers.find(|(name, value)| is_delay_header(name, value))?;
         self.parse_due(value, append_ns).filter(|due_ns| *due_ns > append_ns)
     }
 
@@ -69,7 +69,7 @@ impl Log {
         code: Code,
         now_ns: i64,
     ) -> Result<(), Problem> {
-        let mut delays = headers.filter(|(name, _)| is_delay_header(name));
+        let mut delays = headers.filter(|(name, value)| is_delay_header(name, value));
         let Some((_, value)) = delays.next() else { return Ok(()) };
         if delays.next().is_some() {
             return Err(Problem::new(code, "a message can have one delay or one delivery time, not several"));

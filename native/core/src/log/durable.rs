@@ -311,8 +311,8 @@ impl Log {
         }
     }
 
-    /// Returns `true` once the log has a dead letter above the header limits, which older versions
-    /// cannot read.
+    /// Returns `true` once the log has an extended batch or a topic's Kafka settings, which older
+    /// versions cannot read.
     #[must_use]
     pub fn needs_header_format(&self) -> bool {
         self.disk.as_ref().is_some_and(|disk| disk.needs_header_format.load(Ordering::Relaxed))

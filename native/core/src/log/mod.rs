@@ -6,7 +6,6 @@
 //! memory limit the oldest bytes are evicted first; a topic with `discard=new` rejects publishes
 //! instead. See `docs/design/storage.md`.
 
-mod broker_headers;
 pub mod cleanup;
 mod cold;
 mod compacted;
@@ -24,8 +23,10 @@ mod dedup_recovery;
 mod delays;
 pub mod downtime;
 mod eviction;
+mod extended_records;
 mod holds;
 mod internal_topics;
+mod kafka_config;
 pub mod lifetimes;
 pub mod oldest;
 mod parse;
@@ -48,6 +49,7 @@ pub use cold::ColdRange;
 pub use compacted::CompactedPartition;
 pub use dedup_recovery::Unindexed;
 pub use internal_topics::INTERNAL_ID_MAX;
+pub use kafka_config::KafkaConfig;
 pub use read::{Batch, Found, Start};
 pub use restore::LOST_TAIL_OFFSETS;
 pub use retention::Overdue;
@@ -185,8 +187,8 @@ pub struct Log {
     pub misses_quorum: bool,
     /// Whether a member of the cluster runs a version that ignores delays.
     pub has_members_without_delays: bool,
-    /// Whether a member of the cluster is below feature level 9. It counts the broker's headers
-    /// towards the header limits, and ignores replicated start offsets.
+    /// Whether a member of the cluster is below feature level 9. It cannot read extended batches
+    /// or a topic's Kafka settings, and ignores replicated start offsets.
     pub has_members_without_extra_headers: bool,
     /// How far node time is ahead of the wall clock, or 0. See [`Log::due_ns`].
     pub clock_lead_ns: i64,
@@ -603,6 +605,9 @@ impl Log {
         ids::valid_topic(name)?;
         topics::check_config(config)?;
         self.check_topic_leader(name)?;
+        if config.kafka.is_some() {
+            self.admit_extended("a topic's Kafka settings")?;
+        }
         self.dedup_window_s_max = self.dedup_window_s_max.max(config.dedup_window_s);
         let boxed = (*config != Config::default()).then(|| Box::new(config.clone()));
         let Some(index) = self.topic(name) else {

@@ -88,6 +88,9 @@ impl Log {
         if !record.config.purged_below.is_empty() || redrive_slot(&record.name).is_some() {
             self.require_queue_format();
         }
+        if record.config.kafka.is_some() {
+            self.require_header_format();
+        }
     }
 
     /// Appends records to a slot's `$sys.manifest` as one batch and returns the end LSN. They

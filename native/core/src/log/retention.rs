@@ -15,6 +15,10 @@ use crate::batch;
 use crate::envelope::{Envelope, ENVELOPE_LEN};
 use crate::problem::{Code, Problem};
 
+/// A partition whose byte limit is a minimum always exceeds it by part of a batch. An excess up to
+/// this fraction of the limit is ignored, so that maintenance does not examine it on every run.
+const MINIMUM_SLACK_SHARE: u64 = 16;
+
 /// A partition whose oldest data on disk or in the cloud exceeds its retention limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Overdue {
@@ -44,13 +48,15 @@ pub(super) struct Excess {
     pub bytes: u64,
     /// Number of readable records to remove, oldest first.
     pub records: u64,
+    /// Whether `bytes` is the most to remove, instead of the least.
+    pub is_bytes_maximum: bool,
     /// Records from this offset must be kept, because they are held or not yet visible.
     pub end: u64,
 }
 
 impl Default for Excess {
     fn default() -> Self {
-        Self { before_ns: i64::MIN, bytes: 0, records: 0, end: u64::MAX }
+        Self { before_ns: i64::MIN, bytes: 0, records: 0, is_bytes_maximum: false, end: u64::MAX }
     }
 }
 
@@ -66,12 +72,12 @@ impl Excess {
         self.bytes = self.bytes.saturating_sub(removed.bytes);
     }
 
-    /// Returns whether to remove the whole oldest batch, which has `live` readable records. The
-    /// byte limit never removes the newest batch.
-    pub fn takes(&self, append_ns: i64, live: u64, is_newest: bool) -> bool {
+    /// Returns whether to remove the whole oldest batch, whose readable size is `live`. The byte
+    /// limit never removes the newest batch.
+    pub fn takes(&self, append_ns: i64, live: Expiring, is_newest: bool) -> bool {
         append_ns < self.before_ns
-            || (self.records > 0 && live <= self.records)
-            || (self.bytes > 0 && !is_newest)
+            || (self.records > 0 && live.records <= self.records)
+            || (self.bytes > 0 && !is_newest && (live.bytes <= self.bytes || !self.is_bytes_maximum))
     }
 }
 
@@ -128,7 +134,7 @@ impl Log {
         let oldest = [part.in_cloud(), part.moved].into_iter().find(|held| held.records > 0)?;
         let direct = Some(self.excess(handle, now_ns)).filter(|excess| !excess.is_none());
         let is_proposal = direct.is_none();
-        let Excess { before_ns, bytes, records, end: _ } =
+        let Excess { before_ns, bytes, records, .. } =
             direct.or_else(|| self.excess_to_propose(handle, now_ns))?;
         if oldest.oldest_ns >= before_ns && bytes == 0 && records == 0 {
             return None;
@@ -210,6 +216,10 @@ impl Log {
             let over = |have: u64, bound: u64| if bound > 0 { have.saturating_sub(bound) } else { 0 };
             let bytes = part.bytes.saturating_sub(part.hidden_bytes);
             excess.bytes = over(bytes.saturating_sub(ending.bytes), config.retention_bytes);
+            excess.is_bytes_maximum = config.kafka.as_ref().is_some_and(|kafka| kafka.is_retention_minimum);
+            if excess.is_bytes_maximum && excess.bytes <= config.retention_bytes / MINIMUM_SLACK_SHARE {
+                excess.bytes = 0;
+            }
             excess.records =
                 over(self.visible_records(handle).saturating_sub(ending.records), config.retention_count);
         }

@@ -52,6 +52,7 @@ impl Log {
             let is_newest = part.index.get(at + 1).is_none_or(|next| next.base >= part.visible);
             let live =
                 self.unexpired(handle, &envelope, &bytes[ENVELOPE_LEN..total], &(start..u64::MAX)).live;
+            let live = Expiring { records: live, bytes: total as u64 };
             if !excess.takes(envelope.append_ns, live, is_newest) {
                 if excess.records > 0 {
                     start = self.offset_after(handle, entry, start, excess.records);
@@ -59,7 +60,7 @@ impl Log {
                 break;
             }
             start = entry.base + u64::from(envelope.records_count);
-            excess.subtract(Expiring { records: live, bytes: total as u64 });
+            excess.subtract(live);
         }
         start.min(excess.end).max(part.low)
     }
@@ -93,12 +94,12 @@ impl Log {
             plan.removed.records += unlisted;
             let usage = self.usage_of(handle, batch, lifespans, from);
             let is_newest = plan.removed.records + usage.records >= self.visible_records(handle);
-            let to = if excess.takes(batch.append_ns, usage.records, is_newest) {
+            let removed = Expiring { records: usage.records, bytes: usage.bytes };
+            let to = if excess.takes(batch.append_ns, removed, is_newest) {
                 batch.end()
             } else {
                 self.stored_offset_after(handle, batch, lifespans, from, excess.records)
             };
-            let removed = Expiring { records: usage.records, bytes: usage.bytes };
             self.extend_plan(handle, plan, to.min(excess.end), removed) >= batch.end()
         })
     }

@@ -296,7 +296,8 @@ impl Log {
             let part = self.part(handle);
             let weight = self.usage_of(handle, batch, lifespans, part.low);
             let is_newest = weight.records >= self.visible_records(handle);
-            let to = if excess.takes(batch.append_ns, weight.records, is_newest) {
+            let live = Expiring { records: weight.records, bytes: weight.bytes };
+            let to = if excess.takes(batch.append_ns, live, is_newest) {
                 batch.end()
             } else if excess.records > 0 {
                 self.stored_offset_after(handle, batch, lifespans, part.low, excess.records)

@@ -2,6 +2,7 @@
 
 use super::cleanup::CleanupPolicy;
 use super::durable::Level;
+use super::kafka_config::KafkaConfig;
 use super::topics::Config;
 use crate::limits::{TOPIC_LIFETIMES_MAX, TTL_S_MAX};
 use crate::partitioner::Partitioner;
@@ -14,6 +15,8 @@ const VERSION: u8 = 2;
 const HAS_PURGE: u8 = 1;
 /// Flag: the partitioner and compaction settings precede the name.
 const HAS_KEY_SETTINGS: u8 = 2;
+/// Flag: the Kafka settings follow the key settings, if any.
+const HAS_KAFKA_SETTINGS: u8 = 4;
 /// Size of the fixed fields, which precede the TTL history.
 const RECORD_LEN: usize = 4 + 4 + 4 + 8 * 8;
 const LIFETIME_LEN: usize = 8 + 8;
@@ -83,6 +86,10 @@ impl TopicRecord {
             out[3] |= HAS_KEY_SETTINGS;
             out.extend(key_settings);
         }
+        if let Some(kafka) = &config.kafka {
+            out[3] |= HAS_KAFKA_SETTINGS;
+            kafka.encode(&mut out);
+        }
         out.extend_from_slice(&self.name);
         out
     }
@@ -99,7 +106,10 @@ impl TopicRecord {
     pub fn decode(key: &[u8], value: &[u8]) -> Option<Self> {
         let id = u64::from_be_bytes(key.try_into().ok()?);
         let (bytes, rest) = value.split_first_chunk::<RECORD_LEN>()?;
-        if bytes[0] != VERSION || bytes[2] > 2 || bytes[3] > (HAS_PURGE | HAS_KEY_SETTINGS) {
+        if bytes[0] != VERSION
+            || bytes[2] > 2
+            || bytes[3] > (HAS_PURGE | HAS_KEY_SETTINGS | HAS_KAFKA_SETTINGS)
+        {
             return None;
         }
         let (count, rest) = rest.split_first_chunk()?;
@@ -108,10 +118,15 @@ impl TopicRecord {
         let lifetimes = decode_lifetimes(lifetimes)?;
         let (purged_below, rest) =
             if bytes[3] & HAS_PURGE == HAS_PURGE { split_offsets(rest)? } else { (Vec::new(), rest) };
-        let (key_settings, name) = if bytes[3] & HAS_KEY_SETTINGS == 0 {
+        let (key_settings, rest) = if bytes[3] & HAS_KEY_SETTINGS == 0 {
             (Config::default(), rest)
         } else {
             split_key_settings(rest)?
+        };
+        let (kafka, name) = if bytes[3] & HAS_KAFKA_SETTINGS == 0 {
+            (None, rest)
+        } else {
+            KafkaConfig::split(rest).map(|(kafka, name)| (Some(kafka.into()), name))?
         };
         crate::ids::valid_topic(name).ok()?;
         let level = match bytes[1] {
@@ -136,6 +151,7 @@ impl TopicRecord {
             dedup_window_s: long(4),
             message_bytes_max: long(5),
             purged_below,
+            kafka,
             ..key_settings
         };
         super::topics::check_config(&config).ok()?;
@@ -203,6 +219,12 @@ mod tests {
             partitioner: Partitioner::Murmur2,
             cleanup_policy: CleanupPolicy::CompactDelete,
             min_compaction_lag_s: 4,
+            kafka: Some(std::sync::Arc::new(KafkaConfig {
+                uses_append_time: true,
+                timestamp_after_max_ms: Some(0),
+                hints: [("segment.ms".into(), "1".into())].into(),
+                ..KafkaConfig::default()
+            })),
             ..Config::default()
         };
         let name = (*b"orders.new").into();

@@ -2,6 +2,7 @@
 
 use super::cleanup::CleanupPolicy;
 use super::durable::Level;
+use super::kafka_config::KafkaConfig;
 use crate::ids::{original_name, slot_of};
 use crate::limits::PARTITIONS_MAX;
 use crate::partitioner::Partitioner;
@@ -9,6 +10,7 @@ use crate::problem::{Code, Problem};
 use hashbrown::HashTable;
 use std::collections::BTreeSet;
 use std::ops::Bound;
+use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Topic configuration. Zero means unlimited for the TTL and the retention limits.
@@ -47,6 +49,8 @@ pub struct Config {
     pub tombstone_retention_s: u64,
     /// Minimum age in seconds at which a record takes part in compaction.
     pub min_compaction_lag_s: u64,
+    /// The settings that follow Kafka's topic configuration, or `None` if they are the default.
+    pub kafka: Option<Arc<KafkaConfig>>,
 }
 
 impl Default for Config {
@@ -68,6 +72,7 @@ impl Default for Config {
             was_compacted: false,
             tombstone_retention_s: 86_400,
             min_compaction_lag_s: 0,
+            kafka: None,
         }
     }
 }
@@ -78,6 +83,12 @@ impl Config {
     #[must_use]
     pub fn discards_new(&self, has_disk: bool) -> bool {
         self.discard_new || (has_disk && !self.discard_old)
+    }
+
+    /// Returns whether records get their append time as their timestamp.
+    #[must_use]
+    pub fn uses_append_time(&self) -> bool {
+        self.kafka.as_ref().is_some_and(|kafka| kafka.uses_append_time)
     }
 
     /// Returns whether compaction may have removed records, under this policy or an earlier one.
@@ -371,7 +382,7 @@ pub fn check_config(config: &Config) -> Result<(), Problem> {
             return bad(format!("{value} seconds exceed ttl_s_max {seconds}"), at);
         }
     }
-    Ok(())
+    config.kafka.as_deref().map_or(Ok(()), KafkaConfig::check)
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use parquet::data_type::{ByteArray, ByteArrayType, DataType, Int32Type, Int64Typ
 use parquet::errors::{ParquetError, Result};
 use parquet::file::writer::{SerializedFileWriter, SerializedRowGroupWriter};
 
+use super::schema::RAW_NAME;
 use crate::batch::{Header, RecordRef};
 use crate::envelope::Envelope;
 
@@ -83,9 +84,9 @@ impl Rows {
         self.offsets.len()
     }
 
-    /// Returns the buffered bytes of keys, values and strings.
+    /// Returns the buffered bytes of keys, values and strings. Empty headers take memory too.
     pub(super) fn bytes(&self) -> usize {
-        self.blob.len()
+        self.blob.len().max(self.header_names.values.len())
     }
 
     fn span(&mut self, bytes: &[u8]) -> Span {
@@ -127,22 +128,29 @@ impl Rows {
     }
 
     fn push_headers(&mut self, record: &RecordRef<'_>) {
-        let mut headers = record.headers;
-        let mut repeat = 0;
-        while let Some((name, value)) = headers.next_nullable() {
-            self.header_repeats.push(repeat);
-            repeat = 1;
-            let name = self.span(name);
-            self.header_names.push(Some(name));
-            let value = self.spans(value);
-            self.header_values.levels.push(1 + i16::from(value.is_some()));
-            self.header_values.values.extend(value);
+        let first = self.header_repeats.len();
+        for (name, value) in record.headers.nullable() {
+            let text = String::from_utf8_lossy(name);
+            if matches!(text, std::borrow::Cow::Owned(_)) {
+                self.push_header(first, RAW_NAME, Some(name));
+            }
+            self.push_header(first, text.as_bytes(), value);
         }
-        if repeat == 0 {
+        if self.header_repeats.len() == first {
             self.header_repeats.push(0);
             self.header_names.push(None);
             self.header_values.levels.push(0);
         }
+    }
+
+    /// Buffers a header of the row whose headers start at index `first`.
+    fn push_header(&mut self, first: usize, name: &[u8], value: Option<&[u8]>) {
+        self.header_repeats.push(i16::from(self.header_repeats.len() > first));
+        let name = self.span(name);
+        self.header_names.push(Some(name));
+        let value = self.spans(value);
+        self.header_values.levels.push(1 + i16::from(value.is_some()));
+        self.header_values.values.extend(value);
     }
 
     /// Writes the buffer as one row group and clears it. `topics` holds (name, id text) pairs.

@@ -13,7 +13,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::columns::sequence_at;
 use super::manifest::{Group, Manifest, PartitionRange, Seek};
-use super::schema::{Index, COLUMNS_COUNT};
+use super::schema::{Index, COLUMNS_COUNT, RAW_NAME};
 use super::SegmentError;
 use crate::batch::{Builder, Producer, Record};
 use crate::envelope::{Envelope, KIND_BATCH};
@@ -305,14 +305,19 @@ fn read_headers(source: &Source<'_>) -> Result<(HeaderList, Vec<usize>), Segment
         return Err(SegmentError::new("names and values of headers are inconsistent"));
     }
     let (mut name, mut value) = (names.values.into_iter(), values.values.into_iter());
-    let (mut headers, mut starts) = (Vec::new(), Vec::new());
+    let (mut headers, mut starts, mut raw_name) = (Vec::new(), Vec::new(), None);
     for (index, (&level, &value_level)) in names.levels.iter().zip(&values.levels).enumerate() {
         if names.repeats[index] == 0 {
             starts.push(headers.len());
         }
         if level > 0 {
             let name = name.next().ok_or_else(|| SegmentError::new("a header without a name"))?;
-            headers.push((name, if value_level > 1 { value.next() } else { None }));
+            let value = if value_level > 1 { value.next() } else { None };
+            if name.data() == RAW_NAME {
+                raw_name = value;
+            } else {
+                headers.push((raw_name.take().unwrap_or(name), value));
+            }
         }
     }
     starts.push(headers.len());
@@ -386,10 +391,10 @@ impl Encoder {
         };
         let headers = &rows.headers[rows.header_starts[index]..rows.header_starts[index + 1]];
         let headers = headers.iter().map(|(name, value)| (name.data(), value.as_ref().map(ByteArray::data)));
-        if self.builder.push_with(&record, headers.clone()).is_err() {
+        if self.builder.push_extended(&record, headers.clone()).is_err() {
             // The record's size or timestamp does not fit the current batch, so start a new one.
             self.finish()?;
-            let pushed = self.builder.push_with(&record, headers);
+            let pushed = self.builder.push_extended(&record, headers);
             pushed.map_err(|error| SegmentError::new(format!("offset {offset}: {error}")))?;
         }
         self.common.get_or_insert(row);

@@ -59,6 +59,10 @@ pub(super) enum Index {
     HeaderValue = 18,
 }
 
+/// The name column is a string. A header whose name is not UTF-8 is stored under a lossy name, after
+/// a header with this reserved name whose value is the exact one.
+pub(super) const RAW_NAME: &[u8] = b"\x1f";
+
 /// Leaves of the schema.
 pub(super) const COLUMNS_COUNT: usize = 19;
 /// Low-cardinality columns, which use dictionary encoding.

@@ -136,3 +136,12 @@ def test_custom_headers_are_sent_unless_reserved() -> None:
     ):
         with pytest.raises(InvalidRequest):
             check_headers([header])
+
+
+def test_headers_beyond_the_limits_of_an_http_publish_are_omitted() -> None:
+    many = {f"h{at}": "v" for at in range(65)}
+    published = {"large": "x" * 20_000, "": "x", **many, "dead-letter-cause": "term"}
+    _, headers, _ = _request({"key": "k" * 5_000, "headers": published})
+    names = [name for name in headers if name.startswith("sprawl-header-")]
+    assert names == [f"sprawl-header-{name}" for name in [*list(many)[:64], "dead-letter-cause"]]
+    assert headers["sprawl-omitted-headers"] == "2" and "ce-partitionkey" not in headers

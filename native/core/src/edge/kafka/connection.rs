@@ -82,6 +82,11 @@ impl Connection {
         self.caller.denial.take()
     }
 
+    /// Returns and clears the description of the latest invalid batch, for the log.
+    pub fn take_rejection(&mut self) -> Option<String> {
+        self.producer.rejection.take()
+    }
+
     /// Returns and clears the new commit sequences to wait for. The driver calls
     /// [`Connection::release`] when one is reached, and closes the connection if one fails.
     pub fn take_marks(&mut self) -> Vec<u64> {

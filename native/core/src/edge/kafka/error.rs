@@ -16,6 +16,7 @@ pub enum ErrorCode {
     NotEnoughReplicas = 19,
     InvalidRequiredAcks = 21,
     TopicAuthorizationFailed = 29,
+    InvalidTimestamp = 32,
     OutOfOrderSequenceNumber = 45,
     InvalidProducerEpoch = 47,
     KafkaStorageError = 56,

@@ -9,7 +9,7 @@ use super::gaps::write_gap_marker;
 use super::partition::{batch_reader, led_partition, require_leader, resolve_name, take_corruption};
 use super::positions::Positions;
 use super::produce::Caller;
-use super::records::{batches, write_batch};
+use super::records::{batches, mark_append_times, write_batch};
 use super::session::{Requested, Selection, Session, FINAL_EPOCH};
 use super::wire::{Decoder, Encode, Format, Malformed, Topic, TopicRef};
 use crate::access::Denial;
@@ -122,6 +122,8 @@ impl Partition {
             reader.feed(&edge.log, Arc::clone(page));
         }
         let Edge { log, clock, scratch, inflated, scanned, stats, .. } = edge;
+        let uses_append_time =
+            log.topics().get(place.topic).config.as_ref().is_some_and(|it| it.uses_append_time());
         let (start, mut next) = (out.len(), place.next);
         while *scanned < KAFKA_TURN_BYTES_MAX {
             scratch.clear();
@@ -139,6 +141,9 @@ impl Partition {
                     return Ok(place.next.max(self.offset as u64));
                 }
                 write_batch(&header, bytes, epochs.of_batch(header.leader_epoch), inflated, out);
+                if uses_append_time {
+                    mark_append_times(&mut out[start + written..], inflated);
+                }
                 self.offset = header.base_offset + i64::from(header.last_offset_delta) + 1;
                 *scanned += inflated.len();
                 stats.delivered_messages += u64::from(header.records_count.unsigned_abs());

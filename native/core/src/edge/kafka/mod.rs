@@ -12,13 +12,14 @@ mod positions;
 mod produce;
 mod records;
 mod session;
+mod validation;
 mod wire;
 
 pub use connection::{Connection, Step};
 pub use epochs::{topics_with_lowered_epochs, EpochSearch};
 pub use error::ErrorCode;
 pub use fetch::Fetch;
-pub use offsets::OffsetSearch;
+pub use offsets::{OffsetSearch, PartitionOffsets};
 
 /// Memory for the fetch sessions of a node, and separately for its last fetch positions.
 pub(super) const FETCH_STATE_BYTES_MAX: u64 = 32 * 1024 * 1024;

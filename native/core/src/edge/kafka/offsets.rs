@@ -1,10 +1,12 @@
 //! Resolves the timestamp of a ListOffsets request to an offset.
 //!
-//! The log is indexed by append time, while Kafka searches by record timestamp. A record is created
-//! before it is appended, so the search seeks by append time and then scans forward.
+//! The log is indexed by append time, while Kafka searches by record timestamp. A record is usually
+//! created before it is appended, so a search seeks by append time and then scans forward. The
+//! driver finds earlier records that are stamped in the future by scanning offset ranges, whose
+//! largest timestamps it caches (`sprawl/kafka/time_index.py`).
 
 use super::error::ErrorCode;
-use super::partition::{batch_reader, led_partition, take_corruption};
+use super::partition::{batch_reader, led_partition, require_leader, take_corruption};
 use super::records::{batches, records};
 use crate::edge::fetch::begin_at;
 use crate::edge::position::Place;
@@ -13,66 +15,125 @@ use crate::edge::Edge;
 use crate::limits::{KAFKA_TURN_BYTES_MAX, READ_SCAN_BYTES_MAX};
 use crate::log::Start;
 
-const LATEST: i64 = -1;
-const EARLIEST: i64 = -2;
-/// How far a producer's clock may be ahead without the search missing its records.
+/// How far a producer's clock may be ahead without the seek passing its records.
 const CLOCK_SKEW_MS: i64 = 1_000;
 
-/// A search in one partition.
+/// The offsets of a partition that need no search.
+pub struct PartitionOffsets {
+    /// The topic id and the leader's epoch. While they are the same, no offset is reused.
+    pub history: (u64, u32),
+    /// The log start offset.
+    pub earliest: u64,
+    /// The offset after the records that are only in the cloud, or 0.
+    pub cloud_end: u64,
+    /// The high watermark.
+    pub latest: u64,
+}
+
+impl PartitionOffsets {
+    /// Looks up a partition.
+    ///
+    /// # Errors
+    /// The partition does not exist, or this node is not its leader.
+    pub fn new(edge: &mut Edge, topic: &str, partition: i32) -> Result<Self, ErrorCode> {
+        let place = led_partition(edge, topic, partition)?;
+        let earliest = edge.log.resolve(place.part, Start::Earliest);
+        let part = edge.log.part(place.part);
+        Ok(Self {
+            history: (place.topic_id, edge.log.slots().epoch(part.slot)),
+            earliest,
+            cloud_end: part.cold_end(),
+            latest: part.visible.max(earliest),
+        })
+    }
+}
+
+/// The result of one step of a search.
+pub struct Scanned {
+    /// The first offset that has not been scanned.
+    pub end: u64,
+    /// The bytes that the step read, including decompressed ones.
+    pub bytes: usize,
+    /// The largest timestamp in the step, and the first offset that has it. Both are -1 for none.
+    pub largest: (i64, i64),
+    /// Whether the search has ended. It has found a record if `largest` reaches its timestamp.
+    pub is_done: bool,
+}
+
+/// A search for the first record of a partition whose timestamp is at least a given one.
 pub struct OffsetSearch {
     /// The driver supplies the pages that this reader wants between steps.
     pub reader: Reader,
     timestamp_ms: i64,
+    /// The end of the offset range, or `None` after a seek by append time.
+    end: Option<u64>,
 }
 
 impl OffsetSearch {
-    /// Starts a search.
+    /// Starts a search in a range of offsets or, without one, at the append time `timestamp_ms`.
     ///
     /// # Errors
     /// The partition does not exist, or this node is not its leader.
-    pub fn new(edge: &mut Edge, topic: &str, partition: i32, timestamp_ms: i64) -> Result<Self, ErrorCode> {
+    pub fn new(
+        edge: &mut Edge,
+        topic: &str,
+        partition: i32,
+        timestamp_ms: i64,
+        range: Option<(u64, u64)>,
+    ) -> Result<Self, ErrorCode> {
         let mut place = led_partition(edge, topic, partition)?;
         let log = &mut edge.log;
         let earliest = log.resolve(place.part, Start::Earliest);
-        match timestamp_ms {
-            LATEST => place.next = log.part(place.part).visible,
-            EARLIEST => {}
-            _ => {
-                let since_ns = timestamp_ms.saturating_sub(CLOCK_SKEW_MS).saturating_mul(1_000_000);
-                begin_at(log, &mut place, Start::Time(since_ns));
-            }
+        if let Some((start, _)) = range {
+            place.next = start;
+        } else {
+            let since_ns = timestamp_ms.saturating_sub(CLOCK_SKEW_MS).saturating_mul(1_000_000);
+            begin_at(log, &mut place, Start::Time(since_ns));
         }
         place.next = place.next.max(earliest);
-        Ok(Self { reader: batch_reader(place), timestamp_ms })
+        Ok(Self { reader: batch_reader(place), timestamp_ms, end: range.map(|(_, end)| end) })
     }
 
-    /// Does a bounded amount of work. Returns the offset and timestamp once they are known, with -1
-    /// for either if there is none.
-    pub fn step(&mut self, edge: &mut Edge, now_ns: i64) -> Option<(i64, i64)> {
-        if matches!(self.timestamp_ms, LATEST | EARLIEST) {
-            return Some((self.reader.places()[0].next as i64, -1));
-        }
+    /// Does a bounded amount of work.
+    ///
+    /// # Errors
+    /// The topic was deleted, or this node is no longer the leader.
+    pub fn step(&mut self, edge: &mut Edge, now_ns: i64) -> Result<Scanned, ErrorCode> {
+        require_leader(edge, self.reader.places()[0])?;
         let Edge { log, clock, scratch, inflated, .. } = edge;
         scratch.clear();
         let pulled = self.reader.pull(log, clock, READ_SCAN_BYTES_MAX, u64::MAX, now_ns, scratch);
-        let corrupt = take_corruption(&mut self.reader).map(|offset| offset as i64);
-        // Some producers leave the largest timestamp unset.
-        let candidates =
-            batches(scratch).filter(|(it, _)| !(0..self.timestamp_ms).contains(&it.max_timestamp_ms));
-        let mut inflated_bytes = 0;
-        for (header, bytes) in candidates.take_while(|(it, _)| corrupt.is_none_or(|at| it.base_offset < at)) {
+        // After a seek, an unreadable record may be the match, so the consumer must not start after it.
+        let corrupt = take_corruption(&mut self.reader).filter(|_| self.end.is_none());
+        let end = corrupt.or(self.end).unwrap_or(u64::MAX);
+        let next = self.reader.places()[0].next.min(end);
+        let mut scanned = Scanned {
+            end: next,
+            bytes: scratch.len(),
+            largest: (-1, -1),
+            is_done: !pulled.more || next == end,
+        };
+        // A batch header's largest timestamp is not reliable, so every record is read.
+        for (header, bytes) in batches(scratch).take_while(|(it, _)| (it.base_offset as u64) < end) {
             // The reader limits only the compressed size.
-            if inflated_bytes >= KAFKA_TURN_BYTES_MAX {
+            if scanned.bytes - scratch.len() >= KAFKA_TURN_BYTES_MAX {
                 let next = header.base_offset as u64;
                 self.reader = batch_reader(Place { next, ..self.reader.places()[0] });
-                return None;
+                return Ok(Scanned { end: next, is_done: false, ..scanned });
             }
-            if let Some(record) = records(bytes, inflated).find(|it| it.timestamp_ms >= self.timestamp_ms) {
-                return Some((record.offset, record.timestamp_ms));
+            for record in records(bytes, inflated).take_while(|it| (it.offset as u64) < end) {
+                if record.timestamp_ms > scanned.largest.0 {
+                    scanned.largest = (record.timestamp_ms, record.offset);
+                }
+                if record.timestamp_ms >= self.timestamp_ms {
+                    return Ok(Scanned { end: record.offset as u64 + 1, is_done: true, ..scanned });
+                }
             }
-            inflated_bytes += inflated.len();
+            scanned.bytes += inflated.len();
         }
-        // An unreadable record may be the match, so the consumer must not start after it.
-        corrupt.map(|offset| (offset, self.timestamp_ms)).or((!pulled.more).then_some((-1, -1)))
+        if let Some(offset) = corrupt {
+            (scanned.largest, scanned.is_done) = ((self.timestamp_ms, offset as i64), true);
+        }
+        Ok(scanned)
     }
 }

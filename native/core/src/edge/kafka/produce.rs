@@ -2,9 +2,10 @@
 
 use super::error::ErrorCode;
 use super::partition::{led_partition, resolve_name};
+use super::validation::validate;
 use super::wire::{Decoder, Encode, Format, Malformed, Topic};
 use crate::access::{Denial, Grant};
-use crate::batch::{self, Header, Verified};
+use crate::batch::{self, BatchError, Header, Verified};
 use crate::edge::admission::Address;
 use crate::edge::Edge;
 use crate::limits::{KAFKA_REQUEST_ITEMS_MAX, KAFKA_TURN_BYTES_MAX};
@@ -54,12 +55,18 @@ impl<'a> Request<'a> {
                 out.put_i32(*number);
                 out.put_i16(rejection.map_or(0, |it| it.code as i16));
                 out.put_i64(outcome.as_ref().map_or(-1, |it| it.base_offset as i64));
-                out.put_i64(-1); // log append time: records keep the producer's timestamps
+                out.put_i64(outcome.as_ref().map_or(-1, |it| it.append_time_ms));
                 if version >= 5 {
                     out.put_i64(outcome.as_ref().map_or(-1, |it| it.log_start_offset as i64));
                 }
                 if version >= 8 {
-                    out.put_length(format, 0); // errors of individual records
+                    let records = rejection.map_or(&[][..], |it| &it.records);
+                    out.put_length(format, records.len());
+                    for (index, reason) in records {
+                        out.put_i32(*index);
+                        out.put_string(format, Some(reason));
+                        out.end_struct(format);
+                    }
                     out.put_string(format, rejection.and_then(|it| it.message.as_deref()));
                 }
                 out.end_struct(format);
@@ -76,20 +83,41 @@ pub(super) struct Appended {
     topic: u32,
     base_offset: u64,
     log_start_offset: u64,
+    /// The timestamp that the broker gave the records, or -1 if they keep the producer's.
+    append_time_ms: i64,
 }
 
 pub(super) struct Rejection {
     code: ErrorCode,
     message: Option<String>,
+    /// The index of each invalid record, and the reason.
+    records: Vec<(i32, String)>,
     /// Set for backpressure, which delays the request instead of failing it.
     retry_ms: Option<i64>,
 }
 
 pub(super) type Outcome = Result<Appended, Rejection>;
 
+impl Rejection {
+    pub fn new(code: ErrorCode, message: String) -> Self {
+        Self { message: Some(message), ..code.into() }
+    }
+
+    pub fn with_records(self, records: Vec<(i32, String)>) -> Self {
+        Self { records, ..self }
+    }
+}
+
+impl From<BatchError> for Rejection {
+    fn from(error: BatchError) -> Self {
+        let records = error.record.map(|index| (index, error.reason.clone()));
+        Self::from(Problem::from(error)).with_records(records.into_iter().collect())
+    }
+}
+
 impl From<ErrorCode> for Rejection {
     fn from(code: ErrorCode) -> Self {
-        Self { code, message: None, retry_ms: None }
+        Self { code, message: None, records: Vec::new(), retry_ms: None }
     }
 }
 
@@ -100,7 +128,7 @@ impl From<Problem> for Rejection {
             Code::TooManyRequests => Some(100),
             _ => None,
         };
-        Self { code: problem.code.into(), message: Some(problem.detail), retry_ms }
+        Self { retry_ms, ..Self::new(problem.code.into(), problem.detail) }
     }
 }
 
@@ -123,6 +151,8 @@ pub(super) struct Producer {
     /// The log accepts any sequence from a producer that it does not know. Without this, a
     /// pipelined batch could overtake a first batch that was rejected and is being retried.
     rejected: HashMap<(u64, i32), (i64, i16, i32)>,
+    /// Describes the latest batch that a retry cannot fix.
+    pub rejection: Option<String>,
 }
 
 impl Producer {
@@ -151,7 +181,7 @@ impl Producer {
             } else if topic.is_unresolved() {
                 Err(ErrorCode::UnknownTopicId.into())
             } else if caller.grant.as_ref().is_some_and(|grant| grant.may_publish(name)) {
-                self.append_batch(edge, caller.address, name, number, bytes, now_ns)
+                self.append_batch(edge, caller.address, (name, number), bytes, request.acks, now_ns)
             } else {
                 caller.denial = Some(Denial::Publish(name.to_string()));
                 Err(ErrorCode::TopicAuthorizationFailed.into())
@@ -161,7 +191,10 @@ impl Producer {
                     pause_ns = Some(ms * MILLISECOND_NS);
                     break;
                 }
-                Err(rejection) => self.remember(rejection.code, name, number, bytes),
+                Err(rejection) => {
+                    self.remember(rejection.code, name, number, bytes);
+                    self.report(rejection, name, number);
+                }
                 Ok(_) => {}
             }
             self.outcomes.push(outcome);
@@ -176,6 +209,15 @@ impl Producer {
     /// Returns true if the connection must close because it tracks too many rejected batches.
     pub fn is_overflowing(&self) -> bool {
         self.rejected.len() > KAFKA_REQUEST_ITEMS_MAX
+    }
+
+    #[cold]
+    fn report(&mut self, rejection: &Rejection, name: &str, number: i32) {
+        let code = rejection.code;
+        let is_temporary = code.is_retriable() && code != ErrorCode::CorruptMessage;
+        if let Some(message) = rejection.message.as_ref().filter(|_| !is_temporary) {
+            self.rejection = Some(format!("{code:?} in partition {number} of topic {name}: {message}"));
+        }
     }
 
     fn remember(&mut self, code: ErrorCode, name: &str, number: i32, bytes: &[u8]) {
@@ -218,14 +260,26 @@ impl Producer {
         &mut self,
         edge: &mut Edge,
         address: Address,
-        name: &str,
-        number: i32,
+        (name, number): (&str, i32),
         bytes: &[u8],
+        acks: i16,
         now_ns: i64,
     ) -> Outcome {
         let place = led_partition(edge, name, number)?;
         edge.admit(Some(address), name, now_ns)?;
-        let verified = verify(edge, bytes)?;
+        let mut verified = verify(edge, bytes)?;
+        let config = edge.log.topics().get(place.topic).config.as_deref();
+        validate(config, bytes, &verified, now_ns / MILLISECOND_NS, &mut edge.inflated)?;
+        let mut uses_append_time = false;
+        if let Some(kafka) = config.and_then(|config| config.kafka.as_deref()) {
+            if acks == -1 {
+                require_in_sync(&edge.log, place.part, kafka.min_insync_replicas)?;
+            }
+            if kafka.batch_bytes_max.is_some() {
+                verified.value_bytes_max = 0; // the batch's limit replaces the payload's
+            }
+            uses_append_time = kafka.uses_append_time;
+        }
         let header = &verified.header;
         if header.producer_id >= 0
             && header.base_sequence > 0
@@ -241,16 +295,33 @@ impl Producer {
             edge.log.publish_batch(topic, bytes, &verified, &options, now_ns)
         })?;
         let log_start_offset = edge.log.part(place.part).low;
-        Ok(Appended { topic: place.topic, base_offset: receipt.first.offset, log_start_offset })
+        let append_time_ms = if uses_append_time { receipt.first.append_ms } else { -1 };
+        Ok(Appended {
+            topic: place.topic,
+            base_offset: receipt.first.offset,
+            log_start_offset,
+            append_time_ms,
+        })
     }
 }
 
-fn verify(edge: &mut Edge, bytes: &[u8]) -> Result<Verified, Problem> {
+/// Applies `min.insync.replicas`. As in Kafka, it is capped at the number of replicas.
+fn require_in_sync(log: &Log, part: u32, minimum: u64) -> Result<(), Rejection> {
+    let (in_sync, replicas) = log.in_sync_replicas(log.part(part).slot);
+    if in_sync as u64 >= minimum.min(replicas as u64) {
+        return Ok(());
+    }
+    let message =
+        format!("{in_sync} of {replicas} replicas are in sync, and min.insync.replicas is {minimum}");
+    Err(Rejection::new(ErrorCode::NotEnoughReplicas, message))
+}
+
+fn verify(edge: &mut Edge, bytes: &[u8]) -> Result<Verified, Rejection> {
     edge.inflated.clear();
-    let verified = batch::verify_with(bytes, &mut edge.inflated);
+    let verified = batch::verify_extended(bytes, &mut edge.inflated);
     // A failed decompression may have done any amount of work.
     edge.scanned += if verified.is_ok() { bytes.len() + edge.inflated.len() } else { KAFKA_TURN_BYTES_MAX };
     verified?.filter(|batch| batch.length == bytes.len()).ok_or_else(|| {
-        Problem::new(Code::InvalidBatch, "expected exactly one complete record batch per partition")
+        Problem::new(Code::InvalidBatch, "expected exactly one complete record batch per partition").into()
     })
 }

@@ -37,7 +37,7 @@ pub(super) fn write_batch(
         it.ttl_s.is_some()
             || it.idempotency_key.is_some()
             || it.content_type.is_some()
-            || it.headers.any(|(name, _)| is_delay_header(name))
+            || it.headers.any(|(name, value)| is_delay_header(name, value))
     };
     if !records.clone().any(has_reserved) {
         let at = out.len();
@@ -48,17 +48,30 @@ pub(super) fn write_batch(
     for record in records {
         let RecordRef { offset, timestamp_ms, key, value, mut headers, .. } = record;
         let copy = Record { timestamp_ms, key, value, ..Record::default() };
-        let headers =
-            std::iter::from_fn(move || headers.next_nullable()).filter(|(name, _)| !is_delay_header(name));
+        let headers = std::iter::from_fn(move || headers.next_nullable())
+            .filter(|(name, value)| !is_delay_header(name, value.unwrap_or_default()));
         let is_next = offset == base + i64::from(builder.next_delta());
-        if !is_next || builder.push_with(&copy, headers.clone()).is_err() {
+        if !is_next || builder.push_extended(&copy, headers.clone()).is_err() {
             if !builder.is_empty() {
                 builder.finish_into(out, base, leader_epoch, None);
             }
             builder.clear();
             base = offset;
-            builder.push_with(&copy, headers).expect("one record of a verified batch fits a batch");
+            builder.push_extended(&copy, headers).expect("one record of a verified batch fits a batch");
         }
     }
     builder.finish_into(out, base, leader_epoch, None);
+}
+
+/// Gives the timestamp type `LogAppendTime` to the batches in `written` that have one timestamp.
+#[cold]
+pub(super) fn mark_append_times(mut written: &mut [u8], inflated: &mut Vec<u8>) {
+    while let Some(header) = Header::parse(written).expect(VERIFIED) {
+        let (bytes, rest) = written.split_at_mut(header.length);
+        // Consumers use the header's timestamp for every record of a marked batch.
+        if records(bytes, inflated).all(|record| record.timestamp_ms == header.max_timestamp_ms) {
+            batch::mark_append_time(bytes, &header);
+        }
+        written = rest;
+    }
 }

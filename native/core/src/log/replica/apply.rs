@@ -191,10 +191,12 @@ impl Log {
             return Err(Problem::new(Code::InvalidBatch, detail));
         }
         let keys = batch::keyed_with(batch, &mut Vec::new(), |record| {
-            if record.headers.into_iter().any(|(name, _)| delay::is_delay_header(name)) {
+            if record.headers.into_iter().any(|(name, value)| delay::is_delay_header(name, value)) {
                 self.require_queue_format();
             }
-            self.note_extra_headers(record);
+            if batch::is_extended(record, (record.offset as u64).wrapping_sub(base) as usize) {
+                self.require_header_format();
+            }
         })?;
         let header = Header::parse(batch)?.expect("it was verified");
         if base < before && !is_cold {

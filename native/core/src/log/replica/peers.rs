@@ -59,6 +59,18 @@ impl Log {
         lag
     }
 
+    /// Returns how many replicas of a led slot can acknowledge a write, and how many it has. Both
+    /// include this node.
+    #[must_use]
+    pub fn in_sync_replicas(&self, slot: u16) -> (usize, usize) {
+        let Some(Role::Leading(followers)) = self.stream_of(slot).map(|stream| &stream.role) else {
+            return (1, 1);
+        };
+        let assigned = || followers.iter().filter(|follower| follower.counts);
+        let connected = assigned().filter(|follower| follower.next.is_some() || follower.has_acked);
+        (1 + connected.count(), 1 + assigned().count())
+    }
+
     /// Returns one follower's entry of [`Log::follower_lag`].
     #[must_use]
     pub fn behind(&self, peer: u16) -> u64 {

@@ -1,0 +1,34 @@
+//! Admits data that needs log format 7: batches beyond the limits of HTTP publishes, and a topic's
+//! Kafka settings.
+
+use super::Log;
+use crate::batch::{is_copy, BROKER_HEADERS_BYTES_MAX};
+use crate::problem::{Code, Problem};
+
+impl Log {
+    /// Raises the log format for the data that `what` describes.
+    ///
+    /// # Errors
+    /// `not_available` while a member of the cluster cannot read it.
+    #[cold]
+    pub(super) fn admit_extended(&self, what: &str) -> Result<(), Problem> {
+        if self.has_members_without_extra_headers {
+            let detail = format!("{what} cannot be stored until every node of the cluster is upgraded");
+            return Err(Problem::new(Code::NotAvailable, detail));
+        }
+        self.require_header_format();
+        Ok(())
+    }
+
+    /// Returns the size by which a verified batch is admitted. A copy may exceed the memory tier's
+    /// limit for one batch by the headers that the broker added.
+    #[inline]
+    pub(super) fn admitted_size(&self, bytes: &[u8], size: usize) -> usize {
+        let size_max = self.setup.memory_bytes_max / 4;
+        if size > size_max && size <= size_max + BROKER_HEADERS_BYTES_MAX && is_copy(bytes) {
+            size_max
+        } else {
+            size
+        }
+    }
+}

@@ -1,0 +1,110 @@
+"""Find a record by its timestamp, although timestamps need not grow with offsets."""
+
+import asyncio
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Final
+
+from sprawl._native import KafkaOffsetSearch
+from sprawl.edge.call import Context
+from sprawl.errors import Unavailable
+from sprawl.kafka.errors import ErrorCode
+from sprawl.kafka.rejection import Rejected
+from sprawl.kafka.time_index import NO_RECORD, Span, TimeIndex
+
+_TIMESTAMP_MAX: Final = (1 << 63) - 1
+
+
+@dataclass(slots=True)
+class ScanBudget:
+    """The bytes that one request may read to find records that are stamped in the future."""
+
+    bytes_left: int = 256 * 1024 * 1024
+
+
+@dataclass(frozen=True, slots=True)
+class TimeSearch:
+    """Searches a partition that this node leads, below its high watermark ``latest``.
+
+    The methods return a timestamp and an offset, or ``NO_RECORD``. They raise Rejected.
+    """
+
+    node: Context
+    topic: str
+    partition: int
+    latest: int
+    index: TimeIndex
+
+    async def find_first(self, timestamp_ms: int, budget: ScanBudget) -> tuple[int, int]:
+        """Find the first record whose timestamp is at least ``timestamp_ms``.
+
+        Once the budget is spent, only records appended from about that time on are considered.
+        """
+        candidate = await self._scan(timestamp_ms, None)
+        if candidate[0] < timestamp_ms:
+            candidate = NO_RECORD
+        end = self.latest if candidate == NO_RECORD else candidate[1]
+
+        def spend(span: Span) -> bool:
+            self.index.extend(span)
+            budget.bytes_left -= span.size
+            return budget.bytes_left > 0
+
+        ranges = [
+            (one.start, one.end) for one in self.index.spans if one.largest[0] >= timestamp_ms
+        ]
+        for start, stop in (*ranges, (self.index.end, end)):
+            if start < end and budget.bytes_left > 0:
+                found = await self._scan(timestamp_ms, (start, min(stop, end)), spend)
+                if found[0] >= timestamp_ms:
+                    return found
+        return candidate
+
+    async def find_largest(self) -> tuple[int, int]:
+        """Find the first record with the largest timestamp."""
+
+        def extend(span: Span) -> bool:
+            self.index.extend(span)
+            return True
+
+        while self.index.end < self.latest:
+            start = self.index.end
+            await self._scan(_TIMESTAMP_MAX, (start, self.latest), extend)
+            if self.index.end == start:
+                break  # the log was truncated
+        while span := max(self.index.spans, key=lambda one: one.largest[0], default=None):
+            timestamp_ms, offset = span.largest
+            if offset < 0 or await self._scan(timestamp_ms, (offset, offset + 1)) == span.largest:
+                return span.largest
+            self.index.correct(span, await self._scan(_TIMESTAMP_MAX, (span.start, span.end)))
+        return NO_RECORD
+
+    async def _scan(
+        self,
+        timestamp_ms: int,
+        offsets: tuple[int, int] | None,
+        on_step: Callable[[Span], bool] = lambda _: True,
+    ) -> tuple[int, int]:
+        """Return the largest timestamp up to the first record that reaches ``timestamp_ms``.
+
+        Without ``offsets``, the scan starts at that append time. It ends early if ``on_step``
+        returns False.
+        """
+        node = self.node
+        search = KafkaOffsetSearch(node.engine, self.topic, self.partition, timestamp_ms, offsets)
+        start = offsets[0] if offsets else 0
+        scanned = Span(start, start, 0, NO_RECORD)
+        while True:
+            await asyncio.sleep(0)
+            code, end, size, largest, is_done = search.step(node.view.now_ns())
+            if code:
+                raise Rejected(ErrorCode(code))
+            step = Span(scanned.end, end, size, largest)
+            scanned = scanned.join(step)
+            if not on_step(step) or is_done:
+                return scanned.largest
+            if (want := search.want) is not None:
+                try:
+                    search.feed(await node.disk.page(want))
+                except Unavailable as error:
+                    raise Rejected(ErrorCode.kafka_storage_error) from error

@@ -1,0 +1,41 @@
+"""Data that 0.2.0 cannot read is accepted only after the whole cluster is upgraded."""
+
+import subprocess
+from contextlib import closing
+from pathlib import Path
+
+import httpx
+import pytest
+
+from tests.cluster.conftest import until, until_both_replicate
+from tests.compat.cases import RELEASES
+from tests.kafka.listener.conftest import KafkaNodes, connect, http
+from tests.kafka.listener.extended_records import MANY, ODD, fetch_all, produce, raw_batch
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(1_800), pytest.mark.needs("older-revision")]
+
+_ROOT = Path(__file__).resolve().parents[2]
+_CONFIG = {"kafka": {"hints": {"segment.ms": "1"}}}
+
+
+def test_extended_batches_and_kafka_settings_wait_for_the_upgrade(tmp_path):
+    command = [str(_ROOT / "scripts/older.sh"), RELEASES["0.2.0"]]
+    with closing(KafkaNodes(tmp_path)) as nodes:
+        new = nodes.start("new")
+        old = nodes.make("old", new)
+        old.root = Path(subprocess.check_output(command, text=True).strip())
+        old.start()
+        until_both_replicate((new, old))
+        http(new, "PUT", "/v1/topics/t", json={})
+        with connect(new) as wire:
+            for records in (*([one] for one in ODD), MANY):
+                result = wire.produce("t", raw_batch(records))
+                assert result.error_code and "upgraded" in result.error_message
+        assert httpx.put(f"{new.url}/v1/topics/t", json=_CONFIG).json()["code"] == "not_available"
+
+        assert old.stop() == 0
+        old.root = _ROOT
+        old.start()
+        until(lambda: httpx.put(f"{new.url}/v1/topics/t", json=_CONFIG, timeout=60).is_success)
+        produce(new, "t", raw_batch(ODD))
+        assert fetch_all(new, "t") == ODD
