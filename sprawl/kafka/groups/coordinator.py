@@ -226,7 +226,8 @@ class GroupCoordinator:
         return group
 
     def _consumer(self, name: str) -> ConsumerGroup:
-        group = self._convert(name, "consumer", ErrorCode.group_id_not_found)
+        # librdkafka 2.12 would silently retry Kafka's code for this case, GROUP_ID_NOT_FOUND.
+        group = self._convert(name, "consumer", ErrorCode.invalid_request)
         assert isinstance(group, ConsumerGroup)
         return group
 

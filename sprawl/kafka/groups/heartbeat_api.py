@@ -3,6 +3,7 @@
 A request omits the fields that have not changed since the member's previous heartbeat.
 """
 
+import logging
 import time
 import uuid
 from collections.abc import Iterable
@@ -31,6 +32,8 @@ from sprawl.kafka.topic_ids import topic_id_of, topic_uuid
 from sprawl.limits import GROUP_CONSUMER_SESSION_S, GROUP_NAME_LENGTH_MAX, KAFKA_HEARTBEAT_LEASE_S
 from sprawl.security import rights
 
+_log: Final = logging.getLogger("sprawl.kafka")
+
 # From this version on, the client generates its member id.
 _OWN_ID_VERSION: Final = 1
 
@@ -57,7 +60,14 @@ async def heartbeat(coordinator: GroupCoordinator, resolver: RegexResolver, call
             # A deposed coordinator must neither confirm an assignment nor fence a member.
             await coordinator.require_current(name, since_s)
 
-    return await group_outcome(call, respond())
+    fields = await group_outcome(call, respond())
+    # librdkafka 2.12 silently retries POLICY_VIOLATION, and shows no error message for any code.
+    if fields["error_code"] == ErrorCode.policy_violation:
+        fields["error_code"] = ErrorCode.group_max_size_reached
+    if fields["error_code"] in (ErrorCode.invalid_request, ErrorCode.group_max_size_reached):
+        details = {"group": name[:256], "client": call.client_host}
+        _log.warning("Rejected a Kafka consumer: %s", fields["error_message"], extra=details)
+    return fields
 
 
 def assignment_fields(partitions: Iterable[Partition]) -> Fields:

@@ -71,7 +71,7 @@ def test_only_an_empty_group_changes_its_protocol(node, client):
 
     assert not client.ask(api.JOIN, **static).error_code
     rejected = client.join_consumer(topic)
-    assert rejected.error_code == ErrorCode.group_id_not_found
+    assert rejected.error_code == ErrorCode.invalid_request
     assert "has members with group.protocol=classic" in rejected.error_message
     (group,) = client.ask(api.CONSUMER_DESCRIBE, group_ids=[name]).groups
     assert group.error_code == ErrorCode.group_id_not_found
@@ -88,7 +88,7 @@ def test_invalid_heartbeats_leave_no_group(node, client):
         ({"rebalance_timeout": timedelta(milliseconds=-1)}, ErrorCode.invalid_request),
         ({"topic_partitions": None}, ErrorCode.invalid_request),
         ({"subscribed_topic_names": None}, ErrorCode.invalid_request),
-        ({"subscribed_topic_names": list(map(str, range(1001)))}, ErrorCode.policy_violation),
+        ({"subscribed_topic_names": list(map(str, range(1001)))}, ErrorCode.group_max_size_reached),
         ({"subscribed_topic_regex": "(a"}, ErrorCode.invalid_regular_expression),
         ({"server_assignor": "sticky"}, ErrorCode.unsupported_assignor),
     ):
@@ -156,6 +156,7 @@ def test_confluent_consumer_reports_a_classic_group(node):
         other = node.member(group, topic, **PROTOCOL)
         eventually(lambda: other.errors, other)
         assert not other.owned
+        eventually(lambda: "stop them all before starting one" in node.nodes[0].log)
 
 
 @pytest.mark.long
