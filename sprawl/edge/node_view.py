@@ -6,6 +6,7 @@ from msgspec import Struct
 
 from sprawl.cluster.view import ClusterView
 from sprawl.metrics.registry import SystemSample
+from sprawl.settings.table import Settings
 
 NodeState = Literal["starting", "ready", "draining"]
 
@@ -51,6 +52,10 @@ class NodeView(Protocol):
     @property
     def kafka_address(self) -> str:
         """The ``host:port`` advertised to Kafka clients, empty without a Kafka port."""
+
+    @property
+    def settings(self) -> Settings:
+        """The settings that the node was started with."""
 
     @property
     def auto_create_topics(self) -> bool:

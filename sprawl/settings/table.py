@@ -90,6 +90,14 @@ class Settings:
         "host or host:port advertised to Kafka clients",
         "SPRAWL_KAFKA_ADVERTISE_ADDR",
     )
+    kafka_num_partitions: int = _option(
+        1,
+        "integer",
+        "partitions of a topic that a Kafka client creates without a partition count",
+        "SPRAWL_KAFKA_NUM_PARTITIONS",
+        low=1,
+        high=limits.PARTITIONS_MAX,
+    )
     seeds: tuple[str, ...] = _option(
         (),
         "seeds",

@@ -11,6 +11,7 @@ from sprawl.edge.interfaces import UpgradeHandler
 from sprawl.edge.node_view import ClockState
 from sprawl.log.reads import Want
 from sprawl.metrics.registry import SystemSample
+from sprawl.settings.table import Settings
 
 START_NS = 1_767_225_600_000_000_000
 SAMPLE = SystemSample(
@@ -55,6 +56,7 @@ class PlainView:
     log_payloads: bool = False
     kafka_address: str = ""
     auto_create_topics: bool = True
+    settings: Settings = field(default_factory=Settings)
     sample: SystemSample = SAMPLE
     sight: ClusterView | None = None
     clock_ns: int = START_NS + 12_075_200_000_000

@@ -91,7 +91,7 @@ def _broker_entries(call: Call) -> list[Fields]:
         "group.max.size": limits.GROUP_MEMBERS_MAX,
         "group.min.session.timeout.ms": limits.GROUP_SESSION_S_MIN * 1000,
         "message.max.bytes": limits.PAYLOAD_BYTES_MAX,
-        "num.partitions": 1,
+        "num.partitions": call.node.view.settings.kafka_num_partitions,
         "offset.metadata.max.bytes": limits.OFFSET_METADATA_BYTES_MAX,
     }
     return [config_entry(name, str(value), ConfigType.INT) for name, value in numbers.items()]

@@ -97,8 +97,10 @@ class TopicClient:
 
     async def auto_create(self) -> None:
         """Create the topic with default settings, unless another client has just done so."""
+        partitions = self._call.node.view.settings.kafka_num_partitions
+        config = {"partitions": partitions, "partitioner": "murmur2"}
         with suppress(PreconditionFailed):
-            await self._api.put(f"{self._path}?mode=create", {"partitioner": "murmur2"})
+            await self._api.put(f"{self._path}?mode=create", config)
 
     async def delete(self) -> None:
         """Delete the topic. Raises NotFound."""

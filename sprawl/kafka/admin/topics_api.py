@@ -83,7 +83,8 @@ async def _for_each_topic(
 
 async def _create(call: Call, topic: TopicClient, request: Any) -> Fields:
     await topic.require_absent()
-    partitions = 1 if request.num_partitions == _USE_DEFAULT else request.num_partitions
+    if (partitions := request.num_partitions) == _USE_DEFAULT:
+        partitions = call.node.view.settings.kafka_num_partitions
     _check_partitions(partitions, 1)
     replicas, factor = replicas_count(call), request.replication_factor
     if factor != _USE_DEFAULT and not 1 <= factor <= replicas:

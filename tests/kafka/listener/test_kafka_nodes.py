@@ -56,6 +56,17 @@ def test_node_settings_apply(tmp_path):
         assert wire.is_closed() and "timed out" not in node.log
 
 
+def test_default_partition_count(tmp_path):
+    with kafka_node(tmp_path, kafkaNumPartitions=4) as node, connect(node) as wire:
+        response = wire.metadata("automatic")
+        assert len(response.topics[0].partitions) == 4
+        topic = {"name": "explicit", "num_partitions": -1, "replication_factor": -1}
+        assert wire.call(19, 5, {"topics": [topic]}).topics[0].num_partitions == 4
+        broker = {"resource_type": 4, "resource_name": str(response.controller_id)}
+        configs = wire.call(32, 4, {"resources": [broker]}).results[0].configs
+        assert {one.name: one.value for one in configs}["num.partitions"] == "4"
+
+
 @pytest.mark.parametrize("value", ["PLAINTEXT://localhost:9092", "0.0.0.0", "localhost:70000"])
 def test_an_unusable_advertised_address_is_rejected(tmp_path, value):
     with (
