@@ -68,6 +68,8 @@ class Decoder:
             if (count := self._length("int32")) is None:
                 return None if field.is_nullable else ()
             return tuple(self._required(field) for _ in self._items(count))
+        if field.is_nullable and isinstance(field.kind, type) and self._number("int8") < 0:
+            return None
         return self._value(field.kind) if field.is_nullable else self._required(field)
 
     def _required(self, field: Field) -> Any:

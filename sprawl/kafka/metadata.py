@@ -13,13 +13,13 @@ from sprawl.broker.topic_name import check_topic_name
 from sprawl.clock import SECOND_NS
 from sprawl.cluster.view import SlotView
 from sprawl.errors import NotFound, SprawlError
-from sprawl.kafka.admin.topic_client import TopicClient
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.authorized_operations import cluster_operations, topic_operations
 from sprawl.kafka.brokers import broker_id
 from sprawl.kafka.encoder import PADDING
 from sprawl.kafka.errors import ErrorCode, error_code
 from sprawl.kafka.leader_epochs import leader_epoch
+from sprawl.kafka.topic_client import TopicClient
 from sprawl.kafka.topic_ids import topic_name_of, topic_uuid
 from sprawl.limits import TOPICS_PAGE_MAX
 from sprawl.security import rights

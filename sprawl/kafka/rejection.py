@@ -18,6 +18,11 @@ class Rejected(Exception):
         self.message = message
 
 
+def error_fields(code: ErrorCode, message: str = "") -> Fields:
+    """Return the ``error_code`` and ``error_message`` fields of a response."""
+    return {"error_code": code, "error_message": message[:_MESSAGE_LENGTH_MAX] or None}
+
+
 async def outcome(
     operation: Awaitable[Fields | None], code_of: Callable[[SprawlError], ErrorCode]
 ) -> Fields:
@@ -28,4 +33,4 @@ async def outcome(
         code, message = error.code, error.message
     except SprawlError as error:
         code, message = code_of(error), error.detail
-    return {"error_code": code, "error_message": message[:_MESSAGE_LENGTH_MAX] or None}
+    return error_fields(code, message)

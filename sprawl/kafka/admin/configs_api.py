@@ -1,27 +1,42 @@
-"""Handle DescribeConfigs, AlterConfigs and IncrementalAlterConfigs."""
+"""Handle the requests that list, describe and change configs."""
 
 from collections import Counter
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from typing import Any, Final, NamedTuple
 
-from sprawl import limits
 from sprawl.broker.pacing import paced
-from sprawl.kafka.admin import topic_configs
-from sprawl.kafka.admin.topic_client import TopicClient, topic_outcome
-from sprawl.kafka.admin.topic_configs import POLICY, ConfigType, config_entry, list_items
-from sprawl.kafka.admin.topics_api import replicas_count
+from sprawl.kafka.admin.cluster_access import cluster_denial
+from sprawl.kafka.admin.config_definitions import DEFINITIONS, ConfigType, list_items, parse_config
+from sprawl.kafka.admin.config_entries import broker_entries, topic_entries
+from sprawl.kafka.admin.topic_configs import overrides_of, supported_settings, to_settings
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.errors import ErrorCode
+from sprawl.kafka.metadata import describe_topics
 from sprawl.kafka.rejection import Rejected
+from sprawl.kafka.topic_client import TopicClient, topic_outcome
 
 _TOPIC: Final = 2
 _BROKER: Final = 4
+# Broker loggers, client metrics and groups have no configs in Sprawl.
+_RESOURCE_TYPES: Final = frozenset({_TOPIC, _BROKER, 8, 16, 32})
 _SET, _DELETE, _APPEND, _SUBTRACT = range(4)
 
 
 class _Resource(NamedTuple):
     resource_type: int
     resource_name: str
+
+
+async def list_config_resources(call: Call) -> Fields:
+    """List the topics and brokers. Version 0 asks only for client metrics subscriptions."""
+    types = set(call.request.resource_types or _RESOURCE_TYPES) if call.version else set()
+    if not types <= _RESOURCE_TYPES:
+        return {"error_code": ErrorCode.unsupported_version}
+    topics = await describe_topics(call, None if _TOPIC in types else ())
+    resources = [_Resource(_TOPIC, topic["name"]) for topic in topics]
+    if _BROKER in types:
+        resources += (_Resource(_BROKER, str(broker.id)) for broker in call.brokers.live())
+    return {"config_resources": [resource._asdict() for resource in resources]}
 
 
 async def describe_configs(call: Call) -> Fields:
@@ -43,14 +58,26 @@ async def describe_configs(call: Call) -> Fields:
 
 async def alter_configs(call: Call, *, is_incremental: bool) -> Fields:
     """Change topics' configuration. Unless ``is_incremental``, omitted values are reset."""
-    base = {} if is_incremental else topic_configs.DEFAULTS
     counts = Counter(map(_resource, call.request.resources))
 
-    async def alter(request: Any) -> None:
+    async def alter(request: Any) -> Fields | None:
         if counts[_resource(request)] > 1:
             detail = "the request names the resource more than once"
             raise Rejected(ErrorCode.invalid_request, detail)
-        await _alter(call, request, base)
+        if len({one.name for one in request.configs}) < len(request.configs):
+            raise Rejected(ErrorCode.invalid_request, "the request names a config more than once")
+        if request.resource_type == _TOPIC:
+            await _alter_topic(call, request, is_incremental=is_incremental)
+            return None
+        if denial := cluster_denial(call, "change the cluster's configuration"):
+            return denial
+        # A broker has no dynamic configs. kafka-reassign-partitions deletes its throttles anyway.
+        if request.resource_type != _BROKER or any(
+            _operation(one) != _DELETE for one in request.configs
+        ):
+            detail = "only topics can be reconfigured; a node takes its settings from flags"
+            raise Rejected(ErrorCode.invalid_request, detail)
+        return None
 
     requests = {_resource(one): one for one in call.request.resources}
     results = [
@@ -67,59 +94,51 @@ def _resource(request: Any) -> _Resource:
 async def _describe(call: Call, resource: _Resource, wanted: Collection[str] | None) -> Fields:
     if resource.resource_type == _TOPIC:
         settings = await TopicClient(call, resource.resource_name).config()
-        entries = topic_configs.describe(settings, settings["replicas"])
+        entries = topic_entries(overrides_of(settings), settings["replicas"])
     elif resource.resource_type != _BROKER:
         raise Rejected(ErrorCode.invalid_request, "only topics and brokers have a configuration")
     elif not resource.resource_name:
         # An empty name asks for the cluster-wide overrides.
         entries = []
-    elif any(resource.resource_name == str(one.id) for one in call.brokers.live()):
-        entries = _broker_entries(call)
+    elif named := [one for one in call.brokers.live() if str(one.id) == resource.resource_name]:
+        entries = broker_entries(call, named[0])
     else:
         detail = f"no broker has the id {resource.resource_name[:64]!r}"
         raise Rejected(ErrorCode.invalid_request, detail)
-    if call.request.include_synonyms:
-        entries = [one | {"synonyms": [one | {"source": one["config_source"]}]} for one in entries]
+    if not call.request.include_synonyms:
+        entries = [one | {"synonyms": ()} for one in entries]
     return {"configs": [one for one in entries if wanted is None or one["name"] in wanted]}
 
 
-def _broker_entries(call: Call) -> list[Fields]:
-    numbers = {
-        "default.replication.factor": replicas_count(call),
-        "group.initial.rebalance.delay.ms": int(limits.GROUP_INITIAL_DELAY_S * 1000),
-        "group.max.session.timeout.ms": limits.GROUP_SESSION_S_MAX * 1000,
-        "group.max.size": limits.GROUP_MEMBERS_MAX,
-        "group.min.session.timeout.ms": limits.GROUP_SESSION_S_MIN * 1000,
-        "message.max.bytes": limits.PAYLOAD_BYTES_MAX,
-        "num.partitions": call.node.view.settings.kafka_num_partitions,
-        "offset.metadata.max.bytes": limits.OFFSET_METADATA_BYTES_MAX,
-    }
-    return [config_entry(name, str(value), ConfigType.INT) for name, value in numbers.items()]
-
-
-async def _alter(call: Call, resource: Any, base: dict[str, str]) -> None:
-    if resource.resource_type != _TOPIC:
-        detail = "only topics can be reconfigured; a node takes its settings from flags"
-        raise Rejected(ErrorCode.invalid_request, detail)
+async def _alter_topic(call: Call, resource: Any, *, is_incremental: bool) -> None:
     topic = TopicClient(call, resource.resource_name)
     topic.require_admin()
-    current = await topic.config()
-    changes = {one.name: _new_value(one, current["cleanup_policy"]) for one in resource.configs}
-    if len(changes) < len(resource.configs):
-        raise Rejected(ErrorCode.invalid_request, "the request names a config more than once")
-    await topic.put("update", topic_configs.to_settings({**base, **changes}, current["replicas"]))
+    overrides = overrides_of(await topic.config())
+    changes: dict[str, str | None] = {} if is_incremental else dict.fromkeys(overrides)
+    async for change in paced(resource.configs):
+        changes[change.name] = _new_value(change, overrides)
+    await topic.put("update", supported_settings(call, to_settings(overrides, changes)))
 
 
-def _new_value(change: Any, policy: str) -> str | None:
-    operation = getattr(change, "config_operation", _SET)
-    if operation == _DELETE:
+def _operation(change: Any) -> int:
+    return getattr(change, "config_operation", _SET)
+
+
+def _new_value(change: Any, overrides: Mapping[str, str]) -> str | None:
+    if (operation := _operation(change)) == _DELETE:
         return None
     if change.value is None or operation not in (_SET, _APPEND, _SUBTRACT):
         detail = f"config {change.name[:64]!r} has no value or an unknown operation"
         raise Rejected(ErrorCode.invalid_request, detail)
     if operation == _SET:
-        return str(change.value)
-    if change.name != POLICY:
-        raise Rejected(ErrorCode.invalid_config, f"config {change.name[:64]!r} is not a list")
-    current, given = list_items(policy), list_items(change.value)
-    return ",".join(current | given if operation == _APPEND else current - given)
+        return parse_config(change.name, change.value)
+    definition = DEFINITIONS.get(change.name)
+    if definition is None or definition.type != ConfigType.LIST:
+        detail = f"config {change.name[:64]!r} is not a list; set it instead"
+        raise Rejected(ErrorCode.invalid_config, detail)
+    current = list_items(overrides.get(change.name, definition.default or ""))
+    given = dict.fromkeys(list_items(change.value.lower()))
+    items = (
+        [*current, *given] if operation == _APPEND else [one for one in current if one not in given]
+    )
+    return parse_config(change.name, ",".join(items))

@@ -1,166 +1,159 @@
-"""Translate between Kafka's topic configuration and the topic settings of the HTTP API."""
+"""Translate between Kafka's topic configs and the topic settings of the HTTP API.
 
-import re
+The text of every config that a client sets is stored in ``kafka.hints``. The configs that have an
+effect also become settings. If the HTTP API changes such a setting later, the setting takes
+precedence over the stored text.
+"""
+
 from collections.abc import Callable, Mapping
-from enum import IntEnum
+from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
-from sprawl.kafka.api import Fields
+from sprawl.kafka.admin.config_definitions import DEFINITIONS, LONG_MAX, list_items, parse_config
+from sprawl.kafka.admin.placement import replicas_count
+from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.rejection import Rejected
 from sprawl.limits import PAYLOAD_BYTES_MAX, TTL_S_MAX
 
-POLICY: Final = "cleanup.policy"
-
-_INTEGER: Final = re.compile(r"[+-]?[0-9]{1,19}")
 _BYTES_MAX: Final = (1 << 53) - 1
-_TOPIC_SOURCE: Final = 1
-_DEFAULT_SOURCE: Final = 5
-
-
-class ConfigType(IntEnum):
-    """The type of a value in a DescribeConfigs response."""
-
-    BOOLEAN = 1
-    STRING = 2
-    INT = 3
-    LONG = 5
-    LIST = 7
-
-
-def _integer(text: str, minimum: int) -> int:
-    if not _INTEGER.fullmatch(text) or int(text) < minimum:
-        raise ValueError(f"a whole number of at least {minimum}")
-    return int(text)
-
-
-def _seconds(text: str) -> int:
-    # Round up, so that nothing is removed earlier than requested.
-    return min(-(-_integer(text, 0) // 1000), TTL_S_MAX)
-
-
-def _retention_seconds(text: str) -> int:
-    # Kafka uses -1 for no limit and 0 for "keep nothing". Sprawl uses 0 for no limit.
-    return 0 if _integer(text, -1) < 0 else max(1, _seconds(text))
-
-
-def _retention_bytes(text: str) -> int:
-    return 0 if _integer(text, -1) < 0 else min(max(1, int(text)), _BYTES_MAX)
-
-
-def _message_bytes(text: str) -> int:
-    if _integer(text, 1) > PAYLOAD_BYTES_MAX:
-        raise ValueError(f"at most {PAYLOAD_BYTES_MAX}")
-    return int(text)
-
-
-def list_items(text: str) -> set[str]:
-    """Split a comma-separated configuration value."""
-    return {item.strip().lower() for item in text.split(",")} - {""}
-
-
-def _policy(text: str) -> str:
-    if not set() < list_items(text) <= {"compact", "delete"}:
-        raise ValueError("delete, compact or both")
-    return ",".join(sorted(list_items(text)))
+_BEFORE: Final = "message.timestamp.before.max.ms"
+_AFTER: Final = "message.timestamp.after.max.ms"
+_MIN_LAG: Final = "min.compaction.lag.ms"
+_MAX_LAG: Final = "max.compaction.lag.ms"
 
 
 class _Setting(NamedTuple):
     # The field of the HTTP API. A dot separates it from the object that contains it.
     field: str
-    default: str
-    parse: Callable[[str], object]
-    show: Callable[[Any], object] = str
-    type: ConfigType = ConfigType.LONG
+    from_text: Callable[[str], object]
+    to_text: Callable[[Any], object] = str
 
 
+def _seconds(text: str) -> int:
+    # Round up, so that nothing is removed earlier than requested.
+    return min(-(-int(text) // 1000), TTL_S_MAX)
+
+
+def _milliseconds(seconds: int) -> int:
+    return seconds * 1000
+
+
+def _limit(text: str) -> int | None:
+    return None if int(text) == LONG_MAX else int(text)
+
+
+# For retention, Kafka uses -1 for no limit and 0 for "keep nothing". Sprawl uses 0 for no limit.
 _SETTINGS: Final = {
-    POLICY: _Setting("cleanup_policy", "delete", _policy, type=ConfigType.LIST),
-    "retention.ms": _Setting("retention.age_s", "-1", _retention_seconds, lambda s: s * 1000 or -1),
-    "retention.bytes": _Setting("retention.bytes", "-1", _retention_bytes, lambda size: size or -1),
-    "delete.retention.ms": _Setting(
-        "tombstone_retention_s", "86400000", _seconds, lambda s: s * 1000
+    "cleanup.policy": _Setting(
+        "cleanup_policy", lambda text: ",".join(sorted(list_items(text))) or "delete"
     ),
-    "min.compaction.lag.ms": _Setting("min_compaction_lag_s", "0", _seconds, lambda s: s * 1000),
+    "retention.ms": _Setting(
+        "retention.age_s",
+        lambda text: 0 if int(text) < 0 else max(1, _seconds(text)),
+        lambda seconds: seconds * 1000 or -1,
+    ),
+    "retention.bytes": _Setting(
+        "retention.bytes",
+        lambda text: 0 if int(text) < 0 else min(max(1, int(text)), _BYTES_MAX),
+        lambda size: size or -1,
+    ),
+    "delete.retention.ms": _Setting("tombstone_retention_s", _seconds, _milliseconds),
+    _MIN_LAG: _Setting("min_compaction_lag_s", _seconds, _milliseconds),
+    _MAX_LAG: _Setting(
+        "kafka.max_compaction_lag_s", lambda text: _limit(text) and _seconds(text), _milliseconds
+    ),
     "max.message.bytes": _Setting(
-        "max_message_bytes", str(PAYLOAD_BYTES_MAX), _message_bytes, type=ConfigType.INT
+        "max_message_bytes", lambda text: min(max(1, int(text)), PAYLOAD_BYTES_MAX)
     ),
+    "message.timestamp.type": _Setting("kafka.timestamp_type", str),
+    _BEFORE: _Setting("kafka.timestamp_before_max_ms", _limit),
+    _AFTER: _Setting("kafka.timestamp_after_max_ms", _limit),
+    "min.insync.replicas": _Setting("kafka.min_insync_replicas", int),
 }
+_DEFAULTS: Final = {name: str(DEFINITIONS[name].default) for name in _SETTINGS}
 
-_FIXED: Final = {
-    "compression.type": ("producer", ConfigType.STRING),
-    "message.timestamp.type": ("CreateTime", ConfigType.STRING),
-    "unclean.leader.election.enable": ("false", ConfigType.BOOLEAN),
-}
-_MIN_IN_SYNC: Final = "min.insync.replicas"
-
-# These tune Kafka's files and cleaner, and promise nothing about the data. Frameworks set them.
-_TUNING: Final = frozenset(
-    {
-        *("segment.bytes", "segment.ms", "segment.jitter.ms", "segment.index.bytes"),
-        *("index.interval.bytes", "file.delete.delay.ms", "preallocate"),
-        *("flush.messages", "flush.ms", "min.cleanable.dirty.ratio"),
-    }
+# The hints that 0.2.0 accepts with any value, without storing them.
+_HINTS_OF_0_2: Final = (
+    *("segment.", "flush.", "index.interval.bytes", "file.delete.delay.ms", "preallocate"),
+    "min.cleanable.dirty.ratio",
 )
 
-DEFAULTS: Final = {name: setting.default for name, setting in _SETTINGS.items()}
-"""The default of each configuration that can be changed."""
 
-
-def to_settings(configs: Mapping[str, str | None], replicas: int) -> Fields:
-    """Return the body of a topic PUT. A value of None restores the default. Raises Rejected."""
-    body: Fields = {}
-    for name, given in configs.items():
-        try:
-            if (setting := _SETTINGS.get(name)) is None:
-                _check_unchangeable(name, given, replicas)
-                continue
-            value = setting.parse(setting.default if given is None else given.strip())
-        except ValueError as error:
-            detail = f"{name} must be {error}, not {str(given)[:64]!r}"
-            raise Rejected(ErrorCode.invalid_config, detail) from error
-        parent, _, field = setting.field.rpartition(".")
-        (body.setdefault(parent, {}) if parent else body)[field] = value
-    return body
-
-
-def describe(settings: Fields, replicas: int) -> list[Fields]:
-    """Return the configuration entries of a topic. Missing settings have their default."""
-    entries = [config_entry(name, *fixed) for name, fixed in _FIXED.items()]
-    entries.append(config_entry(_MIN_IN_SYNC, str(_majority(replicas)), ConfigType.INT))
+def overrides_of(settings: Fields) -> dict[str, str]:
+    """Return the configs that are set on a topic with these settings."""
+    overrides: dict[str, str] = {}
+    for name, text in settings.get("kafka", {}).get("hints", {}).items():
+        # The HTTP API stores any text as a hint.
+        with suppress(Rejected):
+            overrides[name] = parse_config(name, text)
+    expected, defaults = _translate(overrides), _translate({})
     for name, setting in _SETTINGS.items():
         parent, _, field = setting.field.rpartition(".")
         stored = (settings.get(parent, {}) if parent else settings).get(field)
-        value = setting.default if stored is None else str(setting.show(stored))
-        source = _DEFAULT_SOURCE if value == setting.default else _TOPIC_SOURCE
-        entry = config_entry(name, value, setting.type)
-        entries.append(entry | {"read_only": False, "config_source": source})
-    return sorted(entries, key=lambda entry: entry["name"])
+        if (stored := defaults[name] if stored is None else stored) == expected[name]:
+            continue
+        if stored == defaults[name]:
+            overrides.pop(name, None)
+        else:
+            overrides[name] = str(setting.to_text(stored))
+    return overrides
 
 
-def config_entry(name: str, value: str, kind: ConfigType) -> Fields:
-    """Return a read-only entry of a DescribeConfigs response."""
-    return {
-        "name": name,
-        "value": value,
-        "read_only": True,
-        "config_source": _DEFAULT_SOURCE,
-        "config_type": int(kind),
-    }
+def to_settings(overrides: Mapping[str, str], changes: Mapping[str, str | None]) -> Fields:
+    """Return the body of the topic PUT that applies ``changes``, where None deletes a config.
 
-
-def _majority(replicas: int) -> int:
-    return replicas // 2 + 1
-
-
-def _check_unchangeable(name: str, given: str | None, replicas: int) -> None:
-    """Accept a configuration that Sprawl already satisfies."""
-    if name in _FIXED:
-        if given is not None and given.strip().lower() != _FIXED[name][0].lower():
-            raise ValueError(_FIXED[name][0])
-    elif name == _MIN_IN_SYNC:
-        if given is not None and _integer(given.strip(), 1) > _majority(replicas):
-            raise ValueError(f"at most {_majority(replicas)} (a majority of the replicas)")
-    elif name not in _TUNING:
-        detail = f"topic config {name[:64]!r} is not supported; use {', '.join(_SETTINGS)}"
+    The values must come from ``parse_config``. Raises Rejected if they contradict each other.
+    """
+    merged = {name: text for name, text in {**overrides, **changes}.items() if text is not None}
+    lag_min, lag_max = (int(merged.get(name, _DEFAULTS[name])) for name in (_MIN_LAG, _MAX_LAG))
+    if lag_min > lag_max:
+        detail = f"{_MIN_LAG} ({lag_min}) must not exceed {_MAX_LAG} ({lag_max})"
         raise Rejected(ErrorCode.invalid_config, detail)
+    old, new = _translate(overrides), _translate(merged)
+    # Untouched settings are omitted, so that concurrent changes to them are not overwritten.
+    touched = [name for name in _SETTINGS if name in changes or old[name] != new[name]]
+    hints = {name: text for name, text in changes.items() if name in DEFINITIONS}
+    body: Fields = {"kafka": {"hints": hints | {name: merged.get(name) for name in touched}}}
+    for name in touched:
+        parent, _, field = _SETTINGS[name].field.rpartition(".")
+        (body.setdefault(parent, {}) if parent else body)[field] = new[name]
+    if "retention.bytes" in touched:
+        body["kafka"]["retention_bytes_is_minimum"] = bool(new["retention.bytes"])
+    if "max.message.bytes" in touched:
+        size = merged.get("max.message.bytes")
+        body["kafka"]["max_batch_bytes"] = None if size is None else int(size)
+    return body
+
+
+def supported_settings(call: Call, body: Fields) -> Fields:
+    """Return the part of a PUT body that every member can store. Raises Rejected."""
+    if any(member.is_outdated for member in call.node.view.cluster.members):
+        return settings_during_upgrade(body, replicas_count(call))
+    return body
+
+
+def settings_during_upgrade(body: Fields, replicas: int) -> Fields:
+    """Reduce a PUT body to what 0.2.0 stores. Raises Rejected for a config that 0.2.0 rejects."""
+    for name, text in body["kafka"]["hints"].items():
+        is_satisfied = text in (None, DEFINITIONS[name].default) or (
+            name == "min.insync.replicas" and int(text) <= replicas // 2 + 1
+        )
+        is_stored = name in _SETTINGS and not _SETTINGS[name].field.startswith("kafka.")
+        if not (is_satisfied or is_stored or name.startswith(_HINTS_OF_0_2)):
+            detail = (
+                f"{name}={text[:64]} is not available while a node runs 0.2.0; upgrade it first"
+            )
+            raise Rejected(ErrorCode.invalid_config, detail)
+    return {field: value for field, value in body.items() if field != "kafka"}
+
+
+def _translate(overrides: Mapping[str, str]) -> dict[str, object]:
+    """Return the value of the setting behind each config that has one."""
+    texts = {**_DEFAULTS, **overrides}
+    if (difference := texts.get("message.timestamp.difference.max.ms")) is not None:
+        texts |= {name: difference for name in (_BEFORE, _AFTER) if texts[name] == _DEFAULTS[name]}
+    if not texts["cleanup.policy"]:
+        # A topic without a policy keeps everything.
+        texts |= {"retention.ms": "-1", "retention.bytes": "-1"}
+    return {name: setting.from_text(texts[name]) for name, setting in _SETTINGS.items()}

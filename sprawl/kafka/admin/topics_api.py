@@ -3,14 +3,20 @@
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
+from uuid import UUID
 
 from sprawl.broker.pacing import paced
-from sprawl.kafka.admin import topic_configs
-from sprawl.kafka.admin.topic_client import TopicClient, topic_outcome
+from sprawl.kafka.admin.config_definitions import parse_config
+from sprawl.kafka.admin.config_entries import topic_entries
+from sprawl.kafka.admin.placement import check_assignment, replicas_count
+from sprawl.kafka.admin.topic_configs import supported_settings, to_settings
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.errors import ErrorCode
+from sprawl.kafka.metadata import describe_topics
 from sprawl.kafka.rejection import Rejected
-from sprawl.limits import PARTITIONS_MAX, REPLICAS_WANTED_COUNT
+from sprawl.kafka.topic_client import TopicClient, topic_outcome
+from sprawl.kafka.topic_ids import topic_uuid
+from sprawl.limits import PARTITIONS_MAX
 
 _USE_DEFAULT: Final = -1
 _END_OFFSET: Final = -1
@@ -27,15 +33,33 @@ async def create_partitions(call: Call) -> Fields:
 
 
 async def delete_topics(call: Call) -> Fields:
-    """Delete topics. The HTTP API can restore them during the grace period."""
+    """Delete topics by name or id. The HTTP API can restore them during the grace period."""
+    counts: Counter[tuple[str | None, UUID | None]] = Counter()
+    counts.update((name, None) for name in getattr(call.request, "topic_names", ()))
+    counts.update((one.name, one.topic_id) for one in getattr(call.request, "topics", ()))
+    listed = await describe_topics(call, None) if any(uuid for _, uuid in counts) else []
+    names = {topic["topic_id"]: topic["name"] for topic in listed}
 
-    async def delete(name: str) -> None:
-        await TopicClient(call, name).delete()
+    async def delete(name: str | None, uuid: UUID | None) -> Fields:
+        if (name is None) == (uuid is None) or counts[name, uuid] > 1:
+            detail = "give each topic once, with either its name or its id"
+            raise Rejected(ErrorCode.invalid_request, detail)
+        unknown_id = Rejected(ErrorCode.unknown_topic_id, f"no topic has the id {uuid}")
+        if name is None and (name := names.get(uuid)) is None:
+            raise unknown_id
+        topic = TopicClient(call, name)
+        topic.require_admin()
+        current = topic_uuid(await topic.topic_id())
+        if uuid not in (None, current):
+            raise unknown_id
+        await topic.delete()
+        return {"name": name, "topic_id": current}
 
-    names = paced(dict.fromkeys(call.request.topic_names))
-    return {
-        "responses": [{"name": name} | await topic_outcome(delete(name)) async for name in names]
-    }
+    responses = [
+        {"name": name, "topic_id": uuid} | await topic_outcome(delete(name, uuid))
+        async for name, uuid in paced(counts)
+    ]
+    return {"responses": responses}
 
 
 async def delete_records(call: Call) -> Fields:
@@ -49,16 +73,6 @@ async def delete_records(call: Call) -> Fields:
     return {"topics": results}
 
 
-async def list_partition_reassignments(_call: Call) -> Fields:
-    """Report that no client has started a reassignment. ``kafka-topics --describe`` asks."""
-    return {"error_code": ErrorCode.none, "topics": []}
-
-
-def replicas_count(call: Call) -> int:
-    """Return the number of replicas that a new topic gets."""
-    return min(REPLICAS_WANTED_COUNT, len(call.node.view.cluster.slots([0])[0].replicas))
-
-
 async def _for_each_topic(
     call: Call, change: Callable[[Call, TopicClient, Any], Awaitable[Fields | None]]
 ) -> list[Fields]:
@@ -69,9 +83,6 @@ async def _for_each_topic(
             raise Rejected(ErrorCode.invalid_request, "the request names the topic more than once")
         topic = TopicClient(call, request.name)
         topic.require_admin()
-        if getattr(request, "assignments", None):
-            detail = "Sprawl places replicas automatically; omit the replica assignment"
-            raise Rejected(ErrorCode.invalid_replica_assignment, detail)
         return await change(call, topic, request)
 
     requests = {topic.name: topic for topic in call.request.topics}
@@ -83,26 +94,39 @@ async def _for_each_topic(
 
 async def _create(call: Call, topic: TopicClient, request: Any) -> Fields:
     await topic.require_absent()
-    if (partitions := request.num_partitions) == _USE_DEFAULT:
-        partitions = call.node.view.settings.kafka_num_partitions
-    _check_partitions(partitions, 1)
+    texts = {one.name: one.value for one in request.configs}
+    configs = {name: parse_config(name, text) for name, text in texts.items()}
+    settings = supported_settings(call, to_settings({}, configs))
     replicas, factor = replicas_count(call), request.replication_factor
+    if request.assignments and (factor, request.num_partitions) != (_USE_DEFAULT, _USE_DEFAULT):
+        detail = "with an assignment, the partition count and replication factor must be -1"
+        raise Rejected(ErrorCode.invalid_request, detail)
     if factor != _USE_DEFAULT and not 1 <= factor <= replicas:
         detail = f"replication factor {factor} is not available; this cluster provides {replicas}"
         raise Rejected(ErrorCode.invalid_replication_factor, detail)
-    settings = topic_configs.to_settings({one.name: one.value for one in request.configs}, replicas)
-    stored = await topic.put(
+    if (partitions := request.num_partitions) == _USE_DEFAULT:
+        partitions = len(request.assignments) or call.node.view.settings.kafka_num_partitions
+    _check_partitions(partitions, 1)
+    if request.assignments:
+        assignment = {one.partition_index: one.broker_ids for one in request.assignments}
+        check_assignment(call, request.name, range(partitions), assignment)
+    topic_id = await topic.put(
         "create", settings | {"partitions": partitions, "partitioner": "murmur2"}
     )
     return {
+        "topic_id": topic_id and topic_uuid(topic_id),
         "num_partitions": partitions,
         "replication_factor": replicas,
-        "configs": topic_configs.describe(stored, replicas),
+        "configs": topic_entries(configs, replicas),
     }
 
 
-async def _grow(_call: Call, topic: TopicClient, request: Any) -> None:
-    _check_partitions(request.count, (await topic.config())["partitions"] + 1)
+async def _grow(call: Call, topic: TopicClient, request: Any) -> None:
+    current = (await topic.config())["partitions"]
+    _check_partitions(request.count, current + 1)
+    if request.assignments:
+        assignment = dict(enumerate((one.broker_ids for one in request.assignments), current))
+        check_assignment(call, request.name, range(current, request.count), assignment)
     await topic.put("update", {"partitions": request.count})
 
 

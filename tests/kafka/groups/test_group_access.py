@@ -6,9 +6,11 @@ import pytest
 from confluent_kafka import KafkaException
 from confluent_kafka.admin import ConfigResource, NewTopic
 
+from sprawl.kafka.errors import ErrorCode
 from sprawl.security.auth_file import create_token
 from sprawl.security.principal import Principal
 from tests.kafka.groups.deployment import deploy, error_name, eventually, result
+from tests.kafka.wire import Wire
 
 PRINCIPALS = (
     Principal("root", admin=True),
@@ -85,6 +87,21 @@ def test_metrics_hide_groups_of_other_topics(secured):
 
     eventually(lambda: labels("root") == {"team-a", "team-secret"})
     eventually(lambda: labels("app") == {"team-a"})
+
+
+def test_cluster_requests_need_a_cluster_right(secured):
+    denied, broker = ErrorCode.cluster_authorization_failed, {"resource_type": 4}
+    for user, may_monitor in (("app", True), ("observer", False)):
+        with Wire(secured.nodes[0].settings["kafkaPort"]) as wire:
+            wire.login(secured.login(user)["sasl.password"])
+            assert wire.call(30, 3, {"creations": [{}]}).results[0].error_code == denied
+            assert wire.call(43, 2, {"topic_partitions": None}).error_code == denied
+            assert wire.call(44, 1, {"resources": [broker]}).responses[0].error_code == denied
+            assert wire.call(45, 1, {}).error_code == denied
+            directories = wire.call(35, 4, {"topics": None})
+            assert directories.error_code == (ErrorCode.none if may_monitor else denied)
+            for listing in (directories, wire.call(74, 1, {}), wire.call(75, 0, {})):
+                assert secured.secret not in repr(listing)
 
 
 def test_topic_changes_need_admin_and_are_audited(secured):

@@ -13,6 +13,9 @@ from confluent_kafka.admin import (
     NewTopic,
 )
 
+from sprawl.kafka.admin.config_definitions import DEFINITIONS
+from sprawl.kafka.admin.topic_configs import settings_during_upgrade, to_settings
+from sprawl.kafka.rejection import Rejected
 from tests.kafka.groups.deployment import error_name, result, unique
 
 
@@ -34,11 +37,87 @@ def test_configs_are_the_settings_of_the_http_api(sprawl):
     assert (stored["partitions"], stored["partitioner"]) == (3, "murmur2")
     assert (stored["cleanup_policy"], stored["retention"]["age_s"]) == ("compact", 2)
     result(alter(admin, topic, "APPEND", "cleanup.policy", "delete"))
-    result(alter(admin, topic, "DELETE", "retention.bytes"))
+    assert stored["kafka"]["retention_bytes_is_minimum"]
+    for name in ("retention.bytes", "segment.ms", "flush.ms", "no.such.config"):
+        result(alter(admin, topic, "DELETE", name))
     result(alter(admin, topic, "SET", "retention.ms", "1", validate_only=True))
-    assert overrides(admin, topic) == {"cleanup.policy": "compact,delete", "retention.ms": "2000"}
+    assert overrides(admin, topic) == {"cleanup.policy": "compact,delete", "retention.ms": "1500"}
     missing = alter(admin, unique("t"), "SET", "retention.ms", "1")
     assert error_name(missing) == "UNKNOWN_TOPIC_OR_PART"
+
+
+def test_every_config_is_returned_as_it_was_set(sprawl):
+    config = {name: one.default or "0" for name, one in DEFINITIONS.items()} | {
+        "cleanup.policy": "delete,compact",
+        "compression.type": "lz4",
+        "follower.replication.throttled.replicas": "*",
+        "leader.replication.throttled.replicas": "0:1,1:2",
+        "max.compaction.lag.ms": "1500",
+        "max.message.bytes": "2147483647",
+        "message.downconversion.enable": "true",
+        "message.timestamp.difference.max.ms": "5000",
+        "message.timestamp.after.max.ms": "7",
+        "message.timestamp.type": "LogAppendTime",
+        "min.insync.replicas": "3",
+        "retention.ms": "9223372036854775807",
+    }
+    topic, admin = sprawl.topic(config=config), sprawl.admin()
+    assert overrides(admin, topic) == config
+    assert sprawl.get(f"/v1/topics/{topic}")["config"]["kafka"] == {
+        "timestamp_type": "LogAppendTime",
+        "timestamp_before_max_ms": 5000,
+        "timestamp_after_max_ms": 7,
+        "max_batch_bytes": 2147483647,
+        "min_insync_replicas": 3,
+        "max_compaction_lag_s": 2,
+        "retention_bytes_is_minimum": False,
+        "hints": config,
+    }
+    entries = [
+        ConfigEntry(name, None, incremental_operation=AlterConfigOpType.DELETE) for name in config
+    ]
+    result(
+        admin.incremental_alter_configs(
+            [ConfigResource("topic", topic, incremental_configs=entries)]
+        )
+    )
+    assert overrides(admin, topic) == {}
+    assert "kafka" not in sprawl.get(f"/v1/topics/{topic}")["config"]
+
+
+def test_http_settings_take_precedence_and_keep_their_meaning(sprawl):
+    topic = sprawl.topic(config={"retention.ms": "1500", "retention.bytes": "4096"})
+    body = {"retention": {"age_s": 0, "bytes": 8192}, "kafka": {"hints": {"flush.ms": "soon"}}}
+    sprawl.call("PUT", f"/v1/topics/{topic}", json=body).raise_for_status()
+    admin = sprawl.admin()
+    result(alter(admin, topic, "SET", "segment.ms", "5"))
+    assert overrides(admin, topic) == {"retention.bytes": "8192", "segment.ms": "5"}
+    assert not sprawl.get(f"/v1/topics/{topic}")["config"]["kafka"]["retention_bytes_is_minimum"]
+
+
+def test_an_empty_policy_suspends_retention(sprawl):
+    topic, admin = sprawl.topic(config={"retention.ms": "60000"}), sprawl.admin()
+    for operation, policy, age_s in (("SUBTRACT", "", 0), ("APPEND", "delete", 60)):
+        result(alter(admin, topic, operation, "cleanup.policy", "delete"))
+        assert overrides(admin, topic) == {"cleanup.policy": policy, "retention.ms": "60000"}
+        assert (sprawl.get(f"/v1/topics/{topic}")["config"]["retention"]["age_s"] or 0) == age_s
+    assert error_name(alter(admin, topic, "APPEND", "retention.ms", "1")) == "INVALID_CONFIG"
+
+
+def test_synonyms_name_the_broker_default(sprawl):
+    resource = ConfigResource("topic", sprawl.topic(config={"segment.ms": "5"}))
+    entries = result(sprawl.admin().describe_configs([resource]))
+    found = {name: (one.value, one.source) for name, one in entries["segment.ms"].synonyms.items()}
+    assert found == {"segment.ms": ("5", 1), "log.roll.ms": ("604800000", 5)}
+    assert list(entries["retention.bytes"].synonyms) == ["log.retention.bytes"]
+
+
+def test_an_upgrading_cluster_takes_only_the_configs_of_the_older_release():
+    body = to_settings({}, {"retention.bytes": "9", "segment.ms": "1", "min.insync.replicas": "2"})
+    assert settings_during_upgrade(body, 3) == {"retention": {"bytes": 9}}
+    for changes in ({"compression.type": "lz4"}, {"message.timestamp.type": "LogAppendTime"}):
+        with pytest.raises(Rejected, match="upgrade it first"):
+            settings_during_upgrade(to_settings({}, changes), 3)
 
 
 def test_grow_truncate_and_delete(sprawl):
@@ -58,6 +137,7 @@ def test_grow_truncate_and_delete(sprawl):
 
 def test_invalid_requests_and_dry_runs_create_nothing(sprawl):
     name, admin = unique("t"), sprawl.admin()
+    lags = {"min.compaction.lag.ms": "2", "max.compaction.lag.ms": "1"}
     for topic, expected in (
         (NewTopic(f"{name}?x", 1), "TOPIC_EXCEPTION"),
         (NewTopic(name, 5000), "INVALID_PARTITIONS"),
@@ -65,8 +145,11 @@ def test_invalid_requests_and_dry_runs_create_nothing(sprawl):
         (NewTopic(name, 1, replica_assignment=[[1]]), "INVALID_REPLICA_ASSIGNMENT"),
         (NewTopic(name, 1, config={"retention.ms": "1h"}), "INVALID_CONFIG"),
         (NewTopic(name, 1, config={"retention.hours": "1"}), "INVALID_CONFIG"),
-        (NewTopic(name, 1, config={"min.insync.replicas": "3"}), "INVALID_CONFIG"),
-        (NewTopic(name, 1, config={"message.timestamp.type": "LogAppendTime"}), "INVALID_CONFIG"),
+        (NewTopic(name, 1, config={"min.insync.replicas": "0"}), "INVALID_CONFIG"),
+        (NewTopic(name, 1, config={"compression.type": "brotli"}), "INVALID_CONFIG"),
+        (NewTopic(name, 1, config={"segment.bytes": str(2**31)}), "INVALID_CONFIG"),
+        (NewTopic(name, 1, config={"min.cleanable.dirty.ratio": "nan"}), "INVALID_CONFIG"),
+        (NewTopic(name, 1, config=lags), "INVALID_CONFIG"),
     ):
         assert error_name(admin.create_topics([topic])) == expected
     result(admin.create_topics([NewTopic(name, 1)], validate_only=True))

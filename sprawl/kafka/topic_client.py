@@ -76,6 +76,10 @@ class TopicClient:
         """Return the topic's settings. Raises NotFound."""
         return dict((await self._api.get(self._path))["config"])
 
+    async def topic_id(self) -> str:
+        """Return the id of the topic that has the name at present. Raises NotFound."""
+        return str((await self._api.get(self._path))["topic_id"])
+
     async def require_absent(self) -> None:
         """Raise Rejected if the topic exists."""
         try:
@@ -84,16 +88,17 @@ class TopicClient:
             return
         raise Rejected(ErrorCode.topic_already_exists, f"topic {self._name!r} already exists")
 
-    async def put(self, mode: Literal["create", "update"], config: Fields) -> Fields:
-        """Store settings and return the result, or only validate them if the request asks to."""
+    async def put(self, mode: Literal["create", "update"], config: Fields) -> str | None:
+        """Store settings and return the topic's id, or only validate them if the request asks to."""
         decode_fields(msgspec.json.encode(config), TopicConfig)
         if self._call.request.validate_only:
-            return config
-        stored: Fields = (await self._api.put(f"{self._path}?mode={mode}", config))["config"]
+            return None
+        stored = await self._api.put(f"{self._path}?mode={mode}", config)
+        count = stored["config"]["partitions"]
         await self._await_local(
-            lambda local: local is not None and len(local["partitions"]) >= stored["partitions"]
+            lambda local: local is not None and len(local["partitions"]) >= count
         )
-        return stored
+        return str(stored["topic_id"])
 
     async def auto_create(self) -> None:
         """Create the topic with default settings, unless another client has just done so."""

@@ -1,0 +1,172 @@
+"""The names, types, defaults and valid values of Kafka's topic configs."""
+
+import re
+from collections.abc import Callable
+from enum import IntEnum
+from typing import Final, NamedTuple
+
+from sprawl.kafka.errors import ErrorCode
+from sprawl.kafka.rejection import Rejected
+from sprawl.limits import PAYLOAD_BYTES_MAX
+
+INT_MAX: Final = 2**31 - 1
+LONG_MAX: Final = 2**63 - 1
+
+_INTEGER: Final = re.compile(r"[+-]?[0-9]{1,19}")
+_DECIMAL: Final = re.compile(r"[+-]?([0-9]{1,32}(\.[0-9]{0,32})?|\.[0-9]{1,32})([eE][+-]?[0-9]+)?")
+_REPLICA: Final = re.compile(r"[0-9]+:[0-9]+")
+
+
+class ConfigType(IntEnum):
+    """The type of a value in a DescribeConfigs response."""
+
+    BOOLEAN = 1
+    STRING = 2
+    INT = 3
+    LONG = 5
+    DOUBLE = 6
+    LIST = 7
+
+
+class Definition(NamedTuple):
+    """One topic config. ``parse`` returns a value's canonical text or raises ValueError.
+
+    ``synonym`` is the broker config that holds the default. A config without a ``default`` exists
+    only in Kafka 3, and is described only while it is set.
+    """
+
+    type: ConfigType
+    parse: Callable[[str], str]
+    default: str | None
+    synonym: str | None = None
+
+
+def list_items(text: str) -> list[str]:
+    """Split a comma-separated value into its distinct items."""
+    return list(dict.fromkeys(filter(None, map(str.strip, text.split(",")))))
+
+
+def _integer(low: int, high: int) -> Callable[[str], str]:
+    def parse(text: str) -> str:
+        if not _INTEGER.fullmatch(text) or not low <= int(text) <= high:
+            raise ValueError(f"an integer from {low} to {high}")
+        return str(int(text))
+
+    return parse
+
+
+def _int(default: int, low: int, synonym: str, high: int = INT_MAX) -> Definition:
+    return Definition(ConfigType.INT, _integer(low, high), str(default), synonym)
+
+
+def _long(default: int, low: int, synonym: str) -> Definition:
+    return Definition(ConfigType.LONG, _integer(low, LONG_MAX), str(default), synonym)
+
+
+def _one_of(*choices: str) -> Callable[[str], str]:
+    by_lower_case = {choice.lower(): choice for choice in choices}
+
+    def parse(text: str) -> str:
+        if text.lower() not in by_lower_case:
+            raise ValueError(f"one of {', '.join(choices)}")
+        return by_lower_case[text.lower()]
+
+    return parse
+
+
+def _flag(synonym: str | None = None, default: str | None = "false") -> Definition:
+    return Definition(ConfigType.BOOLEAN, _one_of("true", "false"), default, synonym)
+
+
+def _policy(text: str) -> str:
+    if not {"compact", "delete"}.issuperset(items := list_items(text.lower())):
+        raise ValueError("delete, compact, both or empty")
+    return ",".join(items)
+
+
+def _ratio(text: str) -> str:
+    if not _DECIMAL.fullmatch(text) or not 0 <= float(text) <= 1:
+        raise ValueError("a number from 0 to 1")
+    return str(float(text))
+
+
+def _gzip_level(text: str) -> str:
+    if (level := _integer(-1, 9)(text)) == "0":
+        raise ValueError("-1 or an integer from 1 to 9")
+    return level
+
+
+def _replicas(text: str) -> str:
+    if (items := list_items(text)) != ["*"] and not all(map(_REPLICA.fullmatch, items)):
+        raise ValueError("* or a list of PARTITION:BROKER")
+    return ",".join(items)
+
+
+_CODECS: Final = _one_of("uncompressed", "zstd", "lz4", "snappy", "gzip", "producer")
+_TIMESTAMP_TYPES: Final = _one_of("CreateTime", "LogAppendTime")
+_ARRAY_BYTES_MAX: Final = INT_MAX - 8
+
+DEFINITIONS: Final = {
+    "cleanup.policy": Definition(ConfigType.LIST, _policy, "delete", "log.cleanup.policy"),
+    "compression.gzip.level": Definition(
+        ConfigType.INT, _gzip_level, "-1", "compression.gzip.level"
+    ),
+    "compression.lz4.level": _int(9, 1, "compression.lz4.level", 17),
+    "compression.type": Definition(ConfigType.STRING, _CODECS, "producer", "compression.type"),
+    "compression.zstd.level": _int(3, -(2**17), "compression.zstd.level", 22),
+    "delete.retention.ms": _long(86_400_000, 0, "log.cleaner.delete.retention.ms"),
+    "errors.deadletterqueue.group.enable": _flag(),
+    "file.delete.delay.ms": _long(60_000, 0, "log.segment.delete.delay.ms"),
+    "flush.messages": _long(LONG_MAX, 1, "log.flush.interval.messages"),
+    "flush.ms": _long(LONG_MAX, 0, "log.flush.interval.ms"),
+    "follower.replication.throttled.replicas": Definition(ConfigType.LIST, _replicas, ""),
+    "index.interval.bytes": _int(4096, 0, "log.index.interval.bytes"),
+    "leader.replication.throttled.replicas": Definition(ConfigType.LIST, _replicas, ""),
+    "local.retention.bytes": _long(-2, -2, "log.local.retention.bytes"),
+    "local.retention.ms": _long(-2, -2, "log.local.retention.ms"),
+    "max.compaction.lag.ms": _long(LONG_MAX, 1, "log.cleaner.max.compaction.lag.ms"),
+    "max.decompressed.message.bytes": _int(
+        _ARRAY_BYTES_MAX, 1, "max.decompressed.message.bytes", _ARRAY_BYTES_MAX
+    ),
+    "max.message.bytes": _int(PAYLOAD_BYTES_MAX, 0, "message.max.bytes"),
+    "message.downconversion.enable": _flag(default=None),
+    "message.format.version": Definition(ConfigType.STRING, str, None),
+    "message.timestamp.after.max.ms": _long(LONG_MAX, 0, "log.message.timestamp.after.max.ms"),
+    "message.timestamp.before.max.ms": _long(LONG_MAX, 0, "log.message.timestamp.before.max.ms"),
+    "message.timestamp.difference.max.ms": Definition(ConfigType.LONG, _integer(0, LONG_MAX), None),
+    "message.timestamp.type": Definition(
+        ConfigType.STRING, _TIMESTAMP_TYPES, "CreateTime", "log.message.timestamp.type"
+    ),
+    "min.cleanable.dirty.ratio": Definition(
+        ConfigType.DOUBLE, _ratio, "0.5", "log.cleaner.min.cleanable.ratio"
+    ),
+    "min.compaction.lag.ms": _long(0, 0, "log.cleaner.min.compaction.lag.ms"),
+    "min.insync.replicas": _int(1, 1, "min.insync.replicas"),
+    "preallocate": _flag("log.preallocate"),
+    "remote.copy.lag.bytes": _long(-1, -1, "log.remote.copy.lag.bytes"),
+    "remote.copy.lag.ms": _long(0, -1, "log.remote.copy.lag.ms"),
+    "remote.log.copy.disable": _flag(),
+    "remote.log.delete.on.disable": _flag(),
+    "remote.storage.enable": _flag(),
+    "retention.bytes": _long(-1, -LONG_MAX - 1, "log.retention.bytes"),
+    "retention.ms": _long(-1, -1, "log.retention.ms"),
+    # Kafka 4 requires 1 MiB. This is the minimum of Kafka 3, whose topics can be mirrored.
+    "segment.bytes": _int(2**30, 14, "log.segment.bytes"),
+    "segment.index.bytes": _int(10 * 2**20, 4, "log.index.size.max.bytes"),
+    "segment.jitter.ms": _long(0, 0, "log.roll.jitter.ms"),
+    "segment.ms": _long(604_800_000, 1, "log.roll.ms"),
+    "unclean.leader.election.enable": _flag("unclean.leader.election.enable"),
+}
+
+
+def parse_config(name: str, text: str | None) -> str:
+    """Return the canonical text of a config's value. Raises Rejected."""
+    if (definition := DEFINITIONS.get(name)) is None:
+        raise Rejected(ErrorCode.invalid_config, f"unknown topic config name: {name[:64]!r}")
+    if text is None:
+        raise Rejected(ErrorCode.invalid_config, f"{name} is null; give a value or omit the config")
+    try:
+        return definition.parse(text.strip())
+    except ValueError as error:
+        detail = f"{name} must be {error}, not {text[:64]!r}"
+        raise Rejected(ErrorCode.invalid_config, detail) from error

@@ -1,0 +1,97 @@
+"""Build the entries that describe the configs of a topic or a broker."""
+
+from collections.abc import Mapping
+from typing import Final
+
+from sprawl import limits
+from sprawl.kafka.admin.config_definitions import DEFINITIONS, INT_MAX, ConfigType
+from sprawl.kafka.admin.placement import replicas_count
+from sprawl.kafka.api import Call, Fields
+from sprawl.kafka.brokers import Broker
+from sprawl.security import rights
+
+_TOPIC_SOURCE: Final = 1
+_STATIC_BROKER_SOURCE: Final = 4
+_DEFAULT_SOURCE: Final = 5
+_TYPES: Final = {bool: ConfigType.BOOLEAN, int: ConfigType.INT, str: ConfigType.STRING}
+
+# A config's name, value and source.
+_Synonym = tuple[str, str, int]
+
+
+def topic_entries(overrides: Mapping[str, str], replicas: int) -> list[Fields]:
+    """Describe every topic config. Synonyms are in order of precedence."""
+    entries = []
+    for name, default in _defaults(replicas).items():
+        definition = DEFINITIONS[name]
+        own = [(name, overrides[name], _TOPIC_SOURCE)] if name in overrides else []
+        inherited = []
+        if default is not None:
+            inherited.append((definition.synonym or name, default, _DEFAULT_SOURCE))
+        if own or inherited:
+            entry = _entry(name, definition.type, (own + inherited)[0])
+            synonyms = _synonyms(own + inherited if definition.synonym else own)
+            entries.append(entry | {"read_only": False, "synonyms": synonyms})
+    return entries
+
+
+def broker_entries(call: Call, broker: Broker) -> list[Fields]:
+    """Describe the defaults and limits of a broker, under Kafka's names. All are read-only."""
+    view, replicas = call.node.view, replicas_count(call)
+    fixed = {
+        "delete.topic.enable": True,
+        "group.initial.rebalance.delay.ms": int(limits.GROUP_INITIAL_DELAY_S * 1000),
+        "group.max.session.timeout.ms": limits.GROUP_SESSION_S_MAX * 1000,
+        "group.max.size": limits.GROUP_MEMBERS_MAX,
+        "group.min.session.timeout.ms": limits.GROUP_SESSION_S_MIN * 1000,
+        "log.cleaner.enable": True,
+        "log.retention.hours": -1,
+        "offset.metadata.max.bytes": limits.OFFSET_METADATA_BYTES_MAX,
+        "offsets.retention.minutes": INT_MAX,
+    }
+    configured: dict[str, object] = {
+        "auto.create.topics.enable": view.auto_create_topics,
+        "broker.id": broker.id,
+        "default.replication.factor": replicas,
+        "node.id": broker.id,
+        "num.partitions": view.settings.kafka_num_partitions,
+        "offsets.topic.replication.factor": replicas,
+    }
+    if broker == call.brokers.local and rights.may_monitor(call.principal):
+        configured["log.dirs"] = view.disk_path
+    entries = [
+        _entry(name, _TYPES[type(value)], (name, _text(value), source))
+        for source, values in ((_DEFAULT_SOURCE, fixed), (_STATIC_BROKER_SOURCE, configured))
+        for name, value in values.items()
+    ]
+    for name, default in _defaults(replicas).items():
+        if default is not None and (synonym := DEFINITIONS[name].synonym):
+            kind = DEFINITIONS[name].type
+            entries.append(_entry(synonym, kind, (synonym, default, _DEFAULT_SOURCE)))
+    return sorted(entries, key=lambda entry: entry["name"])
+
+
+def _defaults(replicas: int) -> dict[str, str | None]:
+    defaults = {name: definition.default for name, definition in DEFINITIONS.items()}
+    # A write with acks=all always needs a majority.
+    return defaults | {"min.insync.replicas": str(replicas // 2 + 1)}
+
+
+def _text(value: object) -> str:
+    return str(value).lower() if isinstance(value, bool) else str(value)
+
+
+def _entry(name: str, kind: ConfigType, effective: _Synonym) -> Fields:
+    _, value, source = effective
+    return {
+        "name": name,
+        "value": value,
+        "read_only": True,
+        "config_source": source,
+        "config_type": int(kind),
+        "synonyms": _synonyms([effective]),
+    }
+
+
+def _synonyms(synonyms: list[_Synonym]) -> list[Fields]:
+    return [{"name": name, "value": value, "source": source} for name, value, source in synonyms]

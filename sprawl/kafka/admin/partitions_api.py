@@ -1,0 +1,171 @@
+"""Handle the requests about the leaders, replicas and sizes of partitions."""
+
+import asyncio
+import shutil
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from typing import Any, Final
+
+from sprawl.broker.pacing import paced
+from sprawl.kafka.admin.cluster_access import cluster_denial, deny
+from sprawl.kafka.api import Call, Fields
+from sprawl.kafka.authorized_operations import topic_operations
+from sprawl.kafka.errors import ErrorCode
+from sprawl.kafka.metadata import describe_topics
+from sprawl.kafka.rejection import error_fields
+from sprawl.security import rights
+
+_PAGE_PARTITIONS_MAX: Final = 2_000
+_PREFERRED, _UNCLEAN = range(2)
+_NO_LEADER: Final = -1
+_UNKNOWN_SIZE: Final = -1
+# The Java client cannot read null in these fields.
+_NO_ELIGIBLE_REPLICAS: Final[Fields] = {"eligible_leader_replicas": (), "last_known_elr": ()}
+
+
+async def describe_topic_partitions(call: Call) -> Fields:
+    """Describe one page of partitions, ordered by topic name."""
+    names, cursor = {one.name for one in call.request.topics}, call.request.cursor
+    first, start = (cursor.topic_name, cursor.partition_index) if cursor else ("", 0)
+    if start < 0 or (cursor and names and first not in names):
+        return {"topics": [{"name": one, "error_code": ErrorCode.invalid_request} for one in names]}
+    found = await describe_topics(call, [one for one in names if one >= first] if names else None)
+    room = max(1, min(call.request.response_partition_limit, _PAGE_PARTITIONS_MAX))
+    page: list[Fields] = []
+    async for topic in paced(sorted(found, key=lambda one: one["name"])):
+        if (name := topic["name"]) < first:
+            continue
+        if "partitions" not in topic:
+            page.append(topic)
+            continue
+        begin = start if name == first else 0
+        if partitions := topic["partitions"][begin : begin + room]:
+            described = {
+                "partitions": [one | _NO_ELIGIBLE_REPLICAS for one in partitions],
+                "topic_authorized_operations": topic_operations(call.principal, name),
+            }
+            page.append(topic | described)
+        if (end := begin + room) < len(topic["partitions"]):
+            return {"topics": page, "next_cursor": {"topic_name": name, "partition_index": end}}
+        room -= len(partitions)
+    return {"topics": page}
+
+
+async def describe_log_dirs(call: Call) -> Fields:
+    """Report the size of this broker's replicas, without what only the cloud tier stores."""
+    if not rights.may_monitor(call.principal):
+        return deny(call, "describe log directories without the monitor right")
+    wanted = _by_topic(call.request.topics)
+    topics = []
+    async for topic in paced(await describe_topics(call, wanted)):
+        if "partitions" not in topic or not (local := call.node.engine.topic_get(topic["name"])):
+            continue
+        partitions = [
+            {
+                "partition_index": stored["partition"],
+                "partition_size": stored["tiers"]["memory"]["bytes"]
+                + (stored["tiers"]["disk"]["bytes"] if "disk" in stored["tiers"] else 0),
+            }
+            for placed, stored in zip(topic["partitions"], local["partitions"], strict=False)
+            if call.brokers.local.id in placed["replica_nodes"]
+            and (wanted is None or stored["partition"] in wanted[topic["name"]])
+        ]
+        if partitions:
+            topics.append({"name": topic["name"], "partitions": partitions})
+    path, total, usable = call.node.view.disk_path, _UNKNOWN_SIZE, _UNKNOWN_SIZE
+    if call.node.tier is not None:
+        with suppress(OSError):
+            total, _, usable = await asyncio.to_thread(shutil.disk_usage, path)
+    directory = {"log_dir": path, "topics": topics, "total_bytes": total, "usable_bytes": usable}
+    return {"results": [directory]}
+
+
+async def elect_leaders(call: Call) -> Fields:
+    """Report whether each partition has the requested leader. Sprawl elects leaders itself."""
+    kind = getattr(call.request, "election_type", _PREFERRED)
+    error = cluster_denial(call, "elect leaders")
+    if error is None and kind not in (_PREFERRED, _UNCLEAN):
+        error = error_fields(ErrorCode.invalid_request, f"unknown election type {kind}")
+    wanted = _by_topic(call.request.topic_partitions)
+    placed = {} if error else await _partitions(call, wanted)
+    every = {name: range(len(partitions)) for name, partitions in placed.items()}
+    results = []
+    async for name, numbers in paced((every if wanted is None else wanted).items()):
+        outcomes = []
+        for number in numbers:
+            result = error or _check(placed, name, number, _election_result, kind)
+            # Like Kafka, a request for all partitions reports only those that need an election.
+            if wanted is not None or result["error_code"] != ErrorCode.election_not_needed:
+                outcomes.append({"partition_id": number} | result)
+        results.append({"topic": name, "partition_result": outcomes})
+    code = error["error_code"] if error else ErrorCode.none
+    return {"error_code": code, "replica_election_results": results}
+
+
+async def alter_partition_reassignments(call: Call) -> Fields:
+    """Accept only the assignments that are already in place. Sprawl places replicas itself."""
+    if error := cluster_denial(call, "reassign partitions"):
+        return error
+    placed = await _partitions(call, (topic.name for topic in call.request.topics))
+    responses = []
+    async for topic in paced(call.request.topics):
+        partitions = [
+            {"partition_index": one.partition_index}
+            | _check(placed, topic.name, one.partition_index, _move_result, one.replicas)
+            for one in topic.partitions
+        ]
+        responses.append({"name": topic.name, "partitions": partitions})
+    may_resize = getattr(call.request, "allow_replication_factor_change", True)
+    return {"responses": responses, "allow_replication_factor_change": may_resize}
+
+
+async def list_partition_reassignments(_call: Call) -> Fields:
+    """Report that no client has started a reassignment. ``kafka-topics --describe`` asks."""
+    return {"error_code": ErrorCode.none, "topics": []}
+
+
+def _by_topic(topics: Iterable[Any] | None) -> dict[str, dict[int, None]] | None:
+    """Return the distinct partitions that a request names for each topic, or None for all."""
+    if topics is None:
+        return None
+    wanted: dict[str, dict[int, None]] = {}
+    for one in topics:
+        wanted.setdefault(one.topic, {}).update(dict.fromkeys(one.partitions))
+    return wanted
+
+
+async def _partitions(call: Call, names: Iterable[str] | None) -> dict[str, list[Fields]]:
+    return {one["name"]: one.get("partitions", []) for one in await describe_topics(call, names)}
+
+
+def _check(
+    placed: Mapping[str, list[Fields]],
+    topic: str,
+    number: int,
+    result_of: Callable[[Fields, Any], Fields],
+    argument: object,
+) -> Fields:
+    if not 0 <= number < len(placed[topic]):
+        detail = f"partition {number} of topic {topic[:256]!r} does not exist"
+        return error_fields(ErrorCode.unknown_topic_or_partition, detail)
+    return result_of(placed[topic][number], argument)
+
+
+def _election_result(partition: Fields, kind: int) -> Fields:
+    leader = partition["leader_id"]
+    if leader != _NO_LEADER and (kind == _UNCLEAN or leader == partition["replica_nodes"][0]):
+        return error_fields(ErrorCode.election_not_needed)
+    if kind == _UNCLEAN:
+        detail = "Sprawl has no unclean election; run `sprawlctl doctor` for the recovery steps"
+        return error_fields(ErrorCode.eligible_leaders_not_available, detail)
+    detail = "Sprawl chooses leaders itself; to even out load, run `sprawlctl cluster rebalance`"
+    return error_fields(ErrorCode.preferred_leader_not_available, detail)
+
+
+def _move_result(partition: Fields, replicas: Sequence[int] | None) -> Fields:
+    if replicas is None:
+        return error_fields(ErrorCode.no_reassignment_in_progress)
+    if list(replicas) == partition["replica_nodes"]:
+        return error_fields(ErrorCode.none)
+    detail = f"Sprawl places replicas itself; they stay on brokers {partition['replica_nodes']}"
+    return error_fields(ErrorCode.invalid_replica_assignment, detail)
