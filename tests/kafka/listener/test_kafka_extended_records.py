@@ -11,6 +11,7 @@ from confluent_kafka import Producer
 from sprawl.client.pure import record_batch as pure
 from sprawl.client.sync import Client
 from sprawl.limits import PAYLOAD_BYTES_MAX
+from tests.cluster.backups import create_backup, restore_and_start
 from tests.cluster.conftest import nodes
 from tests.cluster.sharded import partition_row, start_sharded
 from tests.cluster.test_key_compaction_cloud import cloud, minio_place, upload
@@ -168,6 +169,20 @@ def test_they_survive_the_bucket_and_a_restore(nodes, cloud):
     assert http(copy, "GET", "/v1/topics/state")["config"] == config
     with connect(copy) as wire:
         assert list(decode(wire.fetch("state").records).values())[: len(ODD)] == ODD
+
+
+@pytest.mark.long
+def test_they_survive_a_crash_and_a_backup(nodes, tmp_path):
+    node = nodes.start("a", SPRAWL_KAFKA_PORT=str(free_port()))
+    config = http(node, "PUT", "/v1/topics/t", json={"kafka": {"hints": {"a": "1"}}})["config"]
+    produce(node, "t", raw_batch(ODD), raw_batch(MANY))
+    node.kill()
+    node.start()
+    create_backup(node, tmp_path / "backup")
+    copy = nodes.make("restored", SPRAWL_KAFKA_PORT=str(free_port()))
+    restore_and_start(copy, tmp_path / "backup")
+    assert http(copy, "GET", "/v1/topics/t")["config"] == config
+    assert_readable(copy, copy, "t")
 
 
 @pytest.mark.long

@@ -8,10 +8,15 @@ import pytest
 from confluent_kafka import TIMESTAMP_LOG_APPEND_TIME, Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, OffsetSpec
 
+from tests.cluster.conftest import nodes
+from tests.cluster.test_key_compaction_cloud import cloud, minio_place, upload
 from tests.contract.tier_calls import put, read, to_disk, until
-from tests.kafka.listener.conftest import address, http
-from tests.kafka.listener.extended_records import raw_batch
+from tests.kafka.listener.conftest import address, connect, http
+from tests.kafka.listener.extended_records import fetch_all, raw_batch
 from tests.kafka.wire import batch, batches
+from tests.ports import free_port
+
+__all__ = ["cloud", "minio_place", "nodes"]  # fixtures
 
 DAY_MS = 86_400_000
 MAX_TIMESTAMP = -3
@@ -138,6 +143,33 @@ def test_kafka_retention_bytes_is_the_least_that_is_kept(node, wire, topic, is_o
     assert wire.offset(topic, -2).offset == 1
     assert kafka_config(node, topic, retention={"bytes": 100_001}) is None
     until("the HTTP limit applies", lambda: wire.offset(topic, -2).offset == 2)
+
+
+@pytest.mark.long
+@pytest.mark.needs("minio")
+def test_the_least_that_is_kept_includes_the_bucket(nodes, cloud):
+    node = nodes.start("a", SPRAWL_KAFKA_PORT=str(free_port()), **cloud.settings)
+    put(node, "state")
+    with connect(node) as wire:
+        for _ in range(5):
+            wire.produce("state", batch(bytes(40_000)))
+        upload(node)
+        minimum = {"retention_bytes_is_minimum": True}
+        kafka_config(node, "state", retention={"bytes": 100_000}, kafka=minimum)
+        until("retention applies", lambda: wire.offset("state", -2).offset > 0)
+        assert wire.offset("state", -2).offset == 2
+
+
+@pytest.mark.long
+def test_the_maximum_lag_compacts_a_partition_that_has_hardly_changed(node, wire, name):
+    kafka_config(node, name, cleanup_policy="compact", kafka={"max_compaction_lag_s": 1})
+    records = [(b"%d" % at, b"old", []) for at in range(10)]
+    wire.produce(name, raw_batch(records))
+    to_disk(node, name)
+    http(node, "POST", "/store/compact")
+    wire.produce(name, raw_batch([(b"0", b"new", [])]))
+    to_disk(node, name)
+    until("a pass runs", lambda: fetch_all(node, name) == [*records[1:], (b"0", b"new", [])])
 
 
 def test_hints_are_merged_and_bounded(node, name):
