@@ -54,6 +54,12 @@ def parse_message_id(message_id: str) -> tuple[int, int, int] | None:
     return (topic_id, int(parsed[2]), int(parsed[3])) if int(parsed[3]) <= OFFSET_MAX else None
 
 
+def incomplete_search_error() -> Unavailable:
+    """Return the error for a miss that does not prove that the message is absent."""
+    detail = "some partitions have no current replica and could not be searched; retry the request"
+    return Unavailable(detail, code="no_leader", retry_after_s=1)
+
+
 async def await_message(
     engine: Engine,
     disk: DiskWaits,
@@ -63,11 +69,14 @@ async def await_message(
 ) -> FoundMessage:
     """Call ``find_message``, retrying for half a second in case replication is lagging."""
     for wait_s in _RETRY_DELAYS_S:
+        is_current = engine.has_all_metadata
         try:
             return await find_message(engine, disk, message_id, principal, search)
         except NotFound:
             if engine.leads_all:
-                raise
+                if is_current:
+                    raise
+                raise incomplete_search_error() from None
         await asyncio.sleep(wait_s)
     return await find_message(engine, disk, message_id, principal, search)
 

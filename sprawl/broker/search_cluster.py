@@ -8,11 +8,16 @@ from msgspec import Struct
 
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine, StoredMessage
-from sprawl.broker.find_message import FoundMessage, TopicFilter, find_by_key
+from sprawl.broker.find_message import (
+    FoundMessage,
+    TopicFilter,
+    find_by_key,
+    incomplete_search_error,
+)
 from sprawl.cluster.reads.messages import Search, decode, encode
 from sprawl.cluster.reads.partitions import Partitions
 from sprawl.cluster.view import ClusterView
-from sprawl.errors import Expired, SprawlError, Unavailable
+from sprawl.errors import Expired, SprawlError
 
 
 class _Match(Struct, frozen=True):
@@ -29,9 +34,17 @@ _RESPONSE: Final[msgspec.msgpack.Decoder[_Match | None]] = msgspec.msgpack.Decod
 
 
 async def serve_search(engine: Engine, disk: DiskWaits, request: Search) -> bytes:
-    """Search this node's replicas for a peer. Raises Expired if all matches have expired."""
+    """Search this node's replicas for a peer. Raises Expired if all matches have expired.
+
+    Without a match, raises Unavailable until the leader of every slot has committed its earlier
+    epochs. Before that, acknowledged messages can be invisible.
+    """
     key, excluded = request.idempotency_key, request.excluded
-    return encode(await find_by_key(engine, disk, key, lambda topic: topic not in excluded))
+    is_current = engine.has_all_metadata
+    found = await find_by_key(engine, disk, key, lambda topic: topic not in excluded)
+    if found is None and not is_current:
+        raise incomplete_search_error()
+    return encode(found)
 
 
 async def search_cluster(
@@ -63,8 +76,7 @@ async def search_cluster(
     if found:
         return max(found, key=lambda match: match.stored["append_ns"])
     if any(searched.isdisjoint(slot.in_sync) for slot in slots):
-        detail = "some partitions have no reachable replica and could not be searched"
-        raise Unavailable(detail, code="no_leader", retry_after_s=1)
+        raise incomplete_search_error()
     if expired:
         raise expired[0]
     return None

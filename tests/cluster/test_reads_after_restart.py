@@ -37,6 +37,9 @@ def _wrong_responses(node, cursor):
         yield "description", topic["messages"]
     if (listed := get("/v1/topics")) and listed["topics"][0]["messages"] != COUNT:
         yield "list", listed["topics"]
+    # ``get`` rejects a 404.
+    if (found := get("/v1/messages/last")) and found["payload"] != str(COUNT - 1):
+        yield "lookup by idempotency key", found
     with Wire(int(node.settings["SPRAWL_KAFKA_PORT"])) as wire:
         for number in range(PARTITIONS):
             response = wire.receive(*wire.send(FETCH, 11, fetch_request("t", partition=number)))
@@ -61,7 +64,8 @@ def test_reads_are_not_complete_until_the_leaders_have_committed(nodes, tmp_path
     retry_unavailable(lambda: httpx.put(url, json={"partitions": PARTITIONS}, timeout=60))
     cursor = ask(first, "/v1/topics/t/messages?from=earliest")["cursor"]
     for number in range(COUNT):
-        store(first, "t", str(number), params={"partition": number % PARTITIONS})
+        headers = {"Idempotency-Key": "last"} if number == COUNT - 1 else {}
+        store(first, "t", str(number), params={"partition": number % PARTITIONS}, headers=headers)
     for node in cluster:
         node.kill()
 
@@ -84,3 +88,5 @@ def test_reads_are_not_complete_until_the_leaders_have_committed(nodes, tmp_path
     for node in cluster:
         assert sorted(map(int, payloads(node, "t"))) == list(range(COUNT))
         until(lambda node=node: ask(node, READS[-1])["up_to_date"])
+        absent = f"{node.url}/v1/messages/absent"
+        until(lambda absent=absent: httpx.get(absent, timeout=60).status_code == 404)
