@@ -140,7 +140,10 @@ def show_rows(source: Source, query: str, output: str) -> None:
         rows = (dict(zip(names, map(_to_json, row), strict=True)) for row in found.rows())
         if output in ("ndjson", "raw"):
             for row in rows:
-                out.rows([row], output)
+                if output == "raw" and isinstance(value := next(iter(row.values())), str):
+                    out.print_payload(value.encode())
+                else:
+                    out.rows([row], output)
         else:
             out.rows(list(rows), output)
 

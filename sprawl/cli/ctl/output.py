@@ -1,7 +1,7 @@
 """Print results as a table, JSON, NDJSON or raw values.
 
 JSON preserves field names and types. ``raw`` prints the first field of each row. Styling is used
-only when stdout is a terminal. Control characters are escaped in every format.
+only when stdout is a terminal. Control characters are escaped, except in raw payloads.
 """
 
 import shutil
@@ -25,6 +25,12 @@ Row = Mapping[str, object]
 def line(text: str) -> None:
     """Print and flush one line to stdout."""
     click.echo(escaped(text))
+
+
+def print_payload(data: bytes) -> None:
+    """Print and flush a payload byte for byte, followed by a line feed."""
+    sys.stdout.buffer.write(data + b"\n")
+    sys.stdout.buffer.flush()
 
 
 def print_stderr(text: str) -> None:

@@ -2,7 +2,6 @@
 
 import base64
 import os
-import sys
 
 import click
 
@@ -158,8 +157,7 @@ def show(message: Message, form: str) -> None:
     if form in {"ndjson", "json"}:
         output.line(output.encoded(message_row(message)))
     elif form == "raw":
-        sys.stdout.buffer.write(message.data + b"\n")
-        sys.stdout.buffer.flush()
+        output.print_payload(message.data)
     else:
         key = "" if message.key is None else f" {message.key.decode(errors='backslashreplace')}"
         text = message.data.decode(errors="replace")

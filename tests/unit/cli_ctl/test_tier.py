@@ -145,6 +145,8 @@ def test_query_shows_rows_in_every_form(tmp_path: Path, monkeypatch: pytest.Monk
     lines = tier("query", query, "--from", made.url, "-o", "ndjson").stdout
     assert [json.loads(line) for line in lines.splitlines()] == rows
     assert tier("query", query, "--from", made.url, "-o", "raw").stdout == "größe\norders.eu\n"
+    raw = tier("query", "select encode(e'a\\tb\\nc')", "--from", made.url, "-o", "raw")
+    assert raw.stdout == "a\tb\nc\n"
     table = tier("query", "select count(*) as n from messages", "--from", made.url)
     assert table.stdout == "N\n36\n"
 
