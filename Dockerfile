@@ -30,6 +30,7 @@ USER 10001:10001
 EXPOSE 8080 8081 7946/tcp 7946/udp
 STOPSIGNAL SIGTERM
 # The check needs no token or certificate, and ignores the proxy that is set for outgoing requests.
+# Without a health port, it only connects to the HTTP port, which may require a client certificate.
 HEALTHCHECK --interval=10s --timeout=3s --start-period=5s --retries=3 \
-  CMD ["python3", "-c", "import os, urllib.request as u; u.build_opener(u.ProxyHandler({})).open('http://127.0.0.1:%s/health' % (os.environ.get('SPRAWL_HEALTH_PORT') or 8081), timeout=2)"]
+  CMD ["python3", "-c", "import os, socket, urllib.request as u; get = os.environ.get; port = int(get('SPRAWL_HEALTH_PORT') or 8081); u.build_opener(u.ProxyHandler({})).open('http://127.0.0.1:%d/health' % port, timeout=2) if port else socket.create_connection(('127.0.0.1', int(get('SPRAWL_HTTP_PORT') or 8080)), 2)"]
 ENTRYPOINT ["/app/sprawl"]

@@ -1,9 +1,11 @@
 """Build scripts: prerequisite checks, generated files and the container build context."""
 
 import contextlib
+import json
 import os
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 from pathlib import Path
@@ -150,6 +152,17 @@ def test_dockerfile_copy_sources_are_in_the_build_context() -> None:
 def test_build_output_is_not_in_the_image_context() -> None:
     for path in ("native/target/debug/x", "sprawl/_native.cpython-311-x86_64-linux-gnu.so", ".git"):
         assert image_by_hand.is_ignored(ROOT / path), path
+
+
+def test_image_health_check_uses_the_http_port_without_a_health_port() -> None:
+    steps = dict(image_by_hand.instructions((ROOT / "Dockerfile").read_text()))
+    command = [sys.executable, *json.loads(steps["HEALTHCHECK"].partition("CMD ")[2])[1:]]
+    with socket.socket() as server:
+        server.bind(("127.0.0.1", 0))
+        variables = {"SPRAWL_HEALTH_PORT": "0", "SPRAWL_HTTP_PORT": str(server.getsockname()[1])}
+        assert subprocess.run(command, check=False, capture_output=True, env=variables).returncode
+        server.listen()
+        subprocess.run(command, check=True, env=variables)
 
 
 def test_image_runs_as_non_root() -> None:
