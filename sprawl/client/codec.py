@@ -3,7 +3,7 @@
 Batches use Apache Kafka's RecordBatch v2 format.
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from sprawl import limits
@@ -40,6 +40,14 @@ __all__ = [
 
 CODECS: Final[Mapping[str, int]] = {"none": 0, "gzip": 1, "snappy": 2, "lz4": 3, "zstd": 4}
 """Kafka's compression codec numbers, by name."""
+
+
+class RepeatedHeaders(dict[str, bytes]):
+    """Headers to publish in which a name repeats. As a dict, it has each name's first value."""
+
+    def __init__(self, pairs: Sequence[tuple[str, bytes]]) -> None:
+        super().__init__(reversed(pairs))
+        self.pairs = pairs
 
 
 def headers_of(
@@ -108,7 +116,7 @@ def _encode_content_type(text: str) -> bytes:
 
 def _encode_user_headers(headers: Mapping[str, str | bytes]) -> list[tuple[bytes, bytes]]:
     encoded = []
-    for name, value in headers.items():
+    for name, value in headers.pairs if isinstance(headers, RepeatedHeaders) else headers.items():
         _check_type("header name", name, str)
         raw = name.encode()
         data = to_bytes(value, "header value")

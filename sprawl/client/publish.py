@@ -14,7 +14,7 @@ from urllib.parse import quote
 import msgspec
 
 from sprawl.client.backend import Delivery
-from sprawl.client.codec import encode_batch, headers_of
+from sprawl.client.codec import RepeatedHeaders, encode_batch, headers_of
 from sprawl.client.delay import DELAY_HEADER, batch_marker, with_delay
 from sprawl.client.http import Request, Response
 from sprawl.client.message import Outgoing, Receipt, milliseconds
@@ -83,6 +83,8 @@ def _text(value: str | bytes) -> str:
 
 def fits_headers(message: Outgoing) -> bool:
     """Return whether HTTP headers can carry the message's metadata unchanged."""
+    if isinstance(message.headers, RepeatedHeaders):
+        return False
     values = [
         to_bytes(value, "header value")
         for value in (

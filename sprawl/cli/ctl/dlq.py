@@ -14,6 +14,7 @@ from sprawl.cli.ctl.message import fetch_message, get
 from sprawl.cli.ctl.options import Range, confirm, nodes_option, output_option, yes_options
 from sprawl.cli.ctl.run import run
 from sprawl.client import Client, Message
+from sprawl.client.codec import RepeatedHeaders
 from sprawl.client.timestamps import format_timestamp
 from sprawl.errors import InvalidRequest, NotFound
 
@@ -157,16 +158,17 @@ def row_of(letter: Message) -> dict[str, object]:
 
 async def _republish(client: Client, letter: Message) -> dict[str, object]:
     """Republish a message without its dead-letter headers, and return the receipt as a row."""
-    original_headers = {
-        name.decode(errors="replace"): value
-        for name, value in reversed(letter.raw_headers)
+    pairs = [
+        (name.decode(errors="replace"), value)
+        for name, value in letter.raw_headers
         if not name.startswith(_PREFIX.encode())
-    }
+    ]
+    unique = dict(pairs)
     receipt = await client.publish(
         letter.headers[f"{_PREFIX}topic"],
         None if letter.is_tombstone else letter.data,
         key=letter.key,
-        headers=original_headers,
+        headers=unique if len(unique) == len(pairs) else RepeatedHeaders(pairs),
         content_type=letter.content_type,
         tombstone=letter.is_tombstone,
         idempotency_key=f"replay/{letter.id}",

@@ -28,6 +28,8 @@ def head(call: Call) -> Response:
 def _describe(found: FoundMessage, form: str) -> dict[str, object]:
     stored = found.stored
     key, headers = stored["key"], _headers(stored["headers"])
+    nulls = set(stored.get("null_headers", ()))
+    pairs = [(name, None if at in nulls else value) for at, (name, value) in enumerate(headers)]
     return {
         "id": found.message_id,
         "topic": stored["topic"],
@@ -37,7 +39,7 @@ def _describe(found: FoundMessage, form: str) -> dict[str, object]:
         **({"key": None, "key_base64": _base64(key)} if isinstance(key, bytes) else {"key": key}),
         # As in a topic read, the first of duplicate names wins.
         "headers": dict(reversed(headers)),
-        **({"header_list": headers} if len(dict(headers)) < len(headers) else {}),
+        **({"header_list": pairs} if nulls or len(dict(headers)) < len(headers) else {}),
         "content_type": stored["content_type"],
         "ttl_s": stored["ttl_s"] or 0,
         **_value(stored["payload"], form),

@@ -7,7 +7,7 @@ import unicodedata
 from urllib.parse import quote
 
 import pytest
-from confluent_kafka import TopicPartition
+from confluent_kafka import Producer, TopicPartition
 
 from sprawl.cli.ctl.app import main
 from sprawl.client.sync import Client
@@ -115,6 +115,22 @@ def test_dead_letters_by_id_and_key(sprawl, client, ctl):
         ctl("dlq", "replay", topic, "--yes")
         with next(jobs) as message:
             assert (message.key, message.is_tombstone) == (b"deleted", True)
+
+
+def test_replay_keeps_repeated_headers(sprawl, client, ctl):
+    topic, headers = sprawl.topic(), [("b", b"1"), ("a", b"2"), ("b", b"3"), ("c", None)]
+    producer = Producer({"bootstrap.servers": sprawl.address()})
+    producer.produce(topic, b"job", headers=headers)
+    assert producer.flush(120) == 0
+    with client.subscription(topic, topics=[topic], from_="earliest") as jobs:
+        original = next(jobs)
+        assert original.term()
+        eventually(lambda: list(client.dead_letters(topic).list()))
+        ctl("dlq", "replay", topic, "--yes")
+        with next(jobs) as message:
+            assert message.raw_headers == original.raw_headers
+    listed = sprawl.get(f"/v1/messages/{original.id}")["header_list"]
+    assert listed == [["b", "1"], ["a", "2"], ["b", "3"], ["c", None]]
 
 
 def test_consumer_follows_a_seek_and_an_edit(sprawl, client):
