@@ -23,6 +23,10 @@ from sprawl.log.cloud.readable import Readable, find_readable
 
 _SCHEME: Final = "sprawl"
 _RESTORED_INFIX: Final = "~restored-"
+_TIMESTAMP_ADVICE: Final = (
+    "a producer sent a timestamp that is not in milliseconds, so omit that column: "
+    "select * exclude (create_time)"
+)
 _MISSING: Final = "tier query needs more packages: run pip install '.[sql]' in a Sprawl checkout"
 
 
@@ -68,7 +72,10 @@ def query(store: ObjectStore, cluster_id: str, sql: str, clock: Clock) -> Iterat
         except duckdb.Error as error:
             if files.failure is not None:
                 raise files.failure from error
-            raise InvalidRequest(" ".join(str(error).split())) from error
+            detail = " ".join(str(error).split())
+            if "Timestamp(MS)" in detail:
+                detail += f"; {_TIMESTAMP_ADVICE}"
+            raise InvalidRequest(detail) from error
 
 
 def _prepare(connection: Any, folder: str, files: "_Files") -> None:
