@@ -18,6 +18,7 @@ other system topics.
 | ``p``, subscription u64, topic u64, partition u16 | progress, encoded by native code |
 | ``q``, same fields | revision u32, then the progress of a sharded subscription |
 | ``l``, same fields | lease expiry times, encoded by native code |
+| ``t``, 0 u64, topic u64, partition u16 | the log start offset, encoded by native code |
 | ``m``, 0 u16 | marker: unprefixed records have been copied into this slot |
 | ``k``, 0 u16 | ack signing keys; see ``ack_keys`` |
 | ``u``, 0 u16 | marker: later records are stored in their own slots |
