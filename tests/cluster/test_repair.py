@@ -220,6 +220,19 @@ def test_slots_wait_until_an_operator_accepts_the_loss(nodes, is_readable):
         assert all(any(node.directory.glob("log.damaged.*")) for node in cluster[:2])
 
 
+def test_removing_the_last_intact_replica_does_not_elect_a_stale_one(nodes):
+    corrupt, lost, stale = with_stale_replica(nodes)
+    unreadable_state(corrupt)
+    start_all([corrupt, stale])
+    until(lambda: "node_down" in problems(stale), REPAIR_S)
+    sprawlctl("cluster", "remove", lost.name, "--force", "--yes", "-n", stale.url)
+    until(lambda: "log_corrupt" in problems(stale), REPAIR_S)
+    assert publish(stale, "t", "too early").status_code == 503
+    sprawlctl("cluster", "accept-data-loss", "--yes", "-n", stale.url)
+    assert read_all(stale, "t")[0] == SENT[:STALE_END]
+    assert any(corrupt.directory.glob("log.damaged.*"))
+
+
 def test_a_discarded_log_still_supplies_the_batches_that_only_it_has(nodes):
     cluster = with_stale_replica(nodes, is_sealed=True)
     unreadable_state(cluster[0])

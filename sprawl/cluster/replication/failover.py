@@ -27,15 +27,21 @@ class Vacancy(NamedTuple):
 
     epoch: int
     replicas: tuple[str, ...]
-    is_pair: bool = False
-    """Whether the slot has two replicas and both received every acknowledged entry."""
+    in_sync: tuple[str, ...] = ()
+    """Of two replicas, those that received every acknowledged entry."""
+
+    @property
+    def is_pair(self) -> bool:
+        """Whether the slot has two replicas and both are in sync."""
+        return len(self.replicas) == len(self.in_sync) == 2
 
     def winners(self, reports: Mapping[str, LogPosition]) -> list[str]:
         """Return the most up-to-date replicas that can lead, or none if the election must wait.
 
         A witness that is ahead of them may have acknowledged entries that a silent replica has. If
         such witnesses are a majority, they may have committed entries that no candidate has, and
-        only an operator can accept that loss.
+        only an operator can accept that loss. So may one of two replicas, together with a third
+        that has been removed, unless the other is in sync.
         """
         ends = _candidate_ends(reports)
         best = max(ends.values(), default=(0, 0))
@@ -44,7 +50,8 @@ class Vacancy(NamedTuple):
             ahead = [position for position in positions if position > best]
             if ahead and len(reports) < len(self.replicas):
                 return []
-            if 2 * len(ahead) > len(self.replicas):
+            is_unsynced_pair = len(self.replicas) == 2 and ends.keys().isdisjoint(self.in_sync)
+            if 2 * len(ahead) > len(self.replicas) or (ahead and is_unsynced_pair):
                 if any(position != ACCEPTED_POSITION for position in ahead):
                     return []
                 if not ends:

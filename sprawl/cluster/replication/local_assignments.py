@@ -102,7 +102,7 @@ class Assignments:
         vacancies: dict[int, Vacancy] = {}
         for group in groups:
             if group.leader is None:
-                vacancy = Vacancy(group.epoch, group.replicas, group.is_pair_in_sync)
+                vacancy = Vacancy(group.epoch, group.replicas, tuple(group.plan(0).in_sync))
                 vacancies |= dict.fromkeys(group.slots, vacancy)
             elif group.leader == me:
                 led |= dict.fromkeys(group.slots, group.epoch)

@@ -147,7 +147,7 @@ def test_unclean_election_with_volatile_logs_waits_for_all_replicas() -> None:
 @pytest.mark.parametrize("is_pair", [True, False])
 def test_one_intact_replica_of_an_in_sync_pair_makes_the_election_clean(is_pair: bool) -> None:
     failover = Failover()
-    failover.set_vacancies({0: Vacancy(7, ("a", "b"), is_pair)})
+    failover.set_vacancies({0: Vacancy(7, ("a", "b"), ("a", "b") if is_pair else ())})
     failover.record("a", [LogPosition(0, 7, 6, 9, may_have_lost=True)])
     assert failover.elect() == []
     failover.record("b", [LogPosition(0, 7, 6, 10)])

@@ -35,7 +35,7 @@ from sprawl.cluster.replication.snapshot_state import ACCEPTED_POSITION, UNKNOWN
 )
 def test_election(replicas, witnesses, ends, winners, is_unclean):
     failover = Failover()
-    failover.set_vacancies({7: Vacancy(2, tuple(replicas), is_pair=len(replicas) == 2)})
+    failover.set_vacancies({7: Vacancy(2, tuple(replicas), in_sync=tuple(replicas))})
     for name, former in witnesses.items():
         report = encode_positions([LogPosition(7, 2, 0, 0).as_witness(former)])
         failover.record(name, decode_positions(report))
@@ -43,6 +43,22 @@ def test_election(replicas, witnesses, ends, winners, is_unclean):
         failover.record(name, [LogPosition(7, 2, 1, end)])
     assert [command.node_id for command in failover.elect()] == winners
     assert bool(failover.unclean_slots) == is_unclean
+
+
+@pytest.mark.parametrize(
+    ("in_sync", "former", "winners"),
+    [
+        ("", UNKNOWN_POSITION, []),
+        ("a", UNKNOWN_POSITION, []),
+        ("", (1, 6), []),
+        ("", (1, 5), ["b"]),
+        ("", ACCEPTED_POSITION, ["b"]),
+        ("b", UNKNOWN_POSITION, ["b"]),
+    ],
+)
+def test_removing_the_third_replica_does_not_elect_a_stale_one(in_sync, former, winners):
+    reports = {"a": LogPosition(7, 2, 0, 0).as_witness(former), "b": LogPosition(7, 2, 1, 5)}
+    assert Vacancy(2, ("a", "b"), tuple(in_sync)).winners(reports) == winners
 
 
 @pytest.mark.parametrize(
