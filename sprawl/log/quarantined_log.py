@@ -140,8 +140,13 @@ class QuarantinedLog:
         """Give up the repair. With ``keeps_log``, leave the log for the operator to delete."""
         await self._disk.maintenance.put_states({}, [REPAIRING_STATE])
         self.is_repairing = False
+        if keeps_log:
+            await self.keep()
+
+    async def keep(self) -> None:
+        """Leave a log that is no longer being repaired for the operator to delete."""
         async with self._lock:
-            if keeps_log and has_quarantined_log(self._directory):
+            if has_quarantined_log(self._directory):
                 path = keep_quarantined_log(self._directory, self._boot)
                 _log.warning(
                     "The corrupt log may have the only copy of some messages, and is kept in %s "

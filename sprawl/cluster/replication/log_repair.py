@@ -48,11 +48,11 @@ class LogRepair:
         """Handle a peer's request."""
         if isinstance(request, FetchEntries):
             return msgpack.encode(await self._storage.read(request.wanted))
-        return msgpack.encode(LossAccepted(sorted(self._accept_loss_locally())))
+        return msgpack.encode(LossAccepted(sorted(await self._accept_loss_locally())))
 
     async def accept_loss(self) -> set[int]:
         """Let the slots that wait for corrupt logs continue on all nodes, and return them."""
-        return await self.rpc.accept_loss() | self._accept_loss_locally()
+        return await self.rpc.accept_loss() | await self._accept_loss_locally()
 
     def blocked_slots(self) -> set[int]:
         """Return the leaderless slots whose election has long been waiting for this node's log."""
@@ -109,7 +109,7 @@ class LogRepair:
         copies = await self.rpc.fetch([])
         return leaders.isdisjoint((*copies.unreachable, *copies.repairing))
 
-    def _accept_loss_locally(self) -> set[int]:
+    async def _accept_loss_locally(self) -> set[int]:
         snapshots = self._replicator.snapshots
         if self._replicator.context.assignments.vacancies:
             self.on_loss_accepted()
@@ -119,5 +119,7 @@ class LogRepair:
                 # The rest of the log may still be usable, and then it takes part in the elections.
                 self._accepts_loss = True
             else:
+                # The snapshots that were to replace the corrupt log did not complete.
+                await self._storage.quarantined.keep()
                 snapshots.accept_loss()
         return slots
