@@ -19,6 +19,7 @@ from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.placement import placement_of
 from sprawl.errors import LinkBroken, SprawlError, Unavailable
 from sprawl.limits import (
+    OFFSET_MAX,
     REMOTE_FETCH_BATCHES_MAX,
     REMOTE_FETCH_RETRY_S,
     REMOTE_FETCH_TIMEOUT_S,
@@ -31,8 +32,7 @@ from sprawl.model import ALL_SLOTS, Absence, Slots, slot_bits, slots_of
 
 T = TypeVar("T")
 
-# These requests are msgpack arrays of one to four elements. Others on the channel are text.
-# The first byte of a MessagePack array of 1 to 15 elements, or of a longer one.
+# The first byte of a non-empty MessagePack array. Other requests on the channel are text.
 _ARRAYS: Final = (*(bytes([first]) for first in range(0x91, 0xA0)), b"\xdc")
 _FEATURE_CLEAN_OFFSETS: Final = 9
 
@@ -248,27 +248,27 @@ class SlotCopies:
                 self._unpruned_peers.add(name)
         return slots
 
-    async def clean_offsets(self, own: Sequence[CleanOffset]) -> list[int]:
-        """Lower this node's clean offsets to those of each slot's other replicas and learners.
+    async def clean_offsets(self, wanted: Sequence[CleanOffset]) -> list[int]:
+        """Return, per partition, the lowest clean offset of its other replicas and learners.
 
         A node that cannot report its offset counts as 0, because it may still serve old values.
         """
         state, layout = self._state(), self.layout()
         if layout is None:
-            return [0] * len(own)
+            return [0] * len(wanted)
         targets = placement_of(state.placement).targets
         indexes: dict[str, list[int]] = {}
-        for at, (_, _, slot, _) in enumerate(own):
+        for at, (_, _, slot, _) in enumerate(wanted):
             for name in layout.replicas[slot].union(targets[slot]) - {self._me}:
                 indexes.setdefault(name, []).append(at)
-        offsets = [offset for *_, offset in own]
+        offsets = [OFFSET_MAX] * len(wanted)
 
         async def ask(name: str, asked: list[int]) -> None:
             found: list[int] = []
             member = state.members.get(name)
             if member is not None and member.feature_level >= _FEATURE_CLEAN_OFFSETS:
                 with suppress(SprawlError):
-                    request = _GetCleanOffsets([own[at] for at in asked])
+                    request = _GetCleanOffsets([wanted[at] for at in asked])
                     found = await self._call(name, request, list[int])
             for at, offset in zip(asked, chain(found, repeat(0)), strict=False):
                 offsets[at] = min(offsets[at], offset)

@@ -259,12 +259,14 @@ class Compactor:
         ]
         offsets: Sequence[int] = [last.clean_offset for _, last in ready]
         if ready and self.peer_clean_offsets is not None:
+            # Ask only for the first tombstone. A target that grew with the log would make the
+            # replicas trigger each other's full passes for as long as one of them is down.
             offsets = await self.peer_clean_offsets(
-                [(*one.id, one.slots[0], last.clean_offset) for one, last in ready]
+                [(*one.id, one.slots[0], last.first_tombstone + 1) for one, last in ready]
             )
         for (one, last), offset in zip(ready, offsets, strict=True):
             if last.first_tombstone < offset:
-                horizons[one.id] = Horizon(offset, self._now_ns())
+                horizons[one.id] = Horizon(min(offset, last.clean_offset), self._now_ns())
 
 
 def _expired_offset(partition: Partition, horizon: Horizon | None) -> int:

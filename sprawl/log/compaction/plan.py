@@ -18,7 +18,7 @@ CleanOffset = tuple[int, int, int, int]
 """Topic id, partition, slot, and an offset below which no tombstone has an older record."""
 
 PeerCleanOffsets = Callable[[Sequence[CleanOffset]], Awaitable[Sequence[int]]]
-"""Lowers each of this replica's clean offsets to the lowest of the other replicas."""
+"""Asks the other replicas to reach these clean offsets, and returns the lowest that they have."""
 
 ReadPage = Callable[[Want], Awaitable[Page | None]]
 

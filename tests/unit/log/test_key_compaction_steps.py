@@ -55,6 +55,33 @@ async def test_tombstone_retention_starts_when_the_value_is_removed(directory):
     await house.tier.stop()
 
 
+async def test_waiting_for_a_stopped_replica_does_not_repeat_full_passes(directory, monkeypatch):
+    house = House(directory, 1)
+    house.open()
+    compactor, full_passes = house.tier.compactor, []
+    rewriter, rewrite = compactor.rewriter, compactor.rewriter.rewrite
+
+    async def record(plan):
+        full_passes.append(plan.is_full)
+        await rewrite(plan)
+
+    async def ask_stopped_replica(wanted):
+        # A running peer has scanned as far as this replica, plus one message.
+        compactor.clean_offsets([(*place, offset + 1) for *place, offset in wanted])
+        return [0] * len(wanted)
+
+    compactor.peer_clean_offsets = ask_stopped_replica
+    house.engine.topic_put("t", {"compaction": True, "tombstone_retention_s": 0})
+    await publish(house, ("a", None), *((f"key {number}", "1") for number in range(20)))
+    await offsets_after(house, 1)
+    monkeypatch.setattr(rewriter, "rewrite", record)
+    for _ in range(3):
+        await publish(house, ("key 0", "2"))
+        assert (await offsets_after(house, 1))[0] == 0
+    assert not any(full_passes)
+    await house.tier.stop()
+
+
 async def test_every_interrupted_rewrite_is_readable_and_repaired(directory, steps):
     house = House(directory, 1)
     house.open()
