@@ -69,9 +69,10 @@ def _current_epochs(call: Call, name: str) -> list[int]:
 
 
 def _check_epoch(epochs: list[int], wanted: Any, result: Fields) -> Fields:
+    """Apply the rule of ``Epochs::check`` in native code, where -1 and 0 mean no epoch."""
     if wanted.partition_index >= len(epochs):
         code = ErrorCode.unknown_topic_or_partition
-    elif wanted.current_leader_epoch in (-1, current := epochs[wanted.partition_index]):
+    elif wanted.current_leader_epoch in (-1, 0, current := epochs[wanted.partition_index]):
         return {"leader_epoch": current if result["offset"] >= 0 else -1}
     elif wanted.current_leader_epoch < current:
         code = ErrorCode.fenced_leader_epoch

@@ -39,6 +39,7 @@ def test_requests_with_another_epoch_are_fenced(wire, topic):
 
     for current, expected in (
         (-1, ErrorCode.none),
+        (0, ErrorCode.none),
         (epoch, ErrorCode.none),
         (epoch - 1, ErrorCode.fenced_leader_epoch),
         (epoch + 1, ErrorCode.unknown_leader_epoch),

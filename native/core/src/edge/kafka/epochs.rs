@@ -41,10 +41,11 @@ impl Epochs {
         i32::try_from(self.base + i64::from(slot_epoch).clamp(0, self.slot_epoch)).unwrap_or(i32::MAX)
     }
 
-    /// Checks the current leader epoch that a client sent.
+    /// Checks the current leader epoch that a client sent. No partition has epoch 0, which librdkafka
+    /// sends after Metadata without an epoch.
     pub fn check(self, epoch: i32) -> Result<(), ErrorCode> {
         match epoch.cmp(&self.current()) {
-            Ordering::Less if epoch != NO_EPOCH => Err(ErrorCode::FencedLeaderEpoch),
+            Ordering::Less if !matches!(epoch, NO_EPOCH | 0) => Err(ErrorCode::FencedLeaderEpoch),
             Ordering::Greater => Err(ErrorCode::UnknownLeaderEpoch),
             _ => Ok(()),
         }
