@@ -18,11 +18,13 @@ from sprawl.errors import SprawlError
 
 _LOOKUPS_AT_ONCE: Final = 8
 _LOOKUPS_TIMEOUT_S: Final = 3
+# A restore or a crash skips a multiple of this many offsets (``LOST_TAIL_OFFSETS`` in the engine).
+_JUMP_OFFSETS: Final = 1 << 24
 
 State = Literal["empty", "rebalancing", "stable"]
 
-Bounds = Mapping[str, Sequence[tuple[int, int]]]
-"""The start and end offset of each partition, by topic. A topic that is unreachable is absent."""
+Bounds = Mapping[str, Sequence[tuple[int, int, int]]]
+"""The start offset, end offset and record count of each partition of the reachable topics."""
 
 
 class MemberReport(Struct, frozen=True):
@@ -49,11 +51,14 @@ class PartitionReport(Struct, frozen=True):
         return known[self.partition][1] if self.partition < len(known) else None
 
     def lag(self, bounds: Bounds) -> int | None:
-        """Count the retained offsets from the committed one on. None if either end is unknown."""
+        """Estimate the records from the committed offset on. None if either end is unknown."""
         if self.committed is None or self.end_offset(bounds) is None:
             return None
-        start, end = bounds[self.topic][self.partition]
-        return max(0, end - max(start, self.committed.offset))
+        start, end, records = bounds[self.topic][self.partition]
+        offsets = max(0, end - max(start, self.committed.offset))
+        if offsets > records and end - start - records >= _JUMP_OFFSETS:
+            offsets %= _JUMP_OFFSETS
+        return min(offsets, records)
 
 
 class GroupReport(Struct, frozen=True, kw_only=True):
@@ -138,7 +143,7 @@ async def fetch_bounds(
 ) -> Bounds:
     """Ask the partition leaders for the offsets of the groups' topics."""
     topics = iter({one.topic for report in reports for one in report.partitions})
-    bounds: dict[str, Sequence[tuple[int, int]]] = {}
+    bounds: dict[str, Sequence[tuple[int, int, int]]] = {}
 
     async def look_up() -> None:
         for topic in topics:
@@ -152,5 +157,6 @@ async def fetch_bounds(
     return bounds
 
 
-def _bounds_of(topic: TopicInfo | None) -> list[tuple[int, int]]:
-    return [(one["low_offset"], one["high_offset"]) for one in topic["partitions"]] if topic else []
+def _bounds_of(topic: TopicInfo | None) -> list[tuple[int, int, int]]:
+    partitions = topic["partitions"] if topic else []
+    return [(one["low_offset"], one["high_offset"], one["records"]) for one in partitions]
