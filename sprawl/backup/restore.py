@@ -19,6 +19,7 @@ from sprawl.backup import archive
 from sprawl.backup.archive import LOG_FILE, OBJECTS_PREFIX, Manifest
 from sprawl.backup.progress import Progress
 from sprawl.clock import Clock
+from sprawl.cluster.first_epoch import write_first_epoch
 from sprawl.errors import ObjectDamaged
 from sprawl.limits import BUCKET_CALL_TIMEOUT_S
 from sprawl.log.catalogue import (
@@ -85,6 +86,7 @@ def restore_backup(
             if bucket is not None:
                 owner = History(1, identity.cluster_id, history.hex())
                 _upload_objects(backup, manifest, bucket, owner, progress=progress, clock=clock)
+            write_first_epoch(path, clock.now_ns())
         except BaseException:
             remove_partial_restore(path, is_made=is_new)
             raise

@@ -80,6 +80,8 @@ class ClusterView:
     placement: tuple[PlacedNode, ...] = ()
     pending_replicas: tuple[str, ...] = ()
     """Nodes that must become replicas before this node first reports ready."""
+    first_epoch: int = 1
+    """The epoch of every slot while there is no table."""
 
     @property
     def node_ids(self) -> list[str]:
@@ -94,7 +96,7 @@ class ClusterView:
         """Return a view of each slot in ``numbers``, in that order."""
         if self.table is None:
             alone = tuple(self.node_ids) if self.leader_id else ()
-            return [SlotView(self.leader_id, self.table_epoch, alone, alone)] * len(numbers)
+            return [SlotView(self.leader_id, self.first_epoch, alone, alone)] * len(numbers)
         names, requested = self.table.members, frozenset(numbers)
         # The table lists a dead replica until it is replaced.
         gone = {one.node_id for one in self.members if one.liveness in ("dead", "left")}

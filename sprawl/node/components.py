@@ -298,6 +298,7 @@ def build_components(
             authentication=authentication,
         )
 
+    from sprawl._native import SlotTable
     from sprawl.delivery.legacy_records import load_standalone
     from sprawl.delivery.ownership import Ownership
     from sprawl.log.starts import Starts
@@ -317,9 +318,16 @@ def build_components(
         was_clean = directory.was_clean and identity.log_start == number - 1
         starts = Starts(number, identity.log_start, was_clean)
         place = VolatileLog(directory.path, starts, is_lost=False)
+
+    def new_disk_engine(end_lsn: int) -> Engine:
+        engine = new_engine(disk_lsn=end_lsn, is_volatile=is_volatile)
+        if view.first_epoch > 1:
+            engine.set_slots(SlotTable.single(view.node_id, view.first_epoch))
+        return engine
+
     engine, disk = open_tier(
         place.path,
-        lambda end_lsn: new_engine(disk_lsn=end_lsn, is_volatile=is_volatile),
+        new_disk_engine,
         place.starts,
         disk_bytes_max=settings.memory_max_size if is_volatile else settings.disk_bytes_bound,
         memory_bytes_max=settings.memory_max_size,

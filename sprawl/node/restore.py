@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from sprawl.clock import Clock
+from sprawl.cluster.first_epoch import FIRST_EPOCH_NAME, write_first_epoch
 from sprawl.log.cloud.bucket import Bucket
 from sprawl.log.cloud.restore import Fault, Restored, restore_states
 from sprawl.log.filesystem import sync_folder
@@ -62,6 +63,7 @@ def _restore_log(bucket: Bucket, directory: Directory, clock: Clock, fault: Faul
     staging.mkdir()
     with LogStore(staging, disk_bytes_max=0, is_new=True, clock=clock) as store:
         found = restore_states(bucket, store, directory.identity.boot_counter, fault)
+    write_first_epoch(directory.path, clock.now_ns())
     (staging / FOLDER_NAME).rename(directory.path / FOLDER_NAME)
     staging.rmdir()
     sync_folder(directory.path)
@@ -71,7 +73,7 @@ def _restore_log(bucket: Bucket, directory: Directory, clock: Clock, fault: Faul
 def remove_partial_restore(path: Path, *, is_made: bool) -> None:
     """Remove the files of a failed restore, and the directory if the restore created it."""
     shutil.rmtree(path / STAGING_NAME, ignore_errors=True)
-    for name in (NODE_NAME, LOCK_NAME):
+    for name in (FIRST_EPOCH_NAME, NODE_NAME, LOCK_NAME):
         (path / name).unlink(missing_ok=True)
     if is_made:
         path.rmdir()

@@ -4,6 +4,7 @@ import logging
 from typing import Final
 
 from sprawl.clock import SECOND_NS, Clock
+from sprawl.cluster.first_epoch import read_first_epoch
 from sprawl.cluster.view import ClusterView, MemberView
 from sprawl.edge.node_view import ClockState, NodeState
 from sprawl.limits import SAMPLE_INTERVAL_S
@@ -48,6 +49,7 @@ class LiveView:
         self._since_ns = clock.monotonic_ns()
         self.address = ports.address
         self._cluster_id = directory.identity.cluster_id
+        self.first_epoch = read_first_epoch(directory.path)
         self.cluster = self.alone(leads=True)
         self._logged_term = 0
 
@@ -64,7 +66,11 @@ class LiveView:
         if not leads:
             return ClusterView(members=(member,), leader_id=None)
         return ClusterView(
-            members=(member,), leader_id=self.node_id, cluster_id=self._cluster_id, term=1
+            members=(member,),
+            leader_id=self.node_id,
+            cluster_id=self._cluster_id,
+            term=1,
+            first_epoch=self.first_epoch,
         )
 
     def show_cluster(self, cluster: ClusterView) -> None:

@@ -14,6 +14,7 @@ from sprawl.cluster.alone import JOIN_RESPONSE_NAME, is_alone
 from sprawl.cluster.control import ClusterState, Control, forget_cluster
 from sprawl.cluster.control.commands import SECRET_BYTES, Command, CreateCluster, SigningKey
 from sprawl.cluster.control.state_machine import Outcome
+from sprawl.cluster.first_epoch import read_first_epoch, recovery_epoch
 from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.membership.interfaces import Log
 from sprawl.cluster.membership.join_protocol import JoinResponse, decode_response, encode
@@ -155,8 +156,9 @@ class RaftGroup:
     async def _adopt_log(self) -> int:
         """Take sole ownership of a log left by another cluster; return the first unused epoch."""
         if self._log is None or not self._log.is_replica:
-            return 1
+            return read_first_epoch(self._node.directory)
         replicas = self._log.replicas
         replicas.rest([(slot, 0) for slot in range(SLOTS_COUNT)], self._now_ns())
         await self._log.inherit()
-        return 1 + max(last_epoch for _, _, last_epoch, *_ in replicas.positions())
+        unused = 1 + max(last_epoch for _, _, last_epoch, *_ in replicas.positions())
+        return max(unused, recovery_epoch(self._now_ns()))
