@@ -172,10 +172,13 @@ UNKNOWN_TOPIC_GRACE_S: Final = 60
 FORWARDED_REQUESTS_MAX: Final = 1_024
 # Array items, such as topics and partitions, in one Kafka request; more close the connection.
 KAFKA_REQUEST_ITEMS_MAX: Final = 16_384
+# Memory for the Kafka fetch sessions of a node, and separately for its last fetch positions.
+KAFKA_FETCH_STATE_BYTES_MAX: Final = 32 * MIB
 # Record bytes in a Kafka Fetch response, or appended for one connection before others are served.
 KAFKA_TURN_BYTES_MAX: Final = 4 * MIB
 
 SHARED: Final = (
+    "KAFKA_FETCH_STATE_BYTES_MAX",
     "KAFKA_REQUEST_ITEMS_MAX",
     "KAFKA_TURN_BYTES_MAX",
     "CLOCK_STEP_S_MAX",

@@ -146,5 +146,7 @@ pub const FORWARDED_BYTES_MAX: usize = 128 * 1024 * 1024;
 pub const FORWARDED_REQUESTS_MAX: usize = 1_024;
 /// Topics plus partitions in one Kafka Produce or Fetch request.
 pub const KAFKA_REQUEST_ITEMS_MAX: usize = 16_384;
+/// Memory for the Kafka fetch sessions of a node, and separately for its last fetch positions.
+pub const KAFKA_FETCH_STATE_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Record bytes, decompressed ones included, that a Kafka connection processes before it yields.
 pub const KAFKA_TURN_BYTES_MAX: usize = 4 * 1024 * 1024;

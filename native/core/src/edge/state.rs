@@ -12,7 +12,10 @@ use super::time::Clock;
 use super::warnings::Warnings;
 use crate::credit::Credit;
 use crate::http::response::{self, ErrorContext};
-use crate::limits::{BUFFERED_BYTES_MAX, FORWARDED_BYTES_MAX, HELD_RESPONSES_BYTES_MAX, UNSENT_BYTES_MAX};
+use crate::limits::{
+    BUFFERED_BYTES_MAX, FORWARDED_BYTES_MAX, HELD_RESPONSES_BYTES_MAX, KAFKA_FETCH_STATE_BYTES_MAX,
+    UNSENT_BYTES_MAX,
+};
 use crate::log::durable::both;
 use crate::log::Log;
 use crate::problem::{Outcome, Problem};
@@ -87,8 +90,8 @@ impl Edge {
             forwarded: Credit::of(FORWARDED_BYTES_MAX as u64),
             scanned: 0,
             held_responses: Credit::of(HELD_RESPONSES_BYTES_MAX as u64),
-            fetch_sessions: Credit::of(super::kafka::FETCH_STATE_BYTES_MAX),
-            fetch_positions: Credit::of(super::kafka::FETCH_STATE_BYTES_MAX),
+            fetch_sessions: Credit::of(KAFKA_FETCH_STATE_BYTES_MAX as u64),
+            fetch_positions: Credit::of(KAFKA_FETCH_STATE_BYTES_MAX as u64),
             hold: 0,
         }
     }

@@ -20,6 +20,3 @@ pub use epochs::{topics_with_lowered_epochs, EpochSearch};
 pub use error::ErrorCode;
 pub use fetch::Fetch;
 pub use offsets::{OffsetSearch, PartitionOffsets};
-
-/// Memory for the fetch sessions of a node, and separately for its last fetch positions.
-pub(super) const FETCH_STATE_BYTES_MAX: u64 = 32 * 1024 * 1024;
