@@ -103,6 +103,8 @@ def test_a_failover_raises_the_epoch_and_keeps_positions_valid(nodes):
     def leader(asked):
         with connect(asked) as wire:
             response = wire.metadata("t", version=13)
+        if response.topics[0].error_code:
+            return None
         [partition] = response.topics[0].partitions
         ports = [one.port for one in response.brokers if one.node_id == partition.leader_id]
         found = [node for node in cluster if ports and address(node).endswith(f":{ports[0]}")]
