@@ -157,8 +157,17 @@ def test_copy_matches_the_source_and_continues_replicating(
             await twin.tier.maintenance._drop(twin.tier.windows.all[0], twin.engine.discard_value)
         assert ends(twin) == ends(house)
         for one in (house, twin):
-            # Each node applies retention independently.
             await one.tier.evict_memory()
+            await one.tier.compact(60)
+        # The leader proposes the start offsets, and both nodes apply them after the commit.
+        house.engine.sweep(house.now_ns)
+        house.engine.end_tick(house.now_ns)
+        house.tier.committer.wake()
+        await house.tier.synced.wait(house.engine.head_lsn())
+        replicas.lose_peer(0)
+        await feed(house, twin)
+        for one in (house, twin):
+            one.engine.end_tick(one.now_ns)
             await one.tier.compact(60)
         assert known(twin) == known(house)
         topics = [topic for topic in TOPICS if house.engine.topic_get(topic)]
