@@ -228,8 +228,8 @@ impl Replicas {
     }
 
     #[setter]
-    fn set_has_members_without_extra_headers(&self, has_any: bool) {
-        self.engine.get().lock().edge.log.has_members_without_extra_headers = has_any;
+    fn set_has_members_below_level_9(&self, has_any: bool) {
+        self.engine.get().lock().edge.log.has_members_below_level_9 = has_any;
     }
 
     fn abandon_responses(&self, slots: Vec<u16>) {

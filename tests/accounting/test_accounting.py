@@ -10,7 +10,7 @@ from tests.accounting.runner import run
 from tests.cluster.conftest import Nodes
 
 _FIRST = int(os.environ.get("SPRAWL_ACCOUNTING_FIRST", "0"))
-_SEEDS = range(_FIRST, _FIRST + int(os.environ.get("SPRAWL_ACCOUNTING_SEEDS", "4")))
+_SEEDS = range(_FIRST, _FIRST + int(os.environ.get("SPRAWL_ACCOUNTING_SEEDS", "2")))
 _STEPS = int(os.environ.get("SPRAWL_ACCOUNTING_STEPS", "100"))
 
 

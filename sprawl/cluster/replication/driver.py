@@ -347,7 +347,7 @@ class Replication:
         self._held.replicas.has_members_without_delays = any(
             member.feature_level < FEATURE_DELAYS for member in state.members.values()
         )
-        self._held.replicas.has_members_without_extra_headers = any(
+        self._held.replicas.has_members_below_level_9 = any(
             member.feature_level < FEATURE_EXTRA_HEADERS for member in state.members.values()
         )
         self.log_repair.rpc.older = {

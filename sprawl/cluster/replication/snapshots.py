@@ -127,6 +127,12 @@ class SnapshotReceiver:
 
     def replace_diverged(self, slot: int) -> None:
         """Fetch a snapshot of a slot whose leader lacks entries that are committed here."""
+        if slot not in self.sources.required:
+            _log.warning(
+                "Slot %d has committed entries that its leader lacks. They will be discarded, "
+                "which is expected only after a forced removal or accept-data-loss",
+                slot,
+            )
         positions = self._replicas.positions([slot])
         self.require((slot, epoch, committed) for _, epoch, *_, committed in positions)
 

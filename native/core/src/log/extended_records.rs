@@ -12,7 +12,7 @@ impl Log {
     /// `not_available` while a member of the cluster cannot read it.
     #[cold]
     pub(super) fn admit_extended(&self, what: &str) -> Result<(), Problem> {
-        if self.has_members_without_extra_headers {
+        if self.has_members_below_level_9 {
             let detail = format!("{what} cannot be stored until every node of the cluster is upgraded");
             return Err(Problem::new(Code::NotAvailable, detail));
         }

@@ -189,7 +189,7 @@ pub struct Log {
     pub has_members_without_delays: bool,
     /// Whether a member of the cluster is below feature level 9. It cannot read extended batches
     /// or a topic's Kafka settings, and ignores replicated start offsets.
-    pub has_members_without_extra_headers: bool,
+    pub has_members_below_level_9: bool,
     /// How far node time is ahead of the wall clock, or 0. See [`Log::due_ns`].
     pub clock_lead_ns: i64,
     /// Whether the log is written without fsync. It then survives a process crash but not a machine
@@ -270,7 +270,7 @@ impl Log {
             metadata: replica::Metadata::default(),
             takes_quorum: false,
             has_members_without_delays: false,
-            has_members_without_extra_headers: false,
+            has_members_below_level_9: false,
             clock_lead_ns: 0,
             is_volatile: false,
             misses_quorum: false,

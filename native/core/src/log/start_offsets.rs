@@ -73,7 +73,7 @@ impl Log {
     /// Returns whether a partition's retention takes effect only through committed records. That
     /// requires feature level 9 on all members.
     pub(super) fn replicates_start(&self, handle: u32) -> bool {
-        self.is_replicated(self.part(handle).slot) && !self.has_members_without_extra_headers
+        self.is_replicated(self.part(handle).slot) && !self.has_members_below_level_9
     }
 
     /// Returns whether this node leads a partition and knows all its committed start offsets.
