@@ -35,7 +35,9 @@ class MemberView:
     host_label: str = ""
     is_decommissioned: bool = False
     is_outdated: bool = False
-    """Whether its version lacks features that this version has."""
+    """Whether it runs a version before 0.2.0."""
+    is_older_release: bool = False
+    """Whether its feature level is below this node's."""
     unreachable: frozenset[str] = frozenset()
     """The live peers to which it reports, through gossip, that it has no link."""
 
@@ -86,6 +88,11 @@ class ClusterView:
     @property
     def node_ids(self) -> list[str]:
         return [member.node_id for member in self.members]
+
+    @property
+    def is_upgrading(self) -> bool:
+        """Whether a member runs an older release than this node."""
+        return any(member.is_older_release for member in self.members)
 
     @property
     def table_epoch(self) -> int:

@@ -58,7 +58,7 @@ class Dispatcher:
         return {"api_keys": self._versions()}
 
     def _versions(self) -> list[Fields]:
-        is_upgrading = any(member.is_outdated for member in self._node.view.cluster.members)
+        is_upgrading = self._node.view.cluster.is_upgrading
         versions = []
         for key, api in sorted(self._apis.items()):
             last = api.version_max

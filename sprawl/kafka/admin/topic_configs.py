@@ -128,7 +128,7 @@ def to_settings(overrides: Mapping[str, str], changes: Mapping[str, str | None])
 
 def supported_settings(call: Call, body: Fields) -> Fields:
     """Return the part of a PUT body that every member can store. Raises Rejected."""
-    if any(member.is_outdated for member in call.node.view.cluster.members):
+    if call.node.view.cluster.is_upgrading:
         return settings_during_upgrade(body, replicas_count(call))
     return body
 

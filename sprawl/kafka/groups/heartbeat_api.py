@@ -49,7 +49,7 @@ async def heartbeat(coordinator: GroupCoordinator, resolver: RegexResolver, call
             return await _leave(coordinator, call)
         if request.member_epoch == JOIN_EPOCH:
             # An older node could not take over the group.
-            if any(member.is_outdated for member in call.node.view.cluster.members):
+            if call.node.view.cluster.is_upgrading:
                 reason = "group.protocol=consumer is available once all nodes are upgraded"
                 raise Rejected(ErrorCode.unsupported_version, reason)
             await prepare_write(coordinator, call, name)
