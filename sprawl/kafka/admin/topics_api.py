@@ -1,11 +1,15 @@
 """Handle the requests that create, grow, truncate and delete topics."""
 
+import asyncio
+import time
 from collections import Counter
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any, Final
 from uuid import UUID
 
 from sprawl.broker.pacing import paced
+from sprawl.errors import SprawlError
 from sprawl.kafka.admin.config_definitions import parse_config
 from sprawl.kafka.admin.config_entries import topic_entries
 from sprawl.kafka.admin.placement import check_assignment, replicas_count
@@ -20,6 +24,8 @@ from sprawl.limits import PARTITIONS_MAX
 
 _USE_DEFAULT: Final = -1
 _END_OFFSET: Final = -1
+_RETRY_INTERVAL_S: Final = 0.1
+_RETRY_S_MAX: Final = 30
 
 
 async def create_topics(call: Call) -> Fields:
@@ -55,8 +61,9 @@ async def delete_topics(call: Call) -> Fields:
         await topic.delete()
         return {"name": name, "topic_id": current}
 
+    deadline_s = _deadline_s(call)
     responses = [
-        {"name": name, "topic_id": uuid} | await topic_outcome(delete(name, uuid))
+        {"name": name, "topic_id": uuid} | await _outcome(partial(delete, name, uuid), deadline_s)
         async for name, uuid in paced(counts)
     ]
     return {"responses": responses}
@@ -86,10 +93,31 @@ async def _for_each_topic(
         return await change(call, topic, request)
 
     requests = {topic.name: topic for topic in call.request.topics}
+    deadline_s = _deadline_s(call)
     return [
-        {"name": name} | await topic_outcome(apply(one))
+        {"name": name} | await _outcome(partial(apply, one), deadline_s)
         async for name, one in paced(requests.items())
     ]
+
+
+def _deadline_s(call: Call) -> float:
+    timeout_s: float = call.request.timeout.total_seconds()
+    return time.monotonic() + min(timeout_s, _RETRY_S_MAX)
+
+
+async def _outcome(change: Callable[[], Awaitable[Fields | None]], deadline_s: float) -> Fields:
+    """Run a change, and retry it while its slot has no leader. Admin clients do not retry."""
+
+    async def run() -> Fields | None:
+        while True:
+            try:
+                return await change()
+            except SprawlError as error:
+                if error.code != "no_leader" or time.monotonic() >= deadline_s:
+                    raise
+            await asyncio.sleep(_RETRY_INTERVAL_S)
+
+    return await topic_outcome(run())
 
 
 async def _create(call: Call, topic: TopicClient, request: Any) -> Fields:

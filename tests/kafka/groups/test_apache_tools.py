@@ -29,6 +29,7 @@ def test_topics_and_configs(sprawl, tool):
     assert "cleanup.policy=compact" in tool(f"configs --describe --topic {topic}")
     summary = f"PartitionCount: 3\tReplicationFactor: {len(sprawl.nodes)}\tConfigs: cleanup.policy=compact\n"
     assert summary in tool(f"topics --describe --topic {topic}")
+    assert f'"partition":"{topic}-2"' in tool(f"log-dirs --describe --topic-list {topic}")
     tool(f"topics --delete --topic {topic}")
     assert sprawl.call("GET", f"/v1/topics/{topic}").status_code == 404
 

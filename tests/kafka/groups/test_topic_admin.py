@@ -1,6 +1,7 @@
 """The topic and configuration APIs."""
 
 import asyncio
+from datetime import timedelta
 
 import aiokafka.admin
 import pytest
@@ -16,7 +17,8 @@ from confluent_kafka.admin import (
 from sprawl.kafka.admin.config_definitions import DEFINITIONS
 from sprawl.kafka.admin.topic_configs import settings_during_upgrade, to_settings
 from sprawl.kafka.rejection import Rejected
-from tests.kafka.groups.deployment import error_name, result, unique
+from tests.kafka.groups.client import CREATE_TOPICS, DELETE_TOPICS, DESCRIBE_CONFIGS, Client
+from tests.kafka.groups.deployment import deploy, error_name, result, unique
 
 
 def overrides(admin, topic):
@@ -178,3 +180,19 @@ async def test_only_one_concurrent_create_succeeds(sprawl):
     codes = await asyncio.gather(*map(create, range(1, 7), sprawl.nodes * 6))
     assert sorted(codes) == [0, *[aiokafka.errors.TopicAlreadyExistsError.errno] * 5]
     assert sprawl.get(f"/v1/topics/{name}")["config"]["partitions"] == codes.index(0) + 1
+
+
+@pytest.mark.long
+def test_topic_changes_wait_for_a_failover(tmp_path):
+    with deploy(tmp_path, 4) as sprawl, Client(sprawl, 99, timeout=timedelta(seconds=60)) as client:
+        configs = [{"name": "compression.type", "value": "lz4"}]
+        defaults = {"num_partitions": 2, "replication_factor": -1, "configs": configs}
+        topics = [defaults | {"name": f"t{number}"} for number in range(16)]
+        assert not any(one.error_code for one in client.ask(CREATE_TOPICS, topics=topics).topics)
+        resources = [{"resource_type": 2, "resource_name": one["name"]} for one in topics]
+        for described in client.ask(DESCRIBE_CONFIGS, resources=resources).results:
+            assert [one.value for one in described.configs if one.config_source == 1] == ["lz4"]
+        sprawl.nodes[-1].kill()
+        topics = [{"topic_id": one.topic_id} for one in client.metadata(version=12).topics]
+        responses = client.ask(DELETE_TOPICS, topics=topics).responses
+        assert [one.error_message for one in responses] == [None] * 16
