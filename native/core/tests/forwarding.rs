@@ -1248,9 +1248,9 @@ fn a_replica_rejects_reads_of_a_partition_until_it_catches_up() {
     for (path, before) in &reads {
         assert_eq!(call(&mut edge, path), before.replace("503", "200"), "{path}");
     }
-    // Once caught up, the replica knows that this offset does not exist.
+    // The offset may exist, because the leader has not confirmed where the partition ends.
     let ahead = cursor::encode(&[Entry { topic_id, partition: 1, epoch: 0, next: 9 }]);
-    assert_eq!(call(&mut edge, &format!("{messages}?from=cursor:{ahead}")), "416");
+    assert_eq!(call(&mut edge, &format!("{messages}?from=cursor:{ahead}")), "503");
 }
 
 #[test]
