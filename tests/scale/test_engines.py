@@ -12,13 +12,8 @@ from tests.models.bucket import CLUSTER, FolderBucket
 from tests.scale.conftest import BUCKET, block, run, run_python
 
 # 3 records a batch of the two topics in turn, 5 batches a day from 22:13 on: tests/models/bucket.py.
-DAYS = [
-    ("2023-11-14", "größe", 9, 21),
-    ("2023-11-14", "orders.eu", 9, 21),
-    ("2023-11-16", "größe", 6, 14),
-    ("2023-11-16", "orders.eu", 9, 21),
-    ("2023-11-17", "größe", 3, 7),
-]
+# All of "größe" has expired, and so has the first record of each other batch.
+DAYS = [("2023-11-14", "orders.eu", 6, 0), ("2023-11-16", "orders.eu", 6, 0)]
 
 
 def names_of(folder: FolderBucket) -> dict[str, str]:

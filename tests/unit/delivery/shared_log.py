@@ -246,6 +246,12 @@ class SharedLog:
                 return
         raise AssertionError("replication did not become idle")
 
+    def run_retention(self, *partitioned: str) -> None:
+        """Let the leaders propose start offsets, and replicate them."""
+        for node in self.nodes.values():
+            node.engine.sweep(self.now_ns)
+        self.replicate(*partitioned)
+
     def _send(self, number: int, peer: int) -> bool:
         log, other = list(self.nodes.values())[number].replicas, list(self.nodes.values())[peer]
         messages = [

@@ -382,6 +382,7 @@ def _kept(log: SharedLog) -> set[int]:
     log.replicate()
     for node in log.nodes.values():
         node.all.tick()
+    log.run_retention()
     return {node.kept("jobs") for node in log.nodes.values()}
 
 
@@ -395,7 +396,7 @@ async def test_legacy_layout_is_kept_until_the_upgrade_finishes() -> None:
     assert successor.texts("work") == ["2", "3"]
     assert successor.groups.committed(("readers", "jobs", 0)).offset == 2
     own, _ = by_slot(dict(successor.replicas.unsealed_subscriptions() or ()))
-    assert not own
+    assert {key[:1] for records in own.values() for key in records} == {b"t"}, "only a start offset"
     assert not any(node.is_noted for node in log.nodes.values())
 
 

@@ -23,6 +23,7 @@ def lose_leader(log, slot):
 
 async def kept_after(log, seconds):
     await log.settle(seconds)
+    log.run_retention(*log.partitioned)
     return [node.kept("jobs.b") for node in log.nodes.values()]
 
 

@@ -758,6 +758,7 @@ async def test_malformed_shard_requests_are_rejected(log: ShardedLog, said: list
 async def held(log: ShardedLog) -> list[int]:
     """Count the messages of `jobs.b` on each node."""
     await log.settle(1)
+    log.run_retention(*log.partitioned)
     return [node.kept("jobs.b") for node in log.nodes.values()]
 
 
@@ -788,7 +789,7 @@ async def test_hold_uses_progress_that_preceded_its_configuration(
     await log.subscribe("jobs.b", hold_retention=True)
     await publish(log, "b1", "b2", "b3", "b4")
     await log.ack(*await log.pull(2))
-    assert (await held(log))[1:] == [2, 4]
+    assert (await held(log))[1:] == [2, 2]
     assert not log.nodes["c"].all.registry
     log.partitioned.clear()
     await log.settle()

@@ -292,6 +292,7 @@ def _held(log: SharedLog, *nodes: Node) -> set[int]:
     log.replicate()
     for node in nodes:
         node.all.tick()
+    log.run_retention()
     return {node.kept("jobs") for node in nodes}
 
 
@@ -385,6 +386,7 @@ def test_restarted_replica_suspends_retention_until_holds_are_known() -> None:
     log.replicate("ac")
     assert other.kept("jobs") == 5
     log.replicate()
+    log.run_retention()
     assert (other.kept("jobs"), other.kept("free")) == (5, 1)
 
 
@@ -403,6 +405,7 @@ def test_returning_replica_waits_for_new_holds() -> None:
     log.replicate("ac")
     assert other.kept("jobs") == 5
     log.replicate()
+    log.run_retention()
     assert other.kept("jobs") == 5
 
 
