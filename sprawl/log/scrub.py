@@ -103,7 +103,7 @@ class Scrubber:
         ranges = await self._bad_ranges(window, bytes_per_s)
         has_bad_index = bool(ranges) and await self._run(lambda: self._has_bad_index(window))
         if has_bad_index and (repair := self.repair_unindexed) is not None:
-            # The rebuilt index would omit these batches for good.
+            # The rebuilt index would omit these batches permanently.
             for start, end, *_ in ranges:
                 await repair(window, start, end)
         async with self._windows.rewriting:

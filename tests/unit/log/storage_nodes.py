@@ -264,6 +264,8 @@ class StorageCluster:
         holder.open()
         # Each node is the only replica of its own appends.
         holder.replicas.lead(_LED, [], holder.now_ns)
+        # The members are at the pruning level, where each replica applies retention itself.
+        holder.replicas.has_members_below_level_9 = True
         holder.state = last.state if last else state_of(name, NAMES, self.epoch)
         holder.shares = holder.tier.remote_fetcher.peer_slots = SlotCopies(
             name,
