@@ -169,10 +169,15 @@ def check_delivered_in_rounds(queue, rounds):
 def test_key_order_across_growth_survives_a_restart(start, end):
     node = start()
     queue = Queue(node, "jobs")
+    leased = []
     for count in (1, 3, 4):
         put(node, "jobs", partitions=count, durability="disk")
         queue.publish(str(count), KEYS)
-        assert payloads(queue.pull()) == (["1"] * len(KEYS) if count == 1 else [])
+        leased += queue.pull()
+        assert payloads(leased) == ["1"] * len(KEYS)
     getattr(node, end)()
     node.start()
+    if end == "stop":
+        # Leases survive a graceful restart.
+        queue.respond("nack", leased, delay_s=0)
     check_delivered_in_rounds(queue, "134")

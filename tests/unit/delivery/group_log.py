@@ -20,7 +20,10 @@ class Log:
         }
 
     def topic_get(self, _name):
-        return {"topic_id": "", "partitions": [{"low_offset": 10, "high_offset": 1000}]}
+        return {
+            "topic_id": "",
+            "partitions": [{"low_offset": 10, "high_offset": 1000, "records": 990}],
+        }
 
     def leads_topic(self, _name):
         return True

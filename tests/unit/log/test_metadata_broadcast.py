@@ -77,7 +77,10 @@ class Node(House):
     def state(self):
         topic = self.engine.topic_get("orders")
         records = load_subscriptions(self.tier.store) | dict(self.log.unsealed_subscriptions())
-        live = {key: value for key, value in records.items() if value is not None}
+        # Type `t` is a log start offset.
+        live = {
+            key: value for key, value in records.items() if value is not None and key[3:4] != b"t"
+        }
         return topic and topic["config"]["dedup_window_s"], live
 
     def counts(self):
@@ -280,8 +283,9 @@ async def test_deleted_topic_is_purged_only_with_current_metadata(pair):
     assert not node.engine.is_known(topic_id)
 
 
-async def test_retention_waits_for_current_metadata(pair):
+async def test_retention_without_replicated_start_offsets_waits_for_current_metadata(pair):
     leader, node = pair
+    node.log.has_members_below_level_9 = True
     node.store(DATA_SLOT)
     leader.engine.topic_put("orders", {"retention": {"age_s": 60}})
     await leader.fill_partition_1()
@@ -304,6 +308,8 @@ async def test_local_records_survive_cleaning_and_window_deletion(pair):
     broadcast(*pair)
     leader.engine.topic_put("short", {"retention": {"count": 1}})
     await leader.publish("short", 100)
+    leader.engine.sweep(leader.now_ns)
+    await leader.sync()
     replicate(*pair)
     await node.seal()
     assert await node.tier.compact(60)

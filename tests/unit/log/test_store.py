@@ -460,12 +460,12 @@ def test_newer_lmdb_format_is_rejected(tmp_path: Path) -> None:
     assert "LMDB data format 3; this version reads 1" in refusal(tmp_path)
 
 
-@pytest.mark.parametrize("number", [0, 7])
+@pytest.mark.parametrize("number", [0, 8])
 def test_unsupported_log_format_is_rejected(tmp_path: Path, number: int) -> None:
     with opened(tmp_path) as store:
         store.state_put({b"format": counter(number)})
     before = (tmp_path / "log/data.mdb").read_bytes()
-    assert f"log format {number}; this version reads 1 to 6" in refusal(tmp_path)
+    assert f"log format {number}; this version reads 1 to 7" in refusal(tmp_path)
     assert (tmp_path / "log/data.mdb").read_bytes() == before
 
 

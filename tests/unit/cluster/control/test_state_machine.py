@@ -151,9 +151,10 @@ def test_snapshot_contains_every_field() -> None:
         assert _apply(machine, command, key).is_ok
     machine.state.feature_level = 7
     machine.state.placement, machine.state.decommissioned = (PlacedNode("a", "z"),), ("b",)
+    machine.state.force_removed = ("c",)
     given = msgspec.structs.asdict(decode_state(machine.encode()))
     default = msgspec.structs.asdict(State())
-    assert len(given) == 10
+    assert len(given) == 11
     assert [name for name in given if given[name] == default[name]] == []
     copy = Machine()
     copy.restore(machine.encode())

@@ -224,7 +224,12 @@ def test_node_rejects_a_running_or_interrupted_restore(
 
     monkeypatch.setattr(module, "merge_topics", and_a_node_starts)
     restored(made, path)
-    assert sorted(entry.name for entry in path.iterdir()) == ["LOCK", "log", "node.json"]
+    assert sorted(entry.name for entry in path.iterdir()) == [
+        "LOCK",
+        "first-epoch",
+        "log",
+        "node.json",
+    ]
     with open_directory(str(copy), 7946, "", "1", lambda: "n") as directory:
         is_new = directory.identity.log_start == 0
         with pytest.raises(StartError, match="it is missing or empty, but there was a log"):
