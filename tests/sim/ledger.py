@@ -141,8 +141,13 @@ class Account:
             came -= 1
         # An ack id contains the subscription id plus the number of seeks.
         seeks = (int.from_bytes(urlsafe_b64decode(ack_id)[2:10]) - live.number) % 2**64
-        assert seeks <= 1 + self.seeks_count, f"{self.name} was sought {seeks} times in {topic}"
         key = live.number, topic, came, seeks
+        if len(self.configs) == 1:
+            assert seeks <= 1 + self.seeks_count, f"{self.name} was sought {seeks} times in {topic}"
+        elif key not in self.runs:
+            # The count of a partition that an edit adds does not start at 0.
+            count = sum(other[:3] == key[:3] for other in self.runs)
+            assert count <= 1 + self.seeks_count, f"{self.name} was sought {count} times in {topic}"
         return self.runs.get(key) or self.runs.setdefault(key, Run(topic))
 
 
@@ -276,8 +281,8 @@ class Ledger:
         """Return whether the node that redelivers a message must know of an earlier lease.
 
         It must if it granted that lease, or if the previous leader's final progress write was
-        committed. A leadership transfer waits for that write, but a failover does not. A
-        configuration change cancels all leases.
+        committed. A leadership transfer waits for that write, but a failover does not. Leases
+        are not compared across a configuration change.
         """
         if known.config != new.config:
             return False
