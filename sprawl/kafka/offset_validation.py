@@ -33,8 +33,13 @@ async def _find_end(call: Call, topic: str, wanted: Any) -> Fields:
     if not rights.may_describe(call.principal, topic):
         call.deny(rights.forbidden(call.principal, f"describe {topic[:256]!r}").detail)
         return {"error_code": ErrorCode.topic_authorization_failed}
+    # No partition has epoch 0, but some clients commit it in place of -1. If it ended before the
+    # first batch, the next consumer of their group would rewind to the start of the log.
+    searched = wanted.leader_epoch
+    if searched == 0 and 0 <= wanted.partition < len(epochs := _current_epochs(call, topic)):
+        searched = epochs[wanted.partition]
     search = KafkaEpochSearch(
-        call.node.engine, topic, wanted.partition, wanted.current_leader_epoch, wanted.leader_epoch
+        call.node.engine, topic, wanted.partition, wanted.current_leader_epoch, searched
     )
     while (found := search.step(call.node.view.now_ns())) is None:
         await asyncio.sleep(0)
@@ -44,6 +49,8 @@ async def _find_end(call: Call, topic: str, wanted: Any) -> Fields:
             except Unavailable:
                 return {"error_code": ErrorCode.kafka_storage_error}
     code, epoch, offset = found
+    if wanted.leader_epoch == 0:
+        epoch = min(epoch, 0)
     return {"error_code": ErrorCode(code), "leader_epoch": epoch, "end_offset": offset}
 
 

@@ -65,6 +65,24 @@ def read(consumer, count):
     return [one.value() for one in consumer.consume(count, 60)]
 
 
+def test_epoch_0_ends_at_the_end_of_the_log(wire, topic):
+    wire.produce(topic, batch(*OLD))
+    end = wire.epoch_end(topic, 0)
+    assert (end.error_code, end.leader_epoch, end.end_offset) == (ErrorCode.none, 0, len(OLD))
+    assert wire.epoch_end(f"{topic}-missing", 0).error_code == ErrorCode.unknown_topic_or_partition
+
+
+@pytest.mark.long
+def test_librdkafka_resumes_from_a_commit_with_epoch_0(node, wire, topic):
+    wire.produce(topic, batch(*OLD))
+    config = {"bootstrap.servers": address(node), "group.id": topic}
+    with closing(confluent_kafka.Consumer(config)) as consumer:
+        position = confluent_kafka.TopicPartition(topic, 0, 3, leader_epoch=0)
+        consumer.commit(offsets=[position], asynchronous=False)
+        consumer.assign([confluent_kafka.TopicPartition(topic, 0)])
+        assert read(consumer, 2) == OLD[3:]
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("reset", ["earliest", "latest"])
 def test_librdkafka_reads_all_of_a_recreated_topic(node, wire, topic, reset):
