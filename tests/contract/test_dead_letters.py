@@ -4,6 +4,7 @@ import httpx
 import pytest
 
 from sprawl._native import encode_batch
+from sprawl.client.reserved_headers import IDEMPOTENCY_KEY
 from sprawl.limits import MIB, PAYLOAD_BYTES_MAX
 from sprawl.log.store import FORMAT_EXTRA_HEADERS, FORMAT_STATE, counter_of, first_states
 from tests.contract import dead_letter_scenarios as scenarios
@@ -48,6 +49,20 @@ def test_a_broker_header_does_not_lift_the_limits_of_a_publish(broker, extra):
         headers={"Content-Type": "application/x-sprawl-batch"},
     )
     assert response.status_code == 413 and "header count" in response.text
+
+
+@pytest.mark.parametrize(("header_bytes", "status"), [(20_000, 200), (MIB, 413)])
+def test_headers_of_a_dead_letter_count_towards_the_size_limit(broker, header_bytes, status):
+    url = f"{broker.url}/v1/topics/small"
+    assert httpx.put(url, json={"max_message_bytes": 1_000}).is_success
+    headers = [(b"dead-letter-origin", b"1"), (b"large", bytes(header_bytes))]
+    record = None, b"", [(IDEMPOTENCY_KEY, b"%d" % header_bytes), *headers], 0
+    response = httpx.post(
+        f"{url}/messages",
+        content=encode_batch([record], is_extended=True),
+        headers={"Content-Type": "application/x-sprawl-batch"},
+    )
+    assert response.status_code == status, response.text
 
 
 @pytest.mark.long

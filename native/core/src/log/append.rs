@@ -3,6 +3,7 @@
 use super::cleanup::check_compactable;
 use super::dedup::{DedupEntry, Producer, Producers, SequenceCheck};
 use super::durable::{Level, VisibilityUpdate};
+use super::extended_records::message_bytes;
 use super::partition::{Entry, NOT_PENDING};
 use super::time::{millis, seconds};
 use super::{Log, Pending, PENDING_BYTES};
@@ -307,7 +308,7 @@ impl Log {
         let receipt = receipt(0, 0, false);
         let total = ENVELOPE_LEN + bytes.len();
         let size = self.admitted_size(bytes, total);
-        self.admit(topic, handle, size, verified.value_bytes_max as u64, options.expect)?;
+        self.admit(topic, handle, size, message_bytes(bytes, verified) as u64, options.expect)?;
         self.seal_part(handle);
         if self.is_pinned(topic) {
             self.pinned_bytes += total as u64;

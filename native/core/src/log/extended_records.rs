@@ -2,8 +2,20 @@
 //! Kafka settings.
 
 use super::Log;
-use crate::batch::{is_copy, BROKER_HEADERS_BYTES_MAX};
+use crate::batch::{is_copy, Verified, BROKER_HEADERS_BYTES_MAX};
 use crate::problem::{Code, Problem};
+
+/// Returns the size of a batch's largest message, for the topic's size limit. A copy is exempt from
+/// the limits on keys and headers, and any publisher can send one, so they count here instead.
+#[inline]
+pub(super) fn message_bytes(bytes: &[u8], verified: &Verified) -> usize {
+    if verified.is_extended && is_copy(bytes) {
+        // Allow for the broker's headers, and for the key and headers of an HTTP publish.
+        verified.value_bytes_max.max(bytes.len().saturating_sub(2 * BROKER_HEADERS_BYTES_MAX))
+    } else {
+        verified.value_bytes_max
+    }
+}
 
 impl Log {
     /// Raises the log format for the data that `what` describes.

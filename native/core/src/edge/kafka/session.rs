@@ -6,7 +6,7 @@
 use super::error::ErrorCode;
 use super::wire::{Topic, TopicRef};
 use crate::edge::Edge;
-use crate::limits::KAFKA_REQUEST_ITEMS_MAX;
+use crate::limits::{KAFKA_REQUEST_ITEMS_MAX, TOPIC_BYTES_MAX};
 use std::collections::BTreeMap;
 
 const NO_SESSION: i32 = 0;
@@ -138,7 +138,8 @@ impl Session {
         edge.fetch_sessions.give_back(std::mem::replace(&mut self.charged_bytes, bytes));
         edge.fetch_sessions.spend(bytes);
         self.next_epoch = self.next_epoch.checked_add(1).unwrap_or(1);
-        let fits = items <= KAFKA_REQUEST_ITEMS_MAX && edge.fetch_sessions.left() >= 0;
+        let has_valid_names = self.topics.values().all(|it| it.topic.name.len() <= TOPIC_BYTES_MAX);
+        let fits = has_valid_names && items <= KAFKA_REQUEST_ITEMS_MAX && edge.fetch_sessions.left() >= 0;
         if !fits || items == 0 {
             self.close(edge);
         }
