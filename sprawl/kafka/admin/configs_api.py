@@ -111,8 +111,16 @@ async def _describe(call: Call, resource: _Resource, wanted: Collection[str] | N
 
 
 async def _alter_topic(call: Call, resource: Any, *, is_incremental: bool) -> None:
+    await _check_operations(resource.configs)
+    if not resource.resource_name:
+        detail = "topics have no default configs to change; name a topic"
+        raise Rejected(ErrorCode.invalid_request, detail)
     topic = TopicClient(call, resource.resource_name)
     topic.require_admin()
+    # As in Kafka, an invalid value is reported even if the topic does not exist.
+    async for change in paced(resource.configs):
+        if _operation(change) == _SET:
+            parse_config(change.name, change.value)
     overrides = overrides_of(await topic.config())
     changes: dict[str, str | None] = {} if is_incremental else dict.fromkeys(overrides)
     async for change in paced(resource.configs):
@@ -124,19 +132,27 @@ def _operation(change: Any) -> int:
     return getattr(change, "config_operation", _SET)
 
 
+async def _check_operations(changes: Collection[Any]) -> None:
+    """Reject operations that no topic accepts, in the order in which Kafka reports them."""
+    async for change in paced(changes):
+        operation = _operation(change)
+        is_complete = operation in (_SET, _APPEND, _SUBTRACT) and change.value is not None
+        if operation != _DELETE and not is_complete:
+            detail = f"config {change.name[:64]!r} has no value or an unknown operation"
+            raise Rejected(ErrorCode.invalid_request, detail)
+    async for change in paced(one for one in changes if _operation(one) in (_APPEND, _SUBTRACT)):
+        definition = DEFINITIONS.get(change.name)
+        if definition is None or definition.type != ConfigType.LIST:
+            detail = f"config {change.name[:64]!r} is not a list; set it instead"
+            raise Rejected(ErrorCode.invalid_config, detail)
+
+
 def _new_value(change: Any, overrides: Mapping[str, str]) -> str | None:
     if (operation := _operation(change)) == _DELETE:
         return None
-    if change.value is None or operation not in (_SET, _APPEND, _SUBTRACT):
-        detail = f"config {change.name[:64]!r} has no value or an unknown operation"
-        raise Rejected(ErrorCode.invalid_request, detail)
     if operation == _SET:
         return parse_config(change.name, change.value)
-    definition = DEFINITIONS.get(change.name)
-    if definition is None or definition.type != ConfigType.LIST:
-        detail = f"config {change.name[:64]!r} is not a list; set it instead"
-        raise Rejected(ErrorCode.invalid_config, detail)
-    current = list_items(overrides.get(change.name, definition.default or ""))
+    current = list_items(overrides.get(change.name, DEFINITIONS[change.name].default or ""))
     given = dict.fromkeys(list_items(change.value.lower()))
     items = (
         [*current, *given] if operation == _APPEND else [one for one in current if one not in given]

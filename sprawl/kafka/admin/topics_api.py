@@ -9,7 +9,7 @@ from typing import Any, Final
 from uuid import UUID
 
 from sprawl.broker.pacing import paced
-from sprawl.errors import SprawlError
+from sprawl.errors import InvalidRequest, SprawlError
 from sprawl.kafka.admin.config_definitions import parse_config
 from sprawl.kafka.admin.config_entries import topic_entries
 from sprawl.kafka.admin.placement import check_assignment, replicas_count
@@ -30,7 +30,7 @@ _RETRY_S_MAX: Final = 30
 
 async def create_topics(call: Call) -> Fields:
     """Create topics. They use Kafka's partitioner, so that HTTP publishes place keys alike."""
-    return {"topics": await _for_each_topic(call, _create)}
+    return {"topics": await _for_each_topic(call, _create, TopicClient)}
 
 
 async def create_partitions(call: Call) -> Fields:
@@ -53,7 +53,7 @@ async def delete_topics(call: Call) -> Fields:
         unknown_id = Rejected(ErrorCode.unknown_topic_id, f"no topic has the id {uuid}")
         if name is None and (name := names.get(uuid)) is None:
             raise unknown_id
-        topic = TopicClient(call, name)
+        topic = _existing_topic(call, name)
         topic.require_admin()
         current = topic_uuid(await topic.topic_id())
         if uuid not in (None, current):
@@ -80,15 +80,25 @@ async def delete_records(call: Call) -> Fields:
     return {"topics": results}
 
 
+def _existing_topic(call: Call, name: str) -> TopicClient:
+    """Return the client of a topic that must exist. As in Kafka, an invalid name is unknown."""
+    try:
+        return TopicClient(call, name)
+    except InvalidRequest as error:
+        raise Rejected(ErrorCode.unknown_topic_or_partition, error.detail) from error
+
+
 async def _for_each_topic(
-    call: Call, change: Callable[[Call, TopicClient, Any], Awaitable[Fields | None]]
+    call: Call,
+    change: Callable[[Call, TopicClient, Any], Awaitable[Fields | None]],
+    open_topic: Callable[[Call, str], TopicClient] = _existing_topic,
 ) -> list[Fields]:
     counts = Counter(topic.name for topic in call.request.topics)
 
     async def apply(request: Any) -> Fields | None:
         if counts[request.name] > 1:
             raise Rejected(ErrorCode.invalid_request, "the request names the topic more than once")
-        topic = TopicClient(call, request.name)
+        topic = open_topic(call, request.name)
         topic.require_admin()
         return await change(call, topic, request)
 
@@ -123,6 +133,8 @@ async def _outcome(change: Callable[[], Awaitable[Fields | None]], deadline_s: f
 async def _create(call: Call, topic: TopicClient, request: Any) -> Fields:
     await topic.require_absent()
     texts = {one.name: one.value for one in request.configs}
+    # The last value of a repeated config counts, but a null is invalid wherever it is.
+    texts |= {one.name: None for one in request.configs if one.value is None}
     configs = {name: parse_config(name, text) for name, text in texts.items()}
     settings = supported_settings(call, to_settings({}, configs))
     replicas, factor = replicas_count(call), request.replication_factor

@@ -129,6 +129,8 @@ class ClassicGroup(Generic[Waiter]):
     def join(self, request: Join, waiter: Waiter, now_s: float, spare_bytes: float = inf) -> None:
         """Handle JoinGroup. ``spare_bytes`` is the memory that the node has left for groups."""
         member = request.member
+        if not limits.GROUP_SESSION_S_MIN <= member.session_timeout_s <= limits.GROUP_SESSION_S_MAX:
+            raise Rejected(ErrorCode.invalid_session_timeout)
         known = self._rejoining(member)
         self._check_protocols(request, known)
         self._check_limits(member, known, spare_bytes)
@@ -277,8 +279,6 @@ class ClassicGroup(Generic[Waiter]):
             raise Rejected(ErrorCode.inconsistent_group_protocol)
 
     def _check_limits(self, member: Member, known: Member | None, spare_bytes: float) -> None:
-        if not limits.GROUP_SESSION_S_MIN <= member.session_timeout_s <= limits.GROUP_SESSION_S_MAX:
-            raise Rejected(ErrorCode.invalid_session_timeout)
         is_new = known is None and not member.member_id
         if is_new and len(self._sessions) + len(self._issued) >= limits.GROUP_MEMBERS_MAX:
             raise Rejected(ErrorCode.group_max_size_reached)

@@ -52,10 +52,10 @@ async def offset_commit(coordinator: GroupCoordinator, call: Call) -> Fields:
     async def commit() -> None:
         await prepare_write(coordinator, call, name)
         identity = identity_of(request, request.generation_id_or_member_epoch)
-        _check_sender(coordinator, call, identity)
         # A topic may have been recreated during the wait.
         topics[:] = _named(call, request.topics)
         errors.update(_partition_errors(call, topics))
+        _check_sender(coordinator, call, identity)
         if identity.generation >= 0 and call.version < _TOPIC_ID_VERSION:
             _reject_stale_commits(coordinator, call, topics, errors)
         commits = _valid_commits(topics, errors)
