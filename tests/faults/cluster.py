@@ -338,11 +338,18 @@ class Cluster:
         for workload in self._workloads.values():
             workload.stop()
 
-    def check_history(self, damage: Callable[[], None] | None = None, copies: int = 2) -> Report:
+    def check_history(
+        self,
+        damage: Callable[[], None] | None = None,
+        copies: int = 2,
+        *,
+        kills_leaders: bool = True,
+    ) -> Report:
         """Stop the clients, restart the nodes, read everything and check the history.
 
         ``damage`` modifies files while the nodes are down. Reported corruption gaps are then
-        allowed. Every acknowledged message must be on at least ``copies`` disks.
+        allowed. Every acknowledged message must be on at least ``copies`` disks. With
+        ``kills_leaders``, everything is read again without each leader.
         """
         self.rest()
         for node in self.nodes:
@@ -361,7 +368,7 @@ class Cluster:
         for (topic, partition), slot in self._places.items():
             self._workloads[_NAMES[0]].read_epochs(topic, partition, slot, _PATIENCE_S)
         # Reading from the next leader checks a second replica.
-        for leader in self.leaders():
+        for leader in self.leaders() if kills_leaders else ():
             self.start_all()
             leader.kill()
             for node in self.others(leader):

@@ -77,7 +77,8 @@ def test_corruption_on_all_replicas_is_reported_and_the_rest_is_served(
         for node in cluster.draw.sample(cluster.nodes, 2):
             flip(cluster, node, damaged[count:])
 
-    report = cluster.check_history(damage)
+    # While a replica is down, a corrupt message is unavailable instead of a gap.
+    report = cluster.check_history(damage, kills_leaders=False)
     assert report.is_good, report.lines()
     places = {(publish.topic, publish.partition, publish.offset) for publish in damaged[:count]}
     for gap in gaps_read(cluster):
