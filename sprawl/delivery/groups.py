@@ -109,7 +109,7 @@ class Group:
 
 
 class Commit(NamedTuple):
-    """What a client commits for one partition."""
+    """An offset commit for one partition."""
 
     offset: int
     metadata: str = ""

@@ -28,7 +28,7 @@ GroupType = Literal["classic", "consumer"]
 
 
 class TopicMetadata(NamedTuple):
-    """What an assignment depends on. A recreated topic has another id."""
+    """The topic metadata that an assignment uses. A recreated topic has another id."""
 
     topic_id: int
     partitions_count: int
@@ -43,7 +43,7 @@ class Partition(NamedTuple):
 
 
 class Subscription(Struct, frozen=True, omit_defaults=True):
-    """What a member of the consumer protocol has requested."""
+    """The subscription of a member that uses the consumer protocol."""
 
     names: frozenset[str] = frozenset()
     regex: str = ""

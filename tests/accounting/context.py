@@ -1,4 +1,4 @@
-"""What an operation works with, and the requests that several operations share."""
+"""The context of an operation, and the requests that several operations share."""
 
 import random
 import time

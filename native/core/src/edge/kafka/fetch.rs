@@ -27,7 +27,7 @@ const SLICE_BYTES: usize = 64 * 1024;
 /// The first version that gets gap markers. kafka-go, which stops at version 10, would deliver them.
 const GAP_MARKER_VERSION: i16 = 11;
 
-/// What a connection remembers between its Fetch requests.
+/// The state that a connection keeps between Fetch requests.
 #[derive(Default)]
 pub(super) struct Consumer {
     session: Session,

@@ -76,7 +76,7 @@ fn allowed_timestamps(kafka: &KafkaConfig, now_ms: i64) -> Option<(i64, i64)> {
     })
 }
 
-/// What each record of a batch must satisfy.
+/// The validation rules for each record of a batch.
 struct Rules {
     record_bytes_max: Option<u64>,
     needs_key: bool,
