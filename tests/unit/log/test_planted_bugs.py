@@ -66,4 +66,6 @@ async def test_time_seek_that_assumes_windows_in_time_order_is_detected(replicas
 async def test_retention_under_stale_metadata_is_detected(subscribers, monkeypatch):
     monkeypatch.setattr(Replicas, "lose_metadata_peer", lambda *_: None)
     with pytest.raises(AssertionError):
-        await test_metadata_broadcast.test_retention_waits_for_current_metadata(subscribers)
+        await test_metadata_broadcast.test_retention_without_replicated_start_offsets_waits_for_current_metadata(
+            subscribers
+        )
