@@ -33,17 +33,17 @@ from bench.peers.process import Server, on_core
 from bench.peers.systems import ROOT
 from sprawl._native import SegmentManifest, encode_batch
 from sprawl.clock import SystemClock
+from sprawl.cloud.store.bucket_reader import Bucket, choose_cluster
+from sprawl.cloud.store.layout import MANIFESTS_PREFIX, cluster_prefix
+from sprawl.cloud.store.location import parse_place
+from sprawl.cloud.store.objects import Deadline
+from sprawl.cloud.store.worker import open_store
 from sprawl.limits import (
     COLD_FETCH_BYTES,
     DISK_PAGE_BYTES,
     SEGMENT_GROUP_ROWS_MAX,
     WORKER_NICENESS,
 )
-from sprawl.log.cloud.bucket import Bucket, choose_cluster
-from sprawl.log.cloud.layout import MANIFESTS_PREFIX, cluster_prefix
-from sprawl.log.cloud.objects import Deadline
-from sprawl.log.cloud.place import parse_place
-from sprawl.log.cloud.work import open_store
 from tests.ports import free_port
 
 MIB = 1 << 20
@@ -278,7 +278,7 @@ class BucketReader:
         )
         clock = SystemClock()
         self._store = open_store(place)
-        cluster = choose_cluster(self._store, clock, "", place.shown)
+        cluster = choose_cluster(self._store, clock, "", place.url)
         self._prefix = cluster_prefix(cluster)
         bucket = Bucket(self._store, cluster, clock)
         self._clock = clock

@@ -181,10 +181,10 @@ def interleave(port: int, *, topics: int, rounds: int, ours: int, each: int) -> 
 def find_offset(folder: Path) -> dict[str, float]:
     """Measure the p99 in ms of a random offset lookup in 1,000 windows."""
     from sprawl.clock import SystemClock
-    from sprawl.log.recovery import find_log
-    from sprawl.log.starts import Starts
-    from sprawl.log.store import LogStore
-    from sprawl.log.windows import Windows
+    from sprawl.log.index.windows import Windows
+    from sprawl.log.recovery.scan import find_log
+    from sprawl.log.store.boot_records import Starts
+    from sprawl.log.store.log_store import LogStore
 
     windows_count, each = 1_000, 100
     messages = windows_count * each

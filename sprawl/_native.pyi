@@ -1113,11 +1113,11 @@ class Engine:
         """Skip no offsets for the crashes and corruption below each (slot, floor)."""
 
     def finish_restore(
-        self, unclean: Sequence[tuple[int, int]], damaged_lsns: Sequence[int]
+        self, unclean: Sequence[tuple[int, int]], corrupt_lsns: Sequence[int]
     ) -> int | None:
         """Finish recovery and return the id of a topic with batches but no record, if any.
 
-        ``unclean`` lists (log end LSN, count) for unclean shutdowns, and ``damaged_lsns`` the ends
+        ``unclean`` lists (log end LSN, count) for unclean shutdowns, and ``corrupt_lsns`` the ends
         of corrupt ranges. Affected partitions skip offsets to avoid reusing them.
         """
 
@@ -1127,7 +1127,7 @@ class Engine:
     def restore_topic(self, key: _Buffer, state: _Buffer) -> None:
         """Recover a topic from its ``$sys.topics`` record. Raises LogDamaged."""
 
-    def restore_low(self, topic_id: int, partition: int, low: int) -> None:
+    def restore_start_offset(self, topic_id: int, partition: int, low: int) -> None:
         """Recover a partition's persisted log start offset."""
 
     def restore_sequence(self, slot: int, sequence: int, epoch: int) -> None:
@@ -1281,13 +1281,13 @@ class Engine:
         This is the last expiry plus known downtime. Raises LogDamaged.
         """
 
-    def add_lapse(self, start_ns: int, end_ns: int) -> None:
+    def add_downtime(self, start_ns: int, end_ns: int) -> None:
         """Record the latest downtime interval, which does not count toward data removal."""
 
     def newest_ns(self) -> int:
         """Return the latest time that the log has seen, locally or from a leader."""
 
-    def lapses(self) -> list[tuple[int, int]]:
+    def downtime(self) -> list[tuple[int, int]]:
         """Return the downtime intervals, oldest first."""
 
     def kept_until(self, since_ns: int, until_ns: int) -> int:
@@ -2152,7 +2152,7 @@ class SegmentManifest:
         newest ns, original log bytes, and last expiry in ns (0 for never).
         """
 
-    def empty_piece(self, slot: int) -> bytes:
+    def empty_part(self, slot: int) -> bytes:
         """Encode a piece of this manifest that has no partitions."""
 
     def rewrite(

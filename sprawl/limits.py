@@ -75,7 +75,7 @@ SUBSCRIPTION_DELAYED_MAX: Final = 16_000_000
 # eighth of them is tracked as a range; otherwise the partition stalls at the limit.
 SUBSCRIPTION_HELD_MAX: Final = 65_536
 # Recent partition changes kept for subscriptions. One that lags further scans all its partitions.
-SHOWN_PARTITIONS_MAX: Final = 65_536
+VISIBLE_PARTITIONS_MAX: Final = 65_536
 # Partitions that one pull scans before it yields to the event loop.
 PULL_PARTITIONS_MAX: Final = 4_096
 # Replicas of one slot: three, plus spare entries for reassignment.
@@ -129,7 +129,7 @@ WINDOW_BYTES_MAX: Final = 1 * GIB
 # Bytes of the state of one topic as `$sys.topics` holds it: it fits into one value of a snapshot.
 TOPIC_STATE_BYTES_MAX: Final = 60 * KIB
 # TTL history entries of a topic, 16 bytes each. A further change of `ttl_s` is rejected.
-TOPIC_LIFETIMES_MAX: Final = 1024
+TTL_HISTORY_MAX: Final = 1024
 # Target size of a Parquet row group, the smallest unit that a cloud read fetches.
 SEGMENT_GROUP_BYTES: Final = 4 * MIB
 # Rows of a row group of a segment.
@@ -141,7 +141,7 @@ SEGMENT_PARTITIONS_MAX: Final = 65_536
 # Segments of one window; a window that needs more cannot be moved.
 SEGMENT_PARTS_MAX: Final = 9_999
 # Downtime intervals tracked. Beyond this, adjacent ones merge, which keeps older data for longer.
-LAPSES_COUNT_MAX: Final = 64
+DOWNTIME_INTERVALS_MAX: Final = 64
 
 # Hops of a forwarded request: to the topic's leader, to the partition's leader, and one for a stale
 # slot table.
@@ -191,7 +191,7 @@ SHARED: Final = (
     "PROGRESS_BYTES_MAX",
     "SUBSCRIPTION_DELAYED_MAX",
     "SUBSCRIPTION_HELD_MAX",
-    "SHOWN_PARTITIONS_MAX",
+    "VISIBLE_PARTITIONS_MAX",
     "PULL_PARTITIONS_MAX",
     "PULL_MESSAGES_MAX",
     "PAYLOAD_BYTES_MAX",
@@ -240,13 +240,13 @@ SHARED: Final = (
     "JOURNAL_RECORD_BYTES_MAX",
     "WINDOW_BYTES_MAX",
     "TOPIC_STATE_BYTES_MAX",
-    "TOPIC_LIFETIMES_MAX",
+    "TTL_HISTORY_MAX",
     "SEGMENT_GROUP_BYTES",
     "SEGMENT_GROUP_ROWS_MAX",
     "SEGMENT_BYTES_MAX",
     "SEGMENT_PARTITIONS_MAX",
     "SEGMENT_PARTS_MAX",
-    "LAPSES_COUNT_MAX",
+    "DOWNTIME_INTERVALS_MAX",
 )
 
 # --- Connections and requests. ---
@@ -473,7 +473,7 @@ LOSS_CONFIG_S: Final = 60
 LOSS_CHECKS_MAX: Final = 1_024
 LOSS_CHECK_COST: Final = 32
 # Subscriptions named in the time-to-loss metric, most urgent first.
-LOSS_SHOWN_MAX: Final = 100
+LOSS_LISTED_MAX: Final = 100
 
 # --- Push. ---
 
@@ -560,7 +560,7 @@ OBJECTS_PAGE_MAX: Final = 1_000
 # Bytes of a listing or error response from the object store.
 STORE_RESPONSE_BYTES_MAX: Final = 16 * MIB
 # Bytes transferred between checks of the deadline and the bandwidth limit.
-STORE_PIECE_BYTES: Final = 64 * KIB
+STORE_CHUNK_BYTES: Final = 64 * KIB
 # Connections to the object store; a call above waits for one until its deadline.
 STORE_CONNECTIONS_MAX: Final = 8
 # Seconds without a byte from the object store after which one attempt is given up.
@@ -570,12 +570,12 @@ STORE_RETRY_S_MIN: Final = 0.05
 STORE_RETRY_S_MAX: Final = 2.0
 # Request timeout and read size of the offline `sprawlctl tier` commands.
 BUCKET_CALL_TIMEOUT_S: Final = 60.0
-BUCKET_PIECE_BYTES: Final = 8 * MIB
+BUCKET_CHUNK_BYTES: Final = 8 * MIB
 # Largest manifest that those commands read. A full partition list takes 5 MiB, and interleaved TTLs
 # add a few bytes per record.
 MANIFEST_BYTES_MAX: Final = 64 * MIB
 # Faults listed in the JSON output of `tier verify`; stderr has all of them.
-FAULTS_SHOWN_MAX: Final = 1_000
+FAULTS_LISTED_MAX: Final = 1_000
 # Rows that `tier query` fetches at a time.
 QUERY_ROWS_COUNT: Final = 1_000
 # Sequences that a slot skips after a bucket restore, so that new objects never reuse the names of
@@ -596,7 +596,7 @@ WORKER_REQUEST_BYTES_MAX: Final = 256 * MIB
 WORKER_HEAD_BYTES_MAX: Final = 1 * MIB
 WORKER_BODY_BYTES_MAX: Final = OBJECT_BYTES_MAX
 # Bytes written to the worker at once.
-WORKER_PIECE_BYTES: Final = 256 * KIB
+WORKER_CHUNK_BYTES: Final = 256 * KIB
 # Timeout of the worker's startup, for which the node's startup waits.
 WORKER_START_TIMEOUT_S: Final = 15.0
 # Range of the restart backoff, and the uptime that resets it.
@@ -737,7 +737,7 @@ OLDEST_BATCHES_MAX: Final = 64
 # Pause of those lookups after a failed cloud read.
 OLDEST_PAUSE_S: Final = 10
 # Log fragments after which cleaning starts a new transaction, where possible.
-CLEANED_PIECES_COUNT: Final = 64
+CLEANED_FRAGMENTS_COUNT: Final = 64
 # Index values scanned per second for windows to clean.
 CLEAN_VALUES_MAX: Final = 64
 # Usage of the data volume, by any program, at which `doctor` reports a nearly full disk.
@@ -759,10 +759,10 @@ SCRUB_PAUSE_S: Final = 3_600.0
 SCRUB_START_S: Final = 60.0
 # Time that a read waits for a corrupt index to be rebuilt.
 REPAIR_TIMEOUT_S: Final = 20.0
-# Damaged ranges that are listed; all are counted.
-DAMAGED_LISTED_MAX: Final = 100
-# Damaged ranges that are remembered, so that each counts once.
-DAMAGED_KNOWN_MAX: Final = 65_536
+# Corrupt ranges that are listed; all are counted.
+CORRUPT_RANGES_LISTED_MAX: Final = 100
+# Corrupt ranges that are remembered, so that each counts once.
+CORRUPT_RANGES_KNOWN_MAX: Final = 65_536
 # Seconds that a request waits for a compaction.
 COMPACT_WAIT_S: Final = 30.0
 # Interval between checks for partitions that need key compaction.
@@ -810,7 +810,7 @@ COVERED_KEPT_S: Final = 600
 UPLOADS_INTERVAL_S: Final = 900
 UPLOAD_AGE_S: Final = 1_800
 # Bytes of one record of `$sys.manifest`, and of such records appended before the disk has them.
-MANIFEST_PIECE_BYTES: Final = 24 * KIB
+MANIFEST_PART_BYTES: Final = 24 * KIB
 MANIFEST_BATCH_BYTES: Final = 512 * KIB
 # Bytes of manifests that are kept in memory for look-ups.
 CATALOGUE_BYTES: Final = 16 * MIB
@@ -1047,7 +1047,7 @@ CONTROL_COMMAND_BYTES_MAX: Final = 256 * KIB
 # commands, which double in size when encoded, still fit.
 CONTROL_BATCH_BYTES_MAX: Final = 288 * KIB
 # Bytes of a snapshot that one frame holds.
-CONTROL_PIECE_BYTES: Final = 256 * KIB
+CONTROL_CHUNK_BYTES: Final = 256 * KIB
 # Bytes of a whole snapshot: 1,024 members and 4,096 slots take a quarter of it.
 CONTROL_SNAPSHOT_BYTES_MAX: Final = 4 * MIB
 # Bytes of the journal at which a snapshot is made early.

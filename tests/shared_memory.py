@@ -10,7 +10,7 @@ from pathlib import Path
 
 import psutil
 
-from sprawl.log.readers import MEMORY
+from sprawl.log.store.reader_table import MEMORY
 
 
 @contextlib.contextmanager

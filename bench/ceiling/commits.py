@@ -15,9 +15,9 @@ from statistics import median
 
 from sprawl._native import encode_batch, encode_envelope
 from sprawl.clock import SystemClock
-from sprawl.log.starts import Starts
-from sprawl.log.store import LogStore
-from sprawl.log.write_ahead import WriteAhead, open_journal
+from sprawl.log.store.boot_records import Starts
+from sprawl.log.store.log_store import LogStore
+from sprawl.log.store.write_ahead import WriteAhead, open_journal
 from tests.models.disk import piece
 
 SLICE_S = 0.1

@@ -6,15 +6,15 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyTuple};
 use sprawl_core::batch;
 use sprawl_core::disk::{
-    self, Claim, Damage, Event, Header, KeyEntry, Pair, PartitionEntries, Scan, SlotEntries,
+    self, Claim, Corruption, Event, Header, KeyEntry, Pair, PartitionEntries, Scan, SlotEntries,
 };
 
 use crate::codec::released;
 use crate::errors::to_py;
 use crate::slice::{Slice, View};
 
-fn damaged(damage: Damage) -> PyErr {
-    to_py(damage.into())
+fn corrupt(corruption: Corruption) -> PyErr {
+    to_py(corruption.into())
 }
 
 type PyPair<'py> = (Bound<'py, PyBytes>, Slice);
@@ -31,7 +31,7 @@ fn slices(parts: &[View]) -> (Vec<&[u8]>, usize) {
 #[pyfunction]
 fn cut_log(py: Python<'_>, lsn: u64, parts: Vec<View>) -> PyResult<Vec<PyPair<'_>>> {
     let (parts, total) = slices(&parts);
-    let pairs = released(py, total, || disk::cut(lsn, &parts)).map_err(damaged)?;
+    let pairs = released(py, total, || disk::cut(lsn, &parts)).map_err(corrupt)?;
     Ok(to_pairs(py, pairs))
 }
 
@@ -60,7 +60,7 @@ fn build_window(
     skip: Vec<(u64, u64)>,
 ) -> PyResult<PyWindow<'_>> {
     let (parts, total) = slices(&parts);
-    let window = released(py, total, || disk::build(first_lsn, &parts, verify, &skip)).map_err(damaged)?;
+    let window = released(py, total, || disk::build(first_lsn, &parts, verify, &skip)).map_err(corrupt)?;
     Ok((header_dict(py, &window.header)?, to_pairs(py, window.pairs)))
 }
 
@@ -72,7 +72,7 @@ fn index_without_slots(
     slots: disk::SlotBits,
 ) -> PyResult<Option<PyWindow<'_>>> {
     let index: Vec<_> = index.iter().map(|(key, value)| (&**key, &**value)).collect();
-    let window = py.detach(|| disk::without_slots(&index, &slots)).map_err(damaged)?;
+    let window = py.detach(|| disk::without_slots(&index, &slots)).map_err(corrupt)?;
     window.map(|window| Ok((header_dict(py, &window.header)?, to_pairs(py, window.pairs)))).transpose()
 }
 
@@ -87,7 +87,7 @@ fn dedup_without_partitions(
         let partitions = partitions.into_iter().collect();
         values.iter().map(|value| disk::dedup_without(value, &partitions)).collect::<Result<Vec<_>, _>>()
     });
-    Ok(filtered.map_err(damaged)?.into_iter().map(|value| Some(PyBytes::new(py, &value?))).collect())
+    Ok(filtered.map_err(corrupt)?.into_iter().map(|value| Some(PyBytes::new(py, &value?))).collect())
 }
 
 /// Decodes the little-endian u32 positions returned by `Engine.window`.
@@ -99,7 +99,7 @@ fn positions(bytes: &[u8]) -> Vec<u32> {
 fn seal_window(py: Python<'_>, first_lsn: u64, parts: Vec<View>, keyed: View) -> PyResult<PyWindow<'_>> {
     let (parts, total) = slices(&parts);
     let keyed = positions(&keyed);
-    let window = released(py, total, || disk::seal(first_lsn, &parts, &keyed)).map_err(damaged)?;
+    let window = released(py, total, || disk::seal(first_lsn, &parts, &keyed)).map_err(corrupt)?;
     Ok((header_dict(py, &window.header)?, to_pairs(py, window.pairs)))
 }
 
@@ -113,7 +113,7 @@ fn places(entries: impl IntoIterator<Item = KeyEntry>) -> Vec<PyPlace> {
 fn find_key(py: Python<'_>, parts: Vec<View>, keyed: View, key: &str) -> PyResult<Vec<PyPlace>> {
     let (parts, total) = slices(&parts);
     let keyed = positions(&keyed);
-    released(py, total, || disk::find_key(&parts, &keyed, key.as_bytes())).map(places).map_err(damaged)
+    released(py, total, || disk::find_key(&parts, &keyed, key.as_bytes())).map(places).map_err(corrupt)
 }
 
 #[pyfunction]
@@ -125,7 +125,7 @@ fn key_hash<'py>(py: Python<'py>, key: &str) -> Bound<'py, PyBytes> {
 fn find_key_entries(value: View, hash: [u8; 16]) -> PyResult<(Vec<PyPlace>, bool)> {
     let key = u128::from_be_bytes(hash);
     let (mut found, mut last) = (Vec::new(), 0);
-    for entry in disk::key_entries(&value).map_err(damaged)? {
+    for entry in disk::key_entries(&value).map_err(corrupt)? {
         last = entry.key;
         if entry.key == key {
             found.push(entry);
@@ -136,17 +136,17 @@ fn find_key_entries(value: View, hash: [u8; 16]) -> PyResult<(Vec<PyPlace>, bool
 
 #[pyfunction]
 fn window_header(py: Python<'_>, value: View) -> PyResult<Bound<'_, PyDict>> {
-    header_dict(py, &Header::parse(&value).map_err(damaged)?)
+    header_dict(py, &Header::parse(&value).map_err(corrupt)?)
 }
 
 #[pyfunction]
 fn check_index_value(key: View, value: View) -> PyResult<()> {
-    disk::check_value(&key, &value).map_err(damaged)
+    disk::check_value(&key, &value).map_err(corrupt)
 }
 
 #[pyfunction]
 fn check_log_value(key: View, value: View) -> PyResult<Option<u64>> {
-    let fragment = disk::Fragment::parse(&key, &value).map_err(damaged)?;
+    let fragment = disk::Fragment::parse(&key, &value).map_err(corrupt)?;
     Ok(fragment.first.map(|first| fragment.lsn + u64::from(first)))
 }
 
@@ -169,7 +169,7 @@ fn reshape_log(
 ) -> PyResult<Option<PyReshaped<'_>>> {
     let values: Vec<_> = values.iter().map(|(key, value)| (&**key, &**value)).collect();
     let fills: Vec<_> = fills.iter().map(|(lsn, bytes)| (*lsn, &**bytes)).collect();
-    let made = py.detach(|| disk::reshape(&values, &(range.0..range.1), &dead, &fills)).map_err(damaged)?;
+    let made = py.detach(|| disk::reshape(&values, &(range.0..range.1), &dead, &fills)).map_err(corrupt)?;
     let item =
         |(lsn, value): (u64, Vec<u8>)| (PyBytes::new(py, &lsn.to_be_bytes()), PyBytes::new(py, &value));
     Ok(made.map(|made| (made.values.into_iter().map(item).collect(), made.shed_bytes)))
@@ -184,7 +184,7 @@ fn bloom_place(topic_id: u64, partition: u16, bloom_bytes: u32) -> Option<(u16, 
 fn bloom_admits(value: View, topic_id: u64, partition: u16, bloom_bytes: u32) -> PyResult<bool> {
     disk::Bloom::open(&value)
         .and_then(|bloom| bloom.admits(topic_id, partition, bloom_bytes))
-        .map_err(damaged)
+        .map_err(corrupt)
 }
 
 type PyEntry = (u64, u32, u32, u32, i64);
@@ -205,7 +205,7 @@ fn find_entries(
     offset: u64,
     bytes_max: u64,
 ) -> PyResult<(Vec<PyEntry>, bool)> {
-    let entries = PartitionEntries::open(&value).map_err(damaged)?;
+    let entries = PartitionEntries::open(&value).map_err(corrupt)?;
     Ok(to_entries(entries.find(topic_id, partition, offset, bytes_max)))
 }
 
@@ -218,7 +218,7 @@ fn find_entries_since(
     append_ns: i64,
     bytes_max: u64,
 ) -> PyResult<(Vec<PyEntry>, bool)> {
-    let entries = PartitionEntries::open(&value).map_err(damaged)?;
+    let entries = PartitionEntries::open(&value).map_err(corrupt)?;
     Ok(to_entries(entries.find_since(topic_id, partition, append_ns, bytes_max)))
 }
 
@@ -226,7 +226,7 @@ type PyPlaced = (u64, u16, u64, u32, u32, u32);
 
 #[pyfunction]
 fn all_entries(value: View) -> PyResult<Vec<PyPlaced>> {
-    let entries = PartitionEntries::open(&value).map_err(damaged)?;
+    let entries = PartitionEntries::open(&value).map_err(corrupt)?;
     let placed = |at: usize| {
         let entry = entries.get(at);
         (entry.topic_id, entry.partition, entry.base, entry.records, entry.lsn_rel, entry.length)
@@ -239,7 +239,7 @@ type PyNamed = (u32, u32, u16, u64, u16, u64, u32);
 #[pyfunction]
 #[allow(clippy::large_types_passed_by_value)] // PyO3 extracts arrays only by value.
 fn entries_of_slots(value: View, slots: disk::SlotBits) -> PyResult<Vec<PyNamed>> {
-    let entries = PartitionEntries::open(&value).map_err(damaged)?;
+    let entries = PartitionEntries::open(&value).map_err(corrupt)?;
     Ok((0..entries.len())
         .map(|at| entries.get(at))
         .filter(|one| disk::has_slot(&slots, one.slot))
@@ -251,7 +251,7 @@ type PyLast = (u64, u16, u16, u64, u32, i64);
 
 #[pyfunction]
 fn last_entries(value: View) -> PyResult<Vec<PyLast>> {
-    let entries = PartitionEntries::open(&value).map_err(damaged)?.last_of_each();
+    let entries = PartitionEntries::open(&value).map_err(corrupt)?.last_of_each();
     Ok(entries
         .into_iter()
         .map(|last| (last.topic_id, last.partition, last.slot, last.base, last.records, last.append_ns))
@@ -267,14 +267,14 @@ fn find_sequences(
     sequence: u64,
     count_max: usize,
 ) -> PyResult<(Vec<PySequence>, bool)> {
-    let (entries, is_more) = SlotEntries::open(&value).map_err(damaged)?.find(slot, sequence, count_max);
+    let (entries, is_more) = SlotEntries::open(&value).map_err(corrupt)?.find(slot, sequence, count_max);
     let entries = entries.into_iter().map(|entry| (entry.sequence, entry.lsn_rel, entry.epoch)).collect();
     Ok((entries, is_more))
 }
 
 #[pyfunction]
 fn last_sequences(value: View) -> PyResult<Vec<(u16, u64, u32)>> {
-    let entries = SlotEntries::open(&value).map_err(damaged)?.last_of_each();
+    let entries = SlotEntries::open(&value).map_err(corrupt)?.last_of_each();
     Ok(entries.into_iter().map(|last| (last.slot, last.sequence, last.epoch)).collect())
 }
 
@@ -282,7 +282,7 @@ type PyState<'py> = (Bound<'py, PyBytes>, Option<Bound<'py, PyBytes>>);
 
 #[pyfunction]
 fn snapshot_entries(py: Python<'_>, value: View) -> PyResult<Vec<PyState<'_>>> {
-    let states = disk::snapshot_entries(&value).map_err(damaged)?;
+    let states = disk::snapshot_entries(&value).map_err(corrupt)?;
     Ok(states
         .into_iter()
         .map(|(key, state)| (PyBytes::new(py, key), state.map(|state| PyBytes::new(py, state))))
@@ -292,7 +292,7 @@ fn snapshot_entries(py: Python<'_>, value: View) -> PyResult<Vec<PyState<'_>>> {
 #[pyfunction]
 fn snapshot_pack(states: Vec<(View, Option<View>)>) -> PyResult<Vec<Slice>> {
     let states = states.iter().map(|(key, state)| (&**key, state.as_deref()));
-    let values = disk::snapshot_pack(states).map_err(damaged)?;
+    let values = disk::snapshot_pack(states).map_err(corrupt)?;
     Ok(values.into_iter().map(|inner| Slice { inner }).collect())
 }
 
@@ -303,7 +303,7 @@ fn to_event(event: Event) -> PyEvent {
     let claimed = |claim: Option<Claim>| claim.map(|c| (c.topic_id, c.partition, c.base, c.records));
     match event {
         Event::Whole { start, end } => ("whole", start, end, String::new(), None),
-        Event::Damaged { start, end, reason, claim } => ("damaged", start, end, reason, claimed(claim)),
+        Event::Corrupt { start, end, reason, claim } => ("damaged", start, end, reason, claimed(claim)),
         Event::Hole { start, end } => ("hole", start, end, String::new(), None),
         Event::Cleaned { start, end } => ("cleaned", start, end, String::new(), None),
         Event::Sparse { start, end } => ("thin", start, end, String::new(), None),

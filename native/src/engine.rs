@@ -383,7 +383,7 @@ impl Engine {
         let described = |id: u64| match log.topics().find_id(id) {
             Some(index) => {
                 let name = log.topics().get(index).name_str().to_owned();
-                (id, Some(name), log.topic_lifetimes(index))
+                (id, Some(name), log.topic_ttl_history(index))
             }
             None => (id, None, Vec::new()),
         };
@@ -411,7 +411,7 @@ impl Engine {
     }
 
     fn restore_topics(&self, value: View) -> PyResult<()> {
-        let entries = disk::snapshot_entries(&value).map_err(|damage| to_py(damage.into()))?;
+        let entries = disk::snapshot_entries(&value).map_err(|corruption| to_py(corruption.into()))?;
         let mut inner = self.lock();
         for (key, state) in entries {
             let Some(state) = state.filter(|_| TopicRecord::has_key(key)) else { continue };
@@ -424,7 +424,7 @@ impl Engine {
     }
 
     fn restore_batches(&self, first_lsn: u64, value: View, lifespans: &Lifespans) -> PyResult<()> {
-        let entries = PartitionEntries::open(&value).map_err(|damage| to_py(damage.into()))?;
+        let entries = PartitionEntries::open(&value).map_err(|corruption| to_py(corruption.into()))?;
         let mut inner = self.lock();
         for at in 0..entries.len() {
             let batch = StoredBatch::of_entry(first_lsn, &entries.get(at));
@@ -465,7 +465,7 @@ impl Engine {
     }
 
     fn restore_sequences(&self, value: View) -> PyResult<()> {
-        let entries = SlotEntries::open(&value).map_err(|damage| to_py(damage.into()))?;
+        let entries = SlotEntries::open(&value).map_err(|corruption| to_py(corruption.into()))?;
         let mut inner = self.lock();
         for at in 0..entries.len() {
             let entry = entries.get(at);
@@ -476,7 +476,7 @@ impl Engine {
 
     fn restore_keys(&self, py: Python<'_>, value: View, now_ns: i64) -> PyResult<()> {
         let value: &[u8] = &value;
-        let entries = disk::key_entries(value).map_err(|damage| to_py(damage.into()))?;
+        let entries = disk::key_entries(value).map_err(|corruption| to_py(corruption.into()))?;
         released(py, value.len(), || {
             let mut inner = self.lock();
             entries.for_each(|entry| inner.edge.log.restore_key(&entry, now_ns));
@@ -485,7 +485,7 @@ impl Engine {
     }
 
     fn restore_producers(&self, first_lsn: u64, value: View) -> PyResult<()> {
-        let entries = disk::producer_entries(&value).map_err(|damage| to_py(damage.into()))?;
+        let entries = disk::producer_entries(&value).map_err(|corruption| to_py(corruption.into()))?;
         let mut inner = self.lock();
         entries.for_each(|entry| inner.edge.log.restore_producer(first_lsn, &entry));
         Ok(())
@@ -503,8 +503,8 @@ impl Engine {
         self.lock().edge.log.restore_floors(&floors.into_iter().collect());
     }
 
-    fn finish_restore(&self, unclean: Vec<(u64, u64)>, damaged_lsns: Vec<u64>) -> Option<u64> {
-        self.lock().edge.log.finish_restore(&unclean, &damaged_lsns)
+    fn finish_restore(&self, unclean: Vec<(u64, u64)>, corrupt_lsns: Vec<u64>) -> Option<u64> {
+        self.lock().edge.log.finish_restore(&unclean, &corrupt_lsns)
     }
 
     fn restore_metadata(&self, key: View, value: View) {
@@ -519,8 +519,8 @@ impl Engine {
         Ok(())
     }
 
-    fn restore_low(&self, topic_id: u64, partition: u16, low: u64) {
-        self.lock().edge.log.restore_low(topic_id, partition, low);
+    fn restore_start_offset(&self, topic_id: u64, partition: u16, low: u64) {
+        self.lock().edge.log.restore_start_offset(topic_id, partition, low);
     }
 
     fn restore_sequence(&self, slot: u16, sequence: u64, epoch: u32) {
@@ -616,7 +616,7 @@ impl Engine {
     }
 
     fn may_discard(&self, value: View) -> PyResult<bool> {
-        let entries = PartitionEntries::open(&value).map_err(|damage| to_py(damage.into()))?;
+        let entries = PartitionEntries::open(&value).map_err(|corruption| to_py(corruption.into()))?;
         let inner = self.lock();
         let may =
             |entry: PartitionEntry| inner.edge.log.may_discard(entry.topic_id, entry.partition, entry.end());
@@ -624,7 +624,7 @@ impl Engine {
     }
 
     fn first_needed(&self, value: View, start: usize) -> PyResult<Option<PyNeeded>> {
-        let entries = PartitionEntries::open(&value).map_err(|damage| to_py(damage.into()))?;
+        let entries = PartitionEntries::open(&value).map_err(|corruption| to_py(corruption.into()))?;
         let inner = self.lock();
         let log = &inner.edge.log;
         for at in start..entries.len() {
@@ -638,7 +638,7 @@ impl Engine {
     }
 
     fn kept_ranges(&self, value: View) -> PyResult<(Vec<(u32, u32)>, u64)> {
-        let entries = PartitionEntries::open(&value).map_err(|damage| to_py(damage.into()))?;
+        let entries = PartitionEntries::open(&value).map_err(|corruption| to_py(corruption.into()))?;
         let inner = self.lock();
         let log = &inner.edge.log;
         let (mut kept, mut bytes) = (Vec::new(), 0);
@@ -724,8 +724,8 @@ impl Engine {
         self.lock().edge.log.last_expiry(&bytes).map_err(to_py)
     }
 
-    fn add_lapse(&self, start_ns: i64, end_ns: i64) {
-        self.lock().edge.log.add_lapse(start_ns, end_ns);
+    fn add_downtime(&self, start_ns: i64, end_ns: i64) {
+        self.lock().edge.log.add_downtime(start_ns, end_ns);
     }
 
     fn set_clock_lead(&self, lead_ns: i64) {
@@ -736,12 +736,12 @@ impl Engine {
         self.lock().edge.log.now_ns()
     }
 
-    fn lapses(&self) -> Vec<(i64, i64)> {
-        self.lock().edge.log.lapses.spans().to_vec()
+    fn downtime(&self) -> Vec<(i64, i64)> {
+        self.lock().edge.log.downtime.spans().to_vec()
     }
 
     fn kept_until(&self, since_ns: i64, until_ns: i64) -> i64 {
-        self.lock().edge.log.lapses.kept_until(since_ns, until_ns)
+        self.lock().edge.log.downtime.kept_until(since_ns, until_ns)
     }
 
     fn take_start_offsets(&self, count_max: usize) -> Vec<(u64, u16, u64)> {
@@ -1161,7 +1161,7 @@ fn step(
     lifespans: &Lifespans,
     start: usize,
 ) -> PyResult<(Vec<StoredBatch>, Option<StoredBatch>)> {
-    let entries = PartitionEntries::open(value).map_err(|damage| to_py(damage.into()))?;
+    let entries = PartitionEntries::open(value).map_err(|corruption| to_py(corruption.into()))?;
     let mut batches = (start..entries.len()).map(|at| StoredBatch::of_entry(0, &entries.get(at)));
     let taken = lifespans.inner.step(batches.clone());
     let next = batches.nth(taken.len());

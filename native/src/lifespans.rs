@@ -18,6 +18,6 @@ impl Lifespans {
         let values: Vec<&[u8]> = values.iter().map(|value| &**value).collect();
         let total = values.iter().map(|value| value.len()).sum();
         let opened = released(py, total, || log::Lifespans::open(&values));
-        Ok(Self { inner: opened.map_err(|damage| to_py(damage.into()))? })
+        Ok(Self { inner: opened.map_err(|corruption| to_py(corruption.into()))? })
     }
 }

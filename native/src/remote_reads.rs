@@ -136,10 +136,10 @@ impl RemoteReads {
         self.with_log(|log| {
             let handle = local(log, key)?;
             let (part, since_ns) = (log.part(handle), log.time_on_disk(handle, ns));
-            if searched_end == Some(part.memory_low()) || since_ns == 0 {
+            if searched_end == Some(part.memory_start()) || since_ns == 0 {
                 return Some(Stored::Offset(log.first_since(handle, ns).min(part.visible)));
             }
-            let (offset, end) = (part.start_offset(), part.memory_low());
+            let (offset, end) = (part.start_offset(), part.memory_start());
             let want = Want { topic_id: key.0, partition: key.1, offset, since_ns, end, records: 1 };
             Some(Stored::Evicted(want_tuple(&want)))
         })
@@ -157,8 +157,8 @@ impl RemoteReads {
             let handle = local(log, key)?;
             let part = Some(log.part(handle))
                 .filter(|part| (part.start_offset()..part.visible).contains(&offset))?;
-            if log.has_disk() && offset < part.memory_low() {
-                return Some(Stored::Evicted((key.0, key.1, offset, 0, part.memory_low(), records)));
+            if log.has_disk() && offset < part.memory_start() {
+                return Some(Stored::Evicted((key.0, key.1, offset, 0, part.memory_start(), records)));
             }
             let (bytes, end) = log.copy_entries(handle, offset..offset.saturating_add(records), bytes_max);
             Some(Stored::Entries((PyBytes::new(py, &bytes), end)))

@@ -182,8 +182,8 @@ impl SegmentManifest {
         Ok(slots.into_iter().map(|(slot, pieces)| (slot, to_py(pieces))).collect())
     }
 
-    fn empty_piece(&self, slot: u16) -> Vec<u8> {
-        self.inner.empty_piece(slot)
+    fn empty_part(&self, slot: u16) -> Vec<u8> {
+        self.inner.empty_part(slot)
     }
 
     fn rewrite(

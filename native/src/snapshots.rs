@@ -48,7 +48,7 @@ impl SlotSnapshots {
         let log = &self.engine.get().lock().edge.log;
         let keep =
             |id, number| log.known_part(id, number).is_some_and(|at| has_slot(&slots, log.part(at).slot));
-        let kept = disk::filter_dedup(&value, keep).map_err(|damage| to_py(damage.into()))?;
+        let kept = disk::filter_dedup(&value, keep).map_err(|corruption| to_py(corruption.into()))?;
         Ok(kept.map(|kept| PyBytes::new(py, &kept)))
     }
 

@@ -7,13 +7,13 @@ from typing_extensions import disjoint_base
 
 from sprawl._hot.timing import NodeTime
 from sprawl._native import Page
-from sprawl.edge.caps import ConnectionCaps
-from sprawl.edge.interfaces import Host, OpenStream
-from sprawl.log.reads import Want
+from sprawl.edge.transport.connection_limits import ConnectionCaps
+from sprawl.edge.transport.interfaces import Host, OpenStream
+from sprawl.log.read.pages import Want
 
 @disjoint_base
 class Listener:
-    """Manages all connections of one port. Implements ``sprawl.edge.interfaces.Listener``."""
+    """Manages all connections of one port. Implements ``sprawl.edge.transport.interfaces.Listener``."""
 
     def __init__(
         self,

@@ -10,7 +10,7 @@ cdef class Protocol(ConnectionCallbacks):
     cdef object transport
     cdef object address
     cdef readonly object handler
-    # Authenticates requests (``sprawl.edge.gate``). None if they need no credential.
+    # Authenticates requests (``sprawl.edge.access.authentication``). None if they need no credential.
     cdef readonly object guard
     # The guard is told the size of all input, and may pause reading.
     cdef public bint is_metered

@@ -5,11 +5,11 @@ import asyncio
 from typing_extensions import disjoint_base
 
 from sprawl._hot.callbacks import ConnectionCallbacks
-from sprawl.edge.interfaces import Guard, UpgradeHandler
+from sprawl.edge.transport.interfaces import Guard, UpgradeHandler
 
 @disjoint_base
 class Protocol(ConnectionCallbacks):
-    """One client connection. Implements ``sprawl.edge.interfaces.Connection``."""
+    """One client connection. Implements ``sprawl.edge.transport.interfaces.Connection``."""
 
     is_metered: bool
     @property

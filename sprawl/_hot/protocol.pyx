@@ -58,7 +58,7 @@ cdef Py_ssize_t DEFERRED_BYTES_MAX = DEFERRED_RESPONSE_BYTES_MAX
 
 
 cdef class Protocol(ConnectionCallbacks):
-    """One client connection. Implements ``sprawl.edge.interfaces.Connection``."""
+    """One client connection. Implements ``sprawl.edge.transport.interfaces.Connection``."""
 
     def __cinit__(self, Port port):
         self.port = port
@@ -292,7 +292,7 @@ cdef class Protocol(ConnectionCallbacks):
         else:
             self.abort()
 
-    # ``sprawl.edge.idle_connections.Evictable``
+    # ``sprawl.edge.transport.idle_connections.Evictable``
 
     @property
     def client_address(self):

@@ -3,7 +3,7 @@
 
 Unlike the event loop's TLS transport, it buffers no plaintext. The socket's write buffer is the only
 one, so backpressure and stall detection work as they do without TLS, and a request costs one
-``SSL_read`` and one ``SSL_write``. ``sprawl.edge.tls_handshakes`` performs the handshake.
+``SSL_read`` and one ``SSL_write``. ``sprawl.edge.transport.tls_handshakes`` performs the handshake.
 """
 
 import ssl

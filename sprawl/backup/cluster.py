@@ -11,27 +11,27 @@ from sprawl.backup.progress import Progress
 from sprawl.backup.session import BackupSession
 from sprawl.errors import SprawlError, Unavailable
 from sprawl.limits import SLOTS_COUNT, SNAPSHOT_HOLD_S
-from sprawl.log.catalogue import Catalogue
-from sprawl.log.checkpoint import low_states
+from sprawl.log.catalogue.segments import Catalogue
+from sprawl.log.index.checkpoint import start_offset_states
 from sprawl.log.pruning.state import Batch
-from sprawl.log.store import LogStore, counter_of
+from sprawl.log.store.log_store import LogStore, counter_of
 
 
 class ClusterCopy:
-    """One attempt. ``report_damage`` is called for each batch that no node can read."""
+    """One attempt. ``report_corruption`` is called for each batch that no node can read."""
 
     def __init__(
         self,
         leaders: Sequence[BackupSession],
         store: LogStore,
         progress: Progress,
-        report_damage: Callable[[str], None],
+        report_corruption: Callable[[str], None],
     ) -> None:
         self._leaders: Final = leaders
         self._store: Final = store
         self._catalogue: Final = Catalogue(store)
         self._progress: Final = progress
-        self._report_damage: Final = report_damage
+        self._report_corruption: Final = report_corruption
         self._keep_alive_s = 0.0
 
     def run(self) -> int:
@@ -68,7 +68,7 @@ class ClusterCopy:
     def _entries(self, leader: BackupSession) -> Iterator[bytes]:
         for page in leader.batches():
             for batch in filter(self._is_needed, page.missing):
-                self._report_damage(
+                self._report_corruption(
                     f"no node has offset {batch.base} of topic id {batch.topic_id:x}, "
                     f"partition {batch.partition}"
                 )
@@ -77,7 +77,7 @@ class ClusterCopy:
 
     def _is_needed(self, batch: Batch) -> bool:
         """Return False if a batch is below the log start offset or in the bucket."""
-        (name,) = low_states([(batch.topic_id, batch.partition, 0)])
+        (name,) = start_offset_states([(batch.topic_id, batch.partition, 0)])
         low = self._store.state_get(name)
         if low is not None and counter_of(name, low) >= batch.base + batch.records:
             return False

@@ -16,15 +16,15 @@ from sprawl.backup.cluster import ClusterCopy
 from sprawl.backup.progress import Progress
 from sprawl.backup.session import BackupSession
 from sprawl.clock import Clock, rfc3339
+from sprawl.cloud.store.layout import build_name, locate_objects, object_name, segment_name
 from sprawl.errors import LogDamaged, NotFound, SprawlError, Unavailable
-from sprawl.log.backup_protocol import Started
-from sprawl.log.catalogue import Catalogue
-from sprawl.log.cloud.layout import build_name, locate_objects, object_name, segment_name
-from sprawl.log.journal import JOURNAL_NAME, make_journal
-from sprawl.log.recovery import damaged_bytes, find_log, unapplied_manifest_states
-from sprawl.log.snapshot.receive import LogCopy, install_copy
-from sprawl.log.starts import Starts, start_state
-from sprawl.log.store import Database, LogStore
+from sprawl.log.backup.protocol import Started
+from sprawl.log.catalogue.segments import Catalogue
+from sprawl.log.recovery.scan import corrupt_bytes, find_log, unapplied_manifest_states
+from sprawl.log.recovery.staged_log import LogCopy, install_copy
+from sprawl.log.store.boot_records import Starts, start_state
+from sprawl.log.store.journal import JOURNAL_NAME, make_journal
+from sprawl.log.store.log_store import Database, LogStore
 
 _ATTEMPTS: Final = 5
 _RETRY_DELAY_S: Final = 2
@@ -66,7 +66,7 @@ class _Backup:
         self._folder = folder
         self._progress = progress
         self._clock = clock
-        self._skip_damaged = skip_damaged
+        self._skip_corrupt = skip_damaged
         self._skipped: list[str] = []
         self._url = url
 
@@ -87,8 +87,10 @@ class _Backup:
             catalogue = Catalogue(store)
             if started.has_cloud:
                 store.state_put(unapplied_manifest_states(store, log, catalogue))
-            for damage in damaged_bytes(store, store.cut_lsn(), log.end_lsn):
-                self._report_damage(f"log positions {damage.lsn} to {damage.end_lsn} are corrupt")
+            for corruption in corrupt_bytes(store, store.cut_lsn(), log.end_lsn):
+                self._report_corruption(
+                    f"log positions {corruption.lsn} to {corruption.end_lsn} are corrupt"
+                )
             segments = {
                 segment.key: archive.Digest(segment.size, segment.sha256.hex())
                 for _, segment in catalogue.pieces()
@@ -98,7 +100,7 @@ class _Backup:
         files = self._digests([LOG_FILE, *self._copy_objects(segments, open_build)])
         for key, expected in segments.items():
             if files.get(OBJECTS_PREFIX + key) != expected:
-                self._report_damage(f"cloud object {key} is missing or corrupt")
+                self._report_corruption(f"cloud object {key} is missing or corrupt")
         return Manifest(
             format=archive.FORMAT,
             origin=started.origin,
@@ -112,7 +114,7 @@ class _Backup:
     def _copy_cluster(self, leaders: list[str]) -> None:
         sessions = [BackupSession(self._url, node_id) for node_id in leaders]
         with LogStore(self._folder, disk_bytes_max=0, is_new=True, clock=self._clock) as store:
-            end_lsn = ClusterCopy(sessions, store, self._progress, self._report_damage).run()
+            end_lsn = ClusterCopy(sessions, store, self._progress, self._report_corruption).run()
             make_journal(store.path / JOURNAL_NAME, _START)
             store.state_put(start_state(_START, end_lsn))
 
@@ -162,7 +164,7 @@ class _Backup:
         self._progress.start("Computing checksums", total_bytes)
         return {name: archive.digest_of(self._folder / name, self._progress) for name in names}
 
-    def _report_damage(self, description: str) -> None:
-        if not self._skip_damaged:
+    def _report_corruption(self, description: str) -> None:
+        if not self._skip_corrupt:
             raise LogDamaged(f"{description}; pass --skip-damaged to back up the rest")
         self._skipped.append(description)

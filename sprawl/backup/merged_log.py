@@ -9,9 +9,9 @@ import xxhash
 from sprawl._native import build_window, cut_log
 from sprawl.errors import LogDamaged
 from sprawl.limits import SLOTS_COUNT, WINDOW_BYTES
-from sprawl.log.checkpoint import DEDUP_STATE, sequence_states, subscriptions_state
-from sprawl.log.publisher_ids import IMPORTED_WINDOW, PUBLISHER_ID_STATE
-from sprawl.log.store import CUT_STATE, FORMAT, LogStore, counter
+from sprawl.log.index.checkpoint import DEDUP_STATE, sequence_states, subscriptions_state
+from sprawl.log.index.publisher_ids import IMPORTED_WINDOW, PUBLISHER_ID_STATE
+from sprawl.log.store.log_store import CUT_STATE, FORMAT, LogStore, counter
 
 # The positions below this one number the key indexes of the leaders' windows.
 _FIRST_LSN: Final = 1 << 32

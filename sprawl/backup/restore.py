@@ -19,25 +19,25 @@ from sprawl.backup import archive
 from sprawl.backup.archive import LOG_FILE, OBJECTS_PREFIX, Manifest
 from sprawl.backup.progress import Progress
 from sprawl.clock import Clock
+from sprawl.cloud.store.bucket_reader import History
+from sprawl.cloud.store.layout import HISTORY_KEY, cluster_prefix
+from sprawl.cloud.store.location import StoreLocation
+from sprawl.cloud.store.objects import Deadline
+from sprawl.cloud.store.worker import open_store
 from sprawl.cluster.first_epoch import write_first_epoch
 from sprawl.errors import ObjectDamaged
 from sprawl.limits import BUCKET_CALL_TIMEOUT_S
-from sprawl.log.catalogue import (
+from sprawl.log.catalogue.segments import (
     BINDING_STATE,
     CLUSTER_STATE,
     HISTORY_STATE,
     TAKEOVER_STATE,
     new_history,
 )
-from sprawl.log.cloud.bucket import History
-from sprawl.log.cloud.layout import HISTORY_KEY, cluster_prefix
-from sprawl.log.cloud.objects import Deadline
-from sprawl.log.cloud.place import StorePlace
-from sprawl.log.cloud.work import open_store
-from sprawl.log.filesystem import sync_folder
-from sprawl.log.journal import JOURNAL_NAME, make_journal
-from sprawl.log.starts import start_state
-from sprawl.log.store import FOLDER_NAME, REPLICA_STATE, LogStore
+from sprawl.log.store.boot_records import start_state
+from sprawl.log.store.filesystem import sync_folder
+from sprawl.log.store.journal import JOURNAL_NAME, make_journal
+from sprawl.log.store.log_store import FOLDER_NAME, REPLICA_STATE, LogStore
 from sprawl.model import node_id_of
 from sprawl.node.directory import Identity, new_directory
 from sprawl.node.restore import STAGING_NAME, remove_partial_restore
@@ -56,7 +56,7 @@ def restore_backup(
     *,
     bind_port: int,
     node_id: str,
-    bucket: StorePlace | None,
+    bucket: StoreLocation | None,
     progress: Progress,
     clock: Clock,
 ) -> Identity:
@@ -120,7 +120,7 @@ def _assign_identity(
 def _upload_objects(
     backup: Path,
     manifest: Manifest,
-    bucket: StorePlace,
+    bucket: StoreLocation,
     owner: History,
     *,
     progress: Progress,

@@ -13,7 +13,7 @@ from sprawl.client.http import Request
 from sprawl.client.retry import Retry
 from sprawl.errors import BadAnswer
 from sprawl.limits import SNAPSHOT_HOLD_S
-from sprawl.log.backup_protocol import (
+from sprawl.log.backup.protocol import (
     BACKUP_PATH,
     BackupRequest,
     BatchPage,
@@ -21,7 +21,7 @@ from sprawl.log.backup_protocol import (
     Started,
     Step,
 )
-from sprawl.log.store import Database
+from sprawl.log.store.log_store import Database
 
 _NO_RETRY: Final = Retry(tries_max=1, timeout_s=SNAPSHOT_HOLD_S)
 _RETRIES: Final[dict[Step, Retry]] = {

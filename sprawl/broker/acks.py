@@ -5,9 +5,9 @@ from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from sprawl.broker.disk_waits import DiskWaits, leader_lost
-from sprawl.delivery.live import LiveSubscription
-from sprawl.delivery.shard_rpc import Verb
-from sprawl.delivery.subscriptions import Subscriptions
+from sprawl.delivery.rpc.messages import Verb
+from sprawl.delivery.subscriptions.live import LiveSubscription
+from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import SprawlError
 
 

@@ -11,8 +11,8 @@ import orjson
 from sprawl._native import cursor_decode, cursor_encode
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine, Reader
-from sprawl.delivery.positions import PositionResolver, cursor_entries
-from sprawl.delivery.shard_rpc import CursorEntry
+from sprawl.delivery.rpc.messages import CursorEntry
+from sprawl.delivery.subscriptions.positions import PositionResolver, cursor_entries
 from sprawl.errors import Expired, SprawlError
 
 

@@ -21,9 +21,9 @@ from sprawl.broker.publish import Record, publish
 from sprawl.broker.redrive.headers import as_bytes, letter_headers
 from sprawl.client.http import Connection
 from sprawl.clock import SECOND_NS
-from sprawl.delivery.ack_id import Place
-from sprawl.delivery.live import LiveSubscription
-from sprawl.delivery.shard_rpc import RejectedLetter
+from sprawl.delivery.rpc.messages import RejectedLetter
+from sprawl.delivery.subscriptions.ack_id import Place
+from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.errors import (
     REGISTRY,
     Expired,

@@ -5,7 +5,7 @@ A deleted topic is inaccessible immediately, but keeps its messages until the gr
 
 from sprawl.broker.engine import Engine
 from sprawl.broker.topic_name import check_topic_name
-from sprawl.delivery.redrive_topics import reject_redrive_topic
+from sprawl.delivery.state.redrive_topics import reject_redrive_topic
 from sprawl.errors import NotFound
 
 

@@ -10,8 +10,8 @@ from typing import Protocol
 
 from sprawl._native import Page
 from sprawl.errors import Timeout, Unavailable
-from sprawl.log.reads import Want
-from sprawl.log.windows import Found
+from sprawl.log.index.windows import Found
+from sprawl.log.read.pages import Want
 
 FindKey = Callable[[str, int], Awaitable[Found | None]]
 """Searches the next log windows below a position for an idempotency key.

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import Literal, NotRequired, Protocol, TypedDict
 
 from sprawl._native import Page, Slice
-from sprawl.log.reads import Want
+from sprawl.log.read.pages import Want
 
 
 class TierUsage(TypedDict):

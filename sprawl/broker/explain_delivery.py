@@ -26,11 +26,11 @@ from sprawl.broker.topic_stats import current_topic
 from sprawl.client.message import milliseconds
 from sprawl.clock import SECOND_NS
 from sprawl.cluster.reads.partitions import Partitions
-from sprawl.delivery.live import NEVER_NS, LiveSubscription
-from sprawl.delivery.records import Positioned
-from sprawl.delivery.redrive_topics import redrive_topics
-from sprawl.delivery.remote_shards import remote_shards_of
-from sprawl.delivery.shard_rpc import Inspect, MessageState
+from sprawl.delivery.rpc.messages import Inspect, MessageState
+from sprawl.delivery.state.records import Positioned
+from sprawl.delivery.state.redrive_topics import redrive_topics
+from sprawl.delivery.subscriptions.live import NEVER_NS, LiveSubscription
+from sprawl.delivery.subscriptions.remote_shards import remote_shards_of
 from sprawl.errors import Expired, NotFound
 from sprawl.limits import CLOCK_STEP_S_MAX, EXPLAIN_SEARCH_S
 

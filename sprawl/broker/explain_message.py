@@ -7,9 +7,9 @@ from sprawl._native import pattern_matches, topic_id_parse
 from sprawl.broker.engine import Engine, StoredMessage, TopicInfo
 from sprawl.broker.topic_name import subscribed_names
 from sprawl.clock import SECOND_NS
-from sprawl.delivery.config import SubscriptionConfig
-from sprawl.delivery.redrive_topics import is_redrive_topic, subscription_id_of
-from sprawl.delivery.subscriptions import Subscriptions
+from sprawl.delivery.state.config import SubscriptionConfig
+from sprawl.delivery.state.redrive_topics import is_redrive_topic, subscription_id_of
+from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.limits import SUBSCRIPTIONS_PAGE_MAX
 from sprawl.security.principal import Principal
 from sprawl.security.rights import may_describe_subscription

@@ -14,7 +14,7 @@ from typing import Final
 from sprawl._native import topic_id_parse
 from sprawl.broker.engine import Engine, TopicInfo, TopicSummary
 from sprawl.broker.topic_name import check_topic_name
-from sprawl.delivery.redrive_topics import is_redrive_topic
+from sprawl.delivery.state.redrive_topics import is_redrive_topic
 from sprawl.errors import InvalidRequest, NotFound
 from sprawl.limits import TOPIC_NAMES_LISTED_MAX, TOPICS_PAGE_MAX
 from sprawl.metrics.registry import gauge

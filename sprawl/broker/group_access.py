@@ -7,8 +7,8 @@ count as topics of the group.
 
 from collections.abc import Callable, Collection, Iterable
 
-from sprawl.delivery.consumer_protocol import CONSUMER
-from sprawl.delivery.groups import Groups
+from sprawl.delivery.groups.consumer_protocol import CONSUMER
+from sprawl.delivery.groups.offsets import Groups
 from sprawl.security import rights
 from sprawl.security.authenticator import RuleAuthenticator
 from sprawl.security.principal import Principal

@@ -9,7 +9,7 @@ from sprawl.broker.engine import Engine
 from sprawl.broker.group_report import GroupReport, fetch_bounds, report_group
 from sprawl.broker.pacing import paced
 from sprawl.cluster.reads.partitions import Partitions
-from sprawl.delivery.groups import Groups
+from sprawl.delivery.groups.offsets import Groups
 from sprawl.limits import SUBSCRIPTION_SERIES_MAX
 from sprawl.metrics.labeled import OTHER, GroupValues
 

@@ -4,9 +4,9 @@ These functions append to the log. Wait for ``DiskWaits.synced`` before reportin
 """
 
 from sprawl.broker.subscription_admin import flush_dead_letters, seek_subscription
-from sprawl.delivery.groups import Committed, Groups, Place, subscription_of
-from sprawl.delivery.positions import Offsets
-from sprawl.delivery.subscriptions import Subscriptions
+from sprawl.delivery.groups.offsets import Committed, Groups, Place, subscription_of
+from sprawl.delivery.subscriptions.manager import Subscriptions
+from sprawl.delivery.subscriptions.positions import Offsets
 
 
 async def commit_offset(

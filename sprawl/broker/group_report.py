@@ -12,8 +12,8 @@ from sprawl.broker.engine import Engine, TopicInfo
 from sprawl.broker.pacing import paced
 from sprawl.broker.topic_stats import current_topic
 from sprawl.cluster.reads.partitions import Partitions
-from sprawl.delivery.consumer_protocol import CONSUMER, assigned_partitions
-from sprawl.delivery.groups import Committed, Groups
+from sprawl.delivery.groups.consumer_protocol import CONSUMER, assigned_partitions
+from sprawl.delivery.groups.offsets import Committed, Groups
 from sprawl.errors import SprawlError
 
 _LOOKUPS_AT_ONCE: Final = 8

@@ -7,9 +7,9 @@ from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine
 from sprawl.broker.find_message import FoundMessage, find_message
 from sprawl.broker.redrive.headers import origin_of
-from sprawl.delivery.live import LiveSubscription
-from sprawl.delivery.redrive_topics import is_redrive_topic
-from sprawl.delivery.shard_rpc import Inspect, MessageState
+from sprawl.delivery.rpc.messages import Inspect, MessageState
+from sprawl.delivery.state.redrive_topics import is_redrive_topic
+from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.errors import Expired, NotFound
 
 

@@ -11,7 +11,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Final, Protocol, Self
 
 from sprawl.broker.pull import Pulls
-from sprawl.delivery.live import LiveSubscription, PulledBatch, PullOptions
+from sprawl.delivery.subscriptions.live import LiveSubscription, PulledBatch, PullOptions
 from sprawl.errors import SprawlError
 
 _TIMEOUT_BUCKETS_PER_S: Final = 100

@@ -3,9 +3,9 @@
 from collections.abc import Callable
 
 from sprawl.broker.disk_waits import DiskWaits
-from sprawl.delivery.live import LiveSubscription, Outlet, PulledBatch, PullOptions
-from sprawl.delivery.shard_rpc import Form
-from sprawl.delivery.subscriptions import Subscriptions
+from sprawl.delivery.rpc.messages import Form
+from sprawl.delivery.subscriptions.live import LiveSubscription, Outlet, PulledBatch, PullOptions
+from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import SprawlError
 
 Consumer = tuple[LiveSubscription, PullOptions]

@@ -9,7 +9,7 @@ from sprawl.broker.cluster_api import ClusterApi
 from sprawl.broker.engine import Engine, TopicInfo
 from sprawl.broker.find_topic import find_topic
 from sprawl.broker.topic_name import check_topic_name
-from sprawl.delivery.redrive_topics import reject_redrive_topic
+from sprawl.delivery.state.redrive_topics import reject_redrive_topic
 from sprawl.errors import Conflict, InvalidRequest, SprawlError
 
 _REMOVAL_WAIT_S: Final = 10

@@ -10,7 +10,7 @@ from typing import Final, Literal
 
 from sprawl.broker.engine import Engine
 from sprawl.broker.topic_name import check_topic_name
-from sprawl.delivery.redrive_topics import reject_redrive_topic
+from sprawl.delivery.state.redrive_topics import reject_redrive_topic
 from sprawl.errors import Conflict, InvalidRequest, Unavailable
 
 Durability = Literal["default", "memory", "disk", "quorum", "quorum-disk", "cloud"]

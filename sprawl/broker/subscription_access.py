@@ -8,11 +8,11 @@ from dataclasses import replace
 
 from sprawl._native import pattern_covers
 from sprawl.broker.engine import Engine
-from sprawl.delivery.config import DEAD_LETTER_SUFFIX, PushConfig, SubscriptionConfig
-from sprawl.delivery.groups import is_shared
-from sprawl.delivery.live import LiveSubscription
-from sprawl.delivery.redrive_topics import is_redrive_topic, redrive_topics
-from sprawl.delivery.subscriptions import Subscriptions
+from sprawl.delivery.groups.offsets import is_shared
+from sprawl.delivery.state.config import DEAD_LETTER_SUFFIX, PushConfig, SubscriptionConfig
+from sprawl.delivery.state.redrive_topics import is_redrive_topic, redrive_topics
+from sprawl.delivery.subscriptions.live import LiveSubscription
+from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import Conflict
 from sprawl.security import rights
 from sprawl.security.authenticator import RuleAuthenticator

@@ -6,11 +6,11 @@ These functions append to the log. Wait for ``DiskWaits.synced`` before reportin
 from collections.abc import Callable
 from contextlib import suppress
 
-from sprawl.delivery.config import SubscriptionConfig
-from sprawl.delivery.live import changed_error
-from sprawl.delivery.positions import Offsets
 from sprawl.delivery.push.manager import PushManager
-from sprawl.delivery.subscriptions import Subscriptions
+from sprawl.delivery.state.config import SubscriptionConfig
+from sprawl.delivery.subscriptions.live import changed_error
+from sprawl.delivery.subscriptions.manager import Subscriptions
+from sprawl.delivery.subscriptions.positions import Offsets
 from sprawl.errors import Conflict, SprawlError
 
 

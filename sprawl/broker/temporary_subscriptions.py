@@ -9,11 +9,11 @@ from sprawl.broker import subscription_access
 from sprawl.broker.engine import Engine
 from sprawl.broker.legacy_subscriptions import IDLE_EXPIRY_S
 from sprawl.broker.legacy_subscriptions import Subscriptions as LoggedSubscriptions
-from sprawl.delivery.config import SubscriptionConfig, read_config
-from sprawl.delivery.groups import Groups, is_shared
-from sprawl.delivery.live import not_leader_error
+from sprawl.delivery.groups.offsets import Groups, is_shared
 from sprawl.delivery.push.manager import PushManager
-from sprawl.delivery.subscriptions import Subscriptions
+from sprawl.delivery.state.config import SubscriptionConfig, read_config
+from sprawl.delivery.subscriptions.live import not_leader_error
+from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import InvalidRequest, NotAllowed, NotFound
 from sprawl.limits import SUBSCRIPTION_TOPICS_MAX
 from sprawl.security.authenticator import RuleAuthenticator

@@ -6,7 +6,7 @@ from sprawl.broker.engine import Engine
 from sprawl.broker.find_topic import find_topic
 from sprawl.errors import Conflict, InvalidRequest, NotAvailable, Unavailable
 from sprawl.limits import COMPACT_WAIT_S
-from sprawl.log.backup_source import BackupSource
+from sprawl.log.backup.source import BackupSource
 from sprawl.log.stats import CloudStats, DiskStats
 
 TIERS: Final = ("memory", "disk", "cloud")

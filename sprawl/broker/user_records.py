@@ -4,7 +4,7 @@ from collections.abc import Sized
 
 from sprawl.broker.engine import Engine
 from sprawl.broker.find_topic import all_topics
-from sprawl.delivery.groups import Groups
+from sprawl.delivery.groups.offsets import Groups
 
 _SYSTEM_PREFIX = "$sys."
 

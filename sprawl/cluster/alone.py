@@ -7,7 +7,7 @@ node is admitted. A node that finds it can therefore serve immediately.
 from pathlib import Path
 from typing import Final
 
-from sprawl.log.filesystem import sync_folder
+from sprawl.log.store.filesystem import sync_folder
 
 _FOLDER_NAME: Final = "raft"
 _MARKER_NAME: Final = "alone"

@@ -7,9 +7,13 @@ replica may receive them after newer ones.
 from collections.abc import Mapping
 from typing import Final
 
-from sprawl.delivery.groups import group_slots
-from sprawl.delivery.inactive_shards import SavedProgress, effective_progress, progress_in_slot
-from sprawl.delivery.records import (
+from sprawl.delivery.groups.offsets import group_slots
+from sprawl.delivery.state.inactive_shards import (
+    SavedProgress,
+    effective_progress,
+    progress_in_slot,
+)
+from sprawl.delivery.state.records import (
     ACK_KEYS_KEY,
     Records,
     SlotRecords,

@@ -15,13 +15,15 @@ from typing import Final
 
 from sprawl._native import Engine, Replicas
 from sprawl.clock import SECOND_NS
-from sprawl.delivery.ack_keys import AckKeys
-from sprawl.delivery.groups import Groups, is_group, read_group, subscription_of
-from sprawl.delivery.inactive_shards import SavedProgress, progress_in_slot
+from sprawl.delivery.groups.offsets import Groups, is_group, read_group, subscription_of
 from sprawl.delivery.legacy_records import LEGACY_PREFIXES, legacy_by_slot, migrate_slot
-from sprawl.delivery.live import Watcher, not_leader_error
-from sprawl.delivery.local_shards import Leaders, LocalShards
-from sprawl.delivery.records import (
+from sprawl.delivery.registry import SubscriptionInfo
+from sprawl.delivery.shards.retention_gate import RetentionGate
+from sprawl.delivery.shards.retention_holds import RetentionHolds
+from sprawl.delivery.shards.service import Leaders, LocalShards
+from sprawl.delivery.state.ack_keys import AckKeys
+from sprawl.delivery.state.inactive_shards import SavedProgress, progress_in_slot
+from sprawl.delivery.state.records import (
     ACK_KEYS_KEY,
     Records,
     SlotRecords,
@@ -37,10 +39,8 @@ from sprawl.delivery.records import (
     split_key,
     stored_of,
 )
-from sprawl.delivery.registry import SubscriptionInfo
-from sprawl.delivery.retention_gate import RetentionGate
-from sprawl.delivery.retention_holds import RetentionHolds
-from sprawl.delivery.subscriptions import Subscriptions
+from sprawl.delivery.subscriptions.live import Watcher, not_leader_error
+from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import Conflict, InvalidRequest, SprawlError
 from sprawl.limits import SLOTS_COUNT, UNKNOWN_TOPIC_GRACE_S
 from sprawl.model import COORDINATOR_SLOT, SHARDED_MARKER_KEY, SLOTTED_MARKER_KEY

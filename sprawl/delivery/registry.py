@@ -8,8 +8,8 @@ from collections.abc import Container, Iterator
 from itertools import islice
 from typing import Final, NamedTuple
 
-from sprawl.delivery.config import SubscriptionConfig
-from sprawl.delivery.groups import Group, slot_of_group
+from sprawl.delivery.groups.offsets import Group, slot_of_group
+from sprawl.delivery.state.config import SubscriptionConfig
 
 
 class SubscriptionInfo(NamedTuple):

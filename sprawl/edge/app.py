@@ -17,25 +17,25 @@ from starlette.responses import Response
 from starlette.routing import Route, Router
 from starlette.types import Receive, Scope, Send
 
-from sprawl.edge.asgi import BODY, GUARD
+from sprawl.edge.access.origin import SAFE_METHODS, check_local, check_origin
+from sprawl.edge.access.permissions import authorize
 from sprawl.edge.audit import is_audited, run_audited
-from sprawl.edge.call import Call, Context
 from sprawl.edge.console import console_response
-from sprawl.edge.endpoint import Endpoint
 from sprawl.edge.endpoints import ENDPOINTS
-from sprawl.edge.ignored_input import (
+from sprawl.edge.endpoints.endpoint import Endpoint
+from sprawl.edge.endpoints.openapi import document
+from sprawl.edge.request.call import Call, Context
+from sprawl.edge.request.ignored_input import (
     WARNING_HEADER,
     encode_warnings,
     ignored,
     unknown_names,
     unused_headers,
 )
-from sprawl.edge.interfaces import Guard
-from sprawl.edge.openapi import document
-from sprawl.edge.origin import SAFE_METHODS, check_local, check_origin
-from sprawl.edge.paths import decode_parameters, normalize_path
-from sprawl.edge.permissions import authorize
-from sprawl.edge.problems import ErrorFormat, error_response, request_ids
+from sprawl.edge.request.paths import decode_parameters, normalize_path
+from sprawl.edge.request.problems import ErrorFormat, error_response, request_ids
+from sprawl.edge.transport.asgi import BODY, GUARD
+from sprawl.edge.transport.interfaces import Guard
 from sprawl.errors import InternalError, InvalidRequest, NotAllowed, NotFound, SprawlError, TooLarge
 from sprawl.limits import COLD_BODY_BYTES_MAX, KNOWN_PATHS_MAX
 from sprawl.security.audit import record_denial

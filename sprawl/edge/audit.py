@@ -14,11 +14,11 @@ import orjson
 from msgspec import inspect
 from starlette.responses import Response
 
-from sprawl.edge.call import Call
-from sprawl.edge.endpoint import Endpoint
-from sprawl.edge.first_use import RelayedResponse
-from sprawl.edge.origin import SAFE_METHODS
-from sprawl.edge.validation import parse
+from sprawl.edge.access.origin import SAFE_METHODS
+from sprawl.edge.endpoints.endpoint import Endpoint
+from sprawl.edge.request.call import Call
+from sprawl.edge.request.first_use import RelayedResponse
+from sprawl.edge.request.json_body import parse
 from sprawl.errors import InvalidRequest, NotAllowed, SprawlError
 from sprawl.predictor.thresholds import ROWS
 from sprawl.security import audit

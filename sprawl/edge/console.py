@@ -11,7 +11,7 @@ from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 
 from sprawl.console.assets import load_assets
-from sprawl.edge.accept import best
+from sprawl.edge.request.accept import best
 
 _HEADERS: Final = {
     "Content-Security-Policy": (

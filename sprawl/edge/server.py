@@ -28,29 +28,29 @@ from sprawl.broker.search_cluster import serve_search
 from sprawl.broker.tiers import Cloud, Disk
 from sprawl.client.http import Connection
 from sprawl.cluster.reads.partitions import Partitions
-from sprawl.delivery.groups import Groups
-from sprawl.delivery.live import LiveSubscription
+from sprawl.delivery.groups.offsets import Groups
 from sprawl.delivery.push.manager import PushManager
-from sprawl.delivery.shard_rpc import CursorEntry, Inspect, MessageState, RejectedLetter
-from sprawl.delivery.subscriptions import Subscriptions as Delivering
+from sprawl.delivery.rpc.messages import CursorEntry, Inspect, MessageState, RejectedLetter
+from sprawl.delivery.subscriptions.live import LiveSubscription
+from sprawl.delivery.subscriptions.manager import Subscriptions as Delivering
+from sprawl.edge.access.authentication import Gate
+from sprawl.edge.access.cors import CorsConnection, with_preflights
+from sprawl.edge.access.health_port import HealthGate
 from sprawl.edge.app import build_app, openapi_bytes
-from sprawl.edge.asgi import AsgiHost
-from sprawl.edge.call import Context, ListenerStats
-from sprawl.edge.caps import ConnectionCaps
-from sprawl.edge.cors import CorsConnection, with_preflights
-from sprawl.edge.gate import Gate
-from sprawl.edge.health_gate import HealthGate
-from sprawl.edge.host import Dispatcher
-from sprawl.edge.interfaces import Guard, Listener, NewListener, Spawn
+from sprawl.edge.dispatcher import Dispatcher
 from sprawl.edge.legacy.node import status_of
 from sprawl.edge.legacy.subscriptions import log_delivery
-from sprawl.edge.loopback import LOCAL_CLIENT, NO_CLIENT, loopback_connector
-from sprawl.edge.node_view import NodeView
-from sprawl.edge.peers import Peers, Upgrade
-from sprawl.edge.reserve import Reserve
+from sprawl.edge.request.call import Context, ListenerStats
+from sprawl.edge.request.node_view import NodeView
+from sprawl.edge.request.peers import Peers, Upgrade
 from sprawl.edge.services import Services
-from sprawl.edge.tls_certificate import ServerCertificate
-from sprawl.edge.tls_handshakes import TlsAcceptor
+from sprawl.edge.transport.asgi import AsgiHost
+from sprawl.edge.transport.connection_limits import ConnectionCaps
+from sprawl.edge.transport.interfaces import Guard, Listener, NewListener, Spawn
+from sprawl.edge.transport.loopback import LOCAL_CLIENT, NO_CLIENT, loopback_connector
+from sprawl.edge.transport.probe_reserve import Reserve
+from sprawl.edge.transport.tls_certificate import ServerCertificate
+from sprawl.edge.transport.tls_handshakes import TlsAcceptor
 from sprawl.errors import Timeout, Unavailable
 from sprawl.limits import (
     DEAD_LETTERS_AT_ONCE,

@@ -3,10 +3,10 @@
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from sprawl.edge.call import Context
-from sprawl.edge.caps import ConnectionCaps
-from sprawl.edge.interfaces import Listener
-from sprawl.edge.tls_certificate import ServerCertificate
+from sprawl.edge.request.call import Context
+from sprawl.edge.transport.connection_limits import ConnectionCaps
+from sprawl.edge.transport.interfaces import Listener
+from sprawl.edge.transport.tls_certificate import ServerCertificate
 from sprawl.security.sessions import Sessions
 
 

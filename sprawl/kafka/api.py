@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Any
 
-from sprawl.edge.call import Context
+from sprawl.edge.request.call import Context
 from sprawl.kafka.brokers import Brokers
 from sprawl.kafka.login import Login
 from sprawl.security.principal import Principal

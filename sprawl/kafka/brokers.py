@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 from xxhash import xxh3_64_intdigest
 
 from sprawl.cluster.view import MemberView
-from sprawl.edge.call import Context
+from sprawl.edge.request.call import Context
 
 _POLL_INTERVAL_S: Final = 0.25
 _ADDRESS_TTL_S: Final = 30

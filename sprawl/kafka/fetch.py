@@ -8,7 +8,7 @@ from typing import Final
 from sprawl._native import KafkaConnection, KafkaFetch
 from sprawl.edge.services import Services
 from sprawl.kafka.read_ahead import ReadAhead
-from sprawl.log.reads import Want
+from sprawl.log.read.pages import Want
 
 # Checking a waiting request takes longer with many partitions or a high minimum size. A pause after
 # a slow check keeps it from being repeated for every publish.

@@ -2,8 +2,8 @@
 
 from functools import partial
 
-from sprawl.edge.call import Context
-from sprawl.edge.interfaces import Spawn
+from sprawl.edge.request.call import Context
+from sprawl.edge.transport.interfaces import Spawn
 from sprawl.kafka import sasl
 from sprawl.kafka.admin.apis import admin_apis
 from sprawl.kafka.api import Api

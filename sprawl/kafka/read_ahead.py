@@ -7,7 +7,7 @@ from typing import Final
 from sprawl._native import Page
 from sprawl.errors import Unavailable
 from sprawl.limits import KAFKA_READ_AHEAD_PAGES_MAX, KAFKA_READ_AHEAD_S
-from sprawl.log.reads import Want
+from sprawl.log.read.pages import Want
 
 _Position = tuple[int, int, int]
 """Topic id, partition and offset."""

@@ -9,9 +9,9 @@ from socket import socket
 from typing import Final
 
 from sprawl.cluster.links.log_throttle import LogThrottle
-from sprawl.edge.interfaces import Spawn
 from sprawl.edge.services import Services
-from sprawl.edge.tls_handshakes import TlsAcceptor
+from sprawl.edge.transport.interfaces import Spawn
+from sprawl.edge.transport.tls_handshakes import TlsAcceptor
 from sprawl.kafka.brokers import Brokers
 from sprawl.kafka.connection import Connection
 from sprawl.kafka.dispatcher import Dispatcher

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from sprawl._native import KafkaOffsetSearch
-from sprawl.edge.call import Context
+from sprawl.edge.request.call import Context
 from sprawl.errors import Unavailable
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.rejection import Rejected

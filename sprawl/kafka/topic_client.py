@@ -12,8 +12,8 @@ import msgspec
 from sprawl.broker.cluster_api import ClusterApi, TopicOffsets
 from sprawl.broker.engine import TopicInfo
 from sprawl.broker.topic_name import check_topic_name
+from sprawl.edge.request.json_body import decode_fields
 from sprawl.edge.schemas.requests import TopicConfig
-from sprawl.edge.validation import decode_fields
 from sprawl.errors import NotFound, PreconditionFailed, SprawlError
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.errors import ErrorCode
@@ -130,7 +130,7 @@ class TopicClient:
 
 
 class _Caller:
-    """Presents a Kafka connection's principal as a ``sprawl.edge.interfaces.Guard``."""
+    """Presents a Kafka connection's principal as a ``sprawl.edge.transport.interfaces.Guard``."""
 
     def __init__(self, call: Call, principal: Principal) -> None:
         self._call = call

@@ -13,34 +13,34 @@ from typing import Final, TypeVar
 
 from sprawl._native import last_sequences
 from sprawl.errors import LogDamaged, StartError
-from sprawl.log.checkpoint import cut_sequences
-from sprawl.log.journal import JOURNAL_NAME, make_journal
-from sprawl.log.losses import Loss, load_losses, loss_state, seal_state
-from sprawl.log.overwrite import overwrite, restore_framing
-from sprawl.log.recovery import (
+from sprawl.log.index.checkpoint import cut_sequences
+from sprawl.log.index.lost_entries import Loss, load_losses, loss_state, seal_state
+from sprawl.log.index.snapshot_base import extended_end_states, snapshot_positions
+from sprawl.log.recovery.scan import (
     REPAIRABLE,
     REPAIRING_STATE,
     UNVERIFIED_STATE,
     Layout,
-    damaged_state,
+    corruption_state,
     find_log,
-    known_damage,
+    known_corruption,
     read_layout,
 )
-from sprawl.log.repair import matching
-from sprawl.log.repair.messages import Entries, Outcome, Peers, Wanted
-from sprawl.log.repair.source import EntrySource
-from sprawl.log.snapshot.receive import (
+from sprawl.log.recovery.staged_log import (
     delete_quarantined_log,
     has_quarantined_log,
     keep_quarantined_log,
     open_quarantined_log,
     stage_quarantined_log,
 )
-from sprawl.log.snapshot_base import extended_end_states, snapshot_positions
-from sprawl.log.starts import Starts, clean_shutdown_lsn, last_boot_number, start_state
-from sprawl.log.store import LogStore
-from sprawl.log.stored_entries import HEADER_BYTES, Stored, scan_entries
+from sprawl.log.repair import matching
+from sprawl.log.repair.messages import Entries, Outcome, Peers, Wanted
+from sprawl.log.repair.source import EntrySource
+from sprawl.log.store.boot_records import Starts, clean_shutdown_lsn, last_boot_number, start_state
+from sprawl.log.store.entry_parser import HEADER_BYTES, Stored, scan_entries
+from sprawl.log.store.journal import JOURNAL_NAME, make_journal
+from sprawl.log.store.log_store import LogStore
+from sprawl.log.store.overwrite import overwrite, restore_framing
 from sprawl.log.tier import DiskTier
 
 _log: Final = logging.getLogger("sprawl.log")
@@ -219,7 +219,7 @@ class QuarantinedLog:
             states |= extended_end_states(store, [(h.slot, h.sequence, h.epoch) for h in headers])
         if unknown:
             # Any partition without a later batch may have lost offsets, which it must skip.
-            states |= damaged_state(known_damage(store, [one.end_lsn for one in unknown]))
+            states |= corruption_state(known_corruption(store, [one.end_lsn for one in unknown]))
         make_journal(store.path / JOURNAL_NAME, self._boot)
         store.state_put(states)
         find_log(store, Starts(self._boot + 1, self._boot, was_clean=True))

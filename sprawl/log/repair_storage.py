@@ -8,7 +8,7 @@ from sprawl._native import Replicas
 from sprawl.log.quarantined_log import QuarantinedLog
 from sprawl.log.repair.messages import Entries, Peers, Wanted
 from sprawl.log.repair.source import EntrySource
-from sprawl.log.stored_entries import header_of, scan_entries
+from sprawl.log.store.entry_parser import header_of, scan_entries
 from sprawl.log.tier import DiskTier
 
 

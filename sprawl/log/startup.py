@@ -8,7 +8,7 @@ from typing import Final, Protocol, TypeVar
 from sprawl._native import SlotSnapshots
 from sprawl.clock import Clock
 from sprawl.errors import LogDamaged, SprawlError, StartError
-from sprawl.log.catalogue import (
+from sprawl.log.catalogue.segments import (
     BINDING_STATE,
     CLUSTER_STATE,
     COLD_STATE,
@@ -16,40 +16,44 @@ from sprawl.log.catalogue import (
     Catalogue,
     cloud_is_off,
 )
-from sprawl.log.checkpoint import (
+from sprawl.log.index.checkpoint import (
     stale_progress,
 )
-from sprawl.log.journal import Journal
-from sprawl.log.losses import skipping_lost_offsets
+from sprawl.log.index.lost_entries import skipping_lost_offsets
+from sprawl.log.index.node_time import load_time, time_state
+from sprawl.log.index.snapshot_base import (
+    reserve_sequences,
+    restore_skipped_offsets,
+    restore_slot_ends,
+)
+from sprawl.log.index.windows import Windows
 from sprawl.log.pruning.state import PrunedWindows
-from sprawl.log.recovery import (
+from sprawl.log.recovery.scan import (
     FORGOTTEN_STATE,
     LOST_REPLICA,
     REPAIRABLE,
     REPAIRING_STATE,
     SHARED_REPLICA,
     UNVERIFIED_STATE,
-    UnindexedDamage,
+    UnindexedCorruption,
     find_log,
     restore,
     restore_dedup,
 )
-from sprawl.log.recovery import Engine as RecoveryEngine
-from sprawl.log.recovery import Found as FoundLog
-from sprawl.log.snapshot.receive import (
+from sprawl.log.recovery.scan import Engine as RecoveryEngine
+from sprawl.log.recovery.scan import Found as FoundLog
+from sprawl.log.recovery.staged_log import (
     delete_quarantined_log,
     has_quarantined_log,
     install_copy,
     keep_quarantined_log,
     quarantine_log,
 )
-from sprawl.log.snapshot_base import reserve_sequences, restore_skipped_offsets, restore_slot_ends
-from sprawl.log.starts import Starts
-from sprawl.log.store import REPLICA_STATE, LogBytes, LogStore
+from sprawl.log.store.boot_records import Starts
+from sprawl.log.store.journal import Journal
+from sprawl.log.store.log_store import REPLICA_STATE, LogBytes, LogStore
+from sprawl.log.store.write_ahead import WriteAhead, open_journal
 from sprawl.log.tier import DiskTier, Engine
-from sprawl.log.times import load_time, time_state
-from sprawl.log.windows import Windows
-from sprawl.log.write_ahead import WriteAhead, open_journal
 from sprawl.model import start_of
 
 _log: Final = logging.getLogger("sprawl.log")
@@ -103,7 +107,7 @@ def open_tier(
     try:
         if is_lost:
             store.state_put({REPLICA_STATE: b"1", FORGOTTEN_STATE: b"1"})
-        newest_ns, lapses = load_time(store, found.windows)
+        newest_ns, downtime = load_time(store, found.windows)
         catalogue = None if cloud_age_s is None else Catalogue(store)
         if catalogue is None and next(store.state_iter(COLD_STATE), None) is not None:
             raise cloud_is_off(store.path)
@@ -114,12 +118,12 @@ def open_tier(
         subscriptions = restore(engine, store, found, starts.number, catalogue)
         began_ns = begin_time(newest_ns)
         if newest_ns:
-            lapses.append((newest_ns, began_ns))
-        for lapse in lapses:
-            engine.add_lapse(*lapse)
+            downtime.append((newest_ns, began_ns))
+        for interval in downtime:
+            engine.add_downtime(*interval)
         restore_dedup(engine, store, found.windows, began_ns)
         # Save before any append, or a crash would make this downtime count towards retention.
-        store.state_put(time_state(began_ns, engine.lapses()))
+        store.state_put(time_state(began_ns, engine.downtime()))
         snapshots = engine.snapshots
         restore_slot_ends(snapshots, store)
         if store.state_get(REPLICA_STATE) is not None:
@@ -230,7 +234,7 @@ def _quarantine(
     _log.error("%s: this node will repair its log from other replicas", error.detail)
     # An earlier quarantined log stays, and lacks what this one has acknowledged since.
     if not has_quarantined_log(directory):
-        kept[REPAIRING_STATE] = REPAIRABLE if isinstance(error, UnindexedDamage) else b"other"
+        kept[REPAIRING_STATE] = REPAIRABLE if isinstance(error, UnindexedCorruption) else b"other"
     quarantine_log(directory, starts.with_log, clock, kept)
 
 

@@ -11,7 +11,7 @@ from msgspec import Struct
 
 
 @dataclass(frozen=True, slots=True)
-class DamagedRange:
+class CorruptRange:
     """Offsets ``[first, end)`` of a partition that are unreadable, and the reason."""
 
     topic_id: int
@@ -49,8 +49,8 @@ class DiskStats(Struct, frozen=True, kw_only=True):
     commit_counts: Sequence[int]
     commit_sum_ns: int
     scrubbed_bytes: int
-    damaged: Sequence[DamagedRange]
-    damaged_count: int
+    corrupt: Sequence[CorruptRange]
+    corrupt_count: int
     rebuilt_count: int
     dropped_windows: int
     cleaned_windows: int
@@ -96,8 +96,8 @@ class CloudStats(Struct, frozen=True, kw_only=True):
     fetched_bytes: int
     kept_reads: int
     failed_reads: int
-    damaged: Sequence[DamagedRange]
-    damaged_count: int
+    corrupt: Sequence[CorruptRange]
+    corrupt_count: int
     is_fenced: bool = False
     is_forking: bool = False
     fork_status: str = ""

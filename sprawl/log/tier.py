@@ -20,61 +20,61 @@ from sprawl.limits import (
     TIME_NOTE_S,
     WINDOW_BYTES,
 )
-from sprawl.log.backup_source import BackupSource
-from sprawl.log.catalogue import (
+from sprawl.log.backup.log_copy import SnapshotSender
+from sprawl.log.backup.source import BackupSource
+from sprawl.log.catalogue.locator import Engine as LocatorEngine
+from sprawl.log.catalogue.locator import PartitionLocator
+from sprawl.log.catalogue.segments import (
     Catalogue,
 )
-from sprawl.log.checkpoint import (
-    low_states,
-)
-from sprawl.log.committer import Commit, Committer
+from sprawl.log.cleanup.maintenance import Engine as MaintenanceEngine
+from sprawl.log.cleanup.maintenance import LogMaintenance
 from sprawl.log.compaction.compactor import Compactor
 from sprawl.log.compaction.disk import WindowRewriter
 from sprawl.log.compaction.plan import Engine as CompactionEngine
-from sprawl.log.corruption import CorruptionRegistry
 from sprawl.log.floors.drop import Engine as FloorsEngine
 from sprawl.log.floors.drop import SlotFloors
 from sprawl.log.floors.reclaim import SpaceReclaimer
-from sprawl.log.index_repair import IndexRepair
-from sprawl.log.journal import Engine as JournalEngine
-from sprawl.log.locator import Engine as LocatorEngine
-from sprawl.log.locator import PartitionLocator
-from sprawl.log.lookups import LogLookups
-from sprawl.log.maintenance import Engine as MaintenanceEngine
-from sprawl.log.maintenance import LogMaintenance
-from sprawl.log.manifest_apply import ManifestApplier
-from sprawl.log.oldest import Engine as OldestEngine
-from sprawl.log.oldest import OldestTimes
-from sprawl.log.page_reader import PageCallback, PageReader, ReadCloud
-from sprawl.log.pool import DiskPool
+from sprawl.log.index.checkpoint import (
+    start_offset_states,
+)
+from sprawl.log.index.corruption import CorruptionRegistry
+from sprawl.log.index.node_time import time_state
+from sprawl.log.index.windows import Windows
 from sprawl.log.pruning.refill import Refiller
 from sprawl.log.pruning.remote_fetch import Engine as FetchEngine
 from sprawl.log.pruning.remote_fetch import RemoteFetcher
 from sprawl.log.pruning.state import PrunedWindows
-from sprawl.log.reads import Want
-from sprawl.log.recovery import (
-    DamagedBytes,
+from sprawl.log.read.lookups import LogLookups
+from sprawl.log.read.oldest_message import Engine as OldestEngine
+from sprawl.log.read.oldest_message import OldestTimes
+from sprawl.log.read.page_reader import PageCallback, PageReader, ReadCloud
+from sprawl.log.read.pages import Want
+from sprawl.log.recovery.index_repair import IndexRepair
+from sprawl.log.recovery.replica_status import ReplicaStatus
+from sprawl.log.recovery.scan import (
+    CorruptBytes,
     log_end,
 )
+from sprawl.log.recovery.scrub import Scrubber
 from sprawl.log.repair.batches import BatchRepair
-from sprawl.log.replica_status import ReplicaStatus
-from sprawl.log.scrub import Scrubber
-from sprawl.log.sealer import Buffers, WindowSealer
-from sprawl.log.sealer import Engine as SealerEngine
-from sprawl.log.snapshot.send import SnapshotSender
-from sprawl.log.starts import start_state
+from sprawl.log.seal.manifest_apply import ManifestApplier
+from sprawl.log.seal.sealer import Buffers, WindowSealer
+from sprawl.log.seal.sealer import Engine as SealerEngine
 from sprawl.log.stats import DiskStats
-from sprawl.log.store import (
+from sprawl.log.store.boot_records import start_state
+from sprawl.log.store.committer import Commit, Committer
+from sprawl.log.store.journal import Engine as JournalEngine
+from sprawl.log.store.log_store import (
     FORMAT_EXTRA_HEADERS,
     FORMAT_IN_SLOTS,
     FORMAT_QUEUES,
     FORMAT_SHARDED,
     LogStore,
 )
-from sprawl.log.sync_progress import SyncProgress
-from sprawl.log.times import time_state
-from sprawl.log.windows import Windows
-from sprawl.log.write_ahead import WriteAhead
+from sprawl.log.store.read_pool import DiskPool
+from sprawl.log.store.sync_progress import SyncProgress
+from sprawl.log.store.write_ahead import WriteAhead
 
 _log: Final = logging.getLogger("sprawl.log")
 # The memory tier holds at least this many windows, so that it always has something to evict.
@@ -121,7 +121,7 @@ class Engine(
     def tail_lsn(self) -> int:
         """Return the first log position that is still in memory."""
 
-    def add_lapse(self, start_ns: int, end_ns: int) -> None:
+    def add_downtime(self, start_ns: int, end_ns: int) -> None:
         """Exclude a downtime interval from retention. It must be later than all others."""
 
     def sweep(self, now_ns: int) -> bool:
@@ -196,7 +196,7 @@ class DiskTier:
         seal_age_s: float,
         failed: Callable[[SprawlError], None],
         subscriptions: Mapping[bytes, bytes],
-        lost: Sequence[DamagedBytes] = (),
+        lost: Sequence[CorruptBytes] = (),
         catalogue: Catalogue | None = None,
     ) -> None:
         self.store: Final = store
@@ -267,7 +267,7 @@ class DiskTier:
             repair_index=self.index_repair.rebuild,
             now_ns=now_ns,
             is_pinned=self._is_being_copied,
-            keeps_damaged=lambda: self.replica.is_replica,
+            keeps_corrupt=lambda: self.replica.is_replica,
             backfill=lambda: self.refiller,
             bytes_max=disk_bytes_max,
             cold_ranges=None if catalogue is None else locator.cloud_spans,
@@ -434,7 +434,7 @@ class DiskTier:
         # The listener may have deferred the commit of its last appends.
         self._engine.end_tick(self.now_ns())
         while lows := self._engine.take_start_offsets(START_OFFSETS_TAKEN_MAX):
-            self.committer.submit((), lambda: None, state=low_states(lows))
+            self.committer.submit((), lambda: None, state=start_offset_states(lows))
         is_drained = await self.committer.stop()
         if is_drained:
             is_drained = await self.pool.run(self._mark_clean_shutdown)
@@ -542,13 +542,13 @@ class DiskTier:
         await self.compactor.compact(is_requested=True)
         return dropped
 
-    async def add_lapse(self, start_ns: int, end_ns: int) -> None:
+    async def add_downtime(self, start_ns: int, end_ns: int) -> None:
         """Persist a downtime interval that must not count towards message retention.
 
         Call this before the node's clock jumps from ``start_ns`` to ``end_ns``.
         """
-        self._engine.add_lapse(start_ns, end_ns)
-        await self.maintenance.put_states(time_state(end_ns, self._engine.lapses()))
+        self._engine.add_downtime(start_ns, end_ns)
+        await self.maintenance.put_states(time_state(end_ns, self._engine.downtime()))
 
     async def note_slots(self, is_sharded: bool = False) -> None:
         """Raise the stored format version before writing per-slot subscription records.
@@ -599,8 +599,8 @@ class DiskTier:
             commit_counts=tuple(stats.seconds_log2),
             commit_sum_ns=stats.sum_ns,
             scrubbed_bytes=self.scrubber.bytes,
-            damaged=self.corruption.listed,
-            damaged_count=self.corruption.count,
+            corrupt=self.corruption.listed,
+            corrupt_count=self.corruption.count,
             rebuilt_count=self.scrubber.rebuilt_count,
             dropped_windows=self.maintenance.dropped_windows,
             cleaned_windows=self.maintenance.cleaned_windows,
@@ -651,7 +651,7 @@ class DiskTier:
         return is_pinned or self.backups.is_active
 
     def _time_state(self) -> dict[bytes, bytes]:
-        return time_state(self.now_ns(), self._engine.lapses())
+        return time_state(self.now_ns(), self._engine.downtime())
 
 
 def _log_failure(task: "asyncio.Task[int] | asyncio.Task[None]") -> None:

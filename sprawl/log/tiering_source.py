@@ -6,11 +6,11 @@ from functools import partial
 from typing import Final
 
 from sprawl.errors import LogDamaged
+from sprawl.log.cleanup.sparse import Range
 from sprawl.log.floors.reclaim import dead_ranges
-from sprawl.log.recovery import DAMAGED_STATE, FLAWED_STATE
-from sprawl.log.sparse import Range
+from sprawl.log.index.windows import IndexCorrupted, Window
+from sprawl.log.recovery.scan import CORRUPTION_STATE, FLAWED_STATE
 from sprawl.log.tier import DiskTier
-from sprawl.log.windows import IndexDamaged, Window
 from sprawl.model import slots_of
 
 
@@ -39,7 +39,7 @@ class TieringSource:
         """Return True if the window's index is intact. Otherwise rebuild it and return False."""
         try:
             await self._tier.pool.run(partial(self._tier.windows.verify_window_index, window))
-        except IndexDamaged:
+        except IndexCorrupted:
             await self._tier.index_repair.rebuild(window)
             return False
         return True
@@ -65,7 +65,7 @@ class TieringSource:
 
     async def has_corruption(self) -> bool:
         """Return True if corruption was ever found, so missing data may be lost, not expired."""
-        names = (DAMAGED_STATE, FLAWED_STATE)
+        names = (CORRUPTION_STATE, FLAWED_STATE)
         is_recorded = await self._tier.pool.run(lambda: any(map(self._tier.store.state_get, names)))
         return is_recorded or self._tier.corruption.count > 0
 

@@ -55,7 +55,7 @@ class CloudTierStats(Protocol):
         """Reads that failed."""
 
     @property
-    def damaged_count(self) -> int:
+    def corrupt_count(self) -> int:
         """Corrupt ranges detected by reads."""
 
 
@@ -69,7 +69,7 @@ def cloud_counters(stats: CloudTierStats) -> dict[str, int]:
         "cloud_fetched_bytes": stats.fetched_bytes,
         "cloud_kept_reads": stats.kept_reads,
         "cloud_failed_reads": stats.failed_reads,
-        "cloud_damaged_ranges": stats.damaged_count,
+        "cloud_damaged_ranges": stats.corrupt_count,
     }
 
 

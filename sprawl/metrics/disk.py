@@ -46,11 +46,11 @@ class DiskTierStats(Protocol):
         """Bytes verified in the background."""
 
     @property
-    def damaged(self) -> Sequence[object]:
+    def corrupt(self) -> Sequence[object]:
         """The recorded corrupt ranges."""
 
     @property
-    def damaged_count(self) -> int:
+    def corrupt_count(self) -> int:
         """Number of corrupt ranges detected."""
 
     @property
@@ -87,7 +87,7 @@ def disk_counters(stats: DiskTierStats) -> dict[str, int]:
         "disk_windows_dropped": stats.dropped_windows,
         "disk_windows_cleaned": stats.cleaned_windows,
         "disk_scrubbed_bytes": stats.scrubbed_bytes,
-        "disk_damaged_ranges": stats.damaged_count,
+        "disk_damaged_ranges": stats.corrupt_count,
         "disk_indexes_rebuilt": stats.rebuilt_count,
         "disk_borrowed_bytes": stats.borrowed_bytes,
     }

@@ -48,7 +48,7 @@ def tiers_line(view: LiveView) -> str:
     if view.settings.has_cloud:
         place = object_store(view.settings)
         return (
-            f"tiers memory ({memory}), disk and cloud ({place.bucket} at {place.shown}): messages "
+            f"tiers memory ({memory}), disk and cloud ({place.bucket} at {place.url}): messages "
             "are acknowledged once they are on disk"
         )
     if view.settings.has_disk:

@@ -45,15 +45,15 @@ from sprawl.settings.table import TABLE
 
 if TYPE_CHECKING:
     from sprawl._native import Engine
+    from sprawl.cloud.tier import CloudTier
     from sprawl.cluster.membership import Cluster
     from sprawl.cluster.membership.removal import Removal
     from sprawl.cluster.reads.partitions import Partitions
     from sprawl.cluster.tiering_rpc import TieringRpc
-    from sprawl.delivery.subscriptions import Subscriptions
-    from sprawl.edge.caps import ConnectionCaps
-    from sprawl.edge.interfaces import Listener as Listening
+    from sprawl.delivery.subscriptions.manager import Subscriptions
     from sprawl.edge.services import Services
-    from sprawl.log.cloud.tier import CloudTier
+    from sprawl.edge.transport.connection_limits import ConnectionCaps
+    from sprawl.edge.transport.interfaces import Listener as Listening
     from sprawl.log.tier import DiskTier
     from sprawl.node.replica_storage import ReplicaStorage
     from sprawl.node.store_check import StoreCheck
@@ -165,7 +165,7 @@ Build = Callable[[Settings, LiveView, Tasks, Directory], Components]
 _LOADED: Final = (
     "sprawl.edge.server",
     "sprawl.log.startup",
-    "sprawl.log.cloud.tier",
+    "sprawl.cloud.tier",
     "sprawl.delivery.push.manager",
 )
 
@@ -199,14 +199,19 @@ def build_components(
     from sprawl._native import Engine
     from sprawl.broker.user_records import user_records
     from sprawl.cluster.reads.partitions import Partitions
-    from sprawl.delivery.groups import Groups
+    from sprawl.delivery.groups.offsets import Groups
     from sprawl.delivery.push.connector import Connector
     from sprawl.delivery.push.manager import PushManager
-    from sprawl.delivery.records import Records
-    from sprawl.delivery.subscriptions import Subscriptions
-    from sprawl.edge.caps import ConnectionCaps
+    from sprawl.delivery.state.records import Records
+    from sprawl.delivery.subscriptions.manager import Subscriptions
     from sprawl.edge.server import EdgeServer
-    from sprawl.log.volatile import VolatileLog, find_volatile, has_volatile, record_volatile_start
+    from sprawl.edge.transport.connection_limits import ConnectionCaps
+    from sprawl.log.store.volatile import (
+        VolatileLog,
+        find_volatile,
+        has_volatile,
+        record_volatile_start,
+    )
 
     new_engine = partial(
         Engine,
@@ -255,10 +260,10 @@ def build_components(
         # A memory-only node needs no replication log until its first peer joins.
         engine = new_engine()
 
-        async def add_lapse(start_ns: int, end_ns: int) -> None:
-            engine.add_lapse(start_ns, end_ns)
+        async def add_downtime(start_ns: int, end_ns: int) -> None:
+            engine.add_downtime(start_ns, end_ns)
 
-        clock.use_log(add_lapse, engine.lapses, engine.newest_ns)
+        clock.use_log(add_downtime, engine.downtime, engine.newest_ns)
         clock.report_lead_to(engine.set_clock_lead)
         records = Records(engine, has_disk=False, now_ns=view.now_ns)
         delivery = Subscriptions(engine, {}, records, now_ns=view.now_ns)
@@ -301,8 +306,8 @@ def build_components(
     from sprawl._native import SlotTable
     from sprawl.delivery.legacy_records import load_standalone
     from sprawl.delivery.ownership import Ownership
-    from sprawl.log.starts import Starts
     from sprawl.log.startup import open_tier
+    from sprawl.log.store.boot_records import Starts
     from sprawl.node.replica_storage import ReplicaStorage, replay
 
     identity = directory.identity
@@ -344,7 +349,7 @@ def build_components(
     if is_volatile:
         record_volatile_start(place.path, number)
     clock.use_log(
-        disk.add_lapse, engine.lapses, engine.newest_ns, lambda: disk.copied_downtime_end_ns
+        disk.add_downtime, engine.downtime, engine.newest_ns, lambda: disk.copied_downtime_end_ns
     )
     clock.report_lead_to(engine.set_clock_lead)
     cloud = None
@@ -565,7 +570,7 @@ class _LazyCluster:
             self._cluster.report(rates)
 
     def _begin_log(self, why: str) -> None:
-        from sprawl.log.volatile import begin_volatile
+        from sprawl.log.store.volatile import begin_volatile
 
         begin_volatile(self._directory.path)
         self._tasks.request_restart(why)
@@ -731,7 +736,7 @@ def _require_same_tier(directory: Directory, clock: Clock, *, has_disk: bool) ->
     """Reject toggling the disk tier of a cluster member, because peers depend on its log."""
     if is_alone(directory.path):
         return
-    from sprawl.log.volatile import has_volatile, was_replica
+    from sprawl.log.store.volatile import has_volatile, was_replica
 
     if has_disk:
         is_other, had = was_replica(directory.path, clock), "without a disk tier"
@@ -806,8 +811,8 @@ def _cloud_tier(
     may_join: bool,
 ) -> "CloudTier":
     from sprawl._native import Replicas
-    from sprawl.log.cloud.remote import RemoteStore
-    from sprawl.log.cloud.tier import CloudTier
+    from sprawl.cloud.store.client import RemoteStore
+    from sprawl.cloud.tier import CloudTier
     from sprawl.log.final_compaction import run_final_pass
     from sprawl.log.tiering_source import TieringSource
 

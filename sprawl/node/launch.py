@@ -16,7 +16,7 @@ from typing import Final
 
 from sprawl._native import __version__
 from sprawl.clock import SystemClock
-from sprawl.log.filesystem import file_system_warning
+from sprawl.log.store.filesystem import file_system_warning
 from sprawl.model import node_id_of
 from sprawl.node import logs
 from sprawl.node.audit_file import open_audit_file
@@ -96,7 +96,7 @@ async def _run_node(loaded: Loaded, clock: SystemClock, reload: Callable[[], Loa
         ports = bind_ports(settings)
         stack.callback(ports.close)
         if settings.has_disk:
-            from sprawl.log.catalogue import require_usable
+            from sprawl.log.catalogue.segments import require_usable
 
             # Check the directory first, because the store check may create a bucket.
             with inspect_directory(settings.directory, settings.bind_port) as (path, _):

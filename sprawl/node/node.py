@@ -299,7 +299,7 @@ class Node:
                 is_known = True
 
     def _announce_ports(self) -> None:
-        view, shown = self.view, self._shown_addr()
+        view, shown = self.view, self._display_address()
         protocol = "HTTPS" if view.settings.tls_cert else "HTTP"
         _log.info("%s server listening on %s:%d", protocol, shown, view.http_port)
         if view.health_port:
@@ -308,14 +308,14 @@ class Node:
             port = view.settings.kafka_port
             _log.info("Kafka server listening on %s:%d, advertised as %s", shown, port, address)
 
-    def _shown_addr(self) -> str:
+    def _display_address(self) -> str:
         http_addr = self.view.settings.http_addr
         return f"[{http_addr}]" if ":" in http_addr else http_addr
 
     def _announce(self) -> None:
         view, http_addr = self.view, self.view.settings.http_addr
         _log.info("data in %s, %s", view.disk_path, tiers_line(view), extra=_ids(view))
-        warning = exposure_warning(view.settings, f"{self._shown_addr()}:{view.http_port}")
+        warning = exposure_warning(view.settings, f"{self._display_address()}:{view.http_port}")
         if warning and not _is_loopback(http_addr):
             _log.warning(warning)
         view.log_leadership()

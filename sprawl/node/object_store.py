@@ -2,13 +2,13 @@
 
 import os
 
+from sprawl.cloud.store.credential_settings import AuthOptions
+from sprawl.cloud.store.location import StoreLocation, parse_place
 from sprawl.errors import SettingsError
-from sprawl.log.cloud.auth import AuthOptions
-from sprawl.log.cloud.place import StorePlace, parse_place
 from sprawl.settings import Settings
 
 
-def object_store(settings: Settings) -> StorePlace:
+def object_store(settings: Settings) -> StoreLocation:
     """Return the cloud tier's location. Raise SettingsError if the settings are invalid."""
     if not settings.has_disk:
         raise SettingsError(

@@ -12,21 +12,21 @@ from typing import TYPE_CHECKING, Final
 
 from sprawl._native import Engine, Replicas
 from sprawl.delivery.ownership import Ownership
-from sprawl.edge.interfaces import Listener
+from sprawl.edge.transport.interfaces import Listener
 from sprawl.errors import InvalidRequest, Unavailable
 from sprawl.limits import SLOTS_COUNT, SURPLUS_CHECK_S
-from sprawl.log.backup_leader import LeaderBackup
-from sprawl.log.backup_source import Relay
+from sprawl.log.backup.leader import LeaderBackup
+from sprawl.log.backup.source import Relay
 from sprawl.log.compaction.plan import CleanOffset
 from sprawl.log.pruning.remote_fetch import Envelopes
-from sprawl.log.slot_snapshots.storage import DiskSnapshots
+from sprawl.log.snapshot.storage import DiskSnapshots
 from sprawl.log.tier import DiskTier
 from sprawl.model import Absence, Slots
 
 if TYPE_CHECKING:
     # A standalone node never imports the cluster modules.
+    from sprawl.cloud.tier import CloudTier
     from sprawl.cluster.slot_copies import SlotCopies
-    from sprawl.log.cloud.tier import CloudTier
 
 # A bucket claim is a cluster id and a history id, 32 hex digits each.
 _CLAIM: Final = re.compile(rb"[0-9a-f]{64}")
@@ -122,7 +122,7 @@ class ReplicaStorage:
         return self._disk.replica.is_shared
 
     @property
-    def is_damaged(self) -> bool:
+    def is_corrupt(self) -> bool:
         """Whether corruption has been detected in the local log."""
         return self._disk.corruption.own_count > 0
 

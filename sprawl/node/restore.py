@@ -10,11 +10,11 @@ from pathlib import Path
 from typing import Final
 
 from sprawl.clock import Clock
+from sprawl.cloud.store.bucket_reader import Bucket
+from sprawl.cloud.tools.restore import Fault, Restored, restore_states
 from sprawl.cluster.first_epoch import FIRST_EPOCH_NAME, write_first_epoch
-from sprawl.log.cloud.bucket import Bucket
-from sprawl.log.cloud.restore import Fault, Restored, restore_states
-from sprawl.log.filesystem import sync_folder
-from sprawl.log.store import FOLDER_NAME, LogStore
+from sprawl.log.store.filesystem import sync_folder
+from sprawl.log.store.log_store import FOLDER_NAME, LogStore
 from sprawl.model import node_id_of
 from sprawl.node.directory import LOCK_NAME, NODE_NAME, Directory, new_directory
 

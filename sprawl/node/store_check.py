@@ -16,12 +16,12 @@ from typing import Any, Final
 from urllib.parse import urlsplit
 
 from sprawl.clock import Clock
+from sprawl.cloud.fencing.history import check_before_start
+from sprawl.cloud.store.client import WORK_MODULE, RemoteStore
+from sprawl.cloud.store.location import StoreLocation
 from sprawl.errors import LogDamaged, SprawlError, StartError, StoreRefused, StoreUnreachable
 from sprawl.limits import CLOUD_ACCESS_CHECK_TIMEOUT_S, CLOUD_OPEN_TIMEOUT_S, CLOUD_REACH_TIMEOUT_S
-from sprawl.log.catalogue import Claim, claim_of
-from sprawl.log.cloud.history import check_before_start
-from sprawl.log.cloud.place import StorePlace
-from sprawl.log.cloud.remote import WORK_MODULE, RemoteStore
+from sprawl.log.catalogue.segments import Claim, claim_of
 from sprawl.node.directory import inspect_directory
 from sprawl.node.object_store import object_store
 from sprawl.node.tasks import Tasks
@@ -94,11 +94,11 @@ class StoreCheck:
         return task
 
 
-async def reach(place: StorePlace) -> None:
+async def reach(place: StoreLocation) -> None:
     """Raise StoreUnreachable unless the store accepts a TCP connection or is a local folder."""
     if place.folder:
         return
-    url = urlsplit(place.shown)
+    url = urlsplit(place.url)
     address = url.hostname, url.port or (443 if place.is_secure else 80)
     connected: Future[None] = Future()
     connected.set_running_or_notify_cancel()
@@ -117,4 +117,4 @@ async def reach(place: StorePlace) -> None:
         async with asyncio.timeout(CLOUD_REACH_TIMEOUT_S):
             await asyncio.wrap_future(connected)
     except OSError as error:
-        raise StoreUnreachable(f"cannot connect to {place.shown}: {error}") from error
+        raise StoreUnreachable(f"cannot connect to {place.url}: {error}") from error

@@ -7,7 +7,7 @@ from sprawl.errors import SettingsError
 from sprawl.settings import Settings
 
 if TYPE_CHECKING:
-    from sprawl.edge.tls_certificate import ServerCertificate
+    from sprawl.edge.transport.tls_certificate import ServerCertificate
 
 
 def load_certificate(settings: Settings, clock: Clock) -> "ServerCertificate | None":
@@ -23,7 +23,7 @@ def load_certificate(settings: Settings, clock: Clock) -> "ServerCertificate | N
             "-corsOrigins=* cannot be combined with -tlsClientCA, because any website could use a "
             "browser's client certificate; list the origins"
         )
-    from sprawl.edge.tls_certificate import ServerCertificate
+    from sprawl.edge.transport.tls_certificate import ServerCertificate
     from sprawl.pem import PemError
 
     try:

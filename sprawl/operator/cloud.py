@@ -2,9 +2,9 @@
 
 from typing import Final
 
+from sprawl.cloud.store.credential_settings import is_url
+from sprawl.cloud.store.location import StoreLocation, is_amazon_s3, parse_place
 from sprawl.errors import SettingsError
-from sprawl.log.cloud.auth import is_url
-from sprawl.log.cloud.place import StorePlace, is_amazon_s3, parse_place
 from sprawl.operator.model import Cluster, Json, ReconcileError
 
 _TOKEN_DIRECTORY: Final = "/var/run/secrets/sprawl.io/identity"  # noqa: S105 # a path
@@ -48,12 +48,12 @@ def needs_token(cluster: Cluster) -> bool:
     return _TOKEN_VARIABLE in cloud_variables(cluster)
 
 
-def _web_identity(cluster: Cluster, place: StorePlace, given: set[str]) -> dict[str, str]:
+def _web_identity(cluster: Cluster, place: StoreLocation, given: set[str]) -> dict[str, str]:
     """Return the defaults for STS. ``given`` has the names of the variables in ``spec.env``."""
     cloud, is_amazon = cluster.spec["cloud"], is_amazon_s3(place.host)
     domain = "amazonaws.com.cn" if place.region.startswith("cn-") else "amazonaws.com"
     # MinIO and Ceph serve STS at their S3 endpoint.
-    sts = f"https://sts.{place.region}.{domain}" if is_amazon else place.shown
+    sts = f"https://sts.{place.region}.{domain}" if is_amazon else place.url
     values = {} if _ENDPOINT in given else {_ENDPOINT: sts}
     if "roleArn" in cloud:
         return values | {_ROLE: cloud["roleArn"], _TOKEN_VARIABLE: TOKEN_FILE}
@@ -69,7 +69,7 @@ def _web_identity(cluster: Cluster, place: StorePlace, given: set[str]) -> dict[
     return values
 
 
-def _parse_place(cloud: Json) -> StorePlace:
+def _parse_place(cloud: Json) -> StoreLocation:
     try:
         # Only the location is parsed here, so any keys will do.
         keys = dict.fromkeys(("access_key", "secret_key"), "unused")

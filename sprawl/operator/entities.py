@@ -6,7 +6,7 @@ from urllib.parse import quote
 
 import aiohttp
 
-from sprawl.delivery.config import read_config
+from sprawl.delivery.state.config import read_config
 from sprawl.errors import InvalidRequest
 from sprawl.operator.kube import Kube
 from sprawl.operator.model import GROUP, Cluster, Json, ReconcileError, is_deleted

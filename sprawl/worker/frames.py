@@ -30,7 +30,7 @@ from typing import Final
 import orjson
 
 from sprawl.errors import BadAnswer, TooLarge
-from sprawl.limits import WORKER_BODY_BYTES_MAX, WORKER_HEAD_BYTES_MAX, WORKER_PIECE_BYTES
+from sprawl.limits import WORKER_BODY_BYTES_MAX, WORKER_CHUNK_BYTES, WORKER_HEAD_BYTES_MAX
 
 VERSION: Final = 1
 _START: Final = struct.Struct("<BBHII")
@@ -133,6 +133,6 @@ class FrameReader:
         return frame
 
     def _expect(self, byte_count: int) -> None:
-        is_large = byte_count > WORKER_PIECE_BYTES
+        is_large = byte_count > WORKER_CHUNK_BYTES
         self._part = memoryview(large_body(byte_count) if is_large else bytearray(byte_count))
         self._filled = 0

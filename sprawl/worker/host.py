@@ -36,8 +36,8 @@ from sprawl.errors import (
 )
 from sprawl.limits import (
     WORKER_BOOST_S,
+    WORKER_CHUNK_BYTES,
     WORKER_NICENESS,
-    WORKER_PIECE_BYTES,
     WORKER_REQUEST_BYTES_MAX,
     WORKER_REQUESTS_MAX,
     WORKER_RESTART_S_MAX,
@@ -383,7 +383,7 @@ class _Link(asyncio.BufferedProtocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         # uvloop transports implement the interface without inheriting from asyncio.Transport.
         transport = cast(asyncio.Transport, transport)
-        transport.set_write_buffer_limits(high=WORKER_PIECE_BYTES)
+        transport.set_write_buffer_limits(high=WORKER_CHUNK_BYTES)
         self._transport = transport
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -451,8 +451,8 @@ class _Link(asyncio.BufferedProtocol):
 def _split_body(body: Sequence[Body]) -> Iterator[memoryview]:
     for part in body:
         data = memoryview(part).cast("B")
-        for at in range(0, len(data), WORKER_PIECE_BYTES):
-            yield data[at : at + WORKER_PIECE_BYTES]
+        for at in range(0, len(data), WORKER_CHUNK_BYTES):
+            yield data[at : at + WORKER_CHUNK_BYTES]
 
 
 def _start(

@@ -10,12 +10,14 @@ import sys
 from pathlib import Path
 
 from sprawl.cli.node import main
-from sprawl.log import cleaning
-from sprawl.log.cloud import grace, mover, window_tracker
-from sprawl.log.cloud.manifest_log import ManifestLog
-from sprawl.log.cloud.prefix import Prefix
+from sprawl.cloud.commit import grace_periods
+from sprawl.cloud.commit.manifest_log import ManifestLog
+from sprawl.cloud.plan import mover
+from sprawl.cloud.store.prefix import Prefix
+from sprawl.cloud.upload import window_tracker
+from sprawl.log.cleanup import cleaning
 from sprawl.log.compaction import compactor, disk
-from sprawl.log.store import LogStore
+from sprawl.log.store.log_store import LogStore
 
 
 def _install_crash(trigger):
@@ -54,10 +56,10 @@ def _install_crash(trigger):
 if __name__ == "__main__":
     compactor.COMPACTION_KEYS_MAX = 50
     compactor.COMPACTION_INTERVAL_S = float(os.environ.get("COMPACTION_INTERVAL_S", "3600"))
-    cleaning.CLEANED_PIECES_COUNT = 1
+    cleaning.CLEANED_FRAGMENTS_COUNT = 1
     window_tracker.COVERED_KEPT_S = disk.COMPACTION_REPLICA_AGE_S = 0
     if "NO_GRACE" in os.environ:
         mover.JANITOR_INTERVAL_S = mover.JANITOR_LATE_S = 1
-        grace.RELEASED_GRACE_S = grace.ABORTED_GRACE_S = 0
+        grace_periods.RELEASED_GRACE_S = grace_periods.ABORTED_GRACE_S = 0
     _install_crash(Path(sys.argv[-1].partition("=")[2] + ".crash"))
     raise SystemExit(main())

@@ -6,7 +6,7 @@ from typing import Any
 import httpx
 import lmdb
 
-from sprawl.log.stored_entries import HEADER_BYTES, header_of, is_intact
+from sprawl.log.store.entry_parser import HEADER_BYTES, header_of, is_intact
 from tests.cluster.conftest import until
 from tests.faults.node import NodeProcess
 

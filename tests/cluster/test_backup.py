@@ -25,7 +25,7 @@ from tests.cluster.conftest import (
 from tests.cluster.sharded import make_node, start_sharded, until_settled
 from tests.faults.bucket import BUCKET, settings_of
 from tests.nginx import nginx_proxy
-from tests.unit.log.cloud import servers
+from tests.unit.cloud import servers
 
 JOBS = [f"job-{number}" for number in range(10)]
 
@@ -294,7 +294,7 @@ def test_a_restore_drill_shares_an_s3_bucket_with_the_running_source(nodes, tmp_
     with servers.minio(tmp_path_factory.mktemp("minio")) as place:
         settings = {
             "SPRAWL_STORAGE_CLOUD_ENABLED": "true",
-            "MINIO_ENDPOINT": place.shown,
+            "MINIO_ENDPOINT": place.url,
             "MINIO_ACCESS_KEY": place.access_key,
             "MINIO_SECRET_KEY": place.secret_key,
         }

@@ -5,7 +5,7 @@ import json
 import httpx
 import pytest
 
-from sprawl.log.cloud.metadata import METADATA_KEY, decode_snapshot
+from sprawl.cloud.commit.metadata import METADATA_KEY, decode_snapshot
 from tests.cluster.conftest import ask, payloads, publish, retry_unavailable, until, until_all_vote
 from tests.cluster.test_cloud_replicas import move, restore
 from tests.contract.test_cloud_tier import minio_place, to_cloud
@@ -13,7 +13,7 @@ from tests.contract.test_cloud_tier import settings_of as s3_settings
 from tests.contract.test_tier_restore import restored, tier
 from tests.contract.tier_calls import partition
 from tests.faults.bucket import settings_of
-from tests.unit.log.cloud.credentials_server import credentials_server, restricted_credentials
+from tests.unit.cloud.credentials_server import credentials_server, restricted_credentials
 
 __all__ = ["minio_place"]  # fixture
 
@@ -155,7 +155,7 @@ def test_repeated_restores_without_segments_do_not_reuse_offsets(nodes, tmp_path
 def test_node_and_cli_work_with_a_role_and_the_minimal_policy(nodes, tmp_path, minio_place):
     keys = restricted_credentials(minio_place, minio_place.bucket)
     with credentials_server(keys, tmp_path) as server:
-        settings = s3_settings(minio_place.shown, minio_place.bucket) | server.variables("oidc")
+        settings = s3_settings(minio_place.url, minio_place.bucket) | server.variables("oidc")
         node = nodes.start("first", **settings)
         assert publish(node, "a", "kept").is_success
         to_cloud(node, "a")

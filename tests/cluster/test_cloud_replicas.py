@@ -9,10 +9,10 @@ import pytest
 
 from sprawl._native import SegmentManifest
 from sprawl.clock import SystemClock
+from sprawl.cloud.store.bucket_reader import Bucket, choose_cluster
+from sprawl.cloud.store.folder import FolderStore
+from sprawl.cloud.store.location import parse_place
 from sprawl.errors import ObjectDamaged
-from sprawl.log.cloud.bucket import Bucket, choose_cluster
-from sprawl.log.cloud.folder import FolderStore
-from sprawl.log.cloud.place import parse_place
 from sprawl.node.restore import restore_directory
 from tests.cluster.conftest import Nodes, ask, payloads, publish, until, until_both_replicate
 from tests.cluster.moving import Moving

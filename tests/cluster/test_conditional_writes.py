@@ -9,7 +9,7 @@ from sprawl.log.stats import NON_ATOMIC_FENCING
 from tests.cluster.conftest import ask, payloads, store, until
 from tests.cluster.sharded import start_sharded
 from tests.faults.s3_proxy import Rule, S3Proxy, condition_ignored, status
-from tests.unit.log.cloud import servers
+from tests.unit.cloud import servers
 
 pytestmark = [pytest.mark.long, pytest.mark.needs("minio"), pytest.mark.timeout(600)]
 

@@ -17,7 +17,7 @@ from tests.contract.test_cloud_tier import settings_of as s3_settings
 from tests.contract.test_tier_restore import tier
 from tests.faults.bucket import BUCKET, settings_of
 from tests.faults.node import NodeProcess
-from tests.unit.log.cloud import servers
+from tests.unit.cloud import servers
 
 pytestmark = pytest.mark.timeout(600)
 
@@ -199,7 +199,7 @@ def test_up_to_date_copy_loses_to_the_original(make, objects, starts_first):
 def test_moved_directory_takes_over_and_the_original_can_fork(make, tmp_path):
     (tmp_path / "minio").mkdir()
     with servers.minio(tmp_path / "minio") as place:
-        settings = s3_settings(place.shown, BUCKET, place.access_key, place.secret_key)
+        settings = s3_settings(place.url, BUCKET, place.access_key, place.secret_key)
         live, copy = stopped_original_and_copy(make, **settings)
         copy.start()
         upload(copy, "moved", 2)

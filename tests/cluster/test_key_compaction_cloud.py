@@ -6,10 +6,10 @@ from dataclasses import replace
 import pytest
 
 from sprawl.clock import SystemClock
-from sprawl.log.cloud.bucket import Bucket, choose_cluster
-from sprawl.log.cloud.verify import verify
-from sprawl.log.cloud.work import open_store
-from sprawl.log.revision_keys import next_revision_key
+from sprawl.cloud.store.bucket_reader import Bucket, choose_cluster
+from sprawl.cloud.store.worker import open_store
+from sprawl.cloud.tools.verify import verify
+from sprawl.log.catalogue.revision_keys import next_revision_key
 from tests.cluster.backups import create_backup
 from tests.cluster.changelog import Changelog, compact, crash_during_compaction, start
 from tests.cluster.conftest import ask, until, until_all_vote
@@ -19,7 +19,7 @@ from tests.contract.test_cloud_tier import minio_place, settings_of
 from tests.contract.test_tier_restore import restored
 from tests.contract.tier_calls import post, tiers
 from tests.faults.bucket import settings_of as folder_settings
-from tests.unit.log.cloud.servers import new_bucket
+from tests.unit.cloud.servers import new_bucket
 
 __all__ = ["minio_place"]  # fixture
 pytestmark = pytest.mark.needs("minio")
@@ -28,7 +28,7 @@ pytestmark = pytest.mark.needs("minio")
 class Cloud:
     def __init__(self, place):
         self._place = place
-        self.settings = settings_of(place.shown, place.bucket, place.access_key, place.secret_key)
+        self.settings = settings_of(place.url, place.bucket, place.access_key, place.secret_key)
 
     def bucket(self):
         store, clock = open_store(self._place), SystemClock()

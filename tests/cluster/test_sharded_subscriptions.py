@@ -8,7 +8,7 @@ import httpx
 import pytest
 
 from sprawl._native import slot_of
-from sprawl.delivery.groups import slot_of_group
+from sprawl.delivery.groups.offsets import slot_of_group
 from tests.cluster.conftest import (
     Nodes,
     ask,

@@ -11,9 +11,9 @@ from websockets.sync.client import connect
 
 from sprawl._native import slot_of
 from sprawl.clock import SystemClock
-from sprawl.delivery.records import by_slot, progress_of
-from sprawl.log.checkpoint import load_subscriptions
-from sprawl.log.store import LogStore
+from sprawl.delivery.state.records import by_slot, progress_of
+from sprawl.log.index.checkpoint import load_subscriptions
+from sprawl.log.store.log_store import LogStore
 from tests.cluster.conftest import Nodes, ask, publish, store, until
 from tests.cluster.test_delivery import NAMES, judge, pull, spread, subscribe, texts, topic_of
 from tests.faults.node import NodeProcess

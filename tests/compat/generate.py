@@ -20,7 +20,7 @@ from pathlib import Path
 
 import httpx
 
-from sprawl.log.store import FORMAT_STATE, counter_of, first_states
+from sprawl.log.store.log_store import FORMAT_STATE, counter_of, first_states
 from tests.cluster.changelog import compact, crash_during_compaction
 from tests.cluster.conftest import Nodes, until
 from tests.cluster.sharded import SETTLE_S, make_node, until_settled

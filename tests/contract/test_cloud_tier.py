@@ -21,14 +21,14 @@ import pytest
 
 from sprawl._native import all_entries, topic_id_parse, window_header
 from sprawl.clock import SystemClock
+from sprawl.cloud.store.location import StoreLocation
+from sprawl.cloud.store.objects import Deadline
+from sprawl.cloud.store.worker import open_store
 from sprawl.errors import ObjectNotFound
-from sprawl.log.checkpoint import low_states
-from sprawl.log.cleaning import Sparse, plan_cleaning
-from sprawl.log.cloud.objects import Deadline
-from sprawl.log.cloud.place import StorePlace
-from sprawl.log.cloud.work import open_store
-from sprawl.log.store import FORMAT, LogStore, counter
-from sprawl.log.windows import window_of
+from sprawl.log.cleanup.cleaning import Sparse, plan_cleaning
+from sprawl.log.index.checkpoint import start_offset_states
+from sprawl.log.index.windows import window_of
+from sprawl.log.store.log_store import FORMAT, LogStore, counter
 from sprawl.node.directory import open_directory
 from tests.contract.tier_calls import (
     START,
@@ -52,7 +52,7 @@ from tests.contract.tier_calls import (
 )
 from tests.faults.node import NodeProcess, StartFailed
 from tests.faults.s3_proxy import Rule, S3Proxy, held, reset_at, status
-from tests.unit.log.cloud import servers
+from tests.unit.cloud import servers
 
 KINDS = [
     "folder",
@@ -62,13 +62,13 @@ KINDS = [
 
 
 @pytest.fixture(scope="module")
-def minio_place(tmp_path_factory: pytest.TempPathFactory) -> Iterator[StorePlace]:
+def minio_place(tmp_path_factory: pytest.TempPathFactory) -> Iterator[StoreLocation]:
     with servers.minio(tmp_path_factory.mktemp("minio")) as place:
         yield place
 
 
 @pytest.fixture(scope="module")
-def s3s_place(tmp_path_factory: pytest.TempPathFactory) -> Iterator[StorePlace]:
+def s3s_place(tmp_path_factory: pytest.TempPathFactory) -> Iterator[StoreLocation]:
     with servers.s3s(tmp_path_factory.mktemp("s3s") / "server") as place:
         yield place
 
@@ -79,8 +79,8 @@ def cloud(kind: str, request: pytest.FixtureRequest, tmp_path: Path) -> dict[str
     bucket = servers.new_bucket()
     if kind == "folder":
         return settings_of(f"file://{tmp_path}/objects", bucket)
-    place: StorePlace = request.getfixturevalue(f"{kind}_place")
-    return settings_of(place.shown, bucket, place.access_key, place.secret_key)
+    place: StoreLocation = request.getfixturevalue(f"{kind}_place")
+    return settings_of(place.url, bucket, place.access_key, place.secret_key)
 
 
 def settings_of(endpoint: str, bucket: str, access: str = "", secret: str = "") -> dict[str, str]:
@@ -138,7 +138,7 @@ def everything(node: NodeProcess, topic: str) -> list[dict[str, Any]]:
 def half_clean(directory: Path, topic_id: int, low: int) -> None:
     """Edit a stopped node's log to simulate a crash while cleaning its largest window."""
     with LogStore(directory, disk_bytes_max=0, is_new=False, clock=SystemClock()) as store:
-        store.state_put(low_states([(topic_id, 0, low)]))
+        store.state_put(start_offset_states([(topic_id, 0, low)]))
         headers = [window_header(value) for key, value in store.index_iter() if key[8] == 0]
         window = window_of(max(headers, key=lambda header: header["batches"]))
         entries = [
@@ -492,14 +492,14 @@ def test_unresponsive_store_degrades_tier(silent: str, tmp_path: Path) -> None:
 
 @pytest.mark.needs("minio")
 def test_messages_published_before_store_denies_access_are_kept(
-    minio_place: StorePlace, tmp_path: Path
+    minio_place: StoreLocation, tmp_path: Path
 ) -> None:
     host, port = minio_place.host.split(":")
     may_answer = threading.Event()
     with S3Proxy(host, int(port)) as proxy:
         proxy.add(Rule(held(may_answer), count=None))
         place = servers.through(minio_place, proxy.endpoint)
-        right = settings_of(place.shown, servers.new_bucket(), place.access_key, place.secret_key)
+        right = settings_of(place.url, servers.new_bucket(), place.access_key, place.secret_key)
         settings = START | right | {"MINIO_SECRET_KEY": "not-the-secret"}
         with NodeProcess(
             tmp_path / "data", tmp_path / "log", settings, "long-cloud-timeouts"
@@ -522,13 +522,11 @@ def test_messages_published_before_store_denies_access_are_kept(
 
 @pytest.mark.long
 @pytest.mark.needs("minio")
-def test_tier_recovers_after_store_outage(start: Start, minio_place: StorePlace) -> None:
+def test_tier_recovers_after_store_outage(start: Start, minio_place: StoreLocation) -> None:
     host, port = minio_place.host.split(":")
     with S3Proxy(host, int(port)) as proxy:
         place = servers.through(minio_place, proxy.endpoint)
-        settings = settings_of(
-            place.shown, servers.new_bucket(), place.access_key, place.secret_key
-        )
+        settings = settings_of(place.url, servers.new_bucket(), place.access_key, place.secret_key)
         node = start(**settings)
         publish(node, "a", 300)
         to_cloud(node, "a")
@@ -547,10 +545,10 @@ def test_tier_recovers_after_store_outage(start: Start, minio_place: StorePlace)
 @pytest.mark.long
 @pytest.mark.needs("minio")
 def test_wrong_credentials_on_restart_leave_directory_unchanged(
-    start: Start, minio_place: StorePlace, tmp_path: Path
+    start: Start, minio_place: StoreLocation, tmp_path: Path
 ) -> None:
     place = replace(minio_place, bucket=servers.new_bucket())
-    node = start(**settings_of(place.shown, place.bucket, place.access_key, place.secret_key))
+    node = start(**settings_of(place.url, place.bucket, place.access_key, place.secret_key))
     assert node.stop() == 0
     before = content(tmp_path / "data")
     node.settings["MINIO_SECRET_KEY"] = "not-the-secret"
@@ -563,10 +561,10 @@ def test_wrong_credentials_on_restart_leave_directory_unchanged(
 
 @pytest.mark.needs("minio")
 def test_wrong_credentials_fail_startup_with_one_line(
-    minio_place: StorePlace, tmp_path: Path
+    minio_place: StoreLocation, tmp_path: Path
 ) -> None:
     settings = settings_of(
-        minio_place.shown, servers.new_bucket(), minio_place.access_key, "not-the-secret"
+        minio_place.url, servers.new_bucket(), minio_place.access_key, "not-the-secret"
     )
     data, log = tmp_path / "data", tmp_path / "log"
     with (
@@ -612,10 +610,10 @@ def test_object_directory_can_be_inside_new_data_directory(tmp_path: Path) -> No
 @pytest.mark.needs("minio")
 @pytest.mark.parametrize("why", ["log format", "Not a directory"])
 def test_no_bucket_is_created_if_data_directory_is_rejected(
-    minio_place: StorePlace, tmp_path: Path, why: str
+    minio_place: StoreLocation, tmp_path: Path, why: str
 ) -> None:
     place = replace(minio_place, bucket=servers.new_bucket())
-    settings = settings_of(place.shown, place.bucket, place.access_key, place.secret_key)
+    settings = settings_of(place.url, place.bucket, place.access_key, place.secret_key)
     (tmp_path / "file").touch()
     path = tmp_path / ("data" if why == "log format" else "file/data")
     with NodeProcess(path, tmp_path / "log", START | settings, "blocking-cloud-check") as node:
@@ -714,12 +712,12 @@ def test_missing_bucket_is_awaited_and_not_recreated(
 @pytest.mark.long
 @pytest.mark.needs("minio")
 def test_foreign_objects_found_after_startup_degrade_tier(
-    start: Start, minio_place: StorePlace
+    start: Start, minio_place: StoreLocation
 ) -> None:
     host, port = minio_place.host.split(":")
     with S3Proxy(host, int(port)) as proxy:
         place = replace(servers.through(minio_place, proxy.endpoint), bucket=servers.new_bucket())
-        node = start(**settings_of(place.shown, place.bucket, place.access_key, place.secret_key))
+        node = start(**settings_of(place.url, place.bucket, place.access_key, place.secret_key))
         assert node.stop() == 0
         store, soon = open_store(place), Deadline(SystemClock(), 60)
         (history,) = store.page("sprawl/", soon)

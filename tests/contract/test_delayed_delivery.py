@@ -14,7 +14,7 @@ from tests.contract.tier_calls import WAIT_S, ask, offsets, post, put, to_disk, 
 from tests.faults.node import NodeProcess
 from tests.models.batch import decode
 from tests.receiver import OK, Receiver
-from tests.unit.log.cloud import servers
+from tests.unit.cloud import servers
 
 DELAY_S = 0.4
 HOUR_S = 3600
@@ -215,7 +215,5 @@ def test_delays_survive_a_move_to_disk_and_a_crash(start):
 @pytest.mark.needs("minio")
 def test_delays_survive_a_move_to_the_cloud_and_a_crash(start, tmp_path_factory):
     with servers.minio(tmp_path_factory.mktemp("minio")) as place:
-        settings = settings_of(
-            place.shown, servers.new_bucket(), place.access_key, place.secret_key
-        )
+        settings = settings_of(place.url, servers.new_bucket(), place.access_key, place.secret_key)
         check_crash_recovery(start(**settings), to_cloud, 15, 6000)

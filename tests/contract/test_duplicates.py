@@ -9,7 +9,7 @@ import pytest
 from tests.contract.test_cloud_tier import settings_of, to_cloud
 from tests.contract.tier_calls import Start, ask, put, to_disk
 from tests.faults.node import NodeProcess
-from tests.unit.log.cloud import servers
+from tests.unit.cloud import servers
 
 
 def send(node: NodeProcess, topic: str, body: bytes, **headers: str) -> httpx.Response:

@@ -15,7 +15,7 @@ import httpx
 import pytest
 
 from tests.contract.shell import Workspace, with_needs
-from tests.unit.log.cloud import servers
+from tests.unit.cloud import servers
 
 pytestmark = pytest.mark.timeout(600)
 
@@ -186,7 +186,7 @@ COMMANDS: dict[str, Check] = {
 }
 
 
-def is_shown(line: str) -> Check:
+def is_listed(line: str) -> Check:
     """Build a check that ``-printConfig`` shows each value and its source variable."""
 
     def check(workspace: Workspace, command: str) -> None:
@@ -212,15 +212,15 @@ def has_default(line: str) -> Check:
 
 
 SETTINGS: dict[str, Check] = {
-    "SPRAWL_STORAGE_DISK_ENABLED=true|false": is_shown("diskEnabled = {}"),
-    "SPRAWL_STORAGE_CLOUD_ENABLED=true|false": is_shown("cloudEnabled = {}"),
-    "SPRAWL_STORAGE_DISK_PATH=/path/to/rocksdb": is_shown('diskStoragePath = "{}"'),
-    "MINIO_ENDPOINT=http://minio:9000": is_shown('s3Endpoint = "{}"'),
-    "MINIO_ACCESS_KEY=your-access-key": is_shown('# s3AccessKey = "***"'),
-    "MINIO_SECRET_KEY=your-secret-key": is_shown('# s3SecretKey = "***"'),
-    "SPRAWL_STORAGE_MEMORY_MAX_SIZE=104857600": is_shown("memoryMaxSize = {}"),
-    "SPRAWL_STORAGE_MEMORY_TO_DISK_AGE=3600": is_shown("memoryToDiskAge = {}"),
-    "SPRAWL_STORAGE_DISK_TO_CLOUD_AGE=86400": is_shown("diskToCloudAge = {}"),
+    "SPRAWL_STORAGE_DISK_ENABLED=true|false": is_listed("diskEnabled = {}"),
+    "SPRAWL_STORAGE_CLOUD_ENABLED=true|false": is_listed("cloudEnabled = {}"),
+    "SPRAWL_STORAGE_DISK_PATH=/path/to/rocksdb": is_listed('diskStoragePath = "{}"'),
+    "MINIO_ENDPOINT=http://minio:9000": is_listed('s3Endpoint = "{}"'),
+    "MINIO_ACCESS_KEY=your-access-key": is_listed('# s3AccessKey = "***"'),
+    "MINIO_SECRET_KEY=your-secret-key": is_listed('# s3SecretKey = "***"'),
+    "SPRAWL_STORAGE_MEMORY_MAX_SIZE=104857600": is_listed("memoryMaxSize = {}"),
+    "SPRAWL_STORAGE_MEMORY_TO_DISK_AGE=3600": is_listed("memoryToDiskAge = {}"),
+    "SPRAWL_STORAGE_DISK_TO_CLOUD_AGE=86400": is_listed("diskToCloudAge = {}"),
     "-bindAddr string": has_default('bindAddr = "0.0.0.0"'),
     "-bindPort int": has_default("bindPort = 7946"),
     "-httpAddr string": has_default('httpAddr = "0.0.0.0"'),
@@ -281,7 +281,7 @@ def test_enabling_cloud_tier_keeps_existing_disk_data(
     sent = httpx.post(f"{workspace.url(8080)}/publish", json=message, timeout=60).json()
     assert node.interrupted().status == 0
     with servers.minio(tmp_path / "minio") as minio:
-        command = spelled(ALL_TIERS, spelling).replace("http://localhost:9000", minio.shown)
+        command = spelled(ALL_TIERS, spelling).replace("http://localhost:9000", minio.url)
         node = workspace.start_node(command, 8080)
         moves_messages(workspace, "./scripts/verify-tiering.sh")
         store = httpx.get(f"{workspace.url(8080)}/store", timeout=60).json()

@@ -5,9 +5,9 @@ import time
 
 import pytest
 
-from sprawl.delivery.records import key_in_slot, slot_of_subscription
+from sprawl.delivery.state.records import key_in_slot, slot_of_subscription
 from sprawl.limits import DISK_VALUE_BYTES_MAX
-from sprawl.log.store import first_states
+from sprawl.log.store.log_store import first_states
 from tests.contract.test_cloud_tier import settings_of, to_cloud
 from tests.contract.test_queue_combinations import Queue
 from tests.contract.tier_calls import WAIT_S, ask, publish_lines, to_disk

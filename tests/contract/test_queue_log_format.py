@@ -2,7 +2,7 @@
 
 import pytest
 
-from sprawl.log.store import FORMAT_STATE, counter_of, first_states
+from sprawl.log.store.log_store import FORMAT_STATE, counter_of, first_states
 from tests.contract.test_redrive import failed_queue
 from tests.contract.tier_calls import post
 from tests.faults.node import NodeProcess

@@ -14,8 +14,8 @@ import httpx
 import pytest
 
 from sprawl.clock import SystemClock
-from sprawl.log.filesystem import file_system_warning
-from sprawl.log.store import FORMAT, LogStore, counter
+from sprawl.log.store.filesystem import file_system_warning
+from sprawl.log.store.log_store import FORMAT, LogStore, counter
 from tests.contract.tier_calls import (
     Start,
     ask,

@@ -7,11 +7,11 @@ from typing import Final
 
 from sprawl._native import topic_id_parse
 from sprawl.clock import SystemClock
+from sprawl.cloud.store.bucket_reader import choose_cluster
+from sprawl.cloud.store.folder import FolderStore
+from sprawl.cloud.store.location import parse_place
+from sprawl.cloud.tools import sql
 from sprawl.errors import ObjectNotFound
-from sprawl.log.cloud import sql
-from sprawl.log.cloud.bucket import choose_cluster
-from sprawl.log.cloud.folder import FolderStore
-from sprawl.log.cloud.place import parse_place
 from tests.faults.files import Ranges
 
 BUCKET: Final = "messages"

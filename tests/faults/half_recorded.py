@@ -7,7 +7,7 @@ from typing import Any
 from unittest import mock
 
 from sprawl.cli.node import main
-from sprawl.log.cloud.manifest_log import ManifestLog
+from sprawl.cloud.commit.manifest_log import ManifestLog
 
 
 async def _die(*_: Any) -> None:

@@ -186,15 +186,15 @@ class Node:
         for line in lines:
             if line is not None and "o" not in line:
                 self._make(line["t"], line["n"])
-        is_damaged = None in lines
+        is_corrupt = None in lines
         sound = [line for line in lines if line is not None and "o" in line]
-        if is_damaged:
+        if is_corrupt:
             # Corruption may have swapped whole pages.
             sound.sort(key=lambda line: line["o"])
         for line in sound:
-            self._take(line, is_damaged=is_damaged)
+            self._take(line, is_corrupt=is_corrupt)
         for part in chain.from_iterable(self._topics.values()):
-            if is_damaged and BUG != "damage-unnamed":
+            if is_corrupt and BUG != "damage-unnamed":
                 # The size of the lost tail is unknown, so skip far ahead.
                 part.gaps.append((part.end, part.end + _LOST_TAIL))
                 part.end += _LOST_TAIL
@@ -207,11 +207,11 @@ class Node:
         partitions = self._topics.setdefault(name, [])
         partitions.extend(Partition() for _ in range(count - len(partitions)))
 
-    def _take(self, line: Line, *, is_damaged: bool) -> None:
+    def _take(self, line: Line, *, is_corrupt: bool) -> None:
         # A corrupt line may have been the one that created this topic.
         self._make(line["t"], line["p"] + 1)
         part = self._topics[line["t"]][line["p"]]
-        if line["o"] > part.end and is_damaged and BUG != "damage-unnamed":
+        if line["o"] > part.end and is_corrupt and BUG != "damage-unnamed":
             part.gaps.append((part.end, line["o"]))
         part.records.append(line)
         part.end = line["o"] + 1

@@ -18,7 +18,7 @@ from typing import Final, Self
 
 import httpx
 
-from sprawl.log.readers import TABLE_NAME
+from sprawl.log.store.reader_table import TABLE_NAME
 from tests.faults.fork_server import Forked, ForkServer
 from tests.ports import free_port
 
@@ -40,7 +40,7 @@ _PROGRAMS: Final = {
     "spread-fast-step-down": [
         "-c",
         (
-            "from sprawl.log.cloud import outage; outage.CLOUD_OUTAGE_POLL_S = outage.CLOUD_LOCAL_OUTAGE_S = 1; "
+            "from sprawl.cloud.connection import outage; outage.CLOUD_OUTAGE_POLL_S = outage.CLOUD_LOCAL_OUTAGE_S = 1; "
             "from tests.cluster.transferring_node import spread; raise SystemExit(spread())"
         ),
     ],
@@ -58,8 +58,8 @@ _PROGRAMS: Final = {
     "fast-janitor": [
         "-c",
         (
-            "from sprawl.log.cloud import mover; mover.JANITOR_INTERVAL_S = mover.JANITOR_LATE_S = 1; "
-            "from sprawl.log.cloud import grace; grace.RELEASED_GRACE_S = 0; "
+            "from sprawl.cloud.plan import mover; mover.JANITOR_INTERVAL_S = mover.JANITOR_LATE_S = 1; "
+            "from sprawl.cloud.commit import grace_periods; grace_periods.RELEASED_GRACE_S = 0; "
             "from sprawl.cli.node import main; raise SystemExit(main())"
         ),
     ],
@@ -67,8 +67,8 @@ _PROGRAMS: Final = {
     "transferring-fast-janitor": [
         "-c",
         (
-            "from sprawl.log.cloud import mover; mover.JANITOR_INTERVAL_S = mover.JANITOR_LATE_S = 1; "
-            "from sprawl.log.cloud import grace; grace.RELEASED_GRACE_S = 0; "
+            "from sprawl.cloud.plan import mover; mover.JANITOR_INTERVAL_S = mover.JANITOR_LATE_S = 1; "
+            "from sprawl.cloud.commit import grace_periods; grace_periods.RELEASED_GRACE_S = 0; "
             "import runpy; runpy.run_module('tests.cluster.transferring_node', run_name='__main__')"
         ),
     ],
@@ -76,7 +76,7 @@ _PROGRAMS: Final = {
     "scrub-at-start": [
         "-c",
         (
-            "from sprawl.log import scrub; scrub.SCRUB_START_S = 0; "
+            "from sprawl.log.recovery import scrub; scrub.SCRUB_START_S = 0; "
             "from sprawl.cli.node import main; raise SystemExit(main())"
         ),
     ],
@@ -85,7 +85,8 @@ _PROGRAMS: Final = {
     "short-cloud-timeouts": [
         "-c",
         (
-            "from sprawl import limits; from sprawl.log.cloud import builder, mover, session; "
+            "from sprawl import limits; from sprawl.cloud.upload import builder; "
+            "from sprawl.cloud.plan import mover; from sprawl.cloud.connection import session; "
             "from sprawl.worker import host as worker; worker.WORKER_STUCK_S = 60; "
             "limits.COLD_TIMEOUT_S = builder.CLOUD_OBJECT_TIMEOUT_S = 3; limits.CLOUD_ACCESS_CHECK_TIMEOUT_S = 0.3; "
             "session.CLOUD_OPEN_TIMEOUT_S = mover.CLOUD_RETRY_S_MAX = mover.JANITOR_INTERVAL_S = 1; "
@@ -105,7 +106,7 @@ _PROGRAMS: Final = {
     "long-cloud-timeouts": [
         "-c",
         (
-            "from sprawl import limits; from sprawl.log.cloud import session; "
+            "from sprawl import limits; from sprawl.cloud.connection import session; "
             "limits.COLD_TIMEOUT_S = session.CLOUD_OPEN_TIMEOUT_S = 3600; limits.CLOUD_ACCESS_CHECK_TIMEOUT_S = 0.3; "
             "from sprawl.cli.node import main; raise SystemExit(main())"
         ),

@@ -39,7 +39,7 @@ MODEL_BUGS: Final[dict[str, tuple[str, str]]] = {
 def _put_all() -> None:
     """Route all commits through the patched Python code instead of the native fast path."""
     from sprawl._native import CommitSignal
-    from sprawl.log.committer import Commit
+    from sprawl.log.store.committer import Commit
     from sprawl.log.tier import Source
 
     def follow(
@@ -55,7 +55,7 @@ def _put_all() -> None:
 
 def _answer_before_sync() -> None:
     """Send responses before the commit is written."""
-    from sprawl.log.committer import Commit, Committer
+    from sprawl.log.store.committer import Commit, Committer
 
     put = Committer._put
 
@@ -73,7 +73,7 @@ def _answer_before_sync() -> None:
 
 def _tick_ahead() -> None:
     """Report one more tick as durable than the commit contains."""
-    from sprawl.log.committer import Commit, Committer
+    from sprawl.log.store.committer import Commit, Committer
 
     put = Committer._put
 
@@ -88,7 +88,7 @@ def _commit_halved() -> None:
 
     One is not enough, because a kill during a commit leaves an unacknowledged record.
     """
-    from sprawl.log import write_ahead
+    from sprawl.log.store import write_ahead
 
     relevant = write_ahead.relevant
 
@@ -100,7 +100,7 @@ def _commit_halved() -> None:
 
 def _commit_skipped() -> None:
     """Report every 20th journal record as durable without writing it."""
-    from sprawl.log.journal import Journal
+    from sprawl.log.store.journal import Journal
 
     append, count = Journal.append, 0
 
@@ -117,7 +117,7 @@ def _no_journal_sync() -> None:
     """Write journal records without syncing them."""
     import os
 
-    from sprawl.log import journal
+    from sprawl.log.store import journal
 
     class Unsynced:
         def __init__(self, path: Any) -> None:
@@ -163,15 +163,15 @@ def _with_lmdb_options(**options: bool) -> None:
 
 def _sync_error_ignored() -> None:
     """Report a failed commit as durable."""
-    from sprawl.log.write_ahead import WriteAhead
+    from sprawl.log.store.write_ahead import WriteAhead
 
     _ignore(WriteAhead, "put", errors.DiskFailed)
 
 
 def _full_acknowledged() -> None:
     """Report commits as durable on a full disk, bypassing the preallocated journal."""
-    from sprawl.log.journal import Journal
-    from sprawl.log.store import LogStore
+    from sprawl.log.store.journal import Journal
+    from sprawl.log.store.log_store import LogStore
 
     def has_none(self: Journal, size: int) -> bool:
         return False
@@ -192,7 +192,7 @@ def _ignore(owner: Any, name: str, error: type[Exception]) -> None:
 
 def _stuck_after_full() -> None:
     """Never retry writes after the disk has been full."""
-    from sprawl.log.store import LogStore
+    from sprawl.log.store.log_store import LogStore
 
     put, was_full = LogStore.put_commit, False
 
@@ -211,7 +211,7 @@ def _stuck_after_full() -> None:
 
 def _drop_tail() -> None:
     """Skip the last log fragment during recovery."""
-    from sprawl.log.store import LogStore
+    from sprawl.log.store.log_store import LogStore
 
     iterate = LogStore.iter_log
 
@@ -224,7 +224,7 @@ def _drop_tail() -> None:
 
 def _twice_at_recovery() -> None:
     """Replay the last log fragment twice during recovery."""
-    from sprawl.log.store import LogStore
+    from sprawl.log.store.log_store import LogStore
 
     iterate = LogStore.iter_log
 
@@ -239,18 +239,19 @@ def _start_empty() -> None:
     """Discard a log that fails to open and start empty."""
     import shutil
 
-    from sprawl.log import starts, startup, store
+    from sprawl.log import startup
+    from sprawl.log.store import boot_records, log_store
 
     original_open = startup.open_tier
 
     def emptied(
-        directory: Path, new_engine: Callable[[int], Any], start: starts.Starts, **named: Any
+        directory: Path, new_engine: Callable[[int], Any], start: boot_records.Starts, **named: Any
     ) -> Any:
         try:
             return original_open(directory, new_engine, start, **named)
         except (errors.StartError, errors.LogDamaged):
-            shutil.rmtree(directory / store.FOLDER_NAME, ignore_errors=True)
-            fresh = starts.Starts(start.number, 0, was_clean=True)
+            shutil.rmtree(directory / log_store.FOLDER_NAME, ignore_errors=True)
+            fresh = boot_records.Starts(start.number, 0, was_clean=True)
             return original_open(directory, new_engine, fresh, **named)
 
     startup.open_tier = emptied
@@ -258,7 +259,7 @@ def _start_empty() -> None:
 
 def _move_unchecked() -> None:
     """Delete a window without verifying its upload."""
-    from sprawl.log.cloud.builder import SegmentBuilder
+    from sprawl.cloud.upload.builder import SegmentBuilder
 
     async def believed(self: SegmentBuilder, built: object) -> bool:
         return True

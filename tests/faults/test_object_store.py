@@ -16,19 +16,19 @@ from typing import Any
 import pytest
 
 from sprawl.clock import SystemClock
-from sprawl.log.cloud.bucket import Bucket, choose_cluster
-from sprawl.log.cloud.layout import DATA_PREFIX, cluster_prefix
-from sprawl.log.cloud.objects import Deadline
-from sprawl.log.cloud.place import StorePlace
-from sprawl.log.cloud.verify import verify
-from sprawl.log.cloud.work import open_store
+from sprawl.cloud.store.bucket_reader import Bucket, choose_cluster
+from sprawl.cloud.store.layout import DATA_PREFIX, cluster_prefix
+from sprawl.cloud.store.location import StoreLocation
+from sprawl.cloud.store.objects import Deadline
+from sprawl.cloud.store.worker import open_store
+from sprawl.cloud.tools.verify import verify
 from tests.contract.tier_calls import post
 from tests.faults import s3_proxy as broken
 from tests.faults.faults import Kill9, StoreBroken
 from tests.faults.harness import Harness, note_result, per_form
 from tests.faults.s3_proxy import Fault, Rule, S3Proxy
 from tests.faults.workload import ANSWER_S, Workload
-from tests.unit.log.cloud import servers
+from tests.unit.cloud import servers
 
 pytestmark = [pytest.mark.fault, pytest.mark.needs("minio"), pytest.mark.timeout(3_600)]
 _ACKS = per_form(50, 100, 2_000)
@@ -42,7 +42,7 @@ class CloudHarness(Harness):
     """A node that reaches its object store through ``proxy``."""
 
     proxy: S3Proxy
-    place: StorePlace
+    place: StoreLocation
 
     def tier(self, name: str = "cloud") -> dict[str, Any]:
         """Return the node's status for one tier."""
@@ -85,7 +85,7 @@ class CloudHarness(Harness):
         """Flip one bit in every segment and return the segment count."""
         store, clock = open_store(self.place), SystemClock()
         try:
-            cluster = choose_cluster(store, clock, "", self.place.shown)
+            cluster = choose_cluster(store, clock, "", self.place.url)
             bucket = Bucket(store, cluster, clock)
             keys = [info.key for info in bucket.objects(DATA_PREFIX)]
             for key in keys:
@@ -108,7 +108,7 @@ class CloudHarness(Harness):
     def _bucket_faults(self) -> list[tuple[str, str]]:
         store, clock, faults = open_store(self.place), SystemClock(), []
         try:
-            cluster = choose_cluster(store, clock, "", self.place.shown)
+            cluster = choose_cluster(store, clock, "", self.place.url)
             verify(Bucket(store, cluster, clock), lambda key, why: faults.append((key, why)))
         finally:
             store.close()
@@ -116,7 +116,7 @@ class CloudHarness(Harness):
 
 
 @pytest.fixture(scope="module")
-def minio_place(tmp_path_factory: pytest.TempPathFactory) -> Iterator[StorePlace]:
+def minio_place(tmp_path_factory: pytest.TempPathFactory) -> Iterator[StoreLocation]:
     with servers.minio(tmp_path_factory.mktemp("minio")) as place:
         yield place
 
@@ -124,7 +124,7 @@ def minio_place(tmp_path_factory: pytest.TempPathFactory) -> Iterator[StorePlace
 @contextmanager
 def cloud_harness(
     folder: Path,
-    place: StorePlace,
+    place: StoreLocation,
     seed: int,
     program: str = "short-cloud-timeouts",
     **options: Any,
@@ -150,7 +150,7 @@ def cloud_harness(
 
 
 @pytest.fixture
-def harness(tmp_path: Path, seed: int, minio_place: StorePlace) -> Iterator[CloudHarness]:
+def harness(tmp_path: Path, seed: int, minio_place: StoreLocation) -> Iterator[CloudHarness]:
     with cloud_harness(tmp_path, minio_place, seed) as harness:
         yield harness
 
@@ -204,7 +204,7 @@ def test_outages_before_during_and_after_uploads_lose_nothing(
 
 @pytest.mark.M1
 def test_a_long_outage_does_not_fill_the_disk(
-    tmp_path: Path, seed: int, minio_place: StorePlace
+    tmp_path: Path, seed: int, minio_place: StoreLocation
 ) -> None:
     settings = {"SPRAWL_STORAGE_DISK_MAX_SIZE": str(8 << 20)}
     with cloud_harness(tmp_path, minio_place, seed, settings=settings) as harness:
@@ -265,7 +265,7 @@ def test_data_stays_on_disk_until_its_upload_is_verified(
 
 @pytest.mark.M2
 def test_skipping_upload_verification_is_detected(
-    tmp_path: Path, seed: int, minio_place: StorePlace
+    tmp_path: Path, seed: int, minio_place: StoreLocation
 ) -> None:
     with cloud_harness(tmp_path, minio_place, seed, "planted", planted="move-unchecked") as harness:
         workload = harness.begin(readers=0, pace_s=_PACE_S)

@@ -11,8 +11,7 @@ from typing import Final
 import pytest
 
 from sprawl.clock import SECOND_NS, SystemClock
-from sprawl.log.cloud.folder import FolderStore
-from sprawl.log.cloud.mover import (
+from sprawl.cloud.plan.mover import (
     Delete,
     Done,
     Event,
@@ -23,8 +22,9 @@ from sprawl.log.cloud.mover import (
     Tick,
     UploadsListed,
 )
-from sprawl.log.cloud.objects import Deadline
-from sprawl.log.cloud.place import parse_place
+from sprawl.cloud.store.folder import FolderStore
+from sprawl.cloud.store.location import parse_place
+from sprawl.cloud.store.objects import Deadline
 
 pytestmark = [pytest.mark.fault, pytest.mark.M3]
 
@@ -34,9 +34,9 @@ _HOUR_NS: Final = 3_600 * SECOND_NS
 _PUTTING: Final = """
 import os, signal, sys
 from sprawl.clock import SystemClock
-from sprawl.log.cloud.folder import FolderStore
-from sprawl.log.cloud.objects import Deadline
-from sprawl.log.cloud.place import parse_place
+from sprawl.cloud.store.folder import FolderStore
+from sprawl.cloud.store.objects import Deadline
+from sprawl.cloud.store.location import parse_place
 
 def hang(handle):
     print("written", flush=True)

@@ -46,8 +46,8 @@ from sprawl.cluster.membership import join_protocol
 from sprawl.cluster.rates import Rates, encode_rates
 from sprawl.cluster.reads import messages as read_messages
 from sprawl.cluster.replication.messages import LogPosition, encode_positions, encode_transfer
-from sprawl.delivery import shard_rpc
-from sprawl.delivery.stats import PartitionSummary, SubscriptionStats
+from sprawl.delivery.rpc import messages as shard_rpc
+from sprawl.delivery.rpc.stats import PartitionSummary, SubscriptionStats
 from tests.fuzz.targets import (
     ACCEPTOR,
     ACCEPTOR_DRAW,

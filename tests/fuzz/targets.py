@@ -17,6 +17,8 @@ from msgspec import structs
 from sprawl._hot.streams import Stream, Streams
 from sprawl._native import SlotTable
 from sprawl.clock import SECOND_NS
+from sprawl.cloud.commit.slot_requests import SlotRequest, decode_message
+from sprawl.cloud.plan.permits import Permits
 from sprawl.cluster.control.commands import Join, encode_request
 from sprawl.cluster.control.snapshot import decode_snapshot
 from sprawl.cluster.control.state import ClusterState
@@ -48,7 +50,7 @@ from sprawl.cluster.reads import messages as read_messages
 from sprawl.cluster.replication.messages import decode_positions, decode_transfer
 from sprawl.cluster.slot_copies import SlotCopies
 from sprawl.cluster.tiering_rpc import TieringRpc
-from sprawl.delivery import shard_rpc
+from sprawl.delivery.rpc import messages
 from sprawl.errors import InvalidRequest, LinkBroken, LinkRefused, SprawlError
 from sprawl.limits import (
     GOSSIP_DATAGRAM_BYTES_MAX,
@@ -56,10 +58,8 @@ from sprawl.limits import (
     MEMBERS_COUNT_MAX,
     REMOTE_FETCH_BATCHES_MAX,
 )
-from sprawl.log import snapshot_pages
-from sprawl.log.cloud.permits import Permits
-from sprawl.log.cloud.slot_requests import SlotRequest, decode_message
 from sprawl.log.pruning.remote_fetch import Asked, Envelopes
+from sprawl.log.snapshot import messages as snapshot_pages
 from sprawl.model import Absence
 from sprawl.security import KeyRing
 from tests.unit.cluster.control.test_golden import COMMANDS, MEMBER
@@ -464,6 +464,6 @@ TARGETS: Final[Mapping[str, Callable[[bytes], bool]]] = {
     "read_request": lambda data: _is_read(
         lambda body: read_messages.decode(read_messages.REQUEST, body), LinkBroken, data
     ),
-    "shard_request": lambda data: _is_read(shard_rpc.decode_request, LinkBroken, data),
-    "shard_response": lambda data: _is_read(shard_rpc.decode_response, LinkBroken, data),
+    "shard_request": lambda data: _is_read(messages.decode_request, LinkBroken, data),
+    "shard_response": lambda data: _is_read(messages.decode_response, LinkBroken, data),
 }

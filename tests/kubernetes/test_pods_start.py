@@ -10,8 +10,8 @@ from tests import pki
 from tests.cluster.conftest import until
 from tests.kubernetes.local_pod import ROOT, render, running
 from tests.ports import free_ports
-from tests.unit.log.cloud import servers
-from tests.unit.log.cloud.credentials_server import (
+from tests.unit.cloud import servers
+from tests.unit.cloud.credentials_server import (
     ROLE_ARN,
     credentials_server,
     restricted_credentials,
@@ -66,7 +66,7 @@ def test_a_role_from_an_endpoint_with_a_private_ca_reaches_the_bucket(
             restricted_credentials(place, "messages"), tmp_path, files.server_context()
         ) as server,
     ):
-        cloud = {"endpoint": place.shown, "bucket": "messages", "credentials": mode}
+        cloud = {"endpoint": place.url, "bucket": "messages", "credentials": mode}
         cloud["credentialsEndpoint"] = server.url
         if mode == "web-identity":
             cloud["roleArn"] = ROLE_ARN

@@ -19,7 +19,7 @@ from sprawl.broker.engine import (
     TopicSummary,
 )
 from sprawl.errors import Conflict, Expired, NotFound
-from sprawl.log.reads import Want
+from sprawl.log.read.pages import Want
 
 DEFAULTS: dict[str, object] = {
     "partitions": 1,

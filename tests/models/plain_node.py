@@ -7,9 +7,9 @@ from typing import Any, Literal
 
 from sprawl._native import Page
 from sprawl.cluster.view import ClusterView, MemberView
-from sprawl.edge.interfaces import UpgradeHandler
-from sprawl.edge.node_view import ClockState
-from sprawl.log.reads import Want
+from sprawl.edge.request.node_view import ClockState
+from sprawl.edge.transport.interfaces import UpgradeHandler
+from sprawl.log.read.pages import Want
 from sprawl.metrics.registry import SystemSample
 from sprawl.settings.table import Settings
 

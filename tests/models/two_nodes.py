@@ -16,14 +16,14 @@ from sprawl._hot.listener import Listener
 from sprawl._hot.timing import NodeTime
 from sprawl._native import Engine, SlotTable
 from sprawl.cluster.forward import Forwarding
-from sprawl.delivery.groups import Groups
+from sprawl.delivery.groups.offsets import Groups
 from sprawl.delivery.push.connector import Connector
 from sprawl.delivery.push.manager import PushManager
-from sprawl.delivery.records import Records
-from sprawl.delivery.subscriptions import Subscriptions
-from sprawl.edge import interfaces
-from sprawl.edge.caps import ConnectionCaps
+from sprawl.delivery.state.records import Records
+from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.edge.server import EdgeServer
+from sprawl.edge.transport import interfaces
+from sprawl.edge.transport.connection_limits import ConnectionCaps
 from sprawl.limits import SLOTS_COUNT
 from sprawl.node.tasks import Tasks
 from tests.models.ids import slot_of

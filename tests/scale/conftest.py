@@ -11,11 +11,11 @@ from pathlib import Path
 import pytest
 
 from sprawl.clock import SystemClock
-from sprawl.log.cloud.objects import Deadline
-from sprawl.log.cloud.place import StorePlace
-from sprawl.log.cloud.work import open_store
+from sprawl.cloud.store.location import StoreLocation
+from sprawl.cloud.store.objects import Deadline
+from sprawl.cloud.store.worker import open_store
 from tests.models.bucket import CLUSTER, FolderBucket, filled
-from tests.unit.log.cloud import servers
+from tests.unit.cloud import servers
 
 DOCUMENT = Path(__file__).resolve().parents[2] / "docs" / "scale-out.md"
 BUCKET = "sprawl-messages"
@@ -60,7 +60,9 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> FolderBucket:
 
 
 @pytest.fixture(scope="session")
-def minio(folder: FolderBucket, tmp_path_factory: pytest.TempPathFactory) -> Iterator[StorePlace]:
+def minio(
+    folder: FolderBucket, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[StoreLocation]:
     """The same objects in a MinIO server."""
     with servers.minio(tmp_path_factory.mktemp("minio")) as any_place:
         place = replace(any_place, bucket=BUCKET)

@@ -7,7 +7,7 @@ from datetime import date
 
 import pytest
 
-from sprawl.log.cloud.place import StorePlace
+from sprawl.cloud.store.location import StoreLocation
 from tests.models.bucket import CLUSTER, FolderBucket
 from tests.scale.conftest import BUCKET, block, run, run_python
 
@@ -43,15 +43,15 @@ def test_the_command_queries_a_folder(folder: FolderBucket) -> None:
 
 
 @pytest.mark.needs("duckdb", "minio")
-def test_the_command_queries_a_bucket(minio: StorePlace) -> None:
+def test_the_command_queries_a_bucket(minio: StoreLocation) -> None:
     place, query = query_of_the_document()
     assert place == f"s3://{BUCKET}/{CLUSTER}"
     check_days(run([*CTL, "query", "--from", place, query, "-o", "ndjson"], variables(minio)))
 
 
-def variables(minio: StorePlace) -> dict[str, str]:
+def variables(minio: StoreLocation) -> dict[str, str]:
     return {
-        "MINIO_ENDPOINT": minio.shown,
+        "MINIO_ENDPOINT": minio.url,
         "MINIO_ACCESS_KEY": minio.access_key,
         "MINIO_SECRET_KEY": minio.secret_key,
     }
@@ -59,7 +59,7 @@ def variables(minio: StorePlace) -> dict[str, str]:
 
 @pytest.mark.needs("minio")
 def test_a_bucket_is_verified_and_restored_as_a_folder_is(
-    minio: StorePlace, folder: FolderBucket, tmp_path_factory: pytest.TempPathFactory
+    minio: StoreLocation, folder: FolderBucket, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
     place = ["--from", f"s3://{BUCKET}", "-o", "json"]
     verified = run([*CTL, "verify", *place], variables(minio))
@@ -87,10 +87,10 @@ def test_polars_reads_a_folder(folder: FolderBucket) -> None:
     assert ast.literal_eval(run_python(code, names_of(folder))) == LAST
 
 
-def in_the_bucket(minio: StorePlace) -> dict[str, str]:
+def in_the_bucket(minio: StoreLocation) -> dict[str, str]:
     """Map the examples' placeholders to the MinIO test bucket."""
     return {
-        "http://localhost:9000": minio.shown,
+        "http://localhost:9000": minio.url,
         "ACCESS_KEY": minio.access_key,
         "SECRET_KEY": minio.secret_key,
         "CLUSTER": CLUSTER,
@@ -98,7 +98,7 @@ def in_the_bucket(minio: StorePlace) -> dict[str, str]:
 
 
 @pytest.mark.needs("polars", "minio")
-def test_polars_reads_a_bucket(minio: StorePlace) -> None:
+def test_polars_reads_a_bucket(minio: StoreLocation) -> None:
     assert ast.literal_eval(run_python(block("Polars", "python"), in_the_bucket(minio))) == LAST
 
 
@@ -119,5 +119,5 @@ def test_spark_reads_a_folder(folder: FolderBucket) -> None:
 
 @pytest.mark.needs("spark", "minio")
 @pytest.mark.timeout(900)
-def test_spark_reads_a_bucket(minio: StorePlace) -> None:
+def test_spark_reads_a_bucket(minio: StoreLocation) -> None:
     check_hours(run_python(block("Spark", "python"), in_the_bucket(minio), timeout_s=900))

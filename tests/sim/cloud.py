@@ -21,6 +21,13 @@ import orjson
 
 from sprawl._native import SegmentManifest, cut_log
 from sprawl.clock import SECOND_NS, SystemClock
+from sprawl.cloud.store.client import RemoteStore
+from sprawl.cloud.store.layout import DATA_PREFIX, HISTORY_KEY, MANIFESTS_PREFIX, cluster_prefix
+from sprawl.cloud.store.location import StoreLocation
+from sprawl.cloud.store.objects import Bytes, Deadline, ObjectInfo, Upload
+from sprawl.cloud.store.worker import ObjectWork
+from sprawl.cloud.tier import CloudTier
+from sprawl.cloud.upload.worker import SegmentWork
 from sprawl.cluster.links import Channel
 from sprawl.cluster.tiering_rpc import TieringRpc
 from sprawl.errors import (
@@ -34,24 +41,17 @@ from sprawl.errors import (
     error_for,
 )
 from sprawl.limits import START_OFFSETS_TAKEN_MAX
-from sprawl.log.catalogue import CLUSTER_STATE, HISTORY_STATE, Catalogue
-from sprawl.log.checkpoint import (
-    low_states,
+from sprawl.log.catalogue.segments import CLUSTER_STATE, HISTORY_STATE, Catalogue
+from sprawl.log.cleanup.maintenance import Lost
+from sprawl.log.index.checkpoint import (
+    start_offset_states,
     states_of_window,
     subscription_changes,
     subscription_records,
 )
-from sprawl.log.cloud.layout import DATA_PREFIX, HISTORY_KEY, MANIFESTS_PREFIX, cluster_prefix
-from sprawl.log.cloud.objects import Bytes, Deadline, ObjectInfo, Upload
-from sprawl.log.cloud.place import StorePlace
-from sprawl.log.cloud.remote import RemoteStore
-from sprawl.log.cloud.segment_work import SegmentWork
-from sprawl.log.cloud.tier import CloudTier
-from sprawl.log.cloud.work import ObjectWork
-from sprawl.log.maintenance import Lost
-from sprawl.log.manifest_apply import learn
-from sprawl.log.store import LogStore
-from sprawl.log.windows import Window, Windows, window_of
+from sprawl.log.index.windows import Window, Windows, window_of
+from sprawl.log.seal.manifest_apply import learn
+from sprawl.log.store.log_store import LogStore
 from sprawl.worker.frames import Body
 from sprawl.worker.work import Call, Response
 from tests.sim.loop import Loop
@@ -65,7 +65,7 @@ if TYPE_CHECKING:
 share = 1 / 64
 CLUSTER_ID: Final = "c" * 32
 PREFIX: Final = cluster_prefix(CLUSTER_ID)
-_PLACE: Final = StorePlace("simulated", "bucket")
+_PLACE: Final = StoreLocation("simulated", "bucket")
 _SNAPSHOT: Final = 4
 _REQUEST, _RESPONSE, _FAILURE = 0, 1, 2
 # Followers send this request every second; it is not a step of an upload.
@@ -256,7 +256,7 @@ class _Disk:
 
     async def save_start_offsets(self) -> None:
         while lows := self._host.engine.take_start_offsets(START_OFFSETS_TAKEN_MAX):
-            await self.put_states(low_states(lows))
+            await self.put_states(start_offset_states(lows))
 
     async def evict_memory(self) -> None:
         await self.seal_until_now()

@@ -11,10 +11,10 @@ from itertools import count
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Final, TypeVar, cast
 
-from sprawl.delivery.config import SubscriptionConfig
-from sprawl.delivery.live import LiveSubscription, Outlet, PulledBatch, PullOptions
-from sprawl.delivery.records import slot_of_subscription
-from sprawl.delivery.shard_rpc import Verb
+from sprawl.delivery.rpc.messages import Verb
+from sprawl.delivery.state.config import SubscriptionConfig
+from sprawl.delivery.state.records import slot_of_subscription
+from sprawl.delivery.subscriptions.live import LiveSubscription, Outlet, PulledBatch, PullOptions
 from sprawl.errors import Conflict, NotFound
 from sprawl.model import COORDINATOR_SLOT
 from tests.sim import slots

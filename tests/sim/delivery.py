@@ -15,13 +15,15 @@ from sprawl.broker.disk_waits import DiskWaits
 from sprawl.clock import SECOND_NS
 from sprawl.cluster.links import Links
 from sprawl.cluster.subscription_rpc import SubscriptionRpc
-from sprawl.delivery import ack_keys, ownership, subscriptions
-from sprawl.delivery.groups import Groups
+from sprawl.delivery import ownership
+from sprawl.delivery.groups.offsets import Groups
 from sprawl.delivery.legacy_records import load_standalone
-from sprawl.delivery.live import LiveSubscription, not_leader_error
-from sprawl.delivery.records import Records, slot_of_subscription
+from sprawl.delivery.state import ack_keys
+from sprawl.delivery.state.records import Records, slot_of_subscription
+from sprawl.delivery.subscriptions import manager
+from sprawl.delivery.subscriptions.live import LiveSubscription, not_leader_error
 from sprawl.errors import NotFound, Timeout, Unavailable
-from sprawl.log.reads import Want
+from sprawl.log.read.pages import Want
 from sprawl.model import COORDINATOR_SLOT
 from tests.legacy_layouts import LegacyOwnership
 from tests.sim import slots
@@ -41,7 +43,7 @@ _BATCHES_MAX: Final = 8
 def draw_from(rng: Random) -> None:
     """Make all randomness in the subscription code come from ``rng``."""
     secrets = SimpleNamespace(randbits=rng.getrandbits, token_bytes=rng.randbytes)
-    subscriptions.secrets = ack_keys.secrets = secrets  # type: ignore[attr-defined,assignment]
+    manager.secrets = ack_keys.secrets = secrets  # type: ignore[attr-defined,assignment]
     # In half of the runs, orphaned records expire before the run ends.
     ownership.UNKNOWN_TOPIC_GRACE_S = rng.choice((3, 60))  # type: ignore[attr-defined]
     # Yield at every opportunity, so that the run does not depend on CPU speed.

@@ -21,8 +21,8 @@ from sprawl._native import (
     snapshot_entries,
     snapshot_pack,
 )
-from sprawl.log.checkpoint import subscription_records
-from sprawl.log.reads import Want
+from sprawl.log.index.checkpoint import subscription_records
+from sprawl.log.read.pages import Want
 from sprawl.model import slot_bits, slots_of
 from tests.models.envelope import HEAD, REST
 
@@ -33,7 +33,7 @@ _ENVELOPE: Final = struct.Struct(HEAD.format + REST.format.removeprefix("<"))
 _CUT: Final = 5
 _LOCAL: Final = (6, 7)
 _BATCH: Final = 1
-_PARTITIONS, _SLOTS, _SNAPSHOT, _LIFETIMES, _KEYS, _PRODUCERS = 1, 2, 4, 5, 6, 7
+_PARTITIONS, _SLOTS, _SNAPSHOT, _EXPIRIES, _KEYS, _PRODUCERS = 1, 2, 4, 5, 6, 7
 
 
 class Window(NamedTuple):
@@ -54,7 +54,7 @@ class Disk:
         self.unclean: dict[int, int] = {}
         """The number of unclean shutdowns at each log end, from before replication started."""
         self.newest_ns = 0
-        self.lapses: list[tuple[int, int]] = []
+        self.downtime: list[tuple[int, int]] = []
         """The intervals of node time during which the node was down."""
         self.boot_count = 0
         self.is_replica = False
@@ -160,9 +160,9 @@ class Disk:
     def restore(self, engine: Engine, now_ns: int) -> None:
         """Load the segment indexes and downtime intervals into a starting engine."""
         if 0 < self.newest_ns < now_ns:
-            self.lapses.append((self.newest_ns, now_ns))
-        for lapse in self.lapses:
-            engine.add_lapse(*lapse)
+            self.downtime.append((self.newest_ns, now_ns))
+        for interval in self.downtime:
+            engine.add_downtime(*interval)
         for topic in self._topics.items():
             engine.restore_topic(*topic)
         for end in self.snapshot_ends.values():
@@ -173,7 +173,7 @@ class Disk:
         for key, record in self._checkpoint().items():
             engine.restore_metadata(key, record)
         for window in self.windows:
-            lifespans = Lifespans(window.sections.get(_LIFETIMES, []))
+            lifespans = Lifespans(window.sections.get(_EXPIRIES, []))
             for value in window.sections.get(_PARTITIONS, ()):
                 engine.restore_batches(window.first_lsn, value, lifespans)
             for value in window.sections.get(_SLOTS, ()):

@@ -431,7 +431,7 @@ class Host(ReplicaNode):
     def _keep_time(self) -> None:
         """Advance the clock to the newest time in the log, and persist it."""
         self._ahead_ns = max(self._ahead_ns, self.engine.newest_ns() - self._monotone_ns())
-        self.disk.newest_ns, self.disk.lapses = self.node_ns(), self.engine.lapses()
+        self.disk.newest_ns, self.disk.downtime = self.node_ns(), self.engine.downtime()
 
     def _tick(self) -> None:
         self._keep_time()

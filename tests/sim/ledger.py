@@ -12,12 +12,12 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from sprawl.clock import SECOND_NS
-from sprawl.delivery.config import SubscriptionConfig
-from sprawl.delivery.inactive_shards import progress_in_slot
-from sprawl.delivery.live import LiveSubscription
-from sprawl.delivery.records import by_slot
-from sprawl.delivery.remote_shards import ELSEWHERE
-from sprawl.delivery.shard_rpc import Verb
+from sprawl.delivery.rpc.messages import Verb
+from sprawl.delivery.state.config import SubscriptionConfig
+from sprawl.delivery.state.inactive_shards import progress_in_slot
+from sprawl.delivery.state.records import by_slot
+from sprawl.delivery.subscriptions.live import LiveSubscription
+from sprawl.delivery.subscriptions.remote_shards import ELSEWHERE
 from sprawl.model import COORDINATOR_SLOT
 from tests.sim.delivery import Delivery
 

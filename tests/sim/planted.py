@@ -13,6 +13,11 @@ from typing import Any, Final
 from msgspec import structs
 
 from sprawl.broker.disk_waits import DiskWaits
+from sprawl.cloud.cleanup.janitor import Janitor
+from sprawl.cloud.plan.mover import Listed, Mover
+from sprawl.cloud.plan.permits import Permits
+from sprawl.cloud.upload.coordinator_client import CoordinatorClient
+from sprawl.cloud.upload.worker import SegmentWork
 from sprawl.cluster.control import state_machine
 from sprawl.cluster.control.commands import SlotChange
 from sprawl.cluster.control.consensus import Consensus
@@ -27,19 +32,17 @@ from sprawl.cluster.replication.messages import LogPosition
 from sprawl.cluster.replication.replicator import Replicator
 from sprawl.cluster.replication.roles import SlotRoles
 from sprawl.cluster.replication.streams import PeerStreams
-from sprawl.delivery import factory, ownership, progress_writer, records, shard_lifecycle
-from sprawl.delivery.inactive_shards import SavedProgress
-from sprawl.delivery.live import LiveSubscription
-from sprawl.delivery.loader import SubscriptionLoader
-from sprawl.delivery.local_shards import LocalShards
+from sprawl.delivery import ownership
 from sprawl.delivery.ownership import Ownership
-from sprawl.delivery.remote_shards import RemoteShards
-from sprawl.delivery.retention_holds import RetentionHolds
-from sprawl.log.cloud.coordinator_client import CoordinatorClient
-from sprawl.log.cloud.janitor import Janitor
-from sprawl.log.cloud.mover import Listed, Mover
-from sprawl.log.cloud.permits import Permits
-from sprawl.log.cloud.segment_work import SegmentWork
+from sprawl.delivery.shards import lifecycle
+from sprawl.delivery.shards.retention_holds import RetentionHolds
+from sprawl.delivery.shards.service import LocalShards
+from sprawl.delivery.state import records
+from sprawl.delivery.state.inactive_shards import SavedProgress
+from sprawl.delivery.subscriptions import factory, progress_writer
+from sprawl.delivery.subscriptions.live import LiveSubscription
+from sprawl.delivery.subscriptions.loader import SubscriptionLoader
+from sprawl.delivery.subscriptions.remote_shards import RemoteShards
 from sprawl.model import slots_of
 from sprawl.worker.work import Response
 from tests.sim import cloud, consumers
@@ -497,7 +500,7 @@ def _parts_unused() -> None:
 def _leases_not_inherited() -> None:
     """A partition's new leader redelivers in-flight messages immediately."""
     consumers.every = 1
-    shard_lifecycle._inherits = lambda *_: False  # type: ignore[assignment]
+    lifecycle._inherits_leases = lambda *_: False  # type: ignore[assignment]
 
 
 def _part_not_asked_again() -> None:

@@ -2,15 +2,15 @@
 
 from typing import Final
 
+from sprawl.cloud.cleanup.janitor import Janitor
+from sprawl.cloud.commit.slot_leaders import SlotLeaders
+from sprawl.cloud.commit.slot_requests import ListSegments
+from sprawl.cloud.store.layout import object_name
 from sprawl.cluster.control.state_machine import Machine
 from sprawl.cluster.replication.isolation import SlotIsolation
 from sprawl.cluster.replication.messages import LogPosition
 from sprawl.cluster.replication.snapshots import SnapshotReceiver
 from sprawl.cluster.slot_copies import SlotCopies
-from sprawl.log.cloud.janitor import Janitor
-from sprawl.log.cloud.layout import object_name
-from sprawl.log.cloud.slot_leaders import SlotLeaders
-from sprawl.log.cloud.slot_requests import ListSegments
 from tests.sim.planted import LogProxy, wrap_logs
 
 

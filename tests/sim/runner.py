@@ -173,7 +173,7 @@ def run_scenario(
     seed: int, scenario: Callable[["World"], Result], names: Sequence[str] = ""
 ) -> Result:
     """Run a scenario on a new ``World`` and clean up. Call ``begin`` first."""
-    from sprawl.log.readers import ReaderTable
+    from sprawl.log.store.reader_table import ReaderTable
     from tests.sim.world import World
 
     with _folder() as folder:

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
 from sprawl.cluster.replication.snapshot_state import Drop, Fetch, Install, Save, Step
-from sprawl.log.snapshot_pages import Page, Request
+from sprawl.log.snapshot.messages import Page, Request
 from tests.sim.disk import topic_of
 from tests.unit.cluster.gossip.network import MS
 

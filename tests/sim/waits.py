@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from sprawl._native import PartitionStats
 from sprawl.clock import SECOND_NS
-from sprawl.delivery.live import LiveSubscription, PullOptions
+from sprawl.delivery.subscriptions.live import LiveSubscription, PullOptions
 from tests.sim.delivery import Delivery
 from tests.sim.ledger import Account, Ledger
 

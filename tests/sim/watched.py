@@ -8,14 +8,14 @@ from unittest.mock import patch
 import orjson
 
 from sprawl._native import Subscription
-from sprawl.delivery import subscriptions
-from sprawl.delivery.acks import AckHandler
-from sprawl.delivery.config import SubscriptionConfig
-from sprawl.delivery.factory import SubscriptionFactory
-from sprawl.delivery.live import LiveSubscription, PulledBatch, PullOptions
-from sprawl.delivery.loader import SubscriptionLoader
-from sprawl.delivery.shard_rpc import Verb
-from sprawl.delivery.subscriptions import Subscriptions
+from sprawl.delivery.rpc.messages import Verb
+from sprawl.delivery.state.config import SubscriptionConfig
+from sprawl.delivery.subscriptions import manager
+from sprawl.delivery.subscriptions.acks import AckHandler
+from sprawl.delivery.subscriptions.factory import SubscriptionFactory
+from sprawl.delivery.subscriptions.live import LiveSubscription, PulledBatch, PullOptions
+from sprawl.delivery.subscriptions.loader import SubscriptionLoader
+from sprawl.delivery.subscriptions.manager import Subscriptions
 
 if TYPE_CHECKING:
     from tests.sim.delivery import Delivery
@@ -92,6 +92,6 @@ def watched_subscriptions(at: "Delivery", *args: Any, **kwargs: Any) -> Subscrip
             at.ledger.divided(at, live)
 
     with patch.multiple(
-        subscriptions, SubscriptionFactory=Factory, AckHandler=Acks, SubscriptionLoader=Loader
+        manager, SubscriptionFactory=Factory, AckHandler=Acks, SubscriptionLoader=Loader
     ):
         return Subscriptions(*args, **kwargs)

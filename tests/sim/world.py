@@ -18,6 +18,7 @@ from typing import Final, NamedTuple
 from sprawl import limits
 from sprawl._native import slot_of, topic_id_parse
 from sprawl.clock import SECOND_NS
+from sprawl.cloud.plan import mover
 from sprawl.cluster.control import consensus
 from sprawl.cluster.control.commands import (
     FEATURE_QUORUM,
@@ -34,7 +35,6 @@ from sprawl.cluster.control.state_machine import Outcome
 from sprawl.cluster.gossip import GossipTiming
 from sprawl.cluster.placement import placement_of, replication_factor
 from sprawl.cluster.replication import transfers
-from sprawl.log.cloud import mover
 from tests.sim import cloud, consumers, load, slots
 from tests.sim.cloud import Bucket, Shelf
 from tests.sim.consumers import Consumers

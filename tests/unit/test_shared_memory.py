@@ -1,6 +1,6 @@
 """The cleanup of reader tables after a test run."""
 
-from sprawl.log.readers import MEMORY, TABLE_NAME
+from sprawl.log.store.reader_table import MEMORY, TABLE_NAME
 from tests import shared_memory
 from tests.faults.node import NodeProcess
 

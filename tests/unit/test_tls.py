@@ -15,14 +15,14 @@ import urllib3
 import sprawl
 from sprawl.client.credentials import resolve_credentials
 from sprawl.clock import SystemClock
+from sprawl.cloud.store.credential_settings import Role
+from sprawl.cloud.store.objects import Deadline
+from sprawl.cloud.store.s3 import S3Store
+from sprawl.cloud.store.s3_credentials import RoleProvider
 from sprawl.delivery.push.connector import Connector
 from sprawl.delivery.push.target import read_target
-from sprawl.edge.tls_certificate import ServerCertificate
+from sprawl.edge.transport.tls_certificate import ServerCertificate
 from sprawl.errors import ConnectionFailed, StartError, StoreRefused, StoreUnreachable
-from sprawl.log.cloud.auth import Role
-from sprawl.log.cloud.objects import Deadline
-from sprawl.log.cloud.s3 import S3Store
-from sprawl.log.cloud.s3_credentials import RoleProvider
 from sprawl.operator.node_api import tls_options
 from sprawl.pem import PemError
 from sprawl.security import Certificates
@@ -31,7 +31,7 @@ from sprawl.security.handshake import try_handshake
 from sprawl.security.jwks_source import fetch_jwks
 from tests import pki
 from tests.issuer import Issuer
-from tests.unit.log.cloud.servers import place_at
+from tests.unit.cloud.servers import place_at
 
 pytestmark = pytest.mark.needs("openssl")
 PACKAGE = Path(sprawl.__file__).parent

@@ -17,8 +17,8 @@ CYTHON = sorted((ROOT / "sprawl").rglob("*.pyx"))
 EVALUABLE = {"pickle", "cPickle", "_pickle", "marshal", "shelve", "dill", "cloudpickle"}
 # Modules imported only by the worker process, on demand.
 WORKER_ONLY = {
-    "sprawl.log.cloud.s3",
-    "sprawl.log.cloud.s3_credentials",
+    "sprawl.cloud.store.s3",
+    "sprawl.cloud.store.s3_credentials",
     *(
         f"sprawl.predictor.{name}"
         for name in ("cycles", "graph", "models", "selection", "serving", "training")

@@ -100,7 +100,7 @@ pub const WINDOW_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 /// snapshot.
 pub const TOPIC_STATE_BYTES_MAX: usize = 60 * 1024;
 /// Entries in a topic's TTL history, at 16 bytes each. Further TTL changes are rejected.
-pub const TOPIC_LIFETIMES_MAX: usize = 1024;
+pub const TTL_HISTORY_MAX: usize = 1024;
 /// Bytes of keys, values and strings per row group, which is the smallest unit that a cloud read
 /// fetches.
 pub const SEGMENT_GROUP_BYTES: usize = 4 * 1024 * 1024;
@@ -113,7 +113,7 @@ pub const SEGMENT_PARTITIONS_MAX: usize = 65_536;
 /// Segments of one window.
 pub const SEGMENT_PARTS_MAX: usize = 9_999;
 /// Downtime intervals tracked before the closest are merged.
-pub const LAPSES_COUNT_MAX: usize = 64;
+pub const DOWNTIME_INTERVALS_MAX: usize = 64;
 /// Leased records per subscription and partition.
 pub const SUBSCRIPTION_IN_FLIGHT_MAX: usize = 2_000;
 /// Leased and retrying records per subscription and partition. They must all fit in one progress
@@ -126,7 +126,7 @@ pub const SUBSCRIPTION_DELAYED_MAX: u64 = 16_000_000;
 /// Records per subscription and partition that wait for an earlier record with the same key.
 pub const SUBSCRIPTION_HELD_MAX: usize = 65_536;
 /// Entries in the visibility feed. A subscription that lags further rescans all its partitions.
-pub const SHOWN_PARTITIONS_MAX: usize = 65_536;
+pub const VISIBLE_PARTITIONS_MAX: usize = 65_536;
 /// Partitions that one subscription pull scans before yielding.
 pub const PULL_PARTITIONS_MAX: usize = 4_096;
 /// Messages of one pull, and ack ids of one request.

@@ -75,7 +75,7 @@ struct Node {
     log: Log,
     disk: Vec<u8>,
     windows: Vec<(u64, u64, disk::Window)>,
-    lapses: Vec<(i64, i64)>,
+    downtime: Vec<(i64, i64)>,
     unclean: Vec<(u64, u64)>,
     now_ns: i64,
     /// Time in which the node ran.
@@ -109,7 +109,7 @@ impl Node {
             log: empty(0),
             disk: Vec::new(),
             windows: Vec::new(),
-            lapses: Vec::new(),
+            downtime: Vec::new(),
             unclean: Vec::new(),
             now_ns: 1_700_000_000 * SECOND,
             ran_ns: 0,
@@ -222,9 +222,9 @@ impl Node {
         self.log.window_sealed(window.end_lsn);
     }
 
-    fn lapse(&mut self, seconds: i64) {
+    fn interval(&mut self, seconds: i64) {
         let end_ns = self.now_ns + seconds * SECOND;
-        self.lapses.push((self.now_ns, end_ns));
+        self.downtime.push((self.now_ns, end_ns));
         self.now_ns = end_ns;
     }
 
@@ -257,9 +257,9 @@ impl Node {
             }
         });
         assert_eq!(self.log.finish_restore(&self.unclean, &[]), None);
-        self.lapse(down_s);
-        for &(start_ns, end_ns) in &self.lapses {
-            self.log.add_lapse(start_ns, end_ns);
+        self.interval(down_s);
+        for &(start_ns, end_ns) in &self.downtime {
+            self.log.add_downtime(start_ns, end_ns);
         }
         let now_ns = self.now_ns;
         self.each(6, |log, _, value| {
@@ -299,8 +299,8 @@ proptest! {
                     node.ran_ns += seconds * SECOND;
                 }
                 Op::Lapse { seconds } => {
-                    node.log.add_lapse(node.now_ns, node.now_ns + seconds * SECOND);
-                    node.lapse(seconds);
+                    node.log.add_downtime(node.now_ns, node.now_ns + seconds * SECOND);
+                    node.interval(seconds);
                 }
                 Op::Commit => node.commit(),
                 Op::Seal => node.seal(),

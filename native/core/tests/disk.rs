@@ -95,7 +95,7 @@ fn check_tiling(first_lsn: u64, end_lsn: u64, events: &[Event], whole: &[(u64, u
                 verified += end - start;
                 at = end;
             }
-            Event::Damaged { start, end, .. }
+            Event::Corrupt { start, end, .. }
             | Event::Torn { start, end, .. }
             | Event::Sparse { start, end }
             | Event::Cleaned { start, end } => {
@@ -158,7 +158,7 @@ proptest! {
         if end < end_lsn {
             check_tiling(first_lsn, end_lsn, &events, &whole);
             let is_told = |event: &Event| match *event {
-                Event::Damaged { start: from, end: to, .. } | Event::Torn { start: from, end: to, .. } => {
+                Event::Corrupt { start: from, end: to, .. } | Event::Torn { start: from, end: to, .. } => {
                     from <= start && to >= end
                 }
                 _ => false,
@@ -196,7 +196,7 @@ proptest! {
         // The log's length is unknown if its last value has a corrupt header.
         values.push(cleaned(end_lsn, end_lsn + 1));
         let (events, whole) = scanned(first_lsn, &values);
-        prop_assert!(events.iter().any(|event| matches!(event, Event::Damaged { .. })), "{:?}", events);
+        prop_assert!(events.iter().any(|event| matches!(event, Event::Corrupt { .. })), "{:?}", events);
         prop_assert!(whole.iter().all(|place| kept.contains(place)));
         prop_assert!(kept.iter().all(|place| whole.contains(place) || (start..end).contains(&place.0)));
     }
@@ -229,7 +229,7 @@ proptest! {
         per_commit in 1..30_usize,
         first_lsn in 0..1_u64 << 50,
         spot: prop::sample::Index,
-        damage in prop::collection::vec(any::<u8>(), 1..200),
+        corruption in prop::collection::vec(any::<u8>(), 1..200),
     ) {
         let (log, places) = log_of(first_lsn, &sizes);
         let mut values = values_of(first_lsn, &log, &places, per_commit);
@@ -242,12 +242,12 @@ proptest! {
             .collect();
         // Overwritten log bytes, from one value into the next ones.
         let from = spot.index(log.len());
-        let until = (from + damage.len()).min(log.len());
+        let until = (from + corruption.len()).min(log.len());
         let mut at = 0;
         for (_, value) in &mut values {
             for byte in &mut value[FRAGMENT_HEADER_LEN..] {
                 if (from..until).contains(&at) {
-                    *byte = damage[at - from];
+                    *byte = corruption[at - from];
                 }
                 at += 1;
             }
@@ -329,7 +329,7 @@ fn a_length_that_later_values_contradict_is_not_waited_for() {
     }
     assert_eq!(fed, 3, "{events:?}");
     assert!(
-        matches!(events[0], Event::Damaged { start: 0, end, claim: Some(claim), .. }
+        matches!(events[0], Event::Corrupt { start: 0, end, claim: Some(claim), .. }
             if end == places[0].1 && (claim.topic_id, claim.base, claim.records) == (9, 0, 1)),
         "{events:?}"
     );
@@ -346,7 +346,7 @@ fn acknowledged_envelopes_behind_a_wrong_length_are_not_a_torn_end() {
         assert_eq!(whole.len(), 49, "byte {byte}: {events:?}");
         assert!(events
             .iter()
-            .any(|event| matches!(event, Event::Damaged { start, end, .. } if (*start, *end) == places[3])));
+            .any(|event| matches!(event, Event::Corrupt { start, end, .. } if (*start, *end) == places[3])));
     }
 }
 

@@ -294,7 +294,7 @@ impl Node {
             self.log.restore_topic(&TopicRecord::decode(key, state).expect("our own record"));
         }
         for (&(id, partition), &end) in &self.disk.lows {
-            self.log.restore_low(id, partition, end);
+            self.log.restore_start_offset(id, partition, end);
         }
         for (&slot, &sequence) in &self.disk.sequences {
             self.log.restore_sequence(slot, sequence, 0);
@@ -339,7 +339,7 @@ impl Node {
                 .id
         });
         let lifetimes =
-            names.map(|id| self.log.topic_lifetimes(self.log.topics().find_id(id).expect("it is known")));
+            names.map(|id| self.log.topic_ttl_history(self.log.topics().find_id(id).expect("it is known")));
         let topics: Vec<_> = names
             .iter()
             .zip(NAMES)

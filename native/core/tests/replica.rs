@@ -201,7 +201,7 @@ struct Node {
     synced: Image,
     windows: Vec<(u64, u64, disk::Window)>,
     /// Simulated corruption, which makes recovery skip offsets in partitions with no indexed batch.
-    damaged_lsns: Vec<u64>,
+    corrupt_lsns: Vec<u64>,
     /// Persisted start offsets, by topic id and partition.
     lows: BTreeMap<(u64, u16), u64>,
     /// Ranges that are only in the cloud.
@@ -271,7 +271,7 @@ impl Node {
             image: Image::default(),
             synced: Image::default(),
             windows: Vec::new(),
-            damaged_lsns: Vec::new(),
+            corrupt_lsns: Vec::new(),
             lows: BTreeMap::new(),
             cold: Vec::new(),
             known: Table::new(),
@@ -343,7 +343,7 @@ impl Node {
             }
         });
         for (&(id, number), &low) in &self.lows {
-            self.log.restore_low(id, number, low);
+            self.log.restore_start_offset(id, number, low);
         }
         self.log.restore_cold(&self.cold, sealed);
         let values =
@@ -361,7 +361,7 @@ impl Node {
                 log.restore_sequence(entry.slot, entry.sequence, entry.epoch);
             }
         });
-        assert_eq!(self.log.finish_restore(&[], &self.damaged_lsns), None);
+        assert_eq!(self.log.finish_restore(&[], &self.corrupt_lsns), None);
         self.each(6, |log, _, value| {
             for entry in disk::key_entries(value).unwrap() {
                 log.restore_key(&entry, now_ns);
@@ -476,7 +476,7 @@ impl World {
     fn with_damage() -> Self {
         let mut world = Self::new();
         for node in &mut world.nodes {
-            node.damaged_lsns.push(1);
+            node.corrupt_lsns.push(1);
         }
         world
     }
@@ -813,7 +813,7 @@ fn known(node: &mut Node, now_ns: i64) -> BTreeSet<String> {
         known.insert(format!(
             "{name} {id:x} {:?} {deleted_ns} {:?}",
             topic.config(),
-            node.log.topic_lifetimes(index)
+            node.log.topic_ttl_history(index)
         ));
         for handle in topic.parts.as_slice().to_vec() {
             let part = node.log.part(handle);
@@ -1650,7 +1650,7 @@ const DAY: i64 = 86_400 * SECOND;
 /// A node starts with a clock that is a day ahead.
 fn set_ahead(world: &mut World, node: usize) {
     let (now_ns, log) = (world.now_ns, &mut world.nodes[node].log);
-    log.add_lapse(now_ns, now_ns + DAY);
+    log.add_downtime(now_ns, now_ns + DAY);
     log.advance(now_ns + DAY);
 }
 
@@ -1677,7 +1677,7 @@ fn fast_leader_clock_does_not_trigger_early_retention() {
         sweep(&mut world);
         for node in 0..NODES {
             assert_eq!(span(&mut world, node), (0, 2, 2), "node {node}");
-            assert_eq!(world.nodes[node].log.lapses.spans().len(), 1, "node {node}");
+            assert_eq!(world.nodes[node].log.downtime.spans().len(), 1, "node {node}");
         }
     }
     // Uptime counts toward retention again.
@@ -1716,7 +1716,7 @@ fn undelete_requires_that_no_replica_can_have_purged_the_topic() {
         world.configure(0, 0, |log, name, now_ns| assert!(log.delete_topic(name, now_ns)));
         pass(&mut world, &[0, 1, 2]);
         let now_ns = world.now_ns;
-        world.nodes[0].log.add_lapse(now_ns, now_ns + DAY);
+        world.nodes[0].log.add_downtime(now_ns, now_ns + DAY);
         world.now_ns += waits_s * SECOND;
         sweep(&mut world);
         assert!(world.nodes.iter().all(|node| node.log.topics().known() == 1));

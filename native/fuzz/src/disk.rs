@@ -101,7 +101,7 @@ fn scan(data: &[u8]) {
                 bytes -= end - start;
                 at = end;
             }
-            Event::Damaged { start, end, .. }
+            Event::Corrupt { start, end, .. }
             | Event::Torn { start, end, .. }
             | Event::Sparse { start, end }
             | Event::Cleaned { start, end } => {

@@ -10,7 +10,7 @@ from sprawl.broker.dead_letter_path import DeadLetterPath
 from sprawl.broker.find_message import FoundMessage
 from sprawl.broker.publish import Header
 from sprawl.client.message import Message
-from sprawl.delivery.redrive_topics import is_redrive_topic
+from sprawl.delivery.state.redrive_topics import is_redrive_topic
 from sprawl.limits import TOPIC_BYTES_MAX
 
 LETTER: Final = "redrive-letter"

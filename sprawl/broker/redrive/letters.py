@@ -11,7 +11,7 @@ from sprawl.broker.engine import Engine
 from sprawl.broker.redrive.ledger import Ledger, Span, TopicScan
 from sprawl.broker.topic_name import subscribed_names
 from sprawl.client.message import Message
-from sprawl.delivery.live import LiveSubscription
+from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.errors import Conflict, NotFound
 
 _CURSOR: Final = "cursor:"

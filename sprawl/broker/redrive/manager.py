@@ -10,10 +10,10 @@ from sprawl.broker.engine import Engine
 from sprawl.broker.redrive.ledger import Ledger
 from sprawl.broker.redrive.runner import JobRunner
 from sprawl.broker.redrive.store import RedriveStore
-from sprawl.delivery.live import LiveSubscription
 from sprawl.delivery.push.endpoint import Spawn
-from sprawl.delivery.redrive_topics import redrive_topics
-from sprawl.delivery.subscriptions import Subscriptions
+from sprawl.delivery.state.redrive_topics import redrive_topics
+from sprawl.delivery.subscriptions.live import LiveSubscription
+from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import SprawlError
 
 

@@ -22,7 +22,7 @@ from sprawl.broker.redrive.ledger import (
 from sprawl.broker.redrive.letters import belongs_to, check_source, remove_handled
 from sprawl.broker.redrive.store import RedriveStore
 from sprawl.clock import SECOND_NS
-from sprawl.delivery.live import LiveSubscription
+from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.errors import Conflict, NotFound, SprawlError, TooLarge
 from sprawl.limits import REDRIVE_RANGES_MAX
 

@@ -17,9 +17,9 @@ from sprawl.broker.publish import Record
 from sprawl.broker.redrive.headers import LETTER, copy_headers
 from sprawl.broker.redrive.ledger import Ledger
 from sprawl.client.message import Message
-from sprawl.delivery.live import LiveSubscription, not_leader_error
-from sprawl.delivery.redrive_topics import redrive_topics
-from sprawl.delivery.subscriptions import Subscriptions
+from sprawl.delivery.state.redrive_topics import redrive_topics
+from sprawl.delivery.subscriptions.live import LiveSubscription, not_leader_error
+from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import InternalError, error_for
 
 _COPIES_CONFIG: Final[dict[str, object]] = {"discard": "new", "dedup_window_s": 0}

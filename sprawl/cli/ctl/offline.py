@@ -21,14 +21,14 @@ from sprawl.cli.ctl import exits
 from sprawl.cli.ctl import output as out
 from sprawl.cli.ctl.run import CommandExit
 from sprawl.clock import SystemClock, rfc3339
+from sprawl.cloud.store.bucket_reader import Bucket, choose_cluster
+from sprawl.cloud.store.credential_settings import AuthOptions
+from sprawl.cloud.store.location import StoreLocation, parse_place
+from sprawl.cloud.store.objects import Store
+from sprawl.cloud.store.worker import open_store
+from sprawl.cloud.tools import sql, verify
 from sprawl.errors import ObjectDamaged, SettingsError
-from sprawl.limits import FAULTS_SHOWN_MAX
-from sprawl.log.cloud import sql, verify
-from sprawl.log.cloud.auth import AuthOptions
-from sprawl.log.cloud.bucket import Bucket, choose_cluster
-from sprawl.log.cloud.objects import Store
-from sprawl.log.cloud.place import StorePlace, parse_place
-from sprawl.log.cloud.work import open_store
+from sprawl.limits import FAULTS_LISTED_MAX
 from sprawl.node.restore import restore_directory
 
 
@@ -56,13 +56,13 @@ class Source:
             raise click.UsageError(error.detail) from error
         store, clock = open_store(place), SystemClock()
         try:
-            shown = f"{place.shown}/{place.bucket}"
+            shown = f"{place.url}/{place.bucket}"
             cluster_id = choose_cluster(store, clock, self.cluster_id or named, shown)
             yield store, Bucket(store, cluster_id, clock)
         finally:
             store.close()
 
-    def place(self) -> tuple[StorePlace, str]:
+    def place(self) -> tuple[StoreLocation, str]:
         """Return the bucket and the cluster id that ``--from`` names. Raise SettingsError."""
         endpoint, bucket, cluster_id = self.s3_endpoint, self.s3_bucket, ""
         scheme, _, rest = (self.from_ or "").partition("://")
@@ -93,7 +93,7 @@ def show_verified(source: Source, output: str) -> None:
 
     def fault(key: str, why: str) -> None:
         out.print_stderr(f"{key}: {why}")
-        if len(faults) < FAULTS_SHOWN_MAX:
+        if len(faults) < FAULTS_LISTED_MAX:
             faults.append({"key": key, "fault": why})
 
     with source.opened() as (_, bucket):

@@ -29,7 +29,7 @@ from sprawl.limits import (
     CONTROL_TICK_S,
     CONTROL_TIMEOUT_S,
 )
-from sprawl.log.filesystem import sync_folder
+from sprawl.log.store.filesystem import sync_folder
 
 _log: Final = logging.getLogger("sprawl.cluster")
 _Value = TypeVar("_Value")

@@ -19,7 +19,7 @@ from msgspec import Struct
 
 from sprawl import portable
 from sprawl.errors import DiskFailed, DiskFull, StartError
-from sprawl.log.filesystem import sync_folder
+from sprawl.log.store.filesystem import sync_folder
 
 _log: Final = logging.getLogger("sprawl.cluster")
 JOURNAL_NAME: Final = "journal"

@@ -20,7 +20,7 @@ from sprawl.cluster.control.snapshot import (
 )
 from sprawl.cluster.control.wire import Frame, from_engine
 from sprawl.errors import DiskFull
-from sprawl.limits import CONTROL_PIECE_BYTES, CONTROL_SNAPSHOT_BYTES_MAX
+from sprawl.limits import CONTROL_CHUNK_BYTES, CONTROL_SNAPSHOT_BYTES_MAX
 
 # On every platform, this module would replace `socket.inet_ntop` with a Windows implementation.
 _PATCH: Final = "pysyncobj.win_inet_pton"
@@ -211,7 +211,7 @@ class Snapshots:
     def getTransmissionData(self, node: Any) -> tuple[bytes, bool, bool]:  # noqa: N802
         """Return the next snapshot chunk for a follower, as (data, is_first, is_last)."""
         start = self._sent.get(node, 0)
-        end = start + CONTROL_PIECE_BYTES
+        end = start + CONTROL_CHUNK_BYTES
         is_last = end >= len(self._data)
         if is_last:
             self._sent.pop(node, None)

@@ -17,7 +17,7 @@ from msgspec import Struct
 from sprawl import portable
 from sprawl.errors import DiskFailed, DiskFull, StartError
 from sprawl.limits import CONTROL_SNAPSHOT_BYTES_MAX
-from sprawl.log.filesystem import sync_folder
+from sprawl.log.store.filesystem import sync_folder
 
 SNAPSHOT_NAME: Final = "snapshot"
 _MAGIC: Final = b"SPRS"

@@ -9,7 +9,7 @@ from typing import Annotated, Any, Final
 import msgspec
 from msgspec import Meta, Struct
 
-from sprawl.limits import CONTROL_COMMAND_BYTES_MAX, CONTROL_FRAME_BYTES_MAX, CONTROL_PIECE_BYTES
+from sprawl.limits import CONTROL_CHUNK_BYTES, CONTROL_COMMAND_BYTES_MAX, CONTROL_FRAME_BYTES_MAX
 
 VERSION: Final = 1
 # The first byte of a PySyncObj log entry is its type.
@@ -50,7 +50,7 @@ class Install(Struct, frozen=True, array_like=True, tag=4):
 
     term: _Number
     commit_index: _Number
-    piece: Annotated[bytes, Meta(max_length=CONTROL_PIECE_BYTES)]
+    piece: Annotated[bytes, Meta(max_length=CONTROL_CHUNK_BYTES)]
     is_first: bool
     is_last: bool
 

@@ -195,7 +195,7 @@ class Cluster:
             lambda: raft.state,
             log,
             has_booted=self._is_registered,
-            is_sound=lambda: log is not None and not (log.is_damaged or log.is_lost),
+            is_sound=lambda: log is not None and not (log.is_corrupt or log.is_lost),
             installing=lambda: self._replication.incomplete_slots if self._replication else (),
         )
         if log is not None:

@@ -21,7 +21,7 @@ from sprawl.cluster.membership.join_protocol import JoinResponse, decode_respons
 from sprawl.cluster.membership.local_node import LocalNode
 from sprawl.errors import SprawlError, Unavailable
 from sprawl.limits import SLOTS_COUNT
-from sprawl.log.filesystem import sync_folder
+from sprawl.log.store.filesystem import sync_folder
 
 
 def no_cluster_error() -> Unavailable:

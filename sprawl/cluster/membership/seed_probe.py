@@ -18,7 +18,7 @@ from sprawl.cluster.control.commands import Member
 from sprawl.cluster.links import Links
 from sprawl.cluster.membership.join_protocol import VERSION, JoinRequest, send_request
 from sprawl.errors import SprawlError
-from sprawl.log.filesystem import sync_folder
+from sprawl.log.store.filesystem import sync_folder
 
 _log: Final = logging.getLogger("sprawl.cluster")
 

@@ -7,7 +7,7 @@ from sprawl._native import Page, RemoteReads
 from sprawl.cluster.reads.messages import STALE, Describe, Offsets, Result, Target
 from sprawl.errors import Unavailable
 from sprawl.limits import DISK_PAGE_BYTES
-from sprawl.log.reads import Want
+from sprawl.log.read.pages import Want
 
 ReadPage = Callable[[Want], Awaitable[Page | None]]
 """Reads a page from the disk or cloud tier. Returns None if that fails."""

@@ -138,7 +138,7 @@ class ReplicatedLog(Protocol):
         """Record that any acknowledged entries lost in a crash or restart were fetched again."""
 
     @property
-    def is_damaged(self) -> bool:
+    def is_corrupt(self) -> bool:
         """Whether corruption has been detected in the log."""
 
     @property

@@ -11,7 +11,7 @@ from sprawl.cluster.replication.replicator import Replicator
 from sprawl.errors import Conflict, SprawlError, Unavailable
 from sprawl.limits import REMOTE_FETCH_BATCHES_MAX, SNAPSHOT_TIMEOUT_S
 from sprawl.log.repair.messages import Copies, Entries, Wanted
-from sprawl.log.snapshot_pages import SlotList, decode
+from sprawl.log.snapshot.messages import SlotList, decode
 from sprawl.model import short_id
 
 T = TypeVar("T")

@@ -21,7 +21,7 @@ from sprawl.cluster.replication.snapshot_state import (
 )
 from sprawl.errors import SprawlError
 from sprawl.limits import SNAPSHOT_REPAIR_S, SNAPSHOT_TIMEOUT_S
-from sprawl.log.snapshot_pages import Page, Request, decode
+from sprawl.log.snapshot.messages import Page, Request, decode
 from sprawl.model import Slots
 
 if TYPE_CHECKING:

@@ -8,7 +8,7 @@ from sprawl._native import Replicas
 from sprawl.cluster.replication.context import Context
 from sprawl.cluster.replication.local_assignments import SlotGroup
 from sprawl.cluster.replication.snapshot_state import Transfer
-from sprawl.log.snapshot_pages import Mode
+from sprawl.log.snapshot.messages import Mode
 
 _REPAIR_PAUSE_TICKS: Final = round(60 / limits.REPLICA_TICK_S)
 

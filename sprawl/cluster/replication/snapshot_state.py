@@ -4,7 +4,7 @@ from typing import Final, NamedTuple
 
 from msgspec import Struct
 
-from sprawl.log.snapshot_pages import Mode, Page, Request
+from sprawl.log.snapshot.messages import Mode, Page, Request
 
 UNKNOWN_POSITION: Final = ((1 << 32) - 1, 0)
 """The former position of a lost log, which is ahead of every real one."""

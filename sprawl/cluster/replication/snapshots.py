@@ -34,7 +34,7 @@ from sprawl.cluster.replication.snapshot_state import (
     Transfer,
 )
 from sprawl.errors import Unavailable
-from sprawl.log.snapshot_pages import Page, Request
+from sprawl.log.snapshot.messages import Page, Request
 from sprawl.model import short_id
 
 _log: Final = logging.getLogger("sprawl.cluster")

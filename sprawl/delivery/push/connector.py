@@ -9,11 +9,11 @@ import socket
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
-from sprawl.delivery.config import PushConfig
 from sprawl.delivery.push.connection import Connection, Response, connect
 from sprawl.delivery.push.request import check_headers
 from sprawl.delivery.push.secret import read_secrets
 from sprawl.delivery.push.target import Guard, Target, read_target, url_error
+from sprawl.delivery.state.config import PushConfig
 from sprawl.errors import ConnectionFailed, Timeout
 from sprawl.limits import PUSH_CONNECT_TIMEOUT_S, PUSH_CONNECTION_S
 from sprawl.pem import PemError

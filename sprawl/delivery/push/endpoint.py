@@ -15,14 +15,14 @@ from typing import Any, Final
 import orjson
 
 from sprawl.clock import SECOND_NS
-from sprawl.delivery.live import LiveSubscription
 from sprawl.delivery.push.circuit import add_jitter
 from sprawl.delivery.push.connector import Connector, ReusableConnection
 from sprawl.delivery.push.origin import Origin
 from sprawl.delivery.push.request import encode_request
 from sprawl.delivery.push.response import PushResult, classify_response
 from sprawl.delivery.push.target import read_target
-from sprawl.delivery.subscriptions import Subscriptions
+from sprawl.delivery.subscriptions.live import LiveSubscription
+from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import NotFound, SprawlError, Timeout, Unavailable
 from sprawl.limits import PUSH_IDLE_S, PUSH_LANES_MAX, PUSH_LEASE_GRACE_S, PUSH_SPARE_LANES_MAX
 

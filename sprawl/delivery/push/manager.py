@@ -10,12 +10,12 @@ from collections.abc import Callable
 from random import Random
 from typing import Final
 
-from sprawl.delivery.config import PushConfig
 from sprawl.delivery.push.connector import Connector
 from sprawl.delivery.push.endpoint import Endpoint, Spawn
 from sprawl.delivery.push.origin import Origin
 from sprawl.delivery.push.target import read_target
-from sprawl.delivery.subscriptions import Subscriptions
+from sprawl.delivery.state.config import PushConfig
+from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import RateLimited
 from sprawl.limits import PUSH_SUBSCRIPTIONS_MAX
 

@@ -11,9 +11,9 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 from urllib.parse import quote
 
-from sprawl.delivery.config import PushConfig
 from sprawl.delivery.push.secret import sign
 from sprawl.delivery.push.target import Target
+from sprawl.delivery.state.config import PushConfig
 from sprawl.errors import InvalidRequest
 from sprawl.limits import KEY_BYTES_MAX, RECORD_HEADERS_BYTES_MAX, RECORD_HEADERS_COUNT_MAX
 

@@ -6,7 +6,6 @@ documentation and for 405 responses.
 
 from typing import Final
 
-from sprawl.edge.endpoint import Endpoint
 from sprawl.edge.endpoints import (
     groups,
     legacy_api,
@@ -16,6 +15,7 @@ from sprawl.edge.endpoints import (
     subscriptions,
     topics,
 )
+from sprawl.edge.endpoints.endpoint import Endpoint
 
 ENDPOINTS: Final[tuple[Endpoint, ...]] = (
     *topics.endpoints(),

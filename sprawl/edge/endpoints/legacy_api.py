@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from sprawl.edge.endpoint import Endpoint, Parameter
+from sprawl.edge.endpoints.endpoint import Endpoint, Parameter
 from sprawl.edge.endpoints.shared import PAGE, PARTITION, PUBLISH_ERRORS, integer, legacy_endpoint
 from sprawl.edge.legacy import (
     groups,

@@ -5,8 +5,8 @@ from typing import Annotated
 
 from msgspec import Meta
 
-from sprawl.edge import openapi
-from sprawl.edge.endpoint import Endpoint, Parameter
+from sprawl.edge.endpoints import openapi
+from sprawl.edge.endpoints.endpoint import Endpoint, Parameter
 from sprawl.edge.endpoints.shared import integer
 from sprawl.edge.schemas import responses
 from sprawl.edge.schemas.fields import JsonObject
@@ -15,7 +15,7 @@ from sprawl.edge.schemas.whoami import Caller
 from sprawl.edge.v1 import backup, cluster, history, tickets, whoami
 from sprawl.edge.v1 import node as v1_node
 from sprawl.edge.v1 import tiers as v1_tiers
-from sprawl.log.backup_protocol import BackupRequest
+from sprawl.log.backup.protocol import BackupRequest
 from sprawl.predictor.resources import RESOURCES
 
 

@@ -5,7 +5,7 @@ from typing import Annotated
 
 from msgspec import Meta
 
-from sprawl.edge.endpoint import Endpoint, Parameter
+from sprawl.edge.endpoints.endpoint import Endpoint, Parameter
 from sprawl.edge.endpoints.shared import legacy_endpoint
 from sprawl.edge.legacy import (
     predictor,

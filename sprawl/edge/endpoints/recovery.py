@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import Final
 
-from sprawl.edge.endpoint import Endpoint, Parameter
+from sprawl.edge.endpoints.endpoint import Endpoint, Parameter
 from sprawl.edge.endpoints.shared import integer
 from sprawl.edge.schemas.dead_letters import DeadLetterJob, DeadLetterPage, DeadLetterRequest
 from sprawl.edge.schemas.explain import DeliveryExplanation, Explanation

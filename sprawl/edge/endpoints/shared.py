@@ -4,7 +4,7 @@ from typing import Annotated, Any, Final
 
 from msgspec import Meta
 
-from sprawl.edge.endpoint import Endpoint, Parameter
+from sprawl.edge.endpoints.endpoint import Endpoint, Parameter
 from sprawl.limits import (
     PARTITIONS_MAX,
     TOPICS_PAGE_MAX,

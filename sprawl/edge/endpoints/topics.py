@@ -5,7 +5,7 @@ from typing import Annotated, Final, Literal
 
 from msgspec import Meta
 
-from sprawl.edge.endpoint import Endpoint, Parameter
+from sprawl.edge.endpoints.endpoint import Endpoint, Parameter
 from sprawl.edge.endpoints.shared import PAGE, PARTITION, PUBLISH_ERRORS, TICKET, integer
 from sprawl.edge.schemas import requests, responses
 from sprawl.edge.schemas.dead_letters import TopicPurge

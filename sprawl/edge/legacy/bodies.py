@@ -2,9 +2,9 @@
 
 from collections.abc import Collection
 
-from sprawl.edge.call import Call
-from sprawl.edge.ignored_input import unknown_names
-from sprawl.edge.validation import parse
+from sprawl.edge.request.call import Call
+from sprawl.edge.request.ignored_input import unknown_names
+from sprawl.edge.request.json_body import parse
 from sprawl.errors import InvalidRequest, SprawlError, error_for
 
 

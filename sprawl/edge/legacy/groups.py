@@ -10,7 +10,7 @@ from sprawl.broker.group_access import require_group
 from sprawl.broker.group_offsets import commit_offset, reset_offset
 from sprawl.broker.pacing import paced
 from sprawl.broker.topic_name import check_topic_name
-from sprawl.delivery.groups import (
+from sprawl.delivery.groups.offsets import (
     Committed,
     Group,
     Groups,
@@ -18,13 +18,13 @@ from sprawl.delivery.groups import (
     is_name_too_long,
     subscription_of,
 )
-from sprawl.edge.call import Call
-from sprawl.edge.first_use import reroute_on_first_use
-from sprawl.edge.formats import json_response, rfc3339
 from sprawl.edge.legacy.bodies import invalid_body, missing, parse_fields, text_field
-from sprawl.edge.query import integer
+from sprawl.edge.request.call import Call
+from sprawl.edge.request.first_use import reroute_on_first_use
+from sprawl.edge.request.formats import json_response, rfc3339
+from sprawl.edge.request.json_body import nesting_depth
+from sprawl.edge.request.query import integer
 from sprawl.edge.schemas.legacy import OriginalCommit, OriginalPutGroup
-from sprawl.edge.validation import nesting_depth
 from sprawl.errors import InvalidRequest
 from sprawl.limits import (
     GROUP_MEMBERS_MAX,

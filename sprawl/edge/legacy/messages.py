@@ -3,8 +3,8 @@
 from starlette.responses import Response
 
 from sprawl.client.timestamps import format_timestamp
-from sprawl.edge.call import Call
-from sprawl.edge.formats import json_response, text_or_base64
+from sprawl.edge.request.call import Call
+from sprawl.edge.request.formats import json_response, text_or_base64
 
 
 async def get(call: Call) -> Response:

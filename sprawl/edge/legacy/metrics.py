@@ -7,10 +7,10 @@ from starlette.responses import Response
 
 from sprawl.broker.group_access import may_describe_group
 from sprawl.broker.store_report import store_report
-from sprawl.edge.accept import best
-from sprawl.edge.call import Call
-from sprawl.edge.cluster_health import health_gauges
-from sprawl.edge.formats import json_response, rfc3339_or_none
+from sprawl.edge.request.accept import best
+from sprawl.edge.request.call import Call
+from sprawl.edge.request.cluster_health import health_gauges
+from sprawl.edge.request.formats import json_response, rfc3339_or_none
 from sprawl.metrics.exposition import (
     OPENMETRICS_TYPE,
     PROMETHEUS_TYPE,

@@ -10,11 +10,11 @@ from starlette.responses import Response
 from sprawl._native import HashRing, slot_of
 from sprawl.broker.find_topic import all_topics, listed_topics
 from sprawl.cluster.view import ClusterView, SlotView
-from sprawl.edge.call import Call
-from sprawl.edge.cluster_health import health_fields
-from sprawl.edge.formats import go_duration, json_response, rfc3339
-from sprawl.edge.node_view import NodeView
-from sprawl.edge.query import flag
+from sprawl.edge.request.call import Call
+from sprawl.edge.request.cluster_health import health_fields
+from sprawl.edge.request.formats import go_duration, json_response, rfc3339
+from sprawl.edge.request.node_view import NodeView
+from sprawl.edge.request.query import flag
 from sprawl.errors import error_for
 from sprawl.limits import RING_WEIGHT, SLOTS_COUNT, TOPIC_NAMES_LISTED_MAX
 from sprawl.metrics.registry import SystemSample

@@ -8,9 +8,9 @@ from typing import Final
 
 from starlette.responses import Response
 
-from sprawl.edge.call import Call
-from sprawl.edge.formats import go_duration, json_response, rfc3339
 from sprawl.edge.legacy.bodies import invalid_body, missing, parse_fields, text_field
+from sprawl.edge.request.call import Call
+from sprawl.edge.request.formats import go_duration, json_response, rfc3339
 from sprawl.edge.schemas.legacy import Predict, Train
 from sprawl.errors import Conflict, InvalidRequest, NotAvailable, NotFound
 from sprawl.limits import PREDICTOR_POINTS_MIN, PREDICTOR_STEPS_COUNT

@@ -5,9 +5,9 @@ from starlette.responses import Response
 from sprawl.broker.store_report import StoreReport, TierReport, store_report
 from sprawl.broker.tiers import compact, move_topic
 from sprawl.clock import SECOND_NS
-from sprawl.edge.call import Call
-from sprawl.edge.formats import json_response, rfc3339, rfc3339_or_none
 from sprawl.edge.legacy.bodies import missing, parse_fields, text_field
+from sprawl.edge.request.call import Call
+from sprawl.edge.request.formats import json_response, rfc3339, rfc3339_or_none
 from sprawl.edge.schemas.legacy import SetTier
 from sprawl.errors import InvalidRequest, NotAvailable, Unavailable, error_for
 from sprawl.limits import COMPACT_WAIT_S

@@ -9,14 +9,14 @@ from sprawl.broker.group_access import require_group
 from sprawl.broker.legacy_subscriptions import Delivery
 from sprawl.broker.temporary_subscriptions import TemporarySubscriptions
 from sprawl.broker.topic_name import check_topic_name, is_pattern
-from sprawl.delivery.config import check_name
-from sprawl.delivery.groups import subscription_of
-from sprawl.edge.call import Call
-from sprawl.edge.first_use import reroute_on_first_use
-from sprawl.edge.formats import json_response
-from sprawl.edge.ignored_input import ignored
+from sprawl.delivery.groups.offsets import subscription_of
+from sprawl.delivery.state.config import check_name
 from sprawl.edge.legacy.bodies import invalid_body, missing, parse_fields, text_field
 from sprawl.edge.legacy.groups import check_group_name
+from sprawl.edge.request.call import Call
+from sprawl.edge.request.first_use import reroute_on_first_use
+from sprawl.edge.request.formats import json_response
+from sprawl.edge.request.ignored_input import ignored
 from sprawl.edge.schemas.legacy import OriginalSubscribe, OriginalUnsubscribe
 from sprawl.errors import InvalidRequest
 from sprawl.limits import SUBSCRIPTION_TOPICS_MAX

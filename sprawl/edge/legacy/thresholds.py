@@ -4,10 +4,10 @@ from typing import Final
 
 from starlette.responses import Response
 
-from sprawl.edge.call import Call
-from sprawl.edge.formats import json_response, rfc3339
 from sprawl.edge.legacy.bodies import parse_fields
 from sprawl.edge.legacy.predictor import require_predictor
+from sprawl.edge.request.call import Call
+from sprawl.edge.request.formats import json_response, rfc3339
 from sprawl.predictor.thresholds import ROWS
 
 _WRITABLE: Final = {name for row in ROWS.values() for name in (row.name, row.camel)}

@@ -9,9 +9,9 @@ from sprawl._native import slot_of
 from sprawl.broker.engine import TopicSummary, UsageByTier
 from sprawl.broker.find_topic import find_topic, topics_page
 from sprawl.broker.topic_stats import refresh_summaries, refresh_topic, totals
-from sprawl.edge.call import Call
-from sprawl.edge.formats import json_response, rfc3339_or_none
-from sprawl.edge.query import integer
+from sprawl.edge.request.call import Call
+from sprawl.edge.request.formats import json_response, rfc3339_or_none
+from sprawl.edge.request.query import integer
 from sprawl.limits import TOPICS_LEGACY_PAGE_MAX, TOPICS_PAGE_MAX
 from sprawl.security import rights
 

@@ -3,10 +3,10 @@
 import msgspec
 from starlette.responses import Response
 
-from sprawl.edge.call import Call
+from sprawl.cloud.store.layout import object_name
+from sprawl.edge.request.call import Call
 from sprawl.errors import InvalidRequest, NotAvailable, Unavailable
-from sprawl.log.backup_protocol import MEDIA_TYPE, BackupRequest, Origin
-from sprawl.log.cloud.layout import object_name
+from sprawl.log.backup.protocol import MEDIA_TYPE, BackupRequest, Origin
 
 
 async def run_step(call: Call) -> Response:

@@ -9,11 +9,11 @@ from starlette.responses import Response
 from sprawl.broker.topics_in_slots import topics_in_slots
 from sprawl.cluster.load import Load
 from sprawl.cluster.view import ClusterView, Reassignment
-from sprawl.edge.call import Call
-from sprawl.edge.cluster_health import health_fields
-from sprawl.edge.formats import json_response
-from sprawl.edge.peers import Peers
-from sprawl.edge.query import flag
+from sprawl.edge.request.call import Call
+from sprawl.edge.request.cluster_health import health_fields
+from sprawl.edge.request.formats import json_response
+from sprawl.edge.request.peers import Peers
+from sprawl.edge.request.query import flag
 from sprawl.errors import NotAvailable
 from sprawl.limits import SLOTS_COUNT, TOPIC_NAMES_LISTED_MAX
 from sprawl.model import start_of

@@ -8,12 +8,12 @@ from starlette.responses import Response
 from sprawl.broker.redrive.ledger import Action, JobSpec, Selection
 from sprawl.broker.redrive.letters import read_letters, topics_from
 from sprawl.broker.subscription_admin import flush_dead_letters
-from sprawl.delivery.live import LiveSubscription
-from sprawl.edge.call import Call
-from sprawl.edge.formats import json_response, rfc3339, rfc3339_or_none
-from sprawl.edge.query import integer
+from sprawl.delivery.subscriptions.live import LiveSubscription
+from sprawl.edge.request.call import Call
+from sprawl.edge.request.formats import json_response, rfc3339, rfc3339_or_none
+from sprawl.edge.request.json_body import decode
+from sprawl.edge.request.query import integer
 from sprawl.edge.schemas.dead_letters import DeadLetterRequest
-from sprawl.edge.validation import decode
 from sprawl.errors import NotFound, Timeout, Unavailable
 from sprawl.limits import READ_LIMIT_MAX
 from sprawl.security import rights

@@ -10,9 +10,9 @@ from sprawl.broker.explain_message import expiry_of, subscribers_of
 from sprawl.broker.find_topic import find_topic
 from sprawl.broker.redrive.headers import origin_of
 from sprawl.client.timestamps import format_timestamp
-from sprawl.delivery.config import check_name
-from sprawl.edge.call import Call
-from sprawl.edge.formats import json_response, rfc3339_or_none
+from sprawl.delivery.state.config import check_name
+from sprawl.edge.request.call import Call
+from sprawl.edge.request.formats import json_response, rfc3339_or_none
 from sprawl.edge.schemas.explain import DeliveryExplanation, Explanation
 from sprawl.errors import NotFound, SprawlError
 from sprawl.limits import EXPLAIN_SUBSCRIPTIONS_MAX

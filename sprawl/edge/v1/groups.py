@@ -18,11 +18,11 @@ from sprawl.broker.group_report import (
     report_with_assignments,
 )
 from sprawl.broker.pacing import paced
-from sprawl.delivery.groups import group_not_found, subscription_of
-from sprawl.delivery.live import not_leader_error
-from sprawl.edge.call import Call
-from sprawl.edge.formats import json_response, rfc3339
-from sprawl.edge.query import flag, integer
+from sprawl.delivery.groups.offsets import group_not_found, subscription_of
+from sprawl.delivery.subscriptions.live import not_leader_error
+from sprawl.edge.request.call import Call
+from sprawl.edge.request.formats import json_response, rfc3339
+from sprawl.edge.request.query import flag, integer
 from sprawl.edge.schemas.groups import (
     ConsumerGroup,
     GroupMember,

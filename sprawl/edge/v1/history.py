@@ -6,9 +6,9 @@ from typing import Final
 from starlette.responses import Response
 
 from sprawl.clock import SECOND_NS
-from sprawl.edge.call import Call
-from sprawl.edge.formats import json_response, rfc3339
-from sprawl.edge.query import choice, integer
+from sprawl.edge.request.call import Call
+from sprawl.edge.request.formats import json_response, rfc3339
+from sprawl.edge.request.query import choice, integer
 from sprawl.errors import NotAvailable
 from sprawl.predictor.resources import RESOURCES
 from sprawl.predictor.samples import MINUTE, QUARTER, SECOND

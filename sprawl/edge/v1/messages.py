@@ -7,9 +7,9 @@ from starlette.responses import Response
 
 from sprawl.broker.find_message import FoundMessage
 from sprawl.client.timestamps import format_timestamp
-from sprawl.edge.call import Call
-from sprawl.edge.formats import json_response, text_or_base64
-from sprawl.edge.query import choice
+from sprawl.edge.request.call import Call
+from sprawl.edge.request.formats import json_response, text_or_base64
+from sprawl.edge.request.query import choice
 
 
 async def get(call: Call) -> Response:

@@ -4,9 +4,9 @@ from starlette.responses import Response
 
 from sprawl.broker.store_report import TierReport, store_report
 from sprawl.clock import SECOND_NS
-from sprawl.edge.call import Call
-from sprawl.edge.formats import json_response, rfc3339
-from sprawl.edge.node_view import ClockState
+from sprawl.edge.request.call import Call
+from sprawl.edge.request.formats import json_response, rfc3339
+from sprawl.edge.request.node_view import ClockState
 from sprawl.metrics.registry import gauge
 
 

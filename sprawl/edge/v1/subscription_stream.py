@@ -7,12 +7,12 @@ from typing import Final
 import orjson
 from starlette.responses import Response, StreamingResponse
 
-from sprawl.delivery.live import STALLED, LiveSubscription, PulledBatch, PullOptions
-from sprawl.delivery.shard_rpc import Form
-from sprawl.edge.call import Call
-from sprawl.edge.consumer_requests import open_consumer
-from sprawl.edge.interfaces import Body
+from sprawl.delivery.rpc.messages import Form
+from sprawl.delivery.subscriptions.live import STALLED, LiveSubscription, PulledBatch, PullOptions
+from sprawl.edge.request.call import Call
+from sprawl.edge.request.consumer_requests import open_consumer
 from sprawl.edge.schemas import requests
+from sprawl.edge.transport.interfaces import Body
 from sprawl.errors import NotFound, Unavailable
 from sprawl.limits import (
     HEARTBEAT_S,

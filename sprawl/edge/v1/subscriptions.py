@@ -18,21 +18,21 @@ from sprawl.broker.subscription_admin import (
     seek_subscription,
 )
 from sprawl.broker.topic_name import check_topic_name
-from sprawl.delivery.config import SubscriptionConfig, check_name, read_config
-from sprawl.delivery.live import LiveSubscription
-from sprawl.delivery.positions import Offsets
-from sprawl.delivery.redrive_topics import reject_redrive_topic
-from sprawl.delivery.stats import SubscriptionStats
-from sprawl.edge.call import Call
-from sprawl.edge.consumer_requests import ack_command, encode_pull_response, open_consumer
-from sprawl.edge.first_use import reroute_on_first_use
-from sprawl.edge.formats import json_response, rfc3339_or_none
-from sprawl.edge.ignored_input import ignored
-from sprawl.edge.origin import check_origin
-from sprawl.edge.query import duration_s, flag, integer
+from sprawl.delivery.rpc.stats import SubscriptionStats
+from sprawl.delivery.state.config import SubscriptionConfig, check_name, read_config
+from sprawl.delivery.state.redrive_topics import reject_redrive_topic
+from sprawl.delivery.subscriptions.live import LiveSubscription
+from sprawl.delivery.subscriptions.positions import Offsets
+from sprawl.edge.access.origin import check_origin
+from sprawl.edge.request.call import Call
+from sprawl.edge.request.consumer_requests import ack_command, encode_pull_response, open_consumer
+from sprawl.edge.request.first_use import reroute_on_first_use
+from sprawl.edge.request.formats import json_response, rfc3339_or_none
+from sprawl.edge.request.ignored_input import ignored
+from sprawl.edge.request.json_body import decode, decode_fields
+from sprawl.edge.request.query import duration_s, flag, integer
 from sprawl.edge.schemas import requests
 from sprawl.edge.v1.subscription_stream import stream_format, stream_response
-from sprawl.edge.validation import decode, decode_fields
 from sprawl.errors import InvalidRequest, NotFound, Timeout, Unavailable
 from sprawl.limits import (
     LEASE_S_MAX,

@@ -4,11 +4,11 @@ from msgspec import UNSET
 from starlette.responses import Response
 
 from sprawl.broker.topic_name import check_topic_name, is_pattern
-from sprawl.delivery.config import check_name
-from sprawl.edge.call import Call
-from sprawl.edge.formats import json_response, rfc3339
+from sprawl.delivery.state.config import check_name
+from sprawl.edge.request.call import Call
+from sprawl.edge.request.formats import json_response, rfc3339
+from sprawl.edge.request.json_body import decode
 from sprawl.edge.schemas.tickets import TicketRequest
-from sprawl.edge.validation import decode
 from sprawl.errors import InvalidRequest, NotAvailable, Unavailable
 
 

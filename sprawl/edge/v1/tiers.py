@@ -4,8 +4,8 @@ from starlette.responses import Response
 
 from sprawl._native import topic_id_text
 from sprawl.broker.store_report import TierReport, store_report
-from sprawl.edge.call import Call
-from sprawl.edge.formats import json_response, rfc3339_or_none
+from sprawl.edge.request.call import Call
+from sprawl.edge.request.formats import json_response, rfc3339_or_none
 from sprawl.errors import NotAvailable
 from sprawl.log.stats import NON_ATOMIC_FENCING, CloudStats, DiskStats
 from sprawl.metrics.registry import gauge
@@ -86,7 +86,7 @@ def _tier(tier: TierReport) -> dict[str, object]:
 
 def _corruption(tier_stats: DiskStats | CloudStats) -> dict[str, object]:
     return {
-        "damaged_count": tier_stats.damaged_count,
+        "damaged_count": tier_stats.corrupt_count,
         "damaged": [
             {
                 "topic_id": topic_id_text(found.topic_id),
@@ -95,6 +95,6 @@ def _corruption(tier_stats: DiskStats | CloudStats) -> dict[str, object]:
                 "to": found.end,
                 "reason": found.why,
             }
-            for found in tier_stats.damaged
+            for found in tier_stats.corrupt
         ],
     }

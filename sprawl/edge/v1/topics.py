@@ -12,13 +12,13 @@ from sprawl.broker.put_topic import put_topic, settings_needing_upgrade
 from sprawl.broker.tiers import reclaim_space
 from sprawl.broker.topic_stats import refresh_summaries, refresh_topic
 from sprawl.cluster.view import ClusterView, SlotView
-from sprawl.edge.call import Call
-from sprawl.edge.formats import json_response, rfc3339, rfc3339_or_none
-from sprawl.edge.ignored_input import ignored
-from sprawl.edge.query import choice, flag, integer
+from sprawl.edge.request.call import Call
+from sprawl.edge.request.formats import json_response, rfc3339, rfc3339_or_none
+from sprawl.edge.request.ignored_input import ignored
+from sprawl.edge.request.json_body import decode, decode_fields
+from sprawl.edge.request.query import choice, flag, integer
 from sprawl.edge.schemas.dead_letters import TopicPurge
 from sprawl.edge.schemas.requests import TopicConfig
-from sprawl.edge.validation import decode, decode_fields
 from sprawl.errors import InvalidRequest, PreconditionFailed
 from sprawl.limits import (
     PARTITIONS_MAX,

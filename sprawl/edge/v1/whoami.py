@@ -6,8 +6,8 @@ from typing import Final
 from starlette.responses import Response
 
 from sprawl.clock import SECOND_NS
-from sprawl.edge.call import Call
-from sprawl.edge.formats import json_response, rfc3339
+from sprawl.edge.request.call import Call
+from sprawl.edge.request.formats import json_response, rfc3339
 from sprawl.security.principal import Principal
 
 _UNRESTRICTED: Final = Principal(name="", admin=True)

@@ -2,5 +2,5 @@
 
 ``classic_group`` and ``consumer_group`` are the state machines of the two rebalance protocols.
 ``coordinator`` adds timers and storage, and the ``*_api`` modules handle requests. Offsets are
-stored by ``sprawl.delivery.groups`` and shared with HTTP.
+stored by ``sprawl.delivery.groups.offsets`` and shared with HTTP.
 """

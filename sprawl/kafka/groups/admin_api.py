@@ -4,8 +4,8 @@ from typing import Final
 
 from sprawl.broker.group_access import may_describe_group, require_group
 from sprawl.broker.pacing import paced
-from sprawl.delivery.groups import group_not_found
-from sprawl.delivery.memberships import Member, Membership
+from sprawl.delivery.groups.memberships import Member, Membership
+from sprawl.delivery.groups.offsets import group_not_found
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.groups.access import (

@@ -2,8 +2,8 @@
 
 from functools import partial
 
-from sprawl.edge.call import Context
-from sprawl.edge.interfaces import Spawn
+from sprawl.edge.request.call import Context
+from sprawl.edge.transport.interfaces import Spawn
 from sprawl.kafka.api import Api
 from sprawl.kafka.groups import admin_api, discovery_api, heartbeat_api, membership_api, offsets_api
 from sprawl.kafka.groups.coordinator import GroupCoordinator

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from heapq import heapify, heappop, heapreplace
 from typing import Final
 
-from sprawl.delivery.memberships import Member, Partition, TopicMetadata
+from sprawl.delivery.groups.memberships import Member, Partition, TopicMetadata
 
 Targets = dict[str, list[Partition]]
 """The partitions of each member id."""

@@ -18,7 +18,7 @@ from typing import Final, Generic, NamedTuple, TypeVar
 from msgspec.structs import replace
 
 from sprawl import limits
-from sprawl.delivery.memberships import GroupState, Member, Membership
+from sprawl.delivery.groups.memberships import GroupState, Member, Membership
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.groups.members import (
     MEMBER_BYTES,

@@ -20,8 +20,14 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from sprawl import limits
-from sprawl.delivery.consumer_protocol import CONSUMER
-from sprawl.delivery.memberships import GroupState, Member, Membership, Partition, TopicMetadata
+from sprawl.delivery.groups.consumer_protocol import CONSUMER
+from sprawl.delivery.groups.memberships import (
+    GroupState,
+    Member,
+    Membership,
+    Partition,
+    TopicMetadata,
+)
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.groups.assignors import ASSIGNORS, DEFAULT_ASSIGNOR
 from sprawl.kafka.groups.members import (

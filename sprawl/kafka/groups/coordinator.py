@@ -20,9 +20,9 @@ from typing import Final, TypeVar
 from msgspec.structs import replace
 
 from sprawl.broker.pacing import paced
-from sprawl.delivery.groups import subscription_of
-from sprawl.delivery.memberships import GroupType, Member, Membership
-from sprawl.edge.call import Context
+from sprawl.delivery.groups.memberships import GroupType, Member, Membership
+from sprawl.delivery.groups.offsets import subscription_of
+from sprawl.edge.request.call import Context
 from sprawl.errors import SprawlError
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.groups.classic_group import ClassicGroup, Join, Reply

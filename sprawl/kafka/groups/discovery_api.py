@@ -5,7 +5,7 @@ from contextlib import suppress
 from typing import Final
 
 from sprawl.broker.pacing import paced
-from sprawl.delivery.groups import slot_of_group
+from sprawl.delivery.groups.offsets import slot_of_group
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.brokers import Broker
 from sprawl.kafka.errors import ErrorCode

@@ -11,7 +11,7 @@ from datetime import timedelta
 from typing import Any, Final
 
 from sprawl.broker.topic_name import check_topic_name
-from sprawl.delivery.memberships import Member, Partition, Subscription
+from sprawl.delivery.groups.memberships import Member, Partition, Subscription
 from sprawl.errors import InvalidRequest
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.errors import ErrorCode

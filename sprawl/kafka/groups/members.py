@@ -4,7 +4,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Final, NamedTuple
 
 from sprawl import limits
-from sprawl.delivery.memberships import Member, TopicMetadata
+from sprawl.delivery.groups.memberships import Member, TopicMetadata
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.rejection import Rejected
 

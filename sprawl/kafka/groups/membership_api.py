@@ -6,8 +6,8 @@ from typing import Any, Final
 
 from sprawl.broker.pacing import paced
 from sprawl.broker.topic_name import check_topic_name
-from sprawl.delivery.consumer_protocol import CONSUMER, subscribed_topics
-from sprawl.delivery.memberships import Member
+from sprawl.delivery.groups.consumer_protocol import CONSUMER, subscribed_topics
+from sprawl.delivery.groups.memberships import Member
 from sprawl.errors import InvalidRequest
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.errors import ErrorCode

@@ -10,8 +10,8 @@ from sprawl._native import topic_id_parse
 from sprawl.broker.group_offsets import reset_offset
 from sprawl.broker.pacing import paced
 from sprawl.broker.subscription_access import require_manage
-from sprawl.delivery.consumer_protocol import CONSUMER
-from sprawl.delivery.groups import Commit, Committed, group_not_found, subscription_of
+from sprawl.delivery.groups.consumer_protocol import CONSUMER
+from sprawl.delivery.groups.offsets import Commit, Committed, group_not_found, subscription_of
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.groups.access import (

@@ -8,8 +8,8 @@ from sprawl._native import topic_id_parse
 from sprawl.broker.engine import Engine
 from sprawl.broker.find_topic import all_topics
 from sprawl.broker.pacing import paced
-from sprawl.delivery.memberships import TopicMetadata
-from sprawl.delivery.redrive_topics import is_redrive_topic
+from sprawl.delivery.groups.memberships import TopicMetadata
+from sprawl.delivery.state.redrive_topics import is_redrive_topic
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.groups.members import check_topics_count
 from sprawl.kafka.groups.topic_regex import InvalidRegex, TopicRegex

@@ -24,8 +24,8 @@ from sprawl.log.compaction.plan import (
     Rewriter,
     require_page,
 )
-from sprawl.log.pool import Run
-from sprawl.log.store import LogStore
+from sprawl.log.store.log_store import LogStore
+from sprawl.log.store.read_pool import Run
 from sprawl.model import Slots
 
 _log: Final = logging.getLogger("sprawl.log")

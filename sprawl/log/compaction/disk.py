@@ -15,13 +15,13 @@ from sprawl._native import all_entries
 from sprawl.clock import SECOND_NS
 from sprawl.errors import LogDamaged, Unavailable
 from sprawl.limits import COMPACTION_REPLICA_AGE_S, DISK_PAGE_BYTES, RETIRE_BATCHES_MAX
-from sprawl.log.cleaning import Sparse, merge_adjacent
+from sprawl.log.cleanup.cleaning import Sparse, merge_adjacent
+from sprawl.log.cleanup.maintenance import LogMaintenance
 from sprawl.log.compaction.plan import Engine, Partition, Plan, Resized
-from sprawl.log.maintenance import LogMaintenance
-from sprawl.log.pool import Run
-from sprawl.log.replica_status import ReplicaStatus
-from sprawl.log.store import Cleaned, LogStore
-from sprawl.log.windows import Entry, Window, Windows
+from sprawl.log.index.windows import Entry, Window, Windows
+from sprawl.log.recovery.replica_status import ReplicaStatus
+from sprawl.log.store.log_store import Cleaned, LogStore
+from sprawl.log.store.read_pool import Run
 from sprawl.model import ALL_SLOTS, Slots
 
 _log: Final = logging.getLogger("sprawl.log")

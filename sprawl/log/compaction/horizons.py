@@ -8,9 +8,9 @@ import struct
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
-from sprawl.log.checkpoint import Changes
 from sprawl.log.compaction.plan import PartitionId
-from sprawl.log.store import LogStore
+from sprawl.log.index.checkpoint import Changes
+from sprawl.log.store.log_store import LogStore
 
 _PREFIX: Final = b"horizon:"
 _KEY: Final = struct.Struct(">QH")

@@ -6,7 +6,7 @@ from typing import NamedTuple, Protocol
 
 from sprawl._native import KeyIndex, Lifespans, Page
 from sprawl.errors import Unavailable
-from sprawl.log.reads import Want
+from sprawl.log.read.pages import Want
 
 PartitionId = tuple[int, int]
 """Topic id and partition number."""

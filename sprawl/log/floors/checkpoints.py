@@ -4,18 +4,18 @@ from collections.abc import Collection, Iterator
 from typing import Final
 
 from sprawl._native import dedup_without_partitions
-from sprawl.log.catalogue import COLD_STATE, COVER_STATE
-from sprawl.log.checkpoint import (
+from sprawl.log.catalogue.segments import COLD_STATE, COVER_STATE
+from sprawl.log.compaction.horizons import horizon_changes, load_horizons
+from sprawl.log.index.checkpoint import (
     DEDUP_STATE,
     INTERNAL_ID_MAX,
     Changes,
-    low_states,
     sequence_states,
+    start_offset_states,
     subscription_states,
 )
-from sprawl.log.compaction.horizons import horizon_changes, load_horizons
-from sprawl.log.snapshot_base import BASE_STATE
-from sprawl.log.store import LogStore
+from sprawl.log.index.snapshot_base import BASE_STATE
+from sprawl.log.store.log_store import LogStore
 
 # The types of subscription records that only a slot's replicas have: progress, leases, group
 # members, committed offsets and log start offsets.
@@ -29,7 +29,7 @@ def checkpoint_changes(
     internal = [(topic_id, slot) for topic_id in range(1, INTERNAL_ID_MAX + 1) for slot in slots]
     horizons = {key: value for key, value in load_horizons(store).items() if key in partitions}
     deletes = [
-        *low_states((*partition, 0) for partition in (*internal, *partitions)),
+        *start_offset_states((*partition, 0) for partition in (*internal, *partitions)),
         *sequence_states((slot, 0, 0) for slot in slots),
         *horizon_changes(horizons, {})[1],
         *(name for slot in slots for name in _keys_of_slot(store, slot)),

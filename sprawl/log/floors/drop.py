@@ -14,13 +14,13 @@ from typing import Final, Protocol
 from sprawl._native import Replicas
 from sprawl.errors import SprawlError, Unavailable
 from sprawl.limits import DISK_FULL_RETRY_S, STATES_PUT_MAX
-from sprawl.log.checkpoint import topic_states
-from sprawl.log.floor_indexes import filter_index
-from sprawl.log.floor_state import DROPPING_STATE, dead_bytes_key, floor_states, load_floors
 from sprawl.log.floors.checkpoints import checkpoint_changes
 from sprawl.log.floors.interfaces import Disk
-from sprawl.log.store import FORMAT
-from sprawl.log.windows import IndexDamaged
+from sprawl.log.index.checkpoint import topic_states
+from sprawl.log.index.floor_filter import filter_index
+from sprawl.log.index.floors import DROPPING_STATE, dead_bytes_key, floor_states, load_floors
+from sprawl.log.index.windows import IndexCorrupted
+from sprawl.log.store.log_store import FORMAT
 from sprawl.model import Slots, slots_of
 
 _log: Final = logging.getLogger("sprawl.log")
@@ -148,7 +148,7 @@ class SlotFloors:
                 if index := await disk.pool.run(partial(filter_index, disk.store, window, slots)):
                     await self._write(partial(index.write, disk.store))
                     disk.windows.replace(window, index.window)
-        except IndexDamaged as error:
+        except IndexCorrupted as error:
             # A rebuilt index omits dead entries.
             _log.warning("rebuilding the index of window %d", error.window.first_lsn)
             await self._put({dead_bytes_key(error.window.first_lsn): b"1"})

@@ -2,19 +2,19 @@
 
 from typing import Protocol
 
-from sprawl.log.backup_source import BackupSource
-from sprawl.log.catalogue import Catalogue
-from sprawl.log.committer import Committer
+from sprawl.log.backup.source import BackupSource
+from sprawl.log.catalogue.segments import Catalogue
+from sprawl.log.cleanup.maintenance import LogMaintenance
 from sprawl.log.compaction.compactor import Compactor
-from sprawl.log.corruption import CorruptionRegistry
-from sprawl.log.index_repair import IndexRepair
-from sprawl.log.maintenance import LogMaintenance
-from sprawl.log.pool import DiskPool
+from sprawl.log.index.corruption import CorruptionRegistry
+from sprawl.log.index.windows import Windows
 from sprawl.log.pruning.refill import Refiller
 from sprawl.log.pruning.state import PrunedWindows
-from sprawl.log.sealer import WindowSealer
-from sprawl.log.store import LogStore
-from sprawl.log.windows import Windows
+from sprawl.log.recovery.index_repair import IndexRepair
+from sprawl.log.seal.sealer import WindowSealer
+from sprawl.log.store.committer import Committer
+from sprawl.log.store.log_store import LogStore
+from sprawl.log.store.read_pool import DiskPool
 
 
 class Disk(Protocol):

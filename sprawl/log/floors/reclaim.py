@@ -13,22 +13,22 @@ from operator import itemgetter
 from typing import Final
 
 from sprawl.errors import LogDamaged, Unavailable
-from sprawl.log.floor_state import (
+from sprawl.log.cleanup.sparse import Range, plan_step, steps_of, write_step
+from sprawl.log.floors.interfaces import Disk
+from sprawl.log.index.floors import (
     dead_bytes_key,
     load_reclaimed,
     reclaimed_key,
     windows_with_dead_bytes,
 )
-from sprawl.log.floors.interfaces import Disk
-from sprawl.log.sparse import Range, plan_step, steps_of, write_step
-from sprawl.log.store import LogStore, counter
-from sprawl.log.windows import Window, Windows
+from sprawl.log.index.windows import Window, Windows
+from sprawl.log.store.log_store import LogStore, counter
 
 _log: Final = logging.getLogger("sprawl.log")
 
 
 def dead_ranges(store: LogStore, windows: Windows, window: Window) -> list[Range]:
-    """Return a window's dead ranges, or [] if they are reclaimed. Blocks; raises IndexDamaged."""
+    """Return a window's dead ranges, or [] if they are reclaimed. Blocks; raises IndexCorrupted."""
     if store.state_get(dead_bytes_key(window.first_lsn)) is None:
         return []
     live = sorted(entry[4:] for entry in windows.batches_at(window, 0, window.end_lsn))

@@ -15,7 +15,8 @@ from typing import Final, Protocol
 from sprawl.clock import SECOND_NS
 from sprawl.errors import LogDamaged, SprawlError, Unavailable
 from sprawl.limits import REFILL_RETRY_S
-from sprawl.log.committer import Committer
+from sprawl.log.cleanup.sparse import plan_step, steps_of, write_step
+from sprawl.log.index.windows import Window, Windows
 from sprawl.log.pruning.remote_fetch import RemoteFetcher, RunLookup
 from sprawl.log.pruning.state import (
     PrunedWindows,
@@ -25,9 +26,8 @@ from sprawl.log.pruning.state import (
     prune_state_key,
     prune_state_record,
 )
-from sprawl.log.sparse import plan_step, steps_of, write_step
-from sprawl.log.store import LogStore
-from sprawl.log.windows import Window, Windows
+from sprawl.log.store.committer import Committer
+from sprawl.log.store.log_store import LogStore
 from sprawl.model import Slots, slots_of
 
 _log: Final = logging.getLogger("sprawl.log")

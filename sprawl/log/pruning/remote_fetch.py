@@ -17,13 +17,13 @@ from typing import Final, Protocol, TypeVar
 from sprawl._native import Lifespans, Page
 from sprawl.errors import InvalidRequest, LogDamaged, SprawlError, Unavailable
 from sprawl.limits import REMOTE_FETCH_BYTES_MAX, REMOTE_FETCH_RETRY_S, RETIRE_BATCHES_MAX
-from sprawl.log.corruption import CorruptionRegistry
+from sprawl.log.index.corruption import CorruptionRegistry
+from sprawl.log.index.retention_queries import Stored
+from sprawl.log.index.windows import Located, Windows
 from sprawl.log.pruning.state import Batch
-from sprawl.log.reads import ColdWant, FindCold, Parts, Want, page_of
-from sprawl.log.retention import Stored
-from sprawl.log.stats import DamagedRange
-from sprawl.log.store import Absent, Cleaned, LogStore, Pruned
-from sprawl.log.windows import Located, Windows
+from sprawl.log.read.pages import ColdWant, FindCold, Parts, Want, page_of
+from sprawl.log.stats import CorruptRange
+from sprawl.log.store.log_store import Absent, Cleaned, LogStore, Pruned
 from sprawl.model import Absence, Slots, short_id
 
 _log: Final = logging.getLogger("sprawl.log")
@@ -236,7 +236,7 @@ class RemoteFetcher:
                 continue
             result.lost.append(batch)
             end = batch.base + batch.records
-            if self._corruption.record_unrecoverable(DamagedRange(*batch[3:6], end, _NO_REPLICA)):
+            if self._corruption.record_unrecoverable(CorruptRange(*batch[3:6], end, _NO_REPLICA)):
                 _log.error(
                     "damaged log: topic id %x, partition %d, offsets %d to %d cannot be read: %s",
                     *batch[3:6],

@@ -13,10 +13,10 @@ from typing import Final, NamedTuple
 from sprawl._native import entries_of_slots
 from sprawl.errors import LogDamaged
 from sprawl.limits import SLOTS_COUNT
-from sprawl.log.block import PRUNED_STATE
-from sprawl.log.checkpoint import INTERNAL_ID_MAX, Changes
-from sprawl.log.store import LogStore, Pruned
-from sprawl.log.windows import Window
+from sprawl.log.index.checkpoint import INTERNAL_ID_MAX, Changes
+from sprawl.log.index.verification import PRUNED_STATE
+from sprawl.log.index.windows import Window
+from sprawl.log.store.log_store import LogStore, Pruned
 from sprawl.model import Slots, slot_bits
 
 _VERSION: Final = 1

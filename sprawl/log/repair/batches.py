@@ -15,16 +15,17 @@ from typing import Final, NamedTuple
 
 from sprawl.errors import DiskFull, LogDamaged, SprawlError, Unavailable
 from sprawl.limits import REMOTE_FETCH_BYTES_MAX, REMOTE_FETCH_RETRY_S, SLOTS_COUNT
-from sprawl.log.checkpoint import INTERNAL_ID_MAX
-from sprawl.log.corruption import Offsets
-from sprawl.log.floor_state import load_floors
-from sprawl.log.losses import Loss, load_losses, loss_state
-from sprawl.log.overwrite import overwrite, restore_framing
+from sprawl.log.index.checkpoint import INTERNAL_ID_MAX
+from sprawl.log.index.corruption import Offsets
+from sprawl.log.index.floors import load_floors
+from sprawl.log.index.lost_entries import Loss, load_losses, loss_state
+from sprawl.log.index.slot_entries import sequence_places
+from sprawl.log.index.windows import Located, Window
 from sprawl.log.repair import matching
 from sprawl.log.repair.interfaces import Disk, Engine
 from sprawl.log.repair.messages import Copies, Peers, Wanted
-from sprawl.log.stats import DamagedRange
-from sprawl.log.stored_entries import (
+from sprawl.log.stats import CorruptRange
+from sprawl.log.store.entry_parser import (
     header_of,
     is_corrupt,
     is_intact,
@@ -32,8 +33,7 @@ from sprawl.log.stored_entries import (
     scan_entries,
     splice,
 )
-from sprawl.log.streams import sequence_places
-from sprawl.log.windows import Located, Window
+from sprawl.log.store.overwrite import overwrite, restore_framing
 from sprawl.model import short_id
 
 _log: Final = logging.getLogger("sprawl.log")
@@ -106,7 +106,7 @@ class BatchRepair:
         """Whether other nodes may have copies of the local batches."""
         return self.peers is not None and self._disk.replica.is_replica
 
-    def lost_ranges(self) -> list[DamagedRange]:
+    def lost_ranges(self) -> list[CorruptRange]:
         """Return the retained client offsets that are known to have no intact copy."""
         corruption, is_replica = self._disk.corruption, self._disk.replica.is_replica
         return [
@@ -183,7 +183,7 @@ class BatchRepair:
         found = await disk.pool.run(lambda: list(disk.windows.batches_at(window, lsn, lsn + 1)))
         for topic_id, partition, base, records, *_ in found:
             offsets = topic_id, partition, base, base + records
-            disk.corruption.note(DamagedRange(*offsets, "the entry fails its checksum"))
+            disk.corruption.note(CorruptRange(*offsets, "the entry fails its checksum"))
             if self.is_enabled and not await self._repair_range(offsets):
                 # The caller retries at once.
                 await asyncio.sleep(REMOTE_FETCH_RETRY_S)

@@ -2,14 +2,14 @@
 
 from typing import Protocol
 
-from sprawl.log.committer import Committer
-from sprawl.log.corruption import CorruptionRegistry
-from sprawl.log.index_repair import IndexRepair
-from sprawl.log.maintenance import LogMaintenance
-from sprawl.log.pool import DiskPool
-from sprawl.log.replica_status import ReplicaStatus
-from sprawl.log.store import LogStore
-from sprawl.log.windows import Windows
+from sprawl.log.cleanup.maintenance import LogMaintenance
+from sprawl.log.index.corruption import CorruptionRegistry
+from sprawl.log.index.windows import Windows
+from sprawl.log.recovery.index_repair import IndexRepair
+from sprawl.log.recovery.replica_status import ReplicaStatus
+from sprawl.log.store.committer import Committer
+from sprawl.log.store.log_store import LogStore
+from sprawl.log.store.read_pool import DiskPool
 
 
 class Engine(Protocol):

@@ -12,7 +12,7 @@ from sprawl._native import decode_batches
 from sprawl.errors import SprawlError
 from sprawl.limits import SLOTS_COUNT
 from sprawl.log.repair.messages import Entries, Wanted
-from sprawl.log.stored_entries import (
+from sprawl.log.store.entry_parser import (
     ENVELOPE_BYTES,
     HEADER_BYTES,
     KIND_BATCH,

@@ -7,7 +7,7 @@ from typing import Annotated, Protocol
 
 from msgspec import Meta, Struct
 
-from sprawl.log.snapshot_pages import Number, Slot
+from sprawl.log.snapshot.messages import Number, Slot
 
 
 class Wanted(Struct, array_like=True, frozen=True):

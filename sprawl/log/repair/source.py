@@ -6,10 +6,11 @@ from functools import cached_property
 from typing import Final
 
 from sprawl.limits import REMOTE_FETCH_BYTES_MAX
-from sprawl.log.losses import load_losses
+from sprawl.log.index.lost_entries import load_losses
+from sprawl.log.index.slot_entries import sequence_places
+from sprawl.log.index.windows import Window
 from sprawl.log.repair.messages import Entries, Wanted
-from sprawl.log.store import LogStore
-from sprawl.log.stored_entries import (
+from sprawl.log.store.entry_parser import (
     HEADER_BYTES,
     KIND_TRUNCATION,
     Stored,
@@ -17,8 +18,7 @@ from sprawl.log.stored_entries import (
     is_intact,
     read_unverified,
 )
-from sprawl.log.streams import sequence_places
-from sprawl.log.windows import Window
+from sprawl.log.store.log_store import LogStore
 
 _Copy = tuple[int, int, bytes]
 """Sequence, epoch and unverified bytes."""
@@ -54,7 +54,7 @@ class EntrySource:
         return found
 
     def read(self, wanted: Iterable[Wanted]) -> Entries:
-        """Return the wanted entries, up to the size limit of a response. Raises IndexDamaged."""
+        """Return the wanted entries, up to the size limit of a response. Raises IndexCorrupted."""
         result, size = Entries(), 0
         for one in wanted:
             anchors = self._copies(one.slot, one.anchor, one.anchor + 1) if one.epoch else ()

@@ -1,1 +1,4 @@
-"""Copy a whole log, for backups."""
+"""Export and install snapshots of single slots, for replicas.
+
+Start with ``messages``, then ``export`` and ``install``.
+"""

@@ -3,7 +3,7 @@
 import httpx
 import pytest
 
-from sprawl.delivery.groups import subscription_of
+from sprawl.delivery.groups.offsets import subscription_of
 from tests.cluster.access.conftest import Secured
 from tests.cluster.conftest import until
 

@@ -12,7 +12,7 @@ from tests.cluster.monitoring.conftest import start_cluster, values
 from tests.cluster.sharded import start_sharded
 from tests.contract.test_cloud_tier import settings_of
 from tests.faults.s3_proxy import Rule, S3Proxy, reset_at
-from tests.unit.log.cloud import servers
+from tests.unit.cloud import servers
 
 
 @pytest.fixture
@@ -76,10 +76,10 @@ def test_nearly_full_disk_is_reported_through_a_proxy_node(nodes, doctor):
 def test_bucket_that_one_idle_node_cannot_reach(nodes, doctor, tmp_path):
     (tmp_path / "minio").mkdir()
     with servers.minio(tmp_path / "minio") as place:
-        host, port = place.shown.removeprefix("http://").split(":")
+        host, port = place.url.removeprefix("http://").split(":")
         with S3Proxy(host, int(port)) as proxy:
-            direct = settings_of(place.shown, "health", place.access_key, place.secret_key)
-            proxied = direct | {"MINIO_ENDPOINT": servers.through(place, proxy.endpoint).shown}
+            direct = settings_of(place.url, "health", place.access_key, place.secret_key)
+            proxied = direct | {"MINIO_ENDPOINT": servers.through(place, proxy.endpoint).url}
             first, *_ = start_cluster(nodes, direct, direct, proxied)
             outage = Rule(reset_at(0), count=None)
             proxy.add(outage)

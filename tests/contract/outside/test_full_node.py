@@ -6,7 +6,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from sprawl.edge.caps import BUSY_RESPONSE
+from sprawl.edge.transport.connection_limits import BUSY_RESPONSE
 from sprawl.limits import HEAD_BYTES_MAX, RESERVE_CONNECTIONS_MAX
 from tests.contract.outside.conftest import StartNode
 from tests.contract.outside.running_node import RunningNode, until

@@ -10,7 +10,7 @@ from msgspec import inspect, msgpack
 from sprawl.cluster.gossip import messages as gossip
 from sprawl.cluster.links import connection
 from sprawl.cluster.slot_copies import is_copies_request
-from sprawl.delivery import shard_rpc
+from sprawl.delivery.rpc import messages
 
 _PACKAGES = ("sprawl.cluster", "sprawl.delivery", "sprawl.log")
 # An HTTP request body and an object in the bucket. Both are strict on purpose.
@@ -114,7 +114,7 @@ def test_envelopes_accept_an_added_field():
     assert datagram == gossip.Datagram("a", "cluster", gossip.Ack(7))
 
     request = msgpack.encode([[1, 2, b""], [3, 9, "more"], "more"])
-    assert shard_rpc.decode_request(request) == (shard_rpc.Address(1, 2, b""), shard_rpc.Sent(9))
+    assert messages.decode_request(request) == (messages.Address(1, 2, b""), messages.Sent(9))
 
     error = connection._decode_error(b'["no_leader", "why", "", 1, {}, "more"]')
     assert (error.code, error.detail) == ("no_leader", "why")

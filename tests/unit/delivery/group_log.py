@@ -1,7 +1,7 @@
 """A stand-in for the engine that stores consumer groups."""
 
-from sprawl.delivery.groups import Groups
-from sprawl.delivery.records import Records
+from sprawl.delivery.groups.offsets import Groups
+from sprawl.delivery.state.records import Records
 from sprawl.limits import TOPIC_STATE_BYTES_MAX
 
 

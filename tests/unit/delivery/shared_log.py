@@ -8,10 +8,10 @@ from typing import Any, Final, TypeVar
 
 from sprawl._native import Engine, Replicas, SlotTable, encode_batch, slot_of
 from sprawl.clock import SECOND_NS
-from sprawl.delivery.config import SubscriptionConfig
-from sprawl.delivery.groups import Groups
-from sprawl.delivery.records import Records
-from sprawl.delivery.subscriptions import Subscriptions
+from sprawl.delivery.groups.offsets import Groups
+from sprawl.delivery.state.config import SubscriptionConfig
+from sprawl.delivery.state.records import Records
+from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.limits import SLOTS_COUNT
 from sprawl.node.replica_storage import replay
 from tests.legacy_layouts import LegacyOwnership

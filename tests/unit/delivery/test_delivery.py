@@ -10,11 +10,11 @@ import pytest
 
 from sprawl._native import Engine, Page, Subscription, write_progress
 from sprawl.clock import SECOND_NS
-from sprawl.delivery.ack_keys import AckKeys
-from sprawl.delivery.config import SubscriptionConfig
-from sprawl.delivery.live import PulledBatch, PullOptions
-from sprawl.delivery.records import Records
-from sprawl.delivery.subscriptions import Subscriptions
+from sprawl.delivery.state.ack_keys import AckKeys
+from sprawl.delivery.state.config import SubscriptionConfig
+from sprawl.delivery.state.records import Records
+from sprawl.delivery.subscriptions.live import PulledBatch, PullOptions
+from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import NotFound, SprawlError, Unavailable
 from sprawl.limits import ACK_KEY_TERM_S, DISK_READ_S_MAX, PAGE_KEPT_S, SLOTS_COUNT
 
@@ -481,7 +481,7 @@ async def test_idle_expiry_applies_only_when_configured() -> None:
     harness.tick()
     assert {live.name for live in harness.all} == {"stays", "ends"}
     # Simulate a clock jump.
-    harness.engine.add_lapse(harness.now_ns, harness.now_ns + 86_400 * SECOND_NS)
+    harness.engine.add_downtime(harness.now_ns, harness.now_ns + 86_400 * SECOND_NS)
     harness.now_ns += 86_400 * SECOND_NS
     harness.tick()
     assert {live.name for live in harness.all} == {"stays", "ends"}

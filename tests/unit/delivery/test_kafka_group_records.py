@@ -5,10 +5,10 @@ import random
 import pytest
 
 from sprawl.broker.group_lag import GroupLag
-from sprawl.delivery.consumer_protocol import assigned_partitions, subscribed_topics
-from sprawl.delivery.groups import Commit, slot_of_group
+from sprawl.delivery.groups.consumer_protocol import assigned_partitions, subscribed_topics
+from sprawl.delivery.groups.memberships import Member, Membership
+from sprawl.delivery.groups.offsets import Commit, slot_of_group
 from sprawl.delivery.legacy_records import LEGACY_PREFIXES, legacy_by_slot
-from sprawl.delivery.memberships import Member, Membership
 from sprawl.limits import SUBSCRIPTION_SERIES_MAX
 from sprawl.metrics.labeled import OTHER
 from tests.unit.delivery.group_log import Log

@@ -4,9 +4,9 @@ import pytest
 
 from sprawl._native import cursor_encode, topic_id_parse
 from sprawl.broker.subscription_admin import seek_subscription
-from sprawl.delivery.config import SubscriptionConfig
 from sprawl.delivery.ownership import Ownership
-from sprawl.delivery.shard_rpc import ReadStarts, Resolve
+from sprawl.delivery.rpc.messages import ReadStarts, Resolve
+from sprawl.delivery.state.config import SubscriptionConfig
 from sprawl.errors import InvalidRequest, Unavailable
 from tests.legacy_layouts import LegacyOwnership
 from tests.unit.delivery.sharded_log import texts
@@ -96,7 +96,7 @@ async def test_seek_needs_only_the_leaders_of_its_partitions(log):
 
 @pytest.mark.parametrize("query", [Resolve, ReadStarts])
 async def test_query_is_retried_after_a_lost_response(log, query, monkeypatch):
-    monkeypatch.setattr("sprawl.delivery.local_shards.SHARD_RESPONSE_BYTES_MAX", 16)
+    monkeypatch.setattr("sprawl.delivery.shards.service.SHARD_RESPONSE_BYTES_MAX", 16)
     await publish(log, "b1")
     log.loses = query
     await create(log, "latest")

@@ -1,6 +1,6 @@
 """An owner sends no pull to a leader that it does not need."""
 
-from sprawl.delivery.shard_rpc import Pull
+from sprawl.delivery.rpc.messages import Pull
 from tests.unit.delivery.sharded_log import messages_of, texts
 from tests.unit.delivery.test_shards import filled, publish, stream
 

@@ -10,11 +10,11 @@ from typing import Any, Final
 import pytest
 
 from sprawl.clock import SECOND_NS
-from sprawl.delivery.config import SubscriptionConfig
-from sprawl.delivery.inactive_shards import progress_in_slot
 from sprawl.delivery.legacy_records import load_standalone
-from sprawl.delivery.live import LiveSubscription, PulledBatch, PullOptions
-from sprawl.delivery.records import (
+from sprawl.delivery.rpc.messages import Acknowledge, Address, NextChunk, Poll, Pull, Seek, encode
+from sprawl.delivery.state.config import SubscriptionConfig
+from sprawl.delivery.state.inactive_shards import progress_in_slot
+from sprawl.delivery.state.records import (
     Records,
     by_slot,
     config_record,
@@ -23,11 +23,11 @@ from sprawl.delivery.records import (
     slot_of_subscription,
     stored_of,
 )
-from sprawl.delivery.shard_rpc import Acknowledge, Address, NextChunk, Poll, Pull, Seek, encode
-from sprawl.delivery.subscriptions import Subscriptions
+from sprawl.delivery.subscriptions.live import LiveSubscription, PulledBatch, PullOptions
+from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import LinkBroken, Timeout, Unavailable
 from sprawl.limits import OFFSET_WAIT_S, SHARD_LEADER_WAIT_S, UNKNOWN_TOPIC_GRACE_S
-from sprawl.log.checkpoint import stale_progress
+from sprawl.log.index.checkpoint import stale_progress
 from sprawl.model import SHARDED_MARKER_KEY, slot_bits, slots_of
 from tests.unit.delivery.sharded_log import ShardedLog, messages_of, texts
 from tests.unit.delivery.shared_log import NAMES, remote_slot
@@ -525,7 +525,7 @@ async def test_seek_durably_moves_all_shards(log: ShardedLog, to: Any, wanted: l
 async def test_large_seek_is_split_into_requests(
     log: ShardedLog, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("sprawl.delivery.remote_shards.SHARD_POSITIONS_MAX", 1)
+    monkeypatch.setattr("sprawl.delivery.subscriptions.remote_shards.SHARD_POSITIONS_MAX", 1)
     await log.move(C, "b")
     await filled(log, "b1", "c1", start="latest")
     waiting = await log.waiting()
@@ -547,7 +547,7 @@ async def test_waiter_is_woken_by_a_cancelled_seek(log: ShardedLog) -> None:
 
 
 async def test_large_response_is_chunked(log: ShardedLog, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("sprawl.delivery.local_shards.SHARD_RESPONSE_BYTES_MAX", 1_000)
+    monkeypatch.setattr("sprawl.delivery.shards.service.SHARD_RESPONSE_BYTES_MAX", 1_000)
     payloads = ["b1" * 700, "b2" * 700]
     await filled(log, *payloads)
     assert texts(await log.pull()) == payloads
@@ -858,7 +858,7 @@ async def test_unshardable_subscription_does_not_block_others(
     # The limit applies to a record without its optional fields.
     config = log.owner.all.table.get("work").config
     size = len(config_record(0, "work", config, is_paused=False)[1])
-    monkeypatch.setattr("sprawl.delivery.records.TOPIC_STATE_BYTES_MAX", size)
+    monkeypatch.setattr("sprawl.delivery.state.records.TOPIC_STATE_BYTES_MAX", size)
     await finish(log)
     await log.settle()
     assert [log.owner.all.table.get(name).revision for name in ("work", "mail")] == [0, 1]

@@ -11,7 +11,7 @@ from sprawl._native import decode_envelopes, topic_id_text
 from sprawl.broker.dead_letter import store_dead_letters
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.clock import SECOND_NS
-from sprawl.delivery.records import progress_place, slot_of_subscription, split_key
+from sprawl.delivery.state.records import progress_place, slot_of_subscription, split_key
 from sprawl.errors import InvalidRequest, NotFound, Unavailable
 from sprawl.limits import UNKNOWN_TOPIC_GRACE_S
 from tests.unit.delivery.shared_log import NAMES, Node, SharedLog, remote_slot

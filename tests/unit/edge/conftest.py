@@ -13,13 +13,13 @@ from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.legacy_subscriptions import Delivery, Subscriptions
 from sprawl.broker.pull import Pulls
 from sprawl.broker.redrive.manager import Redrives
-from sprawl.delivery.groups import Groups
+from sprawl.delivery.groups.offsets import Groups
 from sprawl.delivery.push.connector import Connector
 from sprawl.delivery.push.manager import PushManager
-from sprawl.delivery.records import Records
-from sprawl.delivery.subscriptions import Subscriptions as Delivering
+from sprawl.delivery.state.records import Records
+from sprawl.delivery.subscriptions.manager import Subscriptions as Delivering
 from sprawl.edge.app import build_app, openapi_bytes
-from sprawl.edge.call import Context
+from sprawl.edge.request.call import Context
 from sprawl.node.tasks import Tasks
 from tests.models.plain_engine import PlainEngine
 from tests.models.plain_node import PlainView, PlainWatcher

@@ -7,10 +7,10 @@ import orjson
 import pytest
 
 from sprawl.edge.app import build_app
-from sprawl.edge.call import Context
-from sprawl.edge.endpoint import Endpoint
 from sprawl.edge.endpoints import ENDPOINTS
-from sprawl.edge.problems import error_response
+from sprawl.edge.endpoints.endpoint import Endpoint
+from sprawl.edge.request.call import Context
+from sprawl.edge.request.problems import error_response
 from sprawl.errors import Closed, LinkBroken, SprawlError, Timeout
 from tests.models.plain_engine import PlainEngine
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from sprawl.edge.asgi import BODY, Application, AsgiHost
+from sprawl.edge.transport.asgi import BODY, Application, AsgiHost
 from tests.models.plain_node import START_NS, PlainConnection, PlainRequest, spawn
 
 Send = Callable[[MutableMapping[str, Any]], Awaitable[None]]

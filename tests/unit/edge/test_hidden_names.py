@@ -6,7 +6,7 @@ import orjson
 import pytest
 
 from sprawl.broker import subscription_access
-from sprawl.delivery.config import read_config
+from sprawl.delivery.state.config import read_config
 from sprawl.edge.legacy.predictor import anomalies
 from sprawl.errors import NotAllowed
 from sprawl.predictor.anomalies import Anomaly

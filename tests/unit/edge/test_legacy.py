@@ -12,10 +12,10 @@ import pytest
 from sprawl._native import SlotTable, slot_of
 from sprawl.broker import tiers
 from sprawl.broker.legacy_subscriptions import Delivery
-from sprawl.delivery.subscriptions import Subscriptions
+from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.edge.app import build_app
-from sprawl.edge.call import Context
 from sprawl.edge.legacy.subscriptions import log_delivery
+from sprawl.edge.request.call import Context
 from sprawl.errors import InvalidRequest
 from sprawl.limits import SLOTS_COUNT
 from tests.models.plain_engine import PlainEngine

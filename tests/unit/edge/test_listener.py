@@ -12,8 +12,8 @@ import pytest
 from sprawl._hot.listener import Listener
 from sprawl._hot.timing import NodeTime
 from sprawl._native import AckSeal, Engine, Reader, Subscription
-from sprawl.edge.caps import ConnectionCaps
-from sprawl.edge.interfaces import Host
+from sprawl.edge.transport.connection_limits import ConnectionCaps
+from sprawl.edge.transport.interfaces import Host
 from sprawl.limits import READ_TOPICS_MAX
 
 NOW_NS: Final = 1_700_000_000 * 1_000_000_000

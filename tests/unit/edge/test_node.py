@@ -5,7 +5,7 @@ import pytest
 
 from sprawl.clock import SECOND_NS
 from sprawl.edge.app import build_app
-from sprawl.edge.call import Context
+from sprawl.edge.request.call import Context
 from tests.models.plain_node import PlainView
 
 

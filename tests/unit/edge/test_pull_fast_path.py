@@ -11,9 +11,9 @@ from sprawl.broker.acks import Acks
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.pull import Pulls
 from sprawl.clock import SECOND_NS
-from sprawl.delivery import progress_writer
-from sprawl.edge.interfaces import ColdRequest, Connection
-from sprawl.edge.pull_fast_path import PullFastPath
+from sprawl.delivery.subscriptions import progress_writer
+from sprawl.edge.streams.pull_fast_path import PullFastPath
+from sprawl.edge.transport.interfaces import ColdRequest, Connection
 from sprawl.errors import SprawlError, Unavailable
 from tests.models.plain_node import PlainConnection, PlainRequest, PlainWatcher, spawn
 from tests.unit.delivery.test_delivery import DeliveryHarness

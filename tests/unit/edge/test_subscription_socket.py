@@ -12,9 +12,9 @@ from websockets.uri import parse_uri
 from sprawl.broker.acks import Acks
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.pull import Pulls
-from sprawl.edge import subscription_socket
-from sprawl.edge.subscription_socket import SubscriptionSocket
-from sprawl.edge.websocket import WebSocket
+from sprawl.edge.streams import subscription_socket
+from sprawl.edge.streams.subscription_socket import SubscriptionSocket
+from sprawl.edge.transport.websocket import WebSocket
 from sprawl.limits import SLOTS_COUNT
 from tests.models.plain_node import PlainConnection, PlainRequest, PlainWatcher, spawn
 from tests.unit.delivery.test_delivery import DeliveryHarness

@@ -4,7 +4,7 @@ import asyncio
 
 import httpx
 
-from sprawl.delivery.subscriptions import Subscriptions
+from sprawl.delivery.subscriptions.manager import Subscriptions
 from tests.models.plain_engine import PlainEngine
 from tests.models.plain_node import PlainWatcher
 

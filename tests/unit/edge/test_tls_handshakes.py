@@ -8,10 +8,10 @@ from functools import partial
 
 import pytest
 
-from sprawl.edge import tls_handshakes
-from sprawl.edge.caps import ConnectionCaps
-from sprawl.edge.handshake_queue import HandshakeQueue
-from sprawl.edge.tls_certificate import ServerCertificate
+from sprawl.edge.transport import tls_handshakes
+from sprawl.edge.transport.connection_limits import ConnectionCaps
+from sprawl.edge.transport.handshake_queue import HandshakeQueue
+from sprawl.edge.transport.tls_certificate import ServerCertificate
 from tests.tls import Authority
 
 

@@ -8,9 +8,9 @@ from websockets.client import ClientProtocol
 from websockets.frames import Frame
 from websockets.uri import parse_uri
 
-from sprawl.edge import topic_socket
-from sprawl.edge.topic_socket import TopicSocket
-from sprawl.edge.websocket import WebSocket
+from sprawl.edge.streams import topic_socket
+from sprawl.edge.streams.topic_socket import TopicSocket
+from sprawl.edge.transport.websocket import WebSocket
 from tests.models.plain_engine import PlainEngine
 from tests.models.plain_node import PlainConnection, PlainRequest, PlainWatcher
 

@@ -4,7 +4,7 @@ import httpx
 import pytest
 
 from sprawl.edge.app import build_app
-from sprawl.edge.call import Context
+from sprawl.edge.request.call import Context
 from tests.models.plain_engine import PlainEngine
 
 

@@ -4,8 +4,8 @@ import json
 
 import pytest
 
+from sprawl.edge.request.json_body import decode, decode_fields
 from sprawl.edge.schemas.requests import Pull, Seek, SubscriptionConfig, TopicConfig
-from sprawl.edge.validation import decode, decode_fields
 from sprawl.errors import InvalidRequest
 from sprawl.limits import PULL_MESSAGES_MAX
 

@@ -10,7 +10,7 @@ from websockets.extensions.permessage_deflate import ClientPerMessageDeflateFact
 from websockets.frames import Frame, Opcode
 from websockets.uri import parse_uri
 
-from sprawl.edge.websocket import InputBudget, WebSocket
+from sprawl.edge.transport.websocket import InputBudget, WebSocket
 from sprawl.errors import InvalidRequest
 from sprawl.limits import PAYLOAD_BYTES_MAX
 from tests.models.plain_node import PlainConnection, PlainRequest

@@ -5,7 +5,7 @@ import random
 import pytest
 from msgspec.structs import replace
 
-from sprawl.delivery.memberships import Member, Partition, TopicMetadata
+from sprawl.delivery.groups.memberships import Member, Partition, TopicMetadata
 from sprawl.kafka.groups.assignors import ASSIGNORS, assign_range, assign_uniform
 
 

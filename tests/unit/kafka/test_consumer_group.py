@@ -7,7 +7,7 @@ import pytest
 from msgspec import msgpack
 
 from sprawl import limits
-from sprawl.delivery.memberships import Member, Membership, Subscription, TopicMetadata
+from sprawl.delivery.groups.memberships import Member, Membership, Subscription, TopicMetadata
 from sprawl.kafka.groups.consumer_group import STATIC_LEAVE_EPOCH, ConsumerGroup, Heartbeat
 from sprawl.kafka.groups.members import Identity
 from sprawl.kafka.rejection import Rejected

@@ -6,7 +6,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from sprawl import limits
-from sprawl.delivery.memberships import Member
+from sprawl.delivery.groups.memberships import Member
 from sprawl.kafka.groups.classic_group import Join
 from sprawl.kafka.groups.coordinator import GroupCoordinator
 from sprawl.kafka.groups.members import Identity

@@ -6,8 +6,8 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from sprawl import limits
-from sprawl.delivery import groups as groups_module
-from sprawl.delivery.memberships import Member
+from sprawl.delivery.groups import offsets as groups_module
+from sprawl.delivery.groups.memberships import Member
 from sprawl.errors import RateLimited
 from sprawl.kafka.groups import coordinator as coordinator_module
 from sprawl.kafka.groups.classic_group import Join

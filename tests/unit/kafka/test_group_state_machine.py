@@ -8,7 +8,7 @@ from math import inf
 import pytest
 
 from sprawl import limits
-from sprawl.delivery.memberships import Member, Membership, TopicMetadata
+from sprawl.delivery.groups.memberships import Member, Membership, TopicMetadata
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.groups.classic_group import ClassicGroup, Join
 from sprawl.kafka.groups.members import Identity

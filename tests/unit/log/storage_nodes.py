@@ -25,9 +25,9 @@ from sprawl.cluster.slot_copies import SlotCopies
 from sprawl.cluster.surplus import SurplusSlots
 from sprawl.errors import Unavailable
 from sprawl.limits import SLOTS_COUNT
+from sprawl.log.cleanup.sparse import plan_step, steps_of
 from sprawl.log.pruning.remote_fetch import Asked, Envelopes
 from sprawl.log.pruning.state import Batch, PruneState, batches_of, prune_state_record
-from sprawl.log.sparse import plan_step, steps_of
 from sprawl.log.tier import DiskTier
 from sprawl.model import ALL_SLOTS, Absence, Slots, slots_of
 from sprawl.node.replica_storage import ReplicaStorage
@@ -333,7 +333,7 @@ async def holders(
     logs: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> AsyncIterator[StorageCluster]:
     """A cluster in which a window takes several transactions and retries have no delay."""
-    monkeypatch.setattr("sprawl.log.sparse.SPARSE_STEP_BYTES", 30_000)
+    monkeypatch.setattr("sprawl.log.cleanup.sparse.SPARSE_STEP_BYTES", 30_000)
     monkeypatch.setattr("sprawl.log.pruning.remote_fetch.REMOTE_FETCH_RETRY_S", 0)
     monkeypatch.setattr("sprawl.cluster.slot_copies.REMOTE_FETCH_RETRY_S", 0)
     made = StorageCluster(logs, tmp_path)

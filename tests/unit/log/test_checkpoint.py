@@ -8,14 +8,14 @@ from typing import Any, Final
 import pytest
 
 from sprawl._native import topic_id_parse
-from sprawl.delivery.ack_keys import AckKeys
-from sprawl.delivery.config import SubscriptionConfig
 from sprawl.delivery.legacy_records import load_standalone
-from sprawl.delivery.records import ACK_KEYS_KEY, Records, by_slot
-from sprawl.delivery.subscriptions import Subscriptions
+from sprawl.delivery.state.ack_keys import AckKeys
+from sprawl.delivery.state.config import SubscriptionConfig
+from sprawl.delivery.state.records import ACK_KEYS_KEY, Records, by_slot
+from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.limits import ACK_KEY_TERM_S, SLOTS_COUNT
-from sprawl.log import checkpoint as checkpoint_module
-from sprawl.log.store import FORMAT_IN_SLOTS, FORMAT_STATE, LogStore, counter
+from sprawl.log.index import checkpoint as checkpoint_module
+from sprawl.log.store.log_store import FORMAT_IN_SLOTS, FORMAT_STATE, LogStore, counter
 from tests.unit.log.test_cleaning import House
 from tests.unit.log.test_recovery import overwrite
 

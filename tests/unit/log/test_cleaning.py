@@ -27,18 +27,24 @@ from sprawl._native import (
 )
 from sprawl.clock import SystemClock
 from sprawl.errors import DiskFull, NotFound, SprawlError
-from sprawl.log import cleaning as cleaning_module
-from sprawl.log import maintenance as maintenance_module
-from sprawl.log.checkpoint import slot_states, states_of_window
-from sprawl.log.cleaning import Sparse, plan_cleaning
-from sprawl.log.reads import ColdWant, Want, read_parts
-from sprawl.log.recovery import damaged_ranges
-from sprawl.log.starts import Starts
+from sprawl.log.cleanup import cleaning as cleaning_module
+from sprawl.log.cleanup import maintenance as maintenance_module
+from sprawl.log.cleanup.cleaning import Sparse, plan_cleaning
+from sprawl.log.index.checkpoint import slot_states, states_of_window
+from sprawl.log.index.windows import Window, Windows, window_of
+from sprawl.log.read.pages import ColdWant, Want, read_parts
+from sprawl.log.recovery.scan import corrupt_ranges
 from sprawl.log.startup import open_tier
-from sprawl.log.store import PIECE_HEAD_BYTES, Cleaned, LogStore, counter_of, epoch_of
+from sprawl.log.store.boot_records import Starts
+from sprawl.log.store.log_store import (
+    FRAGMENT_HEADER_BYTES,
+    Cleaned,
+    LogStore,
+    counter_of,
+    epoch_of,
+)
 from sprawl.log.tier import DiskTier
 from sprawl.log.tiering_source import TieringSource
-from sprawl.log.windows import Window, Windows, window_of
 from sprawl.node.replica_storage import replay
 from tests.models import envelope
 from tests.models.log import TOPIC, envelopes
@@ -172,7 +178,7 @@ class House:
         """Assert that neither the recovery scan nor the scrubber finds corruption."""
         for window in self.tier.windows.all:
             found = await self.tier.pool.run(
-                lambda: damaged_ranges(self.tier.store, window.first_lsn, window.end_lsn)  # noqa: B023
+                lambda: corrupt_ranges(self.tier.store, window.first_lsn, window.end_lsn)  # noqa: B023
             )
             assert found == []
         await self.tier.scrubber.round(1e12)
@@ -256,8 +262,8 @@ async def test_bit_flip_in_a_final_cleaned_marker_does_not_move_the_log_end(
     with LogStore(directory, disk_bytes_max=0, is_new=False, clock=SystemClock()) as store:
         for _ in store.clean_window(plan_cleaning(store, Sparse(window, []))[0]):
             pass
-        ((key, value),) = store.iter_pieces(0)
-    assert len(value) == PIECE_HEAD_BYTES
+        ((key, value),) = store.iter_fragments(0)
+    assert len(value) == FRAGMENT_HEADER_BYTES
     for bit in range(8 * len(value)):
         flipped = bytearray(value)
         flipped[bit // 8] ^= 1 << bit % 8
@@ -361,7 +367,7 @@ async def test_cleaning_keeps_messages_that_expired_only_through_downtime(direct
     await house.publish("short", 50)
     await house.tier.evict_memory()
     jumped_ns = house.now_ns + 30 * 86_400 * SECOND
-    await house.tier.add_lapse(house.now_ns, jumped_ns)
+    await house.tier.add_downtime(house.now_ns, jumped_ns)
     house.now_ns = jumped_ns
     house.engine.sweep(house.now_ns)
     assert await house.tier.compact(60)
@@ -542,7 +548,7 @@ def test_each_cleaning_step_keeps_the_log_and_open_readers_valid(
         LogStore(Path(folder), disk_bytes_max=0, is_new=True, clock=SystemClock()) as store,
         pytest.MonkeyPatch.context() as patched,
     ):
-        patched.setattr(cleaning_module, "CLEANED_PIECES_COUNT", 1)
+        patched.setattr(cleaning_module, "CLEANED_FRAGMENTS_COUNT", 1)
         first = 0
         for n, batch in enumerate(batches):
             if batch.ends_commit or n == len(log) - 1:
@@ -564,7 +570,7 @@ def test_each_cleaning_step_keeps_the_log_and_open_readers_valid(
         for _ in range(2):
             # Cleaning is idempotent, so it can be retried after a full disk.
             for _ in store.clean_window(cleaning):
-                assert damaged_ranges(store, 0, lsns[-1]) == []
+                assert corrupt_ranges(store, 0, lsns[-1]) == []
                 assert store.ends() == (0, lsns[-1])
                 for n in there:
                     assert store.read_log(lsns[n], len(log[n])) == log[n]

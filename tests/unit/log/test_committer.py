@@ -13,9 +13,9 @@ from sprawl._native import CommitSignal
 from sprawl.clock import SystemClock
 from sprawl.errors import DiskFailed, DiskFull, SprawlError, Unavailable
 from sprawl.limits import LOG_DELETES_MAX, LOG_JOBS_MAX
-from sprawl.log.committer import Commit, Committer
-from sprawl.log.journal import Buffer
-from sprawl.log.store import Item, LogStore
+from sprawl.log.store.committer import Commit, Committer
+from sprawl.log.store.journal import Buffer
+from sprawl.log.store.log_store import Item, LogStore
 from tests.models.disk import piece
 
 DEADLINE_S = 60

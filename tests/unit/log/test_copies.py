@@ -10,11 +10,11 @@ import pytest
 from sprawl._native import Replicas
 from sprawl.clock import SystemClock
 from sprawl.errors import LogDamaged, Unavailable
-from sprawl.log.checkpoint import TOPIC_STATE, load_subscriptions
-from sprawl.log.snapshot import receive as receive_module
-from sprawl.log.snapshot import send as send_module
-from sprawl.log.snapshot.receive import LogCopy, install_copy, quarantine_log
-from sprawl.log.store import REPLICA_STATE
+from sprawl.log.backup import log_copy as send_module
+from sprawl.log.index.checkpoint import TOPIC_STATE, load_subscriptions
+from sprawl.log.recovery import staged_log as receive_module
+from sprawl.log.recovery.staged_log import LogCopy, install_copy, quarantine_log
+from sprawl.log.store.log_store import REPLICA_STATE
 from tests.unit.log.test_cleaning import SECOND, House
 from tests.unit.log.test_recovery import LOST_OFFSETS
 
@@ -426,7 +426,7 @@ def test_corrupt_log_without_other_copies_is_not_replaced(tmp_path: Path) -> Non
 
 
 def test_copy_grows_its_memory_map(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("sprawl.log.store.LOG_MAP_BYTES_MIN", 1 << 20)
+    monkeypatch.setattr("sprawl.log.store.log_store.LOG_MAP_BYTES_MIN", 1 << 20)
     copy = LogCopy(tmp_path, 1, SystemClock())
     for number in range(60):
         copy.put("log", [(number.to_bytes(8, "big"), bytes(100_000))])

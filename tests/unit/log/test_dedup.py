@@ -12,11 +12,11 @@ import pytest
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.find_message import find_message
 from sprawl.errors import DiskFull, NotFound
-from sprawl.log import maintenance as maintenance_module
-from sprawl.log import publisher_ids as publisher_ids_module
-from sprawl.log import windows as windows_module
-from sprawl.log.checkpoint import dedup_states
-from sprawl.log.store import LogStore
+from sprawl.log.cleanup import maintenance as maintenance_module
+from sprawl.log.index import publisher_ids as publisher_ids_module
+from sprawl.log.index import windows as windows_module
+from sprawl.log.index.checkpoint import dedup_states
+from sprawl.log.store.log_store import LogStore
 from tests.unit.log.test_cleaning import SECOND, House
 
 WINDOW = 600 * SECOND

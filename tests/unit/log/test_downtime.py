@@ -13,7 +13,7 @@ def test_downtime_postpones_window_deletion() -> None:
     world.now_ns += 30 * SECOND
     assert cleaner.can_drop() is None
     # Node time jumps after the cleaner has cached an expiry time.
-    world.engine.add_lapse(world.now_ns, world.now_ns + DAY)
+    world.engine.add_downtime(world.now_ns, world.now_ns + DAY)
     world.now_ns += DAY + 29 * SECOND
     world.engine.sweep(world.now_ns)
     assert world.read("t", b"from=earliest") == [], "delivery goes by node time"
@@ -31,7 +31,7 @@ def test_retention_by_age_ignores_downtime() -> None:
         world.sync()
         if is_on_disk:
             world.seal()
-        world.engine.add_lapse(world.now_ns, world.now_ns + DAY)
+        world.engine.add_downtime(world.now_ns, world.now_ns + DAY)
         world.now_ns += DAY + 59 * SECOND
         world.engine.sweep(world.now_ns)
         assert world.read("t", b"from=earliest") == [1]
@@ -47,7 +47,7 @@ def test_undelete_grace_period_ignores_downtime() -> None:
     world.publish("t", 1)
     world.sync()
     assert world.engine.topic_delete("t", world.now_ns)
-    world.engine.add_lapse(world.now_ns, world.now_ns + 2 * DAY)
+    world.engine.add_downtime(world.now_ns, world.now_ns + 2 * DAY)
     world.now_ns += 2 * DAY + 60 * SECOND
     world.engine.sweep(world.now_ns)
     assert world.engine.topic_undelete("t")

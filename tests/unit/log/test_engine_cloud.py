@@ -23,10 +23,10 @@ from sprawl._native import (
 )
 from sprawl.errors import Expired, InvalidRequest, LogDamaged
 from sprawl.limits import TOPIC_STATE_BYTES_MAX
-from sprawl.log.retention import Cleaner, ColdSpan
-from sprawl.log.store import LogStore
-from sprawl.log.windows import Window as LogWindow
-from sprawl.log.windows import Windows
+from sprawl.log.index.retention_queries import Cleaner, ColdSpan
+from sprawl.log.index.windows import Window as LogWindow
+from sprawl.log.index.windows import Windows
+from sprawl.log.store.log_store import LogStore
 from tests.models import envelope
 
 NOW = 1_700_000_000 * 1_000_000_000
@@ -194,7 +194,7 @@ class World:
         for key, state in old.topic_states([topic_id for topic_id in ids if topic_id is not None]):
             self.engine.restore_topic(key, state)
         for topic_id, partition, low in old.take_start_offsets(100):
-            self.engine.restore_low(topic_id, partition, low)
+            self.engine.restore_start_offset(topic_id, partition, low)
         for end_lsn, piece in self.pieces:
             self.engine.restore_cold(piece, end_lsn)
         for window in self.windows:
@@ -398,12 +398,12 @@ class Store:
         return [self._world.log[lsn : lsn + length] for lsn, length in ranges]
 
 
-def cleaner_of(world: World, *, keeps_damaged: bool = False) -> Cleaner:
+def cleaner_of(world: World, *, keeps_corrupt: bool = False) -> Cleaner:
     store = cast("LogStore", Store(world))
     windows = Windows(store)
     for window in world.windows:
         windows.append(LogWindow(window.first_lsn, window.end_lsn, 1, 1, NOW, NOW))
-    return Cleaner(store, windows, world.engine, lambda: world.now_ns, lambda: keeps_damaged)
+    return Cleaner(store, windows, world.engine, lambda: world.now_ns, lambda: keeps_corrupt)
 
 
 def test_corrupt_batch_blocks_deletion_only_on_a_replica() -> None:
@@ -412,7 +412,7 @@ def test_corrupt_batch_blocks_deletion_only_on_a_replica() -> None:
     world.seal()
     assert cleaner_of(world).can_drop() is None
     world.log = bytes(len(world.log))
-    assert cleaner_of(world, keeps_damaged=True).can_drop() is None
+    assert cleaner_of(world, keeps_corrupt=True).can_drop() is None
     assert cleaner_of(world).can_drop() is not None
 
 

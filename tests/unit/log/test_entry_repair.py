@@ -4,12 +4,12 @@ import pytest
 
 from sprawl._native import cut_log, encode_batch, encode_envelope
 from sprawl.clock import SystemClock
-from sprawl.log.overwrite import overwrite, restore_framing
 from sprawl.log.repair import matching
 from sprawl.log.repair.messages import Wanted
 from sprawl.log.repair.source import EntrySource
-from sprawl.log.store import LogStore, Rewrite
-from sprawl.log.stored_entries import scan_entries, splice
+from sprawl.log.store.entry_parser import scan_entries, splice
+from sprawl.log.store.log_store import LogStore, Rewrite
+from sprawl.log.store.overwrite import overwrite, restore_framing
 
 
 def entry(slot, sequence, *, at=0, epoch=1, size=10):
@@ -126,7 +126,7 @@ def test_copies_that_are_corrupt_in_different_places_are_spliced():
 def test_an_entry_that_spans_a_bad_fragment_is_restored(log_of, is_missing):
     entries = [ENTRIES[0], entry(0, 1, size=200_000), ENTRIES[1]]
     store = log_of(entries)
-    key, value = list(store.iter_pieces(0))[1]
+    key, value = list(store.iter_fragments(0))[1]
     lsn = int.from_bytes(key)
     store.rewrite(Rewrite(lsn, lsn + 1, [] if is_missing else [(key, flipped(value, 5))]))
     assert any(one.is_corrupt for one in scan(store))

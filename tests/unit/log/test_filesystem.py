@@ -4,7 +4,12 @@ from pathlib import Path
 
 import pytest
 
-from sprawl.log.filesystem import file_system_of, file_system_warning, is_rocksdb, require_writable
+from sprawl.log.store.filesystem import (
+    file_system_of,
+    file_system_warning,
+    is_rocksdb,
+    require_writable,
+)
 
 MOUNTS = """\
 22 1 254:0 / / rw,relatime shared:1 - ext4 /dev/vda rw

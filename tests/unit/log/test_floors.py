@@ -8,8 +8,8 @@ import pytest
 from sprawl._native import Replicas, slot_of, topic_id_parse
 from sprawl.errors import Unavailable
 from sprawl.limits import SLOTS_COUNT
-from sprawl.log.checkpoint import load_subscriptions, subscription_states
-from sprawl.log.recovery import damaged_state
+from sprawl.log.index.checkpoint import load_subscriptions, subscription_states
+from sprawl.log.recovery.scan import corruption_state
 from tests.unit.log.storage_nodes import feed
 from tests.unit.log.test_cleaning import NOW, SECOND, House
 from tests.unit.log.test_dedup import put
@@ -47,7 +47,7 @@ class Replica(House):
         await self.tier.evict_memory()
 
     def stored_bytes(self):
-        return sum(len(value) for _, value in self.tier.store.iter_pieces(0))
+        return sum(len(value) for _, value in self.tier.store.iter_fragments(0))
 
     def totals(self, topic):
         held = self.held(topic)
@@ -203,7 +203,7 @@ async def test_slot_fetches_nothing_until_its_drop_is_durable(pair):
 async def test_corruption_in_a_dropped_slot_is_forgotten(pair):
     _, follower = pair
     tier = follower.tier
-    key, value = next(tier.store.iter_pieces(80_000))
+    key, value = next(tier.store.iter_fragments(80_000))
     tier.store.put_entries("log", [(key, value.replace(b"....", b"!!!!", 1))])
     await tier.scrubber.round(1e12)
     assert tier.corruption.count == 1
@@ -240,7 +240,7 @@ async def test_time_seek_finds_old_entries_in_a_new_window(pair):
 async def test_corruption_below_the_floor_causes_no_offset_jump(pair):
     _, follower = pair
     # A restore from a bucket stores the same record.
-    await follower.tier.maintenance.put_states(damaged_state([1]))
+    await follower.tier.maintenance.put_states(corruption_state([1]))
     await follower.drop()
     await follower.restart()
     await assert_dropped(*pair)

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from sprawl._native import slot_of
-from sprawl.log import index_repair
-from sprawl.log.store import counter
+from sprawl.log.recovery import index_repair
+from sprawl.log.store.log_store import counter
 from tests.unit.log.test_cleaning import SECOND, House
 
 Corruptor = Callable[[bytes], bytes | None]

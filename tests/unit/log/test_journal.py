@@ -12,7 +12,7 @@ import pytest
 
 from sprawl.errors import DiskFailed, DiskFull, LogDamaged, SprawlError, StartError
 from sprawl.limits import JOURNAL_BYTES, JOURNAL_PENDING_BYTES_MAX, JOURNAL_RECORD_BYTES_MAX
-from sprawl.log.journal import Journal, Record, make_journal, relevant
+from sprawl.log.store.journal import Journal, Record, make_journal, relevant
 from tests.models.disk import journal_record
 
 PAGE = 4_096
@@ -282,7 +282,7 @@ def test_file_size_limit_is_reported_as_a_full_disk(
     program = f"""
 import pathlib, resource, signal
 from sprawl.errors import DiskFull
-from sprawl.log.journal import Journal
+from sprawl.log.store.journal import Journal
 signal.signal(signal.SIGXFSZ, signal.SIG_IGN)
 journal = Journal(pathlib.Path({str(path)!r}))
 journal.begin(1)

@@ -11,9 +11,9 @@ from sprawl._native import (
     encode_envelope,
 )
 from sprawl.clock import SystemClock
-from sprawl.log.catalogue import Catalogue, slot_records, unapplied_states
-from sprawl.log.revision_keys import next_revision_key
-from sprawl.log.store import LogStore
+from sprawl.log.catalogue.revision_keys import next_revision_key
+from sprawl.log.catalogue.segments import Catalogue, slot_records, unapplied_states
+from sprawl.log.store.log_store import LogStore
 from tests.unit.log.test_cleaning import NOW, SECOND, House, directory, steps
 
 __all__ = ["directory", "steps"]  # fixtures

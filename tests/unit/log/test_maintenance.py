@@ -8,7 +8,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from sprawl.log import maintenance
+from sprawl.log.cleanup import maintenance
 from tests.unit.log.test_cleaning import SECOND, House
 
 

@@ -9,7 +9,7 @@ from sprawl._native import Replicas, slot_of, topic_id_parse
 from sprawl.client.routing import partition_of
 from sprawl.errors import InvalidRequest
 from sprawl.limits import SLOTS_COUNT
-from sprawl.log.checkpoint import load_subscriptions
+from sprawl.log.index.checkpoint import load_subscriptions
 from tests.unit.log.test_cleaning import SECOND, House
 
 SLOT, DATA_SLOT = slot_of("orders", 0), slot_of("orders", 1)

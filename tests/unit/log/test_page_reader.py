@@ -6,8 +6,8 @@ import threading
 import weakref
 from unittest.mock import Mock
 
-from sprawl.log import page_reader
-from sprawl.log.pool import DiskPool
+from sprawl.log.read import page_reader
+from sprawl.log.store.read_pool import DiskPool
 
 
 class Page:

@@ -5,9 +5,11 @@ from itertools import takewhile
 import pytest
 
 from sprawl._native import Replicas
-from sprawl.log import block, recovery, tiering_source
+from sprawl.log import tiering_source
 from sprawl.log.floors import drop
-from sprawl.log.windows import Windows
+from sprawl.log.index import verification
+from sprawl.log.index.windows import Windows
+from sprawl.log.recovery import scan
 from tests.unit.log import test_floors, test_metadata_broadcast
 
 replicas = test_floors.pair
@@ -21,7 +23,7 @@ async def test_reads_below_the_floor_are_detected(replicas, monkeypatch):
 
 
 async def test_recovery_that_ignores_the_floor_is_detected(replicas, monkeypatch):
-    monkeypatch.setattr(recovery, "finish_drop", lambda _store, windows, *_: windows)
+    monkeypatch.setattr(scan, "finish_drop", lambda _store, windows, *_: windows)
     with pytest.raises(AssertionError):
         await test_floors.test_drop_is_atomic_at_every_crash_point(replicas, monkeypatch)
 
@@ -40,7 +42,7 @@ async def test_deduplication_against_a_dropped_slot_is_detected(replicas, monkey
 
 
 async def test_index_rebuild_that_ignores_the_floor_is_detected(replicas, monkeypatch):
-    monkeypatch.setattr(block, "dead_slots", lambda *_: 0)
+    monkeypatch.setattr(verification, "dead_slots", lambda *_: 0)
     with pytest.raises(AssertionError):
         await test_floors.test_rebuilt_indexes_honour_the_floor(replicas, is_reclaimed=False)
 

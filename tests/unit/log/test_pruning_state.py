@@ -12,15 +12,15 @@ from sprawl._native import cut_log, reshape_log
 from sprawl.clock import SystemClock
 from sprawl.errors import LogDamaged
 from sprawl.limits import DISK_VALUE_BYTES_MAX
+from sprawl.log.cleanup.sparse import plan_step, steps_of
+from sprawl.log.index.windows import Window
 from sprawl.log.pruning.state import (
     PrunedWindows,
     PruneState,
     prune_state_record,
 )
-from sprawl.log.recovery import damaged_ranges
-from sprawl.log.sparse import plan_step, steps_of
-from sprawl.log.store import LogBytes, LogStore, Pruned
-from sprawl.log.windows import Window
+from sprawl.log.recovery.scan import corrupt_ranges
+from sprawl.log.store.log_store import LogBytes, LogStore, Pruned
 from sprawl.model import slots_of
 from tests.models import batch, envelope
 
@@ -58,7 +58,7 @@ def test_unpruned_entries_keep_their_bytes_and_positions(
         _store(Path(folder)) as store,
         pytest.MonkeyPatch.context() as patch,
     ):
-        patch.setattr("sprawl.log.sparse.SPARSE_STEP_BYTES", step_bytes)
+        patch.setattr("sprawl.log.cleanup.sparse.SPARSE_STEP_BYTES", step_bytes)
         for at in range(0, len(parts), per_commit):
             store.put_commit(cut_log(lsns[at], parts[at : at + per_commit]))
         for _ in range(4):
@@ -88,8 +88,8 @@ def test_unpruned_entries_keep_their_bytes_and_positions(
                 at = part.lsn + len(part.data) if isinstance(part, LogBytes) else part.end_lsn
                 assert isinstance(part, Pruned) or part == LogBytes(part.lsn, log[part.lsn : at])
             assert (at, store.ends()) == (len(log), (0, len(log)))
-            assert all(len(value) <= DISK_VALUE_BYTES_MAX for _, value in store.iter_pieces(0))
-            assert not any(damaged_ranges(store, one.first_lsn, one.end_lsn) for one in windows)
+            assert all(len(value) <= DISK_VALUE_BYTES_MAX for _, value in store.iter_fragments(0))
+            assert not any(corrupt_ranges(store, one.first_lsn, one.end_lsn) for one in windows)
 
 
 @pytest.mark.parametrize("fault", ["not shed", "too long", "flipped", "twice"])

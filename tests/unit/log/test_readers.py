@@ -8,8 +8,8 @@ import pytest
 
 from sprawl.clock import SystemClock
 from sprawl.limits import LOG_READERS_MAX
-from sprawl.log.readers import TABLE_NAME, ReaderTable
-from sprawl.log.store import LogStore
+from sprawl.log.store.log_store import LogStore
+from sprawl.log.store.reader_table import TABLE_NAME, ReaderTable
 
 
 @pytest.fixture

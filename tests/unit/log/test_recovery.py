@@ -11,8 +11,8 @@ import pytest
 from sprawl._native import topic_id_parse
 from sprawl.errors import LogDamaged
 from sprawl.limits import JOURNAL_RECORD_BYTES_MAX
-from sprawl.log import block as block_module
-from sprawl.log.store import PIECE_HEAD_BYTES
+from sprawl.log.index import verification as block_module
+from sprawl.log.store.log_store import FRAGMENT_HEADER_BYTES
 from tests.unit.log.test_cleaning import House
 from tests.unit.log.test_index_repair import (
     Corruptor,
@@ -128,9 +128,9 @@ async def damage_newest(house: House, topic: str) -> House:
     topic_id = topic_id_parse(house.held(topic)["id"])
     assert topic_id is not None
     (newest,) = house.tier.windows.batches(topic_id, 0, 4)
-    key, value = next(house.tier.store.iter_pieces(newest.lsn))
+    key, value = next(house.tier.store.iter_fragments(newest.lsn))
     assert await house.tier.stop()
-    last = PIECE_HEAD_BYTES + newest.lsn + newest.length - 1 - int.from_bytes(key, "big")
+    last = FRAGMENT_HEADER_BYTES + newest.lsn + newest.length - 1 - int.from_bytes(key, "big")
     flipped = value[:last] + bytes([value[last] ^ 1]) + value[last + 1 :]
     overwrite(house.directory, b"log", [(key, flipped)])
     return await started(house)
@@ -174,7 +174,7 @@ async def test_corrupt_last_fragment_is_isolated_and_the_rest_is_served(
     await house.publish("new-0", 1, JOURNAL_RECORD_BYTES_MAX)
     if not is_clean:
         await house.publish("new-1", 1)
-    key, value = [*house.tier.store.iter_pieces(house.tier.windows.all[-1].end_lsn)][-1]
+    key, value = [*house.tier.store.iter_fragments(house.tier.windows.all[-1].end_lsn)][-1]
     left = directory
     if is_clean:
         assert await house.tier.stop()

@@ -9,10 +9,10 @@ import pytest
 from sprawl._native import slot_of
 from sprawl.cluster.surplus import SurplusSlots
 from sprawl.errors import LogDamaged, Unavailable
-from sprawl.log.maintenance import LogMaintenance
+from sprawl.log.cleanup.maintenance import LogMaintenance
+from sprawl.log.index.retention_queries import indexed_expiry
 from sprawl.log.pruning.state import PrunedWindows, PruneState
-from sprawl.log.retention import indexed_expiry
-from sprawl.log.store import Pruned
+from sprawl.log.store.log_store import Pruned
 from sprawl.model import slots_of
 from tests.unit.log.storage_nodes import (
     COUNT,
@@ -182,7 +182,7 @@ def overwrite(holder: StorageNode, database: Any, key: bytes, value: bytes, byte
 
 
 def thin_piece(holder: StorageNode) -> tuple[bytes, bytes]:
-    pieces = holder.tier.store.iter_pieces(holder.tier.windows.all[1].first_lsn)
+    pieces = holder.tier.store.iter_fragments(holder.tier.windows.all[1].first_lsn)
     return next((key, value) for key, value in pieces if value[0] == 3 and len(value) > 2_000)
 
 
@@ -247,8 +247,8 @@ async def test_reclaiming_during_a_scrub_is_not_reported_as_corruption(
     holders: StorageCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     a = holders["a"]
-    monkeypatch.setattr("sprawl.log.store.LOG_STRETCH_BYTES", 1)
-    monkeypatch.setattr("sprawl.log.scrub._PART_PIECES", 1)
+    monkeypatch.setattr("sprawl.log.store.log_store.LOG_STRETCH_BYTES", 1)
+    monkeypatch.setattr("sprawl.log.recovery.scrub._PART_PIECES", 1)
     await SurplusSlots(a.shares, a).round()
     run = a.tier.scrubber._run
 

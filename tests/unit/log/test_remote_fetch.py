@@ -8,8 +8,8 @@ import pytest
 
 from sprawl._native import Page, Replicas, slot_of
 from sprawl.errors import InvalidRequest, Unavailable
-from sprawl.log.catalogue import ColdRange
-from sprawl.log.reads import ColdWant
+from sprawl.log.catalogue.segments import ColdRange
+from sprawl.log.read.pages import ColdWant
 from sprawl.model import Absence
 from tests.unit.log.storage_nodes import (
     COUNT,

@@ -11,12 +11,12 @@ import pytest
 from sprawl._native import CommitSignal, all_entries, build_window
 from sprawl.clock import SystemClock
 from sprawl.errors import SprawlError
-from sprawl.log.committer import Commit, Committer
-from sprawl.log.corruption import CorruptionRegistry
-from sprawl.log.journal import Buffer
-from sprawl.log.scrub import Scrubber
-from sprawl.log.store import LogStore
-from sprawl.log.windows import Window, Windows, window_of
+from sprawl.log.index.corruption import CorruptionRegistry
+from sprawl.log.index.windows import Window, Windows, window_of
+from sprawl.log.recovery.scrub import Scrubber
+from sprawl.log.store.committer import Commit, Committer
+from sprawl.log.store.journal import Buffer
+from sprawl.log.store.log_store import LogStore
 from tests.models.disk import piece
 from tests.models.log import TOPIC, envelopes
 

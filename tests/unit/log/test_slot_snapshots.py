@@ -5,12 +5,12 @@ from random import Random
 import pytest
 
 from sprawl._native import slot_of
+from sprawl.cloud.plan.window_queries import Indexes
 from sprawl.errors import InvalidRequest
-from sprawl.log.catalogue import Catalogue
-from sprawl.log.checkpoint import load_subscriptions
-from sprawl.log.cloud.indexes import Indexes
-from sprawl.log.slot_snapshots.storage import DiskSnapshots
-from sprawl.log.snapshot_pages import Page, Request
+from sprawl.log.catalogue.segments import Catalogue
+from sprawl.log.index.checkpoint import load_subscriptions
+from sprawl.log.snapshot.messages import Page, Request
+from sprawl.log.snapshot.storage import DiskSnapshots
 from tests.unit.log.test_copies import TOPICS, lived
 from tests.unit.log.test_dedup import put
 from tests.unit.log.test_floors import ALL, Replica
@@ -43,10 +43,10 @@ class Node(Replica):
 
 @pytest.fixture
 async def nodes(tmp_path, monkeypatch):
-    monkeypatch.setattr("sprawl.log.slot_snapshots.batches.SNAPSHOT_PAGE_BYTES", 40_000)
-    monkeypatch.setattr("sprawl.log.slot_snapshots.states.SNAPSHOT_PAGE_ENTRIES_MAX", 3)
-    monkeypatch.setattr("sprawl.log.slot_snapshots.export.SNAPSHOT_PAGE_ENTRIES_MAX", 3)
-    monkeypatch.setattr("sprawl.log.slot_snapshots.export.SNAPSHOT_HOLD_S", 0)
+    monkeypatch.setattr("sprawl.log.snapshot.batches.SNAPSHOT_PAGE_BYTES", 40_000)
+    monkeypatch.setattr("sprawl.log.snapshot.states.SNAPSHOT_PAGE_ENTRIES_MAX", 3)
+    monkeypatch.setattr("sprawl.log.snapshot.export.SNAPSHOT_PAGE_ENTRIES_MAX", 3)
+    monkeypatch.setattr("sprawl.log.snapshot.export.SNAPSHOT_HOLD_S", 0)
     source, receiver = made = Node(tmp_path / "source", 1), Node(tmp_path / "receiver", 1)
     for node in made:
         node.directory.mkdir()
@@ -60,7 +60,7 @@ async def nodes(tmp_path, monkeypatch):
 
 @pytest.fixture
 def one_window_per_page(monkeypatch):
-    monkeypatch.setattr("sprawl.log.slot_snapshots.batches._PAGE_WINDOWS_MAX", 1)
+    monkeypatch.setattr("sprawl.log.snapshot.batches._PAGE_WINDOWS_MAX", 1)
 
 
 async def copy(source, receiver, between=None, mode="copy"):
@@ -172,7 +172,7 @@ async def test_transfer_overtakes_a_source_that_keeps_sealing(nodes):
 
 
 async def test_snapshot_larger_than_memory(nodes, monkeypatch):
-    monkeypatch.setattr("sprawl.log.slot_snapshots.batches.SNAPSHOT_PAGE_BYTES", 2 << 20)
+    monkeypatch.setattr("sprawl.log.snapshot.batches.SNAPSHOT_PAGE_BYTES", 2 << 20)
     source, receiver = nodes
     for _ in range(24):
         await source.publish("t", 4, 100_000)

@@ -7,9 +7,9 @@ import pytest
 
 from sprawl.clock import SystemClock
 from sprawl.errors import LogDamaged, StartError
-from sprawl.log.recovery import UNCLEAN_STATE, find_log
-from sprawl.log.starts import START_STATE, Starts, start_state, was_clean_shutdown
-from sprawl.log.store import LogStore
+from sprawl.log.recovery.scan import UNCLEAN_STATE, find_log
+from sprawl.log.store.boot_records import START_STATE, Starts, start_state, was_clean_shutdown
+from sprawl.log.store.log_store import LogStore
 from tests.models.disk import piece
 
 
@@ -94,7 +94,7 @@ def test_repeated_crashes_at_one_position_are_all_counted(tmp_path: Path) -> Non
     with opened(tmp_path) as store:
         store.put_commit([piece(0, b"not an envelope")])
         first = find_log(store, Starts(1, 0, was_clean=False))
-        assert (first.unclean, first.damaged_lsns) == (((15, 1),), (15,))
+        assert (first.unclean, first.corrupt_lsns) == (((15, 1),), (15,))
         store.state_put({UNCLEAN_STATE: struct.pack("<QQQQ", 7, 1, 15, 2)})
         again = find_log(store, Starts(2, 0, was_clean=False))
         assert again.unclean == ((7, 1), (15, 3))

@@ -20,10 +20,10 @@ import pytest
 from sprawl.clock import ManualClock, SystemClock
 from sprawl.errors import Closed, DiskFailed, DiskFull, LogDamaged, StartError
 from sprawl.limits import DISK_VALUE_BYTES_MAX, GIB, LOG_DELETES_MAX, LOG_STRETCH_BYTES, MIB
-from sprawl.log.store import (
-    PIECE_HEAD_BYTES,
+from sprawl.log.store.log_store import (
+    FRAGMENT_HEADER_BYTES,
     Cleaned,
-    Damage,
+    Corruption,
     Item,
     LogBytes,
     LogStore,
@@ -155,13 +155,13 @@ def test_raw_fragments_start_at_the_one_covering_the_position(tmp_path: Path) ->
     raw(tmp_path, {struct.pack(">Q", 2 * FULL_PIECE): b"short"})
     wanted = [piece(n * FULL_PIECE, log_bytes(n * FULL_PIECE, (n + 1) * FULL_PIECE)) for n in (1,)]
     with opened(tmp_path) as store:
-        found = list(store.iter_pieces(FULL_PIECE + 9))
+        found = list(store.iter_fragments(FULL_PIECE + 9))
         assert found[:2] == [*wanted, (struct.pack(">Q", 2 * FULL_PIECE), b"short")]
         assert [key for key, _ in found] == [
             struct.pack(">Q", n * FULL_PIECE) for n in range(1, len(lengths))
         ]
-        assert list(store.iter_pieces(2**40)) == found[-1:]
-        assert len(list(store.iter_pieces(0))) == len(lengths)
+        assert list(store.iter_fragments(2**40)) == found[-1:]
+        assert len(list(store.iter_fragments(0))) == len(lengths)
 
 
 def test_iterators_hold_no_transaction_between_chunks(store: LogStore) -> None:
@@ -316,7 +316,7 @@ def test_corrupt_fragment_is_reported_and_the_rest_is_readable(
     with opened(tmp_path) as store:
         assert list(store.iter_log(0)) == [
             LogBytes(0, log_bytes(0, 200)),
-            Damage(200, 300, why),
+            Corruption(200, 300, why),
             LogBytes(300, log_bytes(300, 500)),
         ]
         assert store.read_log(150, 50) == log_bytes(150, 200)
@@ -325,14 +325,14 @@ def test_corrupt_fragment_is_reported_and_the_rest_is_readable(
             store.read_log(190, 70)
         assert caught.value.members == {"lsn": 200, "end_lsn": 260}
         found = store.read_ranges([(250, 10), (310, 10), (199, 2)])
-        assert found == [Damage(250, 260, why), log_bytes(310, 320), Damage(200, 201, why)]
+        assert found == [Corruption(250, 260, why), log_bytes(310, 320), Corruption(200, 201, why)]
 
 
 def test_bit_flip_in_the_last_fragment_header_does_not_move_the_log_end(tmp_path: Path) -> None:
     with opened(tmp_path) as store:
         store.put_commit(pieces(0, 200, 100))
     last, value = piece(200, bytes(100))
-    for bit in range(8 * PIECE_HEAD_BYTES):
+    for bit in range(8 * FRAGMENT_HEADER_BYTES):
         flipped = bytearray(value)
         flipped[bit // 8] ^= 1 << bit % 8
         raw(tmp_path, {last: bytes(flipped)})
@@ -346,7 +346,9 @@ def test_truncated_last_fragment_ends_with_its_bytes(tmp_path: Path) -> None:
     raw(tmp_path, {key(200): piece(200, bytes(100))[1][:40]})
     with opened(tmp_path) as store:
         assert store.ends() == (0, 224)
-        assert list(store.iter_log(210)) == [Damage(210, 224, "its fragment has 24 of 100 bytes")]
+        assert list(store.iter_log(210)) == [
+            Corruption(210, 224, "its fragment has 24 of 100 bytes")
+        ]
 
 
 def test_corrupt_cleaned_marker_does_not_hide_the_next_fragment(tmp_path: Path) -> None:
@@ -365,8 +367,8 @@ def test_corrupt_cleaned_marker_does_not_hide_the_next_fragment(tmp_path: Path) 
 def test_positions_outside_the_fragments_are_corruption(store: LogStore) -> None:
     store.put_commit(pieces(1_000, 100))
     assert store.read_ranges([(900, 150), (1_000, 150)]) == [
-        Damage(900, 1_000, "no log fragment covers it"),
-        Damage(1_100, 1_150, "no log fragment covers it"),
+        Corruption(900, 1_000, "no log fragment covers it"),
+        Corruption(1_100, 1_150, "no log fragment covers it"),
     ]
 
 
@@ -740,7 +742,7 @@ from pathlib import Path
 sys.path.insert(0, sys.argv[2])
 from sprawl.clock import SystemClock
 from sprawl.errors import SprawlError
-from sprawl.log.store import LogStore
+from sprawl.log.store.log_store import LogStore
 from tests.models.disk import piece
 store = LogStore(Path(sys.argv[1]), disk_bytes_max=0, is_new=True, clock=SystemClock())
 lsn = 0
@@ -784,7 +786,7 @@ import sys
 from pathlib import Path
 sys.path.insert(0, sys.argv[3])
 from sprawl.clock import SystemClock
-from sprawl.log.store import LogStore, counter
+from sprawl.log.store.log_store import LogStore, counter
 from tests.models.disk import piece
 store = LogStore(Path(sys.argv[1]), disk_bytes_max=0, is_new=sys.argv[2] == "0", clock=SystemClock())
 lsn = store.ends()[1]
@@ -828,7 +830,7 @@ def test_commits_are_durable_and_atomic_under_sigkill(
 def test_map_growth_does_not_disturb_readers(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("sprawl.log.store.LOG_MAP_BYTES_MIN", MIB)
+    monkeypatch.setattr("sprawl.log.store.log_store.LOG_MAP_BYTES_MIN", MIB)
     reads: list[int] = []
     wrong: list[object] = []
     stop = threading.Event()

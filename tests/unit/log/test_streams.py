@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 
 from sprawl._native import Replicas, slot_of
-from sprawl.log.starts import Starts
 from sprawl.log.startup import open_tier
+from sprawl.log.store.boot_records import Starts
 from sprawl.node.replica_storage import replay
 from tests.unit.log import test_cleaning as cleaning
 

@@ -12,12 +12,12 @@ from typing import Any, cast
 import pytest
 
 from sprawl._native import seal_window, topic_id_parse
-from sprawl.log import sealer
-from sprawl.log.catalogue import ColdRange
-from sprawl.log.reads import ColdWant, Parts, read_parts
-from sprawl.log.store import LogStore
-from sprawl.log.times import load_time
-from sprawl.log.windows import Located, Window, Windows
+from sprawl.log.catalogue.segments import ColdRange
+from sprawl.log.index.node_time import load_time
+from sprawl.log.index.windows import Located, Window, Windows
+from sprawl.log.read.pages import ColdWant, Parts, read_parts
+from sprawl.log.seal import sealer
+from sprawl.log.store.log_store import LogStore
 from tests.unit.log.test_cleaning import NOW, SECOND, House
 
 _BOUND = 1 << 24
@@ -91,11 +91,11 @@ async def test_no_early_seal_while_a_window_awaits_upload(house: House) -> None:
 
 async def test_sealing_persists_downtime_intervals(house: House) -> None:
     """Recovery takes its time from the newest window, and would otherwise count the downtime."""
-    lapse = (NOW, NOW + SECOND)
-    house.engine.add_lapse(*lapse)
+    interval = (NOW, NOW + SECOND)
+    house.engine.add_downtime(*interval)
     await house.publish("a", 1)
     await house.tier.evict_memory()
-    assert lapse in load_time(house.tier.store, house.tier.windows.all)[1]
+    assert interval in load_time(house.tier.store, house.tier.windows.all)[1]
     await house.tier.stop()
 
 

@@ -6,9 +6,9 @@ import pytest
 
 from sprawl.clock import SystemClock
 from sprawl.errors import LogDamaged
-from sprawl.log.store import LogStore
-from sprawl.log.times import TIME_STATE, load_time, time_state
-from sprawl.log.windows import Window
+from sprawl.log.index.node_time import TIME_STATE, load_time, time_state
+from sprawl.log.index.windows import Window
+from sprawl.log.store.log_store import LogStore
 
 
 def window(newest_ns: int) -> Window:

@@ -5,8 +5,13 @@ from pathlib import Path
 import pytest
 
 from sprawl.errors import StartError
-from sprawl.log.starts import Starts
-from sprawl.log.volatile import begin_volatile, find_volatile, has_volatile, record_volatile_start
+from sprawl.log.store.boot_records import Starts
+from sprawl.log.store.volatile import (
+    begin_volatile,
+    find_volatile,
+    has_volatile,
+    record_volatile_start,
+)
 
 
 def test_log_survives_a_process_restart(tmp_path: Path) -> None:

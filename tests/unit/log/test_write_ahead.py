@@ -11,11 +11,11 @@ from sprawl._native import build_window
 from sprawl.clock import SystemClock
 from sprawl.errors import DiskFull, LogDamaged, StartError
 from sprawl.limits import JOURNAL_PENDING_BYTES_MAX, JOURNAL_RECORD_BYTES_MAX
-from sprawl.log.journal import JOURNAL_NAME, Journal
-from sprawl.log.recovery import damaged_ranges, find_log
-from sprawl.log.starts import Starts, start_state
-from sprawl.log.store import Item, LogStore, counter
-from sprawl.log.write_ahead import WriteAhead, open_journal
+from sprawl.log.recovery.scan import corrupt_ranges, find_log
+from sprawl.log.store.boot_records import Starts, start_state
+from sprawl.log.store.journal import JOURNAL_NAME, Journal
+from sprawl.log.store.log_store import Item, LogStore, counter
+from sprawl.log.store.write_ahead import WriteAhead, open_journal
 from tests.models.log import envelopes
 
 CRASHED = Starts(2, 1, was_clean=False)
@@ -70,7 +70,7 @@ def recovered(directory: Path, starts: Starts = CRASHED) -> bytes:
     with LogStore(directory, disk_bytes_max=0, is_new=False, clock=SystemClock()) as store:
         open_journal(store, starts)
         found = find_log(store, starts)
-        assert not found.is_damaged
+        assert not found.is_corrupt
         return store.read_log(0, found.end_lsn)
 
 
@@ -180,9 +180,9 @@ def test_corrupt_record_is_isolated_and_reported(
     with LogStore(left, disk_bytes_max=0, is_new=False, clock=SystemClock()) as store:
         open_journal(store, CRASHED)
         found = find_log(store, CRASHED)
-        assert found.is_damaged
+        assert found.is_corrupt
         assert found.end_lsn == len(house.log)
-        assert found.damaged_lsns == (second,)
+        assert found.corrupt_lsns == (second,)
         assert store.read_log(0, first) == house.log[:first]
         assert store.read_log(second, len(house.log) - second) == house.log[second:]
         with pytest.raises(LogDamaged):
@@ -205,7 +205,7 @@ def test_log_continues_after_a_corrupt_last_record(
         assert f"damaged journal: positions {first} to {end} are missing" in caplog.text
         assert "torn journal record" not in caplog.text
         found = find_log(store, CRASHED)
-        assert (found.end_lsn, found.damaged_lsns) == (end, (end,))
+        assert (found.end_lsn, found.corrupt_lsns) == (end, (end,))
         assert store.read_log(0, first) == house.log[:first]
         journal.begin(2)
         ahead = WriteAhead(store, journal)
@@ -213,7 +213,7 @@ def test_log_continues_after_a_corrupt_last_record(
         ahead.put(end, more)
         ahead.settle()
         # If the node crashes before sealing the tail, recovery finds the same corruption.
-        assert find_log(store, CRASHED).damaged_lsns == (end,)
+        assert find_log(store, CRASHED).corrupt_lsns == (end,)
         assert store.read_log(end, sum(map(len, more))) == b"".join(more)
 
 
@@ -229,7 +229,7 @@ def test_corrupt_first_record_is_isolated(house: House, count: int) -> None:
     with LogStore(left, disk_bytes_max=0, is_new=False, clock=SystemClock()) as store:
         open_journal(store, CRASHED)
         found = find_log(store, CRASHED)
-        assert (found.end_lsn, found.damaged_lsns) == (len(house.log), (first,))
+        assert (found.end_lsn, found.corrupt_lsns) == (len(house.log), (first,))
         assert found.windows[0].first_lsn == 0
 
 
@@ -276,8 +276,8 @@ def test_window_may_end_inside_a_fragment(house: House) -> None:
     assert header["end_lsn"] == first
     house.store.put_commit((), items)
     assert recovered(house.crash()) == house.log
-    assert damaged_ranges(house.store, 0, first) == []
-    assert damaged_ranges(house.store, first, len(house.log)) == []
+    assert corrupt_ranges(house.store, 0, first) == []
+    assert corrupt_ranges(house.store, first, len(house.log)) == []
 
 
 # --- Startup errors ---

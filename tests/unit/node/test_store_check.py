@@ -10,17 +10,17 @@ import pytest
 import uvloop
 
 from sprawl.clock import SystemClock
+from sprawl.cloud.store.client import RemoteStore
+from sprawl.cloud.store.location import StoreLocation
 from sprawl.errors import StoreUnreachable
-from sprawl.log.cloud.place import StorePlace
-from sprawl.log.cloud.remote import RemoteStore
 from sprawl.node import store_check
 from sprawl.node.store_check import StoreCheck, reach
 from sprawl.settings import load, parse_flags
 from tests.ports import free_port
 
 
-def place_at(port: int) -> StorePlace:
-    return StorePlace(f"http://127.0.0.1:{port}", "bucket", host=f"127.0.0.1:{port}")
+def place_at(port: int) -> StoreLocation:
+    return StoreLocation(f"http://127.0.0.1:{port}", "bucket", host=f"127.0.0.1:{port}")
 
 
 async def test_listening_port_is_reachable() -> None:
@@ -29,7 +29,7 @@ async def test_listening_port_is_reachable() -> None:
 
 
 async def test_folder_store_is_reachable() -> None:
-    await reach(StorePlace("file:///srv/objects", "bucket", folder="/srv/objects"))
+    await reach(StoreLocation("file:///srv/objects", "bucket", folder="/srv/objects"))
 
 
 async def test_closed_port_fails_immediately(
@@ -62,7 +62,7 @@ def test_hung_dns_lookup_does_not_block_loop_shutdown(monkeypatch: pytest.Monkey
 
     monkeypatch.setattr(store_check, "CLOUD_REACH_TIMEOUT_S", 0.05)
     monkeypatch.setattr(socket, "getaddrinfo", look_up)
-    place = StorePlace("http://minio:9000", "bucket", host="minio:9000")
+    place = StoreLocation("http://minio:9000", "bucket", host="minio:9000")
     with pytest.raises(StoreUnreachable):
         uvloop.run(reach(place))
     # The loop is closed by now.
@@ -80,7 +80,7 @@ async def test_unreachable_store_ends_the_wait_for_the_worker(
     monkeypatch.setattr(RemoteStore, "load", start_for_ever)
     environment = {
         "SPRAWL_STORAGE_CLOUD_ENABLED": "true",
-        "MINIO_ENDPOINT": place_at(free_port()).shown,
+        "MINIO_ENDPOINT": place_at(free_port()).url,
         "MINIO_ACCESS_KEY": "key",
         "MINIO_SECRET_KEY": "secret",
     }

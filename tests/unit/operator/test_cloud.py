@@ -2,7 +2,7 @@
 
 import pytest
 
-from sprawl.log.cloud.auth import AuthOptions, resolve_role
+from sprawl.cloud.store.credential_settings import AuthOptions, resolve_role
 from sprawl.operator.credentials import CA_BUNDLE
 from sprawl.operator.model import ReconcileError
 from sprawl.tls import client_context

@@ -6,7 +6,7 @@ import pytest
 
 from sprawl._native import Replicas
 from sprawl.limits import SLOTS_COUNT
-from sprawl.log.snapshot.receive import install_copy
+from sprawl.log.recovery.staged_log import install_copy
 from sprawl.predictor.growth import Growth, appended_bytes
 from tests.unit.log.test_cleaning import House
 from tests.unit.log.test_copies import copied, feed, nothing

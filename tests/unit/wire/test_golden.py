@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from sprawl import _native
+from sprawl.log.index.windows import Window
 from sprawl.log.pruning.state import PruneState, prune_state_record
-from sprawl.log.store import cleaned_item
-from sprawl.log.windows import Window
+from sprawl.log.store.log_store import cleaned_item
 from sprawl.model import slot_bits, slots_of
 from tests.golden import make
 

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from sprawl.errors import BadAnswer, TooLarge
-from sprawl.limits import WORKER_BODY_BYTES_MAX, WORKER_HEAD_BYTES_MAX, WORKER_PIECE_BYTES
+from sprawl.limits import WORKER_BODY_BYTES_MAX, WORKER_CHUNK_BYTES, WORKER_HEAD_BYTES_MAX
 from sprawl.worker.frames import Frame, FrameReader, Kind, frame_start
 
 
@@ -46,7 +46,7 @@ def test_frames_decode_when_split_at_any_byte(
 
 
 def test_large_body_round_trips() -> None:
-    body = bytes(range(256)) * (WORKER_PIECE_BYTES // 128)
+    body = bytes(range(256)) * (WORKER_CHUNK_BYTES // 128)
     (frame,) = _read(frame_start(Kind.RESPONSE, {}, len(body)) + body, [100_000])
     assert bytes(frame.body) == body
 

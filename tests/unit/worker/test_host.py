@@ -19,8 +19,8 @@ from sprawl.clock import SystemClock
 from sprawl.limits import (
     WORKER_BACKGROUND_MAX,
     WORKER_BODY_BYTES_MAX,
+    WORKER_CHUNK_BYTES,
     WORKER_NICENESS,
-    WORKER_PIECE_BYTES,
     WORKER_REQUESTS_MAX,
 )
 from sprawl.worker import host
@@ -152,7 +152,7 @@ async def test_large_body_yields_to_the_event_loop_between_chunks(worker: Worker
         await asyncio.sleep(0)
         chunks.append(left - len(link._chunks))
         left = len(link._chunks)
-        assert all(len(chunk) <= WORKER_PIECE_BYTES for chunk in link._chunks)
+        assert all(len(chunk) <= WORKER_CHUNK_BYTES for chunk in link._chunks)
     assert max(chunks) == 1
 
 
@@ -402,8 +402,8 @@ import asyncio, random, sys
 import sprawl.cli.node, sprawl.node.node
 from sprawl.clock import SystemClock
 from sprawl.errors import StoreUnreachable
-from sprawl.log.cloud.place import parse_place
-from sprawl.log.cloud.remote import WORK_MODULE, RemoteStore
+from sprawl.cloud.store.location import parse_place
+from sprawl.cloud.store.client import WORK_MODULE, RemoteStore
 from sprawl.worker.host import Worker
 async def main():
     spawn = lambda name, work: asyncio.get_running_loop().create_task(work, name=name)

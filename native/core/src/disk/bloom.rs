@@ -3,13 +3,13 @@
 //! Each partition maps to one 64-byte block, so a lookup reads one index value. A value holds 63
 //! blocks: with its header it fits one page, and verifying it takes under a microsecond.
 use super::index::{open_sized, Section};
-use super::Damage;
+use super::Corruption;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Bytes of a block.
 pub(super) const BLOCK_LEN: usize = 64;
 /// Maximum filter bytes in one index value.
-pub(super) const PIECE_BYTES_MAX: usize = 63 * BLOCK_LEN;
+pub(super) const CHUNK_BYTES_MAX: usize = 63 * BLOCK_LEN;
 const BITS_PER_PARTITION: usize = 10;
 const BITS_SET: u32 = 6;
 /// 2^64 divided by the golden ratio. Remixes the hash that chose the block to choose bits within
@@ -64,8 +64,8 @@ pub fn place(topic_id: u64, partition: u16, bloom_bytes: u32) -> Option<Place> {
         return None;
     }
     let byte = block(hash(topic_id, partition), bloom_bytes) * BLOCK_LEN;
-    let number = u16::try_from(byte / PIECE_BYTES_MAX).ok()?;
-    Some(Place { number, byte: (byte % PIECE_BYTES_MAX) as u32 })
+    let number = u16::try_from(byte / CHUNK_BYTES_MAX).ok()?;
+    Some(Place { number, byte: (byte % CHUNK_BYTES_MAX) as u32 })
 }
 
 /// One checksum-verified index value of the filter.
@@ -75,10 +75,10 @@ pub struct Bloom<'a> {
 
 impl<'a> Bloom<'a> {
     /// Verifies the value.
-    pub fn open(value: &'a [u8]) -> Result<Self, Damage> {
+    pub fn open(value: &'a [u8]) -> Result<Self, Corruption> {
         let (count, body) = open_sized(value, Section::Bloom, BLOCK_LEN)?;
-        if count * BLOCK_LEN > PIECE_BYTES_MAX {
-            return Err(Damage::new(format!(
+        if count * BLOCK_LEN > CHUNK_BYTES_MAX {
+            return Err(Corruption::new(format!(
                 "Bloom filter value has {count} blocks, which exceeds the limit"
             )));
         }
@@ -89,12 +89,12 @@ impl<'a> Bloom<'a> {
     ///
     /// Call this on the value that [`place`] selects. A value too short to hold the block is
     /// corrupt.
-    pub fn admits(&self, topic_id: u64, partition: u16, bloom_bytes: u32) -> Result<bool, Damage> {
+    pub fn admits(&self, topic_id: u64, partition: u16, bloom_bytes: u32) -> Result<bool, Corruption> {
         let Some(place) = place(topic_id, partition, bloom_bytes) else { return Ok(false) };
         let start = place.byte as usize;
         let Some(block) = self.body.get(start..start + BLOCK_LEN) else {
             let length = self.body.len();
-            return Err(Damage::new(format!(
+            return Err(Corruption::new(format!(
                 "Bloom filter of {bloom_bytes} bytes has no block at {start} of {length} in value {}",
                 place.number
             )));

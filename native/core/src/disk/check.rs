@@ -1,10 +1,10 @@
 //! Integrity check for index values of any section.
 use super::header::Header;
 use super::index::Key;
-use super::{bloom, dedup_index, entries, snapshot, Damage};
+use super::{bloom, dedup_index, entries, snapshot, Corruption};
 
 /// Checks an index value's framing, checksum and counts, and that it matches its key.
-pub fn check_value(key: &[u8], value: &[u8]) -> Result<(), Damage> {
+pub fn check_value(key: &[u8], value: &[u8]) -> Result<(), Corruption> {
     let belongs = match Key::parse(key)? {
         Key::Header { window } => Header::parse(value)?.first_lsn == window,
         Key::Partitions { topic_id, partition, base, .. } => {
@@ -18,7 +18,7 @@ pub fn check_value(key: &[u8], value: &[u8]) -> Result<(), Damage> {
         Key::Bloom { .. } => bloom::Bloom::open(value).map(|_| true)?,
         Key::Snapshot { .. } => snapshot::entries(value).map(|_| true)?,
         Key::Lifetimes { topic_id, partition, first, .. } => {
-            let entry = entries::lifetime_entries(value)?[0];
+            let entry = entries::expiry_entries(value)?[0];
             (entry.topic_id, entry.partition, entry.first) == (topic_id, partition, first)
         }
         Key::Keys { key, topic_id, partition, offset, .. } => {
@@ -31,7 +31,7 @@ pub fn check_value(key: &[u8], value: &[u8]) -> Result<(), Damage> {
         Key::Producers { .. } => dedup_index::producer_entries(value).map(|_| true)?,
     };
     if !belongs {
-        return Err(Damage::new("index value does not match its key"));
+        return Err(Corruption::new("index value does not match its key"));
     }
     Ok(())
 }

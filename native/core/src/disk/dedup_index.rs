@@ -3,7 +3,7 @@
 //! Section 6 lists every idempotency key by hash and also serves message lookups by key. Section 7
 //! lists the latest [`PRODUCER_BATCHES_COUNT`] batches per producer and partition, in log order.
 use super::index::{open_sized, Section, BODY_BYTES_MAX};
-use super::{field, i64_at, u16_at, u32_at, u64_at, Damage};
+use super::{field, i64_at, u16_at, u32_at, u64_at, Corruption};
 use crate::batch::{self, HEADER_LEN};
 use crate::envelope::Envelope;
 
@@ -37,9 +37,10 @@ pub struct KeyEntry {
 
 impl KeyEntry {
     /// Appends an entry to `out` for each record in the batch that has an idempotency key.
-    pub(super) fn push_all(envelope: &Envelope, bytes: &[u8], out: &mut Vec<Self>) -> Result<(), Damage> {
-        let found = batch::keyed(bytes, &mut Vec::new())
-            .map_err(|error| Damage::new(format!("cannot read the idempotency keys of a batch: {error}")))?;
+    pub(super) fn push_all(envelope: &Envelope, bytes: &[u8], out: &mut Vec<Self>) -> Result<(), Corruption> {
+        let found = batch::keyed(bytes, &mut Vec::new()).map_err(|error| {
+            Corruption::new(format!("cannot read the idempotency keys of a batch: {error}"))
+        })?;
         let base = u64::from_be_bytes(field(bytes, 0));
         out.extend(found.into_iter().map(|record| Self {
             key: record.key,
@@ -76,7 +77,7 @@ impl KeyEntry {
 
 /// Verifies a value of section 6 and returns its entries, sorted by key, topic, partition and
 /// offset.
-pub fn key_entries(value: &[u8]) -> Result<impl Iterator<Item = KeyEntry> + '_, Damage> {
+pub fn key_entries(value: &[u8]) -> Result<impl Iterator<Item = KeyEntry> + '_, Corruption> {
     let (_, body) = open_sized(value, Section::Keys, KEY_ENTRY_LEN)?;
     Ok(body.chunks_exact(KEY_ENTRY_LEN).map(KeyEntry::read))
 }
@@ -164,7 +165,7 @@ impl ProducerEntry {
 }
 
 /// Verifies a value of section 7 and returns its entries in log order.
-pub fn producer_entries(value: &[u8]) -> Result<impl Iterator<Item = ProducerEntry> + '_, Damage> {
+pub fn producer_entries(value: &[u8]) -> Result<impl Iterator<Item = ProducerEntry> + '_, Corruption> {
     let (_, body) = open_sized(value, Section::Producers, PRODUCER_ENTRY_LEN)?;
     Ok(body.chunks_exact(PRODUCER_ENTRY_LEN).map(ProducerEntry::read))
 }

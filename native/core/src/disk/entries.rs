@@ -3,7 +3,7 @@
 //! The caller opens the value with the greatest key <= the target, or the section's first value if
 //! there is none. Matches may start in the next value, so each lookup reports whether to continue.
 use super::index::{open_sized, Section, BODY_BYTES_MAX};
-use super::{i64_at, u16_at, u32_at, u64_at, Damage};
+use super::{i64_at, u16_at, u32_at, u64_at, Corruption};
 use crate::batch;
 use crate::envelope::Envelope;
 
@@ -12,9 +12,9 @@ pub(super) const PARTITION_ENTRY_LEN: usize = 40;
 /// Size of a slot index entry.
 pub(super) const SLOT_ENTRY_LEN: usize = 24;
 /// Size of a TTL index entry.
-pub(super) const LIFETIME_ENTRY_LEN: usize = 48;
+pub(super) const EXPIRY_ENTRY_LEN: usize = 48;
 /// Maximum TTL entries per index value.
-pub(super) const LIFETIME_ENTRIES_MAX: usize = BODY_BYTES_MAX / LIFETIME_ENTRY_LEN;
+pub(super) const EXPIRY_ENTRIES_MAX: usize = BODY_BYTES_MAX / EXPIRY_ENTRY_LEN;
 /// Maximum partition entries per index value.
 pub(super) const PARTITION_ENTRIES_MAX: usize = BODY_BYTES_MAX / PARTITION_ENTRY_LEN;
 /// Maximum slot entries per index value.
@@ -81,7 +81,7 @@ pub struct PartitionEntries<'a> {
 
 impl<'a> PartitionEntries<'a> {
     /// Verifies the value, which must have at least one entry.
-    pub fn open(value: &'a [u8]) -> Result<Self, Damage> {
+    pub fn open(value: &'a [u8]) -> Result<Self, Corruption> {
         let (count, body) = open_sized(value, Section::Partitions, PARTITION_ENTRY_LEN)?;
         Ok(Self { body, count })
     }
@@ -202,7 +202,7 @@ pub struct SlotEntries<'a> {
 
 impl<'a> SlotEntries<'a> {
     /// Verifies the value, which must have at least one entry.
-    pub fn open(value: &'a [u8]) -> Result<Self, Damage> {
+    pub fn open(value: &'a [u8]) -> Result<Self, Corruption> {
         let (count, body) = open_sized(value, Section::Slots, SLOT_ENTRY_LEN)?;
         Ok(Self { body, count })
     }
@@ -254,7 +254,7 @@ impl<'a> SlotEntries<'a> {
 
 /// A run of consecutive records in one batch that share a TTL (section 5).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LifetimeEntry {
+pub struct ExpiryEntry {
     /// The topic.
     pub topic_id: u64,
     /// Offset of the first record.
@@ -272,7 +272,7 @@ pub struct LifetimeEntry {
     pub partition: u16,
 }
 
-impl LifetimeEntry {
+impl ExpiryEntry {
     /// Returns the offset after the run.
     pub fn end(&self) -> u64 {
         self.first.saturating_add(u64::from(self.records))
@@ -280,20 +280,20 @@ impl LifetimeEntry {
 
     /// Appends an entry that expired in 1970 for each run of offsets that compaction removed from a
     /// batch. Statistics and retention then ignore those offsets.
-    pub fn push_compacted(envelope: &Envelope, bytes: &[u8], out: &mut Vec<Self>) -> Result<(), Damage> {
+    pub fn push_compacted(envelope: &Envelope, bytes: &[u8], out: &mut Vec<Self>) -> Result<(), Corruption> {
         let Some(header) = batch::Header::parse(bytes).ok().flatten().filter(batch::Header::is_sparse) else {
             return Ok(());
         };
-        let damaged =
-            |error: batch::BatchError| Damage::new(format!("cannot read a compacted batch: {error}"));
+        let corrupt =
+            |error: batch::BatchError| Corruption::new(format!("cannot read a compacted batch: {error}"));
         let Envelope { topic_id, partition, records_count, .. } = *envelope;
         let (mut first, mut scratch) = (header.base_offset as u64, Vec::new());
         let end = first.saturating_add(u64::from(records_count));
         let offsets = batch::records(bytes, &mut scratch)
-            .map_err(damaged)?
+            .map_err(corrupt)?
             .map(|record| record.map(|record| record.offset as u64));
         for offset in offsets.chain([Ok(end)]) {
-            let offset = offset.map_err(damaged)?;
+            let offset = offset.map_err(corrupt)?;
             if first < offset {
                 let records = (offset - first) as u32;
                 out.push(Self {
@@ -313,15 +313,15 @@ impl LifetimeEntry {
 
     /// Appends one entry to `out` for each run of equal TTLs in a batch. Appends nothing if no
     /// record expires.
-    pub fn push_all(envelope: &Envelope, bytes: &[u8], out: &mut Vec<Self>) -> Result<(), Damage> {
+    pub fn push_all(envelope: &Envelope, bytes: &[u8], out: &mut Vec<Self>) -> Result<(), Corruption> {
         if envelope.expiry_ns == 0 {
             return Ok(());
         }
-        let damaged =
-            |error: batch::BatchError| Damage::new(format!("cannot read the TTLs of a batch: {error}"));
+        let corrupt =
+            |error: batch::BatchError| Corruption::new(format!("cannot read the TTLs of a batch: {error}"));
         let (start, mut scratch) = (out.len(), Vec::new());
-        for record in batch::records(bytes, &mut scratch).map_err(damaged)? {
-            let record = record.map_err(damaged)?;
+        for record in batch::records(bytes, &mut scratch).map_err(corrupt)? {
+            let record = record.map_err(corrupt)?;
             let (first, ttl_s) = (record.offset as u64, record.ttl_s.unwrap_or_default());
             match out[start..].last_mut() {
                 Some(last) if last.ttl_s == ttl_s && last.end() == first => last.records += 1,
@@ -367,9 +367,9 @@ impl LifetimeEntry {
 }
 
 /// Verifies a value of the TTL index and returns its entries.
-pub fn lifetime_entries(value: &[u8]) -> Result<Vec<LifetimeEntry>, Damage> {
-    let (_, body) = open_sized(value, Section::Lifetimes, LIFETIME_ENTRY_LEN)?;
-    Ok(body.chunks_exact(LIFETIME_ENTRY_LEN).map(LifetimeEntry::read).collect())
+pub fn expiry_entries(value: &[u8]) -> Result<Vec<ExpiryEntry>, Corruption> {
+    let (_, body) = open_sized(value, Section::Lifetimes, EXPIRY_ENTRY_LEN)?;
+    Ok(body.chunks_exact(EXPIRY_ENTRY_LEN).map(ExpiryEntry::read).collect())
 }
 
 /// Binary-searches `0..count` for the first index at which `is_before` is false.

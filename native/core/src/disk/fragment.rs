@@ -1,6 +1,6 @@
 //! Log fragments: the values of the `log` database, each keyed by its first LSN.
 use super::stream::Stream;
-use super::{field, pairs, u32_at, u64_at, Damage, Pair, VERSION};
+use super::{field, pairs, u32_at, u64_at, Corruption, Pair, VERSION};
 use crate::arena::Chunk;
 use crate::limits::DISK_VALUE_BYTES_MAX;
 use std::ops::Range;
@@ -29,35 +29,38 @@ pub struct Fragment<'a> {
 impl<'a> Fragment<'a> {
     /// Parses a fragment and validates its header. The log bytes are covered by envelope checksums
     /// and are not checked here.
-    pub fn parse(key: &[u8], value: &'a [u8]) -> Result<Self, Damage> {
+    pub fn parse(key: &[u8], value: &'a [u8]) -> Result<Self, Corruption> {
         let Ok(key) = <[u8; 8]>::try_from(key) else {
-            return Err(Damage::new(format!("key of a log value has {} bytes, not 8", key.len())));
+            return Err(Corruption::new(format!("key of a log value has {} bytes, not 8", key.len())));
         };
         let lsn = u64::from_be_bytes(key);
-        let damage = |what: String| Err(Damage::new(format!("log value at {lsn}: {what}")));
+        let corruption = |what: String| Err(Corruption::new(format!("log value at {lsn}: {what}")));
         let Some(head) = value.first_chunk::<FRAGMENT_HEADER_LEN>() else {
-            return damage(format!("{} bytes are less than a header of {FRAGMENT_HEADER_LEN}", value.len()));
+            return corruption(format!(
+                "{} bytes are less than a header of {FRAGMENT_HEADER_LEN}",
+                value.len()
+            ));
         };
         if head[0] != VERSION {
-            return damage(format!("version {} is not {VERSION}", head[0]));
+            return corruption(format!("version {} is not {VERSION}", head[0]));
         }
         let bytes = &value[FRAGMENT_HEADER_LEN..];
         let stated = u32_at(head, 4) as usize;
         if stated != bytes.len() || !(1..=FRAGMENT_BYTES_MAX).contains(&stated) {
             let found = bytes.len();
-            return damage(format!("header length is {stated} and actual length is {found}; both must be equal and 1 to {FRAGMENT_BYTES_MAX}"));
+            return corruption(format!("header length is {stated} and actual length is {found}; both must be equal and 1 to {FRAGMENT_BYTES_MAX}"));
         }
         let own = u64_at(head, 8);
         if own != lsn {
-            return damage(format!("header has a different position, {own}"));
+            return corruption(format!("header has a different position, {own}"));
         }
         if lsn > i64::MAX as u64 {
-            return damage("position must be below 2^63".into());
+            return corruption("position must be below 2^63".into());
         }
         let [a, b, c] = field(head, 1);
         let first = u32::from_le_bytes([a, b, c, 0]);
         if first != NONE && first as usize >= stated {
-            return damage(format!("its first envelope begins at {first} of {stated} bytes"));
+            return corruption(format!("its first envelope begins at {first} of {stated} bytes"));
         }
         Ok(Self { lsn, first: (first != NONE).then_some(first), bytes })
     }
@@ -91,10 +94,12 @@ pub fn cleaned(key: &[u8], value: &[u8]) -> Option<Range<u64>> {
 ///
 /// Each fragment records where its first envelope starts, so a scan can resynchronize after
 /// corruption. All values share one allocation.
-pub fn cut(lsn: u64, parts: &[&[u8]]) -> Result<Vec<Pair>, Damage> {
+pub fn cut(lsn: u64, parts: &[&[u8]]) -> Result<Vec<Pair>, Corruption> {
     let total: u64 = parts.iter().map(|part| part.len() as u64).sum();
     if total == 0 || lsn.checked_add(total).is_none_or(|end| end > i64::MAX as u64) {
-        return Err(Damage::new(format!("cannot split {total} log bytes at position {lsn} into fragments")));
+        return Err(Corruption::new(format!(
+            "cannot split {total} log bytes at position {lsn} into fragments"
+        )));
     }
     let end = lsn + total;
     let count = total.div_ceil(FRAGMENT_BYTES_MAX as u64) as usize;

@@ -1,14 +1,14 @@
 //! The window header: section 0 of a window's index.
 use super::index::{open_sized, put, Section, HEAD_LEN};
-use super::{bloom, entries, i64_at, u32_at, u64_at, Damage};
+use super::{bloom, entries, i64_at, u32_at, u64_at, Corruption};
 use crate::arena::Tail;
 use crate::limits::WINDOW_BYTES_MAX;
 use std::ops::Range;
 
 /// Size of the window header, excluding the value framing.
-const HEADER_BODY_LEN: usize = HEADER_PIECES_AT + 4 * SECTIONS_COUNT;
+const HEADER_BODY_LEN: usize = HEADER_VALUE_COUNTS_AT + 4 * SECTIONS_COUNT;
 /// Byte offset of the per-section value counts.
-const HEADER_PIECES_AT: usize = 52;
+const HEADER_VALUE_COUNTS_AT: usize = 52;
 /// Number of index sections, excluding the header.
 const SECTIONS_COUNT: usize = 7;
 
@@ -44,7 +44,7 @@ impl Header {
             out[40..48].copy_from_slice(&self.newest_ns.to_le_bytes());
             out[48..52].copy_from_slice(&self.bloom_bytes.to_le_bytes());
             for (at, count) in self.pieces.iter().enumerate() {
-                out[HEADER_PIECES_AT + 4 * at..][..4].copy_from_slice(&count.to_le_bytes());
+                out[HEADER_VALUE_COUNTS_AT + 4 * at..][..4].copy_from_slice(&count.to_le_bytes());
             }
         })
     }
@@ -53,7 +53,7 @@ impl Header {
     pub(super) const VALUE_LEN: usize = HEAD_LEN + HEADER_BODY_LEN;
 
     /// Parses a header and checks that its fields are in range and consistent.
-    pub fn parse(value: &[u8]) -> Result<Self, Damage> {
+    pub fn parse(value: &[u8]) -> Result<Self, Corruption> {
         let (_, body) = open_sized(value, Section::Header, HEADER_BODY_LEN)?;
         let header = Self {
             first_lsn: u64_at(body, 0),
@@ -63,7 +63,7 @@ impl Header {
             oldest_ns: i64_at(body, 32),
             newest_ns: i64_at(body, 40),
             bloom_bytes: u32_at(body, 48),
-            pieces: std::array::from_fn(|at| u32_at(body, HEADER_PIECES_AT + 4 * at)),
+            pieces: std::array::from_fn(|at| u32_at(body, HEADER_VALUE_COUNTS_AT + 4 * at)),
         };
         let covered = header.end_lsn.checked_sub(header.first_lsn);
         let holds = body.len() == HEADER_BODY_LEN
@@ -73,7 +73,7 @@ impl Header {
             && (header.batches == 0) == (header.bloom_bytes == 0)
             && header.pieces == header.expected_pieces();
         if !holds {
-            return Err(Damage::new(format!("inconsistent window header: {header:?}")));
+            return Err(Corruption::new(format!("inconsistent window header: {header:?}")));
         }
         Ok(header)
     }
@@ -86,7 +86,7 @@ impl Header {
             self.batches.div_ceil(entries::PARTITION_ENTRIES_MAX as u64) as u32,
             // Local records have no slot entry.
             slots.min(self.batches.div_ceil(entries::SLOT_ENTRIES_MAX as u64) as u32),
-            (self.bloom_bytes as usize).div_ceil(bloom::PIECE_BYTES_MAX) as u32,
+            (self.bloom_bytes as usize).div_ceil(bloom::CHUNK_BYTES_MAX) as u32,
             snapshot,
             lifetimes,
             keys,

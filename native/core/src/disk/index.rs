@@ -1,5 +1,5 @@
 //! Keys of the `index` database, and the checksummed framing that all its values share.
-use super::{field, u32_at, u64_at, Damage, VERSION};
+use super::{field, u32_at, u64_at, Corruption, VERSION};
 use crate::arena::Tail;
 use crate::limits::DISK_VALUE_BYTES_MAX;
 use std::ops::Range;
@@ -174,7 +174,7 @@ impl Key {
     }
 
     /// Parses a key written by [`Key::encode`].
-    pub fn parse(key: &[u8]) -> Result<Self, Damage> {
+    pub fn parse(key: &[u8]) -> Result<Self, Corruption> {
         let big = |at| u64::from_be_bytes(field(key, at));
         let short = |at| u16::from_be_bytes(field(key, at));
         match (key.len(), key.get(8)) {
@@ -198,36 +198,41 @@ impl Key {
             (11, Some(7)) => Ok(Key::Producers { window: big(0), number: short(9) }),
             (length, section) => {
                 let section = section.map_or_else(|| "none".into(), u8::to_string);
-                Err(Damage::new(format!("invalid index key of {length} bytes with section {section}")))
+                Err(Corruption::new(format!("invalid index key of {length} bytes with section {section}")))
             }
         }
     }
 }
 
 /// Verifies an index value's framing and checksum, and returns its entry count and body.
-pub(super) fn open(value: &[u8], section: Section) -> Result<(usize, &[u8]), Damage> {
-    let damage = |what: String| Damage::new(format!("index value of section {}: {what}", section as u8));
+pub(super) fn open(value: &[u8], section: Section) -> Result<(usize, &[u8]), Corruption> {
+    let corruption =
+        |what: String| Corruption::new(format!("index value of section {}: {what}", section as u8));
     let Some(head) = value.first_chunk::<HEAD_LEN>() else {
-        return Err(damage(format!("{} bytes are less than a header of {HEAD_LEN}", value.len())));
+        return Err(corruption(format!("{} bytes are less than a header of {HEAD_LEN}", value.len())));
     };
     let version = section.version();
     if head[0] != version {
-        return Err(damage(format!("version {} is not supported, expected {version}", head[0])));
+        return Err(corruption(format!("version {} is not supported, expected {version}", head[0])));
     }
     if head[1] != section as u8 || head[2..4] != [0, 0] {
-        return Err(damage(format!("header has section {} and reserved bytes {:?}", head[1], &head[2..4])));
+        return Err(corruption(format!(
+            "header has section {} and reserved bytes {:?}",
+            head[1],
+            &head[2..4]
+        )));
     }
     let is_single_state = matches!(section, Section::Snapshot)
         && u32_at(head, 4) == 1
         && value.len() <= super::snapshot::VALUE_BYTES_MAX;
     if value.len() > DISK_VALUE_BYTES_MAX && !is_single_state {
         let length = value.len();
-        return Err(damage(format!("{length} bytes exceed disk_value_bytes_max {DISK_VALUE_BYTES_MAX}")));
+        return Err(corruption(format!("{length} bytes exceed disk_value_bytes_max {DISK_VALUE_BYTES_MAX}")));
     }
     let (count, body) = (u32_at(head, 4) as usize, &value[HEAD_LEN..]);
     let (found, stated) = (xxh3_64(body), u64_at(head, 8));
     if found != stated {
-        return Err(damage(format!(
+        return Err(corruption(format!(
             "checksum over {} bytes is {found:#018x}, not {stated:#018x}",
             body.len()
         )));
@@ -236,14 +241,14 @@ pub(super) fn open(value: &[u8], section: Section) -> Result<(usize, &[u8]), Dam
 }
 
 /// Like [`open`], and also checks that the body consists of entries of `size` bytes.
-pub(super) fn open_sized(value: &[u8], section: Section, size: usize) -> Result<(usize, &[u8]), Damage> {
+pub(super) fn open_sized(value: &[u8], section: Section, size: usize) -> Result<(usize, &[u8]), Corruption> {
     let (count, body) = open(value, section)?;
     if count == 0 || count.checked_mul(size) != Some(body.len()) {
         let (number, length) = (section as u8, body.len());
         let reason = format!(
             "index value of section {number}: {count} entries of {size} bytes do not match the body of {length} bytes"
         );
-        return Err(Damage::new(reason));
+        return Err(Corruption::new(reason));
     }
     Ok((count, body))
 }

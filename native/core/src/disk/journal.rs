@@ -84,11 +84,11 @@ mod tests {
     fn bit_flip_invalidates_the_payload_or_the_whole_record() {
         let bytes = record(SALT, 7, &[b"some bytes of the log"]);
         for bit in 0..bytes.len() * 8 {
-            let mut damaged = bytes.clone();
-            damaged[bit / 8] ^= 1 << (bit % 8);
+            let mut corrupt = bytes.clone();
+            corrupt[bit / 8] ^= 1 << (bit % 8);
             let is_in_head = (8..RECORD_HEADER_LEN).contains(&(bit / 8));
             let left = (!is_in_head).then_some((7, &[][..]));
-            assert_eq!(read(SALT, &damaged), left, "bit {bit}");
+            assert_eq!(read(SALT, &corrupt), left, "bit {bit}");
         }
     }
 
@@ -108,9 +108,9 @@ mod tests {
         assert_eq!((mark.len(), begun(SALT, &mark)), (RECORD_HEADER_LEN, None));
         assert_eq!(read(SALT, &mark), Some((7, &[][..])));
         for bit in 64..mark.len() * 8 {
-            let mut damaged = mark.clone();
-            damaged[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(read(SALT, &damaged), None, "bit {bit}");
+            let mut corrupt = mark.clone();
+            corrupt[bit / 8] ^= 1 << (bit % 8);
+            assert_eq!(read(SALT, &corrupt), None, "bit {bit}");
         }
     }
 

@@ -27,9 +27,7 @@ mod window;
 pub use bloom::{place as bloom_place, Bloom, Place};
 pub use check::check_value;
 pub use dedup_index::{key_entries, producer_entries, KeyEntry, ProducerEntry, PRODUCER_BATCHES_COUNT};
-pub use entries::{
-    lifetime_entries, LifetimeEntry, PartitionEntries, PartitionEntry, SlotEntries, SlotEntry,
-};
+pub use entries::{expiry_entries, ExpiryEntry, PartitionEntries, PartitionEntry, SlotEntries, SlotEntry};
 pub use fragment::{cut, Fragment, FRAGMENT_BYTES_MAX, FRAGMENT_HEADER_LEN};
 pub use header::Header;
 pub use index::{Key, Section};
@@ -53,29 +51,29 @@ pub const VERSION: u8 = 1;
 
 /// An error for stored bytes that fail validation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Damage {
+pub struct Corruption {
     /// Description of the failure, with the limit and the offending value.
     pub reason: String,
 }
 
-impl Damage {
+impl Corruption {
     #[cold]
     fn new(reason: impl Into<String>) -> Self {
         Self { reason: reason.into() }
     }
 }
 
-impl std::fmt::Display for Damage {
+impl std::fmt::Display for Corruption {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(&self.reason)
     }
 }
 
-impl std::error::Error for Damage {}
+impl std::error::Error for Corruption {}
 
-impl From<Damage> for Problem {
-    fn from(damage: Damage) -> Self {
-        Problem::new(Code::LogDamaged, damage.reason)
+impl From<Corruption> for Problem {
+    fn from(corruption: Corruption) -> Self {
+        Problem::new(Code::LogDamaged, corruption.reason)
     }
 }
 

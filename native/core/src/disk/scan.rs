@@ -11,7 +11,7 @@
 use super::fragment::{self, Fragment};
 use super::sparse::Sparse;
 use super::window::verify_all;
-use super::{u32_at, Damage};
+use super::{u32_at, Corruption};
 use crate::envelope::{Envelope, ENVELOPE_BYTES_MAX, ENVELOPE_LEN};
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -40,7 +40,7 @@ pub enum Event {
         end: u64,
     },
     /// A corrupt range that must be excluded from reads.
-    Damaged {
+    Corrupt {
         /// First position.
         start: u64,
         /// LSN of the next envelope.
@@ -50,7 +50,7 @@ pub enum Event {
         /// The envelope's unverified header fields, if readable.
         claim: Option<Claim>,
     },
-    /// Bytes missing from the database. A `Damaged` event that covers them follows.
+    /// Bytes missing from the database. A `Corrupt` event that covers them follows.
     Hole {
         /// First position.
         start: u64,
@@ -190,7 +190,7 @@ impl Scan {
             refused => {
                 let reason = match refused {
                     Ok(fragment) => format!("log value at {} begins before {}", fragment.lsn, self.next),
-                    Err(damage) => damage.reason,
+                    Err(corruption) => corruption.reason,
                 };
                 let start = <[u8; 8]>::try_from(key).map_or(self.next, u64::from_be_bytes);
                 let size =
@@ -247,7 +247,7 @@ impl Scan {
         }
         self.emit_valid_range(events);
         if let Some(CorruptRange { from, reason, claim, .. }) = self.lost.take() {
-            events.push(Event::Damaged { start: from, end: start, reason, claim });
+            events.push(Event::Corrupt { start: from, end: start, reason, claim });
         }
     }
 
@@ -269,14 +269,14 @@ impl Scan {
                         self.records += u64::from(envelope.records_count);
                         length
                     }
-                    Err(Damage { reason }) => {
+                    Err(Corruption { reason }) => {
                         let stated =
                             bytes.first_chunk().map_or(0, |length| u32::from_le_bytes(*length) as usize);
                         let is_right = bytes.get(stated..).is_some_and(|rest| self.verified(rest).is_ok());
                         let length = if is_right { stated } else { bytes.len() };
                         events.extend((sound < lsn).then_some(Event::Sparse { start: sound, end: lsn }));
                         sound = lsn + length as u64;
-                        events.push(Event::Damaged { start: lsn, end: sound, reason, claim: None });
+                        events.push(Event::Corrupt { start: lsn, end: sound, reason, claim: None });
                         length
                     }
                 };
@@ -290,9 +290,9 @@ impl Scan {
     }
 
     /// Verifies the complete envelope at the start of `bytes` and returns it with its length.
-    fn verified(&self, bytes: &[u8]) -> Result<(Envelope, usize), Damage> {
-        let checked = Envelope::check(bytes).map_err(|error| Damage::new(error.to_string()))?;
-        let (envelope, length) = checked.ok_or_else(|| Damage::new("envelope is incomplete"))?;
+    fn verified(&self, bytes: &[u8]) -> Result<(Envelope, usize), Corruption> {
+        let checked = Envelope::check(bytes).map_err(|error| Corruption::new(error.to_string()))?;
+        let (envelope, length) = checked.ok_or_else(|| Corruption::new("envelope is incomplete"))?;
         if self.verify_batches {
             return verify_all(&bytes[..length]);
         }
@@ -366,19 +366,19 @@ impl Scan {
                 }
                 Ok(None) if !is_end => return,
                 Ok(None) => self.begin_corrupt_range("envelope is incomplete".into()),
-                Err(damage) => self.begin_corrupt_range(damage.reason),
+                Err(corruption) => self.begin_corrupt_range(corruption.reason),
             }
         }
     }
 
     /// Verifies the buffered envelope at `lsn`. Returns `None` if it is incomplete.
-    fn verify_at(&self, lsn: u64) -> Result<Option<(Envelope, usize)>, Damage> {
+    fn verify_at(&self, lsn: u64) -> Result<Option<(Envelope, usize)>, Corruption> {
         let bytes = &self.held[self.done + (lsn - self.at) as usize..];
-        let parsed = Envelope::parse(bytes).map_err(|error| Damage::new(error.to_string()))?;
+        let parsed = Envelope::parse(bytes).map_err(|error| Corruption::new(error.to_string()))?;
         let Some((_, length)) = parsed else { return Ok(None) };
         if self.is_contradicted(lsn, lsn + length as u64) {
             let reason = format!("length of {length} bytes overlaps later envelopes");
-            return Err(Damage::new(reason));
+            return Err(Corruption::new(reason));
         }
         if bytes.len() < length {
             return Ok(None);
@@ -386,7 +386,7 @@ impl Scan {
         if self.verify_batches {
             return verify_all(&bytes[..length]).map(Some);
         }
-        Envelope::check(bytes).map_err(|error| Damage::new(error.to_string()))
+        Envelope::check(bytes).map_err(|error| Corruption::new(error.to_string()))
     }
 
     /// Returns whether two fragments record envelope boundaries inside `start..end`. One is not
@@ -468,7 +468,7 @@ impl Scan {
         };
         self.emit_valid_range(events);
         let CorruptRange { from: start, reason, claim, .. } = self.lost.take().expect("still lost");
-        events.push(Event::Damaged { start, end: found, reason, claim });
+        events.push(Event::Corrupt { start, end: found, reason, claim });
         self.done += (found - self.at) as usize;
         self.at = found;
         self.run = found;

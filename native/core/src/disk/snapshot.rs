@@ -4,7 +4,7 @@
 //! value. An entry never spans two index values, so a large progress record gets an oversized value of
 //! its own.
 use super::index::{open, put, Section, BODY_BYTES_MAX, HEAD_LEN};
-use super::{u16_at, u32_at, Damage};
+use super::{u16_at, u32_at, Corruption};
 use crate::arena::{Slice, Tail};
 use crate::batch;
 use crate::limits::{KEY_BYTES_MAX, PROGRESS_BYTES_MAX};
@@ -28,11 +28,12 @@ pub(super) struct States {
 
 impl States {
     /// Applies the records of an internal-topic batch in order.
-    pub(super) fn take(&mut self, bytes: &[u8]) -> Result<(), Damage> {
-        let damage = |error: batch::BatchError| Damage::new(format!("invalid internal batch: {error}"));
+    pub(super) fn take(&mut self, bytes: &[u8]) -> Result<(), Corruption> {
+        let corruption =
+            |error: batch::BatchError| Corruption::new(format!("invalid internal batch: {error}"));
         let mut scratch = std::mem::take(&mut self.scratch);
-        for record in batch::records(bytes, &mut scratch).map_err(damage)? {
-            let record = record.map_err(damage)?;
+        for record in batch::records(bytes, &mut scratch).map_err(corruption)? {
+            let record = record.map_err(corruption)?;
             self.put(record.key.unwrap_or_default(), record.value)?;
         }
         self.scratch = scratch;
@@ -47,11 +48,11 @@ impl States {
     }
 
     /// Sets the state of a key.
-    pub(super) fn put(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), Damage> {
+    pub(super) fn put(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), Corruption> {
         let size = value.map_or(0, <[u8]>::len);
         if key.is_empty() || key.len() > KEY_BYTES_MAX || size > PROGRESS_BYTES_MAX {
             let length = key.len();
-            return Err(Damage::new(format!(
+            return Err(Corruption::new(format!(
                 "state with a key of {length} (1 to {KEY_BYTES_MAX}) and a value of {size} bytes (at most {PROGRESS_BYTES_MAX})"
             )));
         }
@@ -105,7 +106,7 @@ impl States {
 }
 
 /// Encodes the latest state of each key into snapshot values, sorted by key.
-pub fn pack<'a>(states: impl IntoIterator<Item = State<'a>>) -> Result<Vec<Slice>, Damage> {
+pub fn pack<'a>(states: impl IntoIterator<Item = State<'a>>) -> Result<Vec<Slice>, Corruption> {
     let mut all = States::default();
     for (key, value) in states {
         all.put(key, value)?;
@@ -120,24 +121,24 @@ pub fn pack<'a>(states: impl IntoIterator<Item = State<'a>>) -> Result<Vec<Slice
 }
 
 /// Verifies a snapshot value and returns its entries, sorted by key.
-pub fn entries(value: &[u8]) -> Result<Vec<State<'_>>, Damage> {
+pub fn entries(value: &[u8]) -> Result<Vec<State<'_>>, Corruption> {
     let (count, mut rest) = open(value, Section::Snapshot)?;
-    let damage = || Damage::new(format!("snapshot value does not match its entry count of {count}"));
+    let corruption = || Corruption::new(format!("snapshot value does not match its entry count of {count}"));
     if count == 0 || count > rest.len() / ENTRY_HEAD_LEN {
-        return Err(damage());
+        return Err(corruption());
     }
     let mut out = Vec::with_capacity(count);
     for _ in 0..count {
-        let (head, after) = rest.split_at_checked(ENTRY_HEAD_LEN).ok_or_else(damage)?;
-        let (key, after) = after.split_at_checked(u16_at(head, 0) as usize).ok_or_else(damage)?;
+        let (head, after) = rest.split_at_checked(ENTRY_HEAD_LEN).ok_or_else(corruption)?;
+        let (key, after) = after.split_at_checked(u16_at(head, 0) as usize).ok_or_else(corruption)?;
         let length = u32_at(head, 2);
         let size = if length == TOMBSTONE { 0 } else { length as usize };
-        let (state, after) = after.split_at_checked(size).ok_or_else(damage)?;
+        let (state, after) = after.split_at_checked(size).ok_or_else(corruption)?;
         out.push((key, (length != TOMBSTONE).then_some(state)));
         rest = after;
     }
     if !rest.is_empty() {
-        return Err(damage());
+        return Err(corruption());
     }
     Ok(out)
 }

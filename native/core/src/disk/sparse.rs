@@ -4,7 +4,7 @@
 //! same LSN range. Every kept envelope keeps its bytes and LSN. A sparse fragment and each of its
 //! runs start and end on envelope boundaries.
 use super::fragment::{self, Fragment, FRAGMENT_HEADER_LEN};
-use super::{u32_at, u64_at, Damage, VERSION};
+use super::{u32_at, u64_at, Corruption, VERSION};
 use crate::envelope::Envelope;
 use crate::limits::{DISK_VALUE_BYTES_MAX, SLOTS_COUNT};
 use std::ops::Range;
@@ -120,7 +120,7 @@ pub fn reshape(
     range: &Range<u64>,
     dead: &[(u64, u64)],
     fills: &[(u64, &[u8])],
-) -> Result<Option<Reshaped>, Damage> {
+) -> Result<Option<Reshaped>, Corruption> {
     let Outline { before, spans, after } = Outline::of(values, range)?;
     let mut packer = Packer::default();
     packer.done.values.extend(before);
@@ -133,7 +133,7 @@ pub fn reshape(
         }
     }
     if let Some((lsn, _)) = rest.first() {
-        return Err(Damage::new(format!("nothing was pruned at {lsn}")));
+        return Err(Corruption::new(format!("nothing was pruned at {lsn}")));
     }
     packer.end_run()?;
     packer.end_fragment()?;
@@ -157,7 +157,7 @@ struct Outline {
 }
 
 impl Outline {
-    fn of(values: &[(&[u8], &[u8])], range: &Range<u64>) -> Result<Self, Damage> {
+    fn of(values: &[(&[u8], &[u8])], range: &Range<u64>) -> Result<Self, Corruption> {
         let (mut outline, mut at) = (Self::default(), range.start);
         for &(key, value) in values {
             let covered = if let Some(cleaned) = fragment::cleaned(key, value) {
@@ -170,12 +170,18 @@ impl Outline {
                 outline.add_fragment(&Fragment::parse(key, value)?, range)
             };
             if covered.start != at || covered.is_empty() || covered.end > range.end {
-                return Err(Damage::new(format!("no log value starts at {at} and ends by {}", range.end)));
+                return Err(Corruption::new(format!(
+                    "no log value starts at {at} and ends by {}",
+                    range.end
+                )));
             }
             at = covered.end;
         }
         if at != range.end {
-            return Err(Damage::new(format!("no log value has the positions from {at} to {}", range.end)));
+            return Err(Corruption::new(format!(
+                "no log value has the positions from {at} to {}",
+                range.end
+            )));
         }
         Ok(outline)
     }
@@ -233,9 +239,9 @@ fn plain(lsn: u64, first: Option<u32>, bytes: &[u8]) -> (u64, Vec<u8>) {
 
 /// Verifies the envelope at the start of `bytes` and returns it with its length. `lsn` is for
 /// errors.
-fn checked(lsn: u64, bytes: &[u8]) -> Result<(Envelope, usize), Damage> {
-    let found = Envelope::check(bytes).map_err(|error| Damage::new(format!("log at {lsn}: {error}")))?;
-    found.ok_or_else(|| Damage::new(format!("log at {lsn}: an envelope is incomplete")))
+fn checked(lsn: u64, bytes: &[u8]) -> Result<(Envelope, usize), Corruption> {
+    let found = Envelope::check(bytes).map_err(|error| Corruption::new(format!("log at {lsn}: {error}")))?;
+    found.ok_or_else(|| Corruption::new(format!("log at {lsn}: an envelope is incomplete")))
 }
 
 /// Packs envelopes and gaps, supplied in LSN order, into values.
@@ -253,7 +259,7 @@ struct Packer {
 
 impl Packer {
     /// Adds the envelopes outside the `dead` ranges. Returns whether any were omitted.
-    fn add_live(&mut self, lsn: u64, bytes: &[u8], dead: &[(u64, u64)]) -> Result<bool, Damage> {
+    fn add_live(&mut self, lsn: u64, bytes: &[u8], dead: &[(u64, u64)]) -> Result<bool, Corruption> {
         let (mut at, before) = (0, self.done.shed_bytes);
         while at < bytes.len() {
             let begin = lsn + at as u64;
@@ -277,13 +283,16 @@ impl Packer {
         &mut self,
         range: &Range<u64>,
         fills: &'a [(u64, &'b [u8])],
-    ) -> Result<&'a [(u64, &'b [u8])], Damage> {
+    ) -> Result<&'a [(u64, &'b [u8])], Corruption> {
         let (here, rest) = fills.split_at(fills.iter().take_while(|(lsn, _)| *lsn < range.end).count());
         let mut at = range.start;
         for &(lsn, bytes) in here {
             let end = lsn + bytes.len() as u64;
             if lsn < at || end > range.end || checked(lsn, bytes)?.1 != bytes.len() {
-                return Err(Damage::new(format!("no batch of {} bytes was pruned at {lsn}", bytes.len())));
+                return Err(Corruption::new(format!(
+                    "no batch of {} bytes was pruned at {lsn}",
+                    bytes.len()
+                )));
             }
             self.add_gap(at..lsn)?;
             self.keep(lsn, bytes);
@@ -301,7 +310,7 @@ impl Packer {
         self.run.extend_from_slice(envelope);
     }
 
-    fn add_gap(&mut self, range: Range<u64>) -> Result<(), Damage> {
+    fn add_gap(&mut self, range: Range<u64>) -> Result<(), Corruption> {
         if !range.is_empty() {
             self.end_run()?;
             self.cover(range);
@@ -309,7 +318,7 @@ impl Packer {
         Ok(())
     }
 
-    fn cleaned(&mut self, range: &Range<u64>) -> Result<(), Damage> {
+    fn cleaned(&mut self, range: &Range<u64>) -> Result<(), Corruption> {
         self.end_run()?;
         self.end_fragment()?;
         let value = header(fragment::CLEANED, 0, range.end - range.start, range.start);
@@ -321,7 +330,7 @@ impl Packer {
         self.covered = if self.covered.is_empty() { range } else { self.covered.start..range.end };
     }
 
-    fn end_run(&mut self) -> Result<(), Damage> {
+    fn end_run(&mut self) -> Result<(), Corruption> {
         let run = std::mem::take(&mut self.run);
         if run.is_empty() {
             return Ok(());
@@ -340,7 +349,7 @@ impl Packer {
         Ok(())
     }
 
-    fn end_fragment(&mut self) -> Result<(), Damage> {
+    fn end_fragment(&mut self) -> Result<(), Corruption> {
         let Range { start, end } = std::mem::take(&mut self.covered);
         let (table, bytes) = (std::mem::take(&mut self.table), std::mem::take(&mut self.bytes));
         if start == end {
@@ -356,7 +365,7 @@ impl Packer {
     }
 
     /// Emits `bytes` as ordinary fragments.
-    fn cut(&mut self, lsn: u64, bytes: &[u8]) -> Result<(), Damage> {
+    fn cut(&mut self, lsn: u64, bytes: &[u8]) -> Result<(), Corruption> {
         for pair in fragment::cut(lsn, &[bytes])? {
             self.done.values.push((u64::from_be_bytes(super::field(&pair.key, 0)), pair.value.to_vec()));
         }

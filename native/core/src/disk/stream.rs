@@ -1,5 +1,5 @@
 //! Log bytes given as several slices, read as one.
-use super::Damage;
+use super::Corruption;
 use crate::envelope::{Envelope, ENVELOPE_LEN};
 
 /// A read cursor over the concatenation of `parts`.
@@ -76,16 +76,20 @@ impl<'a> Stream<'a> {
     /// Parses the next envelope header and returns it with the total length. Fails if the batch is
     /// incomplete.
     #[inline]
-    pub(super) fn envelope(&mut self, lsn: u64, scratch: &mut Vec<u8>) -> Result<(Envelope, usize), Damage> {
+    pub(super) fn envelope(
+        &mut self,
+        lsn: u64,
+        scratch: &mut Vec<u8>,
+    ) -> Result<(Envelope, usize), Corruption> {
         let left = self.left;
         let parsed = match self.peek(ENVELOPE_LEN, scratch) {
             Some(head) => {
-                Envelope::parse(head).map_err(|error| Damage::new(format!("log at {lsn}: {error}")))?
+                Envelope::parse(head).map_err(|error| Corruption::new(format!("log at {lsn}: {error}")))?
             }
             None => None,
         };
-        parsed
-            .filter(|&(_, length)| length as u64 <= left)
-            .ok_or_else(|| Damage::new(format!("log at {lsn}: an envelope is incomplete after {left} bytes")))
+        parsed.filter(|&(_, length)| length as u64 <= left).ok_or_else(|| {
+            Corruption::new(format!("log at {lsn}: an envelope is incomplete after {left} bytes"))
+        })
     }
 }

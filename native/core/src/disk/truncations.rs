@@ -3,7 +3,7 @@
 //! The log is append-only, so truncation appends a marker. The marker invalidates the earlier
 //! envelopes of its slot whose sequence is at or above its own. See `docs/design/replication.md`.
 use super::stream::Stream;
-use super::Damage;
+use super::Corruption;
 use crate::envelope::{is_local, KIND_TRUNCATION};
 use std::collections::HashMap;
 
@@ -16,7 +16,7 @@ pub(crate) fn truncated_ranges(
     first_lsn: u64,
     parts: &[&[u8]],
     skip: &[(u64, u64)],
-) -> Result<Vec<(u64, u64)>, Damage> {
+) -> Result<Vec<(u64, u64)>, Corruption> {
     let (mut stream, mut scratch, mut at) = (Stream::new(parts), Vec::new(), first_lsn);
     let mut skip = skip.iter().peekable();
     // The envelopes of each slot that are still valid, in sequence order.

@@ -4,14 +4,14 @@ pub(super) mod filter;
 use super::dedup_index::{
     KeyEntry, ProducerEntry, KEY_ENTRIES_MAX, KEY_ENTRY_LEN, PRODUCER_ENTRIES_MAX, PRODUCER_ENTRY_LEN,
 };
-use super::entries::{LifetimeEntry, LIFETIME_ENTRIES_MAX, LIFETIME_ENTRY_LEN};
+use super::entries::{ExpiryEntry, EXPIRY_ENTRIES_MAX, EXPIRY_ENTRY_LEN};
 use super::entries::{PartitionEntry, SlotEntry, PARTITION_ENTRIES_MAX, PARTITION_ENTRY_LEN};
 use super::entries::{SLOT_ENTRIES_MAX, SLOT_ENTRY_LEN};
 use super::header::Header;
 use super::index::{put, Key, Section, HEAD_LEN};
 use super::snapshot::States;
 use super::stream::Stream;
-use super::{bloom, pairs, truncations, Damage, Pair};
+use super::{bloom, pairs, truncations, Corruption, Pair};
 use crate::arena::Tail;
 use crate::batch::{self, HEADER_LEN};
 use crate::envelope::{
@@ -39,18 +39,23 @@ pub struct Window {
 /// corrupt LSN ranges, whose bytes are present but not read. Set `verify` to check the checksums of
 /// bytes read from disk. Partition offsets and slot sequences must ascend. Truncated envelopes are
 /// omitted.
-pub fn build(first_lsn: u64, parts: &[&[u8]], verify: bool, skip: &[(u64, u64)]) -> Result<Window, Damage> {
+pub fn build(
+    first_lsn: u64,
+    parts: &[&[u8]],
+    verify: bool,
+    skip: &[(u64, u64)],
+) -> Result<Window, Corruption> {
     build_with(first_lsn, parts, verify, skip, None, false)
 }
 
 /// Like [`build`], for trusted bytes from the ring. `keyed` lists the ascending window-relative
 /// positions of batches with idempotency keys; only those are searched for keys.
-pub fn seal(first_lsn: u64, parts: &[&[u8]], keyed: &[u32]) -> Result<Window, Damage> {
+pub fn seal(first_lsn: u64, parts: &[&[u8]], keyed: &[u32]) -> Result<Window, Corruption> {
     build_with(first_lsn, parts, false, &[], Some(keyed), false)
 }
 
 /// Finds the records with idempotency key `key` in unindexed log bytes. `keyed` is as in [`seal`].
-pub fn find_key(parts: &[&[u8]], keyed: &[u32], key: &[u8]) -> Result<Vec<KeyEntry>, Damage> {
+pub fn find_key(parts: &[&[u8]], keyed: &[u32], key: &[u8]) -> Result<Vec<KeyEntry>, Corruption> {
     let (mut stream, mut scratch, mut found) = (Stream::new(parts), Vec::new(), Vec::new());
     let (hash, mut at) = (batch::key_hash(key), 0);
     for &next in keyed {
@@ -71,7 +76,7 @@ fn build_with(
     skip: &[(u64, u64)],
     keys: Option<&[u32]>,
     is_without_void: bool,
-) -> Result<Window, Damage> {
+) -> Result<Window, Corruption> {
     let mut keyed = keys.map(|keyed| keyed.iter().peekable());
     let mut builder = Builder::default();
     let mut stream = Stream::new(parts);
@@ -80,7 +85,7 @@ fn build_with(
         let length = stream.left();
         let reason =
             format!("window of {length} bytes from {first_lsn} on, window_bytes_max is {WINDOW_BYTES_MAX}");
-        return Err(Damage::new(reason));
+        return Err(Corruption::new(reason));
     };
     let (mut at, mut gaps, mut scratch) = (first_lsn, skip.iter().peekable(), Vec::new());
     while at < end_lsn {
@@ -88,7 +93,7 @@ fn build_with(
             if start < at || end <= start || end > end_lsn {
                 let reason =
                     format!("corrupt range {start} to {end} is out of order or outside the window (at {at})");
-                return Err(Damage::new(reason));
+                return Err(Corruption::new(reason));
             }
             if start == at {
                 stream.advance(end - start);
@@ -118,28 +123,28 @@ fn build_with(
         let bytes_needed = if is_whole { length } else { HEAD_BYTES };
         let bytes = match stream.peek(bytes_needed.min(length), &mut scratch) {
             Some(bytes) if length >= HEAD_BYTES => bytes,
-            _ => return Err(Damage::new(format!("envelope at {at} of {length} bytes holds no batch"))),
+            _ => return Err(Corruption::new(format!("envelope at {at} of {length} bytes holds no batch"))),
         };
         if verify {
-            verify_all(bytes).map_err(|damage| in_window(first_lsn, at, &damage))?;
+            verify_all(bytes).map_err(|corruption| in_window(first_lsn, at, &corruption))?;
         }
         if envelope.kind != KIND_TRUNCATION {
             builder
                 .take(lsn_rel, &envelope, length, bytes, may_have_keys)
-                .map_err(|damage| in_window(first_lsn, at, &damage))?;
+                .map_err(|corruption| in_window(first_lsn, at, &corruption))?;
         }
         stream.advance(length as u64);
         at += length as u64;
     }
     if let Some((start, end)) = gaps.next() {
-        return Err(Damage::new(format!("corrupt range {start} to {end} is after the window")));
+        return Err(Corruption::new(format!("corrupt range {start} to {end} is after the window")));
     }
     builder.finish(first_lsn, end_lsn)
 }
 
 #[cold]
-fn in_window(first_lsn: u64, at: u64, damage: &Damage) -> Damage {
-    Damage::new(format!("window at {first_lsn}, envelope at {at}: {}", damage.reason))
+fn in_window(first_lsn: u64, at: u64, corruption: &Corruption) -> Corruption {
+    Corruption::new(format!("window at {first_lsn}, envelope at {at}: {}", corruption.reason))
 }
 
 #[derive(Default)]
@@ -150,7 +155,7 @@ struct Builder {
     /// Subscription records from slots other than 0. Older versions wrote some keys there and later
     /// in slot 0, which takes precedence.
     other_slot_states: States,
-    lifetimes: Vec<LifetimeEntry>,
+    lifetimes: Vec<ExpiryEntry>,
     keys: Vec<KeyEntry>,
     producers: Vec<ProducerEntry>,
     records: u64,
@@ -170,15 +175,15 @@ impl Builder {
         length: usize,
         bytes: &[u8],
         may_have_keys: bool,
-    ) -> Result<(), Damage> {
+    ) -> Result<(), Corruption> {
         match envelope.kind {
             KIND_BATCH => {
                 if envelope.expiry_ns != 0 {
-                    LifetimeEntry::push_all(envelope, &bytes[ENVELOPE_LEN..], &mut self.lifetimes)?;
+                    ExpiryEntry::push_all(envelope, &bytes[ENVELOPE_LEN..], &mut self.lifetimes)?;
                 }
                 // Only an index that is rebuilt from disk sees compacted batches, and it reads them whole.
                 if bytes.len() == length {
-                    LifetimeEntry::push_compacted(envelope, &bytes[ENVELOPE_LEN..], &mut self.lifetimes)?;
+                    ExpiryEntry::push_compacted(envelope, &bytes[ENVELOPE_LEN..], &mut self.lifetimes)?;
                 }
                 if may_have_keys {
                     KeyEntry::push_all(envelope, &bytes[ENVELOPE_LEN..], &mut self.keys)?;
@@ -195,7 +200,7 @@ impl Builder {
             | KIND_LOCAL_SUBSCRIPTIONS => {
                 self.states.take(&bytes[ENVELOPE_LEN..])?;
             }
-            kind => return Err(Damage::new(format!("kind {kind} is not known"))),
+            kind => return Err(Corruption::new(format!("kind {kind} is not known"))),
         }
         let mut base = [0; 8];
         base.copy_from_slice(&bytes[ENVELOPE_LEN..ENVELOPE_LEN + 8]);
@@ -222,7 +227,7 @@ impl Builder {
         Ok(())
     }
 
-    fn finish(mut self, first_lsn: u64, end_lsn: u64) -> Result<Window, Damage> {
+    fn finish(mut self, first_lsn: u64, end_lsn: u64) -> Result<Window, Corruption> {
         self.lifetimes.sort_by_key(|entry| (entry.topic_id, entry.partition, entry.first));
         self.keys.sort_unstable();
         ProducerEntry::keep_newest(&mut self.producers);
@@ -243,7 +248,7 @@ impl Builder {
                 self.streams.len().div_ceil(SLOT_ENTRIES_MAX) as u32,
                 0,
                 states.len() as u32,
-                self.lifetimes.len().div_ceil(LIFETIME_ENTRIES_MAX) as u32,
+                self.lifetimes.len().div_ceil(EXPIRY_ENTRIES_MAX) as u32,
                 self.keys.len().div_ceil(KEY_ENTRIES_MAX) as u32,
                 self.producers.len().div_ceil(PRODUCER_ENTRIES_MAX) as u32,
             ],
@@ -251,14 +256,14 @@ impl Builder {
         header.pieces = header.expected_pieces();
         let numbers = header.pieces[2].max(header.pieces[3]).max(header.pieces[6]);
         if numbers > u32::from(u16::MAX) {
-            return Err(Damage::new(format!(
+            return Err(Corruption::new(format!(
                 "window with {numbers} values in one section exceeds the limit of 65535"
             )));
         }
         let fixed = self.batches.len() * PARTITION_ENTRY_LEN
             + self.streams.len() * SLOT_ENTRY_LEN
             + filter.len()
-            + self.lifetimes.len() * LIFETIME_ENTRY_LEN
+            + self.lifetimes.len() * EXPIRY_ENTRY_LEN
             + self.keys.len() * KEY_ENTRY_LEN
             + self.producers.len() * PRODUCER_ENTRY_LEN;
         let heads = (header.pieces.iter().sum::<u32>() - header.pieces[3]) as usize * HEAD_LEN;
@@ -291,7 +296,7 @@ impl Builder {
             });
             placed.push((key.encode(), range));
         }
-        for (number, part) in filter.chunks(bloom::PIECE_BYTES_MAX).enumerate() {
+        for (number, part) in filter.chunks(bloom::CHUNK_BYTES_MAX).enumerate() {
             let key = Key::Bloom { window: first_lsn, number: number as u16 };
             let blocks = part.len() / bloom::BLOCK_LEN;
             let range = put(&mut tail, Section::Bloom, blocks, part.len(), |out| out.copy_from_slice(part));
@@ -300,12 +305,12 @@ impl Builder {
         for (number, range) in self.states.put_all(&states, &mut tail).into_iter().enumerate() {
             placed.push((Key::Snapshot { window: first_lsn, number: number as u16 }.encode(), range));
         }
-        for chunk in self.lifetimes.chunks(LIFETIME_ENTRIES_MAX) {
-            let LifetimeEntry { topic_id, partition, first, .. } = chunk[0];
+        for chunk in self.lifetimes.chunks(EXPIRY_ENTRIES_MAX) {
+            let ExpiryEntry { topic_id, partition, first, .. } = chunk[0];
             let key = Key::Lifetimes { window: first_lsn, topic_id, partition, first };
-            let size = chunk.len() * LIFETIME_ENTRY_LEN;
+            let size = chunk.len() * EXPIRY_ENTRY_LEN;
             let range = put(&mut tail, Section::Lifetimes, chunk.len(), size, |out| {
-                for (entry, out) in chunk.iter().zip(out.chunks_exact_mut(LIFETIME_ENTRY_LEN)) {
+                for (entry, out) in chunk.iter().zip(out.chunks_exact_mut(EXPIRY_ENTRY_LEN)) {
                     entry.write(out);
                 }
             });
@@ -338,7 +343,7 @@ impl Builder {
 
     /// Returns the batch indexes sorted by partition and offset, and the Bloom filter over the
     /// partitions.
-    fn by_partition(&self) -> Result<(Vec<u32>, Vec<u8>), Damage> {
+    fn by_partition(&self) -> Result<(Vec<u32>, Vec<u8>), Corruption> {
         let place =
             |entry: &PartitionEntry| u128::from(entry.topic_id) << 64 | u128::from(entry.partition) << 48;
         let keys = self.batches.iter().enumerate();
@@ -349,7 +354,7 @@ impl Builder {
             let (a, b) = (&self.batches[pair[0] as usize], &self.batches[pair[1] as usize]);
             if (a.topic_id, a.partition) == (b.topic_id, b.partition) && b.base < a.end() {
                 let (end, base, partition) = (a.end(), b.base, a.partition);
-                return Err(Damage::new(format!(
+                return Err(Corruption::new(format!(
                     "offset {base} of topic {:#x} partition {partition} follows {end} in the log",
                     a.topic_id
                 )));
@@ -364,7 +369,7 @@ impl Builder {
     }
 
     /// Returns the batch indexes sorted by slot and sequence.
-    fn by_slot(&self) -> Result<Vec<u32>, Damage> {
+    fn by_slot(&self) -> Result<Vec<u32>, Corruption> {
         let keys = self.streams.iter().enumerate();
         let mut keys: Vec<u64> =
             keys.map(|(index, entry)| u64::from(entry.slot) << 32 | index as u64).collect();
@@ -373,7 +378,7 @@ impl Builder {
         for pair in out.windows(2) {
             let (a, b) = (&self.streams[pair[0] as usize], &self.streams[pair[1] as usize]);
             if a.slot == b.slot && b.sequence <= a.sequence {
-                return Err(Damage::new(format!(
+                return Err(Corruption::new(format!(
                     "sequence {} of slot {} follows {} in the log",
                     b.sequence, a.slot, a.sequence
                 )));
@@ -384,11 +389,11 @@ impl Builder {
 }
 
 /// Verifies the first envelope in `bytes` and its batch, and returns the envelope and total length.
-pub(crate) fn verify_all(bytes: &[u8]) -> Result<(Envelope, usize), Damage> {
-    let checked = Envelope::check(bytes).map_err(|error| Damage::new(error.to_string()))?;
-    let Some((envelope, length)) = checked else { return Err(Damage::new("envelope is incomplete")) };
+pub(crate) fn verify_all(bytes: &[u8]) -> Result<(Envelope, usize), Corruption> {
+    let checked = Envelope::check(bytes).map_err(|error| Corruption::new(error.to_string()))?;
+    let Some((envelope, length)) = checked else { return Err(Corruption::new("envelope is incomplete")) };
     let batch = &bytes[ENVELOPE_LEN..length];
-    let header = batch::Header::parse(batch).map_err(|error| Damage::new(error.to_string()))?;
+    let header = batch::Header::parse(batch).map_err(|error| Corruption::new(error.to_string()))?;
     match header {
         Some(header)
             if header.length == batch.len()
@@ -397,6 +402,6 @@ pub(crate) fn verify_all(bytes: &[u8]) -> Result<(Envelope, usize), Damage> {
         {
             Ok((envelope, length))
         }
-        _ => Err(Damage::new("the envelope is valid but its batch is corrupt")),
+        _ => Err(Corruption::new("the envelope is valid but its batch is corrupt")),
     }
 }

@@ -30,7 +30,7 @@ impl Check {
         if log.is_remote(handle) {
             return Self::of_remote(log, handle, entry);
         }
-        let started_ns = log.lapses.spans().last().map_or(0, |(_, end_ns)| *end_ns);
+        let started_ns = log.downtime.spans().last().map_or(0, |(_, end_ns)| *end_ns);
         let since_ns = tick_end_ns(entry.epoch, log.now_ns().max(started_ns));
         // A lagging follower or a deposed leader can also differ from the cursor, but only above what it has committed.
         let is_authoritative = log.leads(handle) && since_ns - TICK_NS < started_ns;
@@ -42,7 +42,7 @@ impl Check {
             }
         }
         let evicted_ns = part.moved.newest_ns.max(part.in_cloud().newest_ns);
-        if evicted_ns >= since_ns && part.low < part.memory_low() {
+        if evicted_ns >= since_ns && part.low < part.memory_start() {
             return Self::Pending { since_ns, resume_at };
         }
         Self::decide(entry.next, resume_at)
@@ -116,7 +116,7 @@ pub(super) fn lookup(log: &Log, places: &[Place]) -> Option<Want> {
         let Check::Pending { since_ns, .. } = place.check else { return None };
         let part = log.part(place.part);
         let (topic_id, partition) = (place.topic_id, place.number);
-        Some(Want { topic_id, partition, offset: part.low, since_ns, end: part.memory_low(), records: 1 })
+        Some(Want { topic_id, partition, offset: part.low, since_ns, end: part.memory_start(), records: 1 })
     })
 }
 

@@ -39,7 +39,7 @@ impl Edge {
             return Ok(Lookup::Unknown);
         }
         let gone = |why: &str| Problem::new(Code::OffsetExpired, format!("offset {offset} {why}"));
-        let found = if offset < part.start_offset() || !log.has_disk() || offset >= part.memory_low() {
+        let found = if offset < part.start_offset() || !log.has_disk() || offset >= part.memory_start() {
             log.find(handle, offset, now_ns)
         } else {
             let topic_id = log.topics().get(part.topic).id;

@@ -20,10 +20,10 @@ use std::ops::RangeInclusive;
 
 /// Input bytes processed between checks of the response size. A two-byte line can produce an error
 /// of several hundred bytes.
-const LINES_PIECE_BYTES: usize = 1_024;
+const LINES_CHUNK_BYTES: usize = 1_024;
 /// Input bytes per step when lines are forwarded. It is larger because each step costs a round
 /// trip.
-const SPLIT_PIECE_BYTES: usize = 128 * 1_024;
+const SPLIT_CHUNK_BYTES: usize = 128 * 1_024;
 /// Lengths of NDJSON bodies that are received in full before the response starts. nginx stops sending a body
 /// once it sees the response head, and many clients read nothing until they have sent everything. Shorter
 /// bodies fit in the socket buffers.
@@ -93,7 +93,7 @@ impl Edge {
             return served;
         }
         let State::Lines(lines) = &mut connection.state else { return Served::Incomplete };
-        let (consumed, done, data, lost) = lines.take(&input[..input.len().min(LINES_PIECE_BYTES)]);
+        let (consumed, done, data, lost) = lines.take(&input[..input.len().min(LINES_CHUNK_BYTES)]);
         let mut results = std::mem::take(&mut self.scratch);
         results.clear();
         let mut rest = &*data;
@@ -162,7 +162,7 @@ impl Edge {
             connection.is_blocked = true;
             return Some(Served::Incomplete);
         }
-        let (consumed, done, data, lost) = lines.take(&input[..input.len().min(SPLIT_PIECE_BYTES)]);
+        let (consumed, done, data, lost) = lines.take(&input[..input.len().min(SPLIT_CHUNK_BYTES)]);
         let whole = memchr::memrchr(b'\n', &data).map_or(0, |at| at + 1);
         let whole = if done { data.len() } else { whole };
         let mut body = Vec::new();

@@ -30,7 +30,7 @@ impl Place {
     pub(super) fn want(&self, log: &Log, records: u64) -> Want {
         let Self { topic_id, number: partition, next: offset, since_ns, .. } = *self;
         let extent = log.extent(self.part);
-        let end = if extent.is_remote { extent.visible } else { log.part(self.part).memory_low() };
+        let end = if extent.is_remote { extent.visible } else { log.part(self.part).memory_start() };
         Want { topic_id, partition, offset, since_ns, end, records }
     }
 }

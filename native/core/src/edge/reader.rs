@@ -277,7 +277,7 @@ impl Reader {
             return false;
         }
         let part = log.part(place.part);
-        place.since_ns != 0 || (place.next < part.memory_low() && part.start_offset() <= place.next)
+        place.since_ns != 0 || (place.next < part.memory_start() && part.start_offset() <= place.next)
     }
 
     /// Starts with the first partition that needs a disk read. A page ends at such a partition, so steady traffic on an
@@ -372,7 +372,7 @@ impl Reader {
             if page.place() == (place.topic_id, place.number) && place.since_ns != 0 {
                 let part = log.part(place.part);
                 place.next = page.first_record().max(part.start_offset());
-                if place.next >= part.memory_low() {
+                if place.next >= part.memory_start() {
                     place.next = log.first_since(place.part, place.since_ns);
                 }
                 place.since_ns = 0;

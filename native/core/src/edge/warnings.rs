@@ -1,7 +1,7 @@
 //! Reports input that a fast-path route accepts but ignores, in the `Sprawl-Warning` header.
 //!
 //! The header is a comma-separated list, so a warning never contains a comma. It names the input but
-//! never its value, which could be a secret. `sprawl/edge/ignored_input.py` covers the slow path.
+//! never its value, which could be a secret. `sprawl/edge/request/ignored_input.py` covers the slow path.
 
 use super::route::{is_media_type, BATCH, MESSAGES_JSON, NDJSON};
 use crate::http::known::{has_sprawl_prefix, is_cloud_event_attribute, record_header_name};

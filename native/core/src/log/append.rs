@@ -390,7 +390,7 @@ impl Log {
     /// so one node's wrong clock cannot make another delete data.
     pub(super) fn sync_clock(&mut self, append_ns: i64) {
         if let Some(noted_ns) = self.unrecorded_skew(self.last_ns, append_ns) {
-            self.add_lapse(noted_ns, append_ns);
+            self.add_downtime(noted_ns, append_ns);
         }
         self.advance(append_ns);
     }
@@ -398,7 +398,7 @@ impl Log {
     /// Returns the start of the part of a clock skew that is not yet recorded as downtime, or
     /// `None` if that part is below `CLOCK_STEP_S_MAX`.
     pub(super) fn unrecorded_skew(&self, start_ns: i64, end_ns: i64) -> Option<i64> {
-        let noted_ns = self.lapses.spans().last().map_or(start_ns, |(_, end_ns)| start_ns.max(*end_ns));
+        let noted_ns = self.downtime.spans().last().map_or(start_ns, |(_, end_ns)| start_ns.max(*end_ns));
         // Skew often grows with every batch, and recording it visits every idempotency key.
         (end_ns.saturating_sub(noted_ns) >= seconds(CLOCK_STEP_S_MAX)).then_some(noted_ns)
     }

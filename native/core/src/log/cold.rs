@@ -72,7 +72,7 @@ impl Log {
     ) -> Result<(), Problem> {
         for batch in batches {
             let Some(handle) = self.known_part(batch.topic_id, batch.partition) else { continue };
-            if batch.end() > self.part(handle).memory_low() {
+            if batch.end() > self.part(handle).memory_start() {
                 let (id, partition, base) = (batch.topic_id, batch.partition, batch.base);
                 let detail = format!("offset {base} of topic {id:#x} partition {partition} is in memory");
                 return Err(Problem::new(Code::InvalidParameter, detail));
@@ -252,7 +252,7 @@ impl Log {
             self.cold_records -= live;
         }
         self.account(handle, span, live);
-        self.mark_low_dirty(handle);
+        self.mark_start_offset_dirty(handle);
         self.mark_oldest_stale(handle, Tier::Cloud);
         live
     }
@@ -265,7 +265,7 @@ impl Log {
         if end > low {
             self.parts[handle as usize].low = end;
             self.account(handle, end - low, live);
-            self.mark_low_dirty(handle);
+            self.mark_start_offset_dirty(handle);
         }
         live
     }

@@ -41,9 +41,9 @@ impl Log {
     /// a loss does not qualify if the log has had such a loss.
     pub(super) fn is_compaction_gap(&self, handle: u32, width: u64) -> bool {
         let topic = self.part(handle).topic;
-        let (unclean_lsn, damaged_lsn) = self.disk.as_ref().map_or((0, 0), |disk| disk.lost_lsns);
+        let (unclean_lsn, corrupt_lsn) = self.disk.as_ref().map_or((0, 0), |disk| disk.lost_lsns);
         let has_jumped =
-            || damaged_lsn > 0 || (unclean_lsn > 0 && self.level_of(topic) == super::durable::Level::Memory);
+            || corrupt_lsn > 0 || (unclean_lsn > 0 && self.level_of(topic) == super::durable::Level::Memory);
         self.is_sparse(topic) && (width <= LOST_TAIL_OFFSETS / 2 || !has_jumped())
     }
 
@@ -76,11 +76,11 @@ impl Log {
                     id: (topic.id, part.number),
                     slots: (part.slot, self.part(handles[0]).slot),
                     low: part.low,
-                    end: if is_active { part.memory_low().min(self.held_from(handle)) } else { 0 },
+                    end: if is_active { part.memory_start().min(self.held_from(handle)) } else { 0 },
                     cold_end: part.cold_end(),
-                    cutoff_ns: self.lapses.kept_since(now_ns, seconds(config.min_compaction_lag_s)),
+                    cutoff_ns: self.downtime.kept_since(now_ns, seconds(config.min_compaction_lag_s)),
                     tombstone_cutoff_ns: self
-                        .lapses
+                        .downtime
                         .kept_since(now_ns, seconds(config.tombstone_retention_s)),
                     max_lag_s: config.kafka.as_ref().and_then(|kafka| kafka.max_compaction_lag_s),
                 });

@@ -65,8 +65,8 @@ impl Log {
     }
 
     /// Records a downtime interval and extends all idempotency keys by its length.
-    pub fn add_lapse(&mut self, start_ns: i64, end_ns: i64) {
-        let start_ns = self.lapses.add(start_ns, end_ns);
+    pub fn add_downtime(&mut self, start_ns: i64, end_ns: i64) {
+        let start_ns = self.downtime.add(start_ns, end_ns);
         if start_ns < end_ns {
             self.keys.extend_by_downtime(start_ns, end_ns);
         }
@@ -75,7 +75,7 @@ impl Log {
     /// Returns the earliest append time that is still within any topic's deduplication window.
     #[must_use]
     pub fn remembered_since(&self, now_ns: i64) -> i64 {
-        self.lapses.kept_since(now_ns, seconds(self.dedup_window_s_max))
+        self.downtime.kept_since(now_ns, seconds(self.dedup_window_s_max))
     }
 
     /// Restores an idempotency key. Call this after all downtime is recorded and before any
@@ -83,7 +83,7 @@ impl Log {
     pub fn restore_key(&mut self, entry: &KeyEntry, now_ns: i64) {
         let Some(part) = self.known_part(entry.topic_id, entry.partition) else { return };
         let window_s = self.topics.get(self.part(part).topic).config().dedup_window_s;
-        let until_ns = self.lapses.kept_until(entry.append_ns, entry.append_ns + seconds(window_s));
+        let until_ns = self.downtime.kept_until(entry.append_ns, entry.append_ns + seconds(window_s));
         let known = DedupEntry {
             key: entry.key,
             part,

@@ -24,7 +24,7 @@ impl Log {
         let mut lead_ns = self.clock_lead_ns;
         if lead_ns != 0 && !value.starts_with(AT_PREFIX.as_bytes()) {
             // Only a jump after the publish shortens a relative delay. Jumps are recorded as downtime.
-            lead_ns = lead_ns.min(self.lapses.kept_until(append_ns, due_ns) - due_ns);
+            lead_ns = lead_ns.min(self.downtime.kept_until(append_ns, due_ns) - due_ns);
         }
         Some(due_ns.saturating_add(lead_ns))
     }

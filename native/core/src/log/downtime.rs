@@ -3,7 +3,7 @@
 //! Restarts and clock jumps add intervals. They are sorted and disjoint. Merging two also counts
 //! the time between them as downtime, so lost precision can only keep a record longer.
 
-use crate::limits::LAPSES_COUNT_MAX;
+use crate::limits::DOWNTIME_INTERVALS_MAX;
 
 /// Spans `[start, end)` of node time, ns since the Unix epoch.
 #[derive(Clone, Debug, Default)]
@@ -28,7 +28,7 @@ impl Downtime {
             return start_ns;
         }
         self.0.push((start_ns, end_ns));
-        if self.0.len() > LAPSES_COUNT_MAX {
+        if self.0.len() > DOWNTIME_INTERVALS_MAX {
             let between = |at: &usize| self.0[at + 1].0 - self.0[*at].1;
             let at = (0..self.0.len() - 1).min_by_key(between).expect("there are several");
             self.0[at].1 = self.0.remove(at + 1).1;
@@ -68,13 +68,13 @@ mod tests {
     use proptest::prelude::*;
 
     /// Builds intervals from (uptime, downtime) lengths and returns them with the end time.
-    fn lapses_of(lengths: &[(i64, i64)]) -> (Downtime, i64) {
-        let (mut lapses, mut now_ns) = (Downtime::default(), 0);
-        for (ran, lapsed) in lengths {
-            lapses.add(now_ns + ran, now_ns + ran + lapsed);
-            now_ns += ran + lapsed;
+    fn downtime_of(lengths: &[(i64, i64)]) -> (Downtime, i64) {
+        let (mut downtime, mut now_ns) = (Downtime::default(), 0);
+        for (ran, stopped) in lengths {
+            downtime.add(now_ns + ran, now_ns + ran + stopped);
+            now_ns += ran + stopped;
         }
-        (lapses, now_ns)
+        (downtime, now_ns)
     }
 
     #[test]
@@ -85,51 +85,51 @@ mod tests {
 
     #[test]
     fn downtime_extends_only_records_that_were_live() {
-        let mut lapses = Downtime::default();
-        lapses.add(100, 1_100);
-        assert_eq!(lapses.kept_until(90, 110), 1_110);
-        assert_eq!(lapses.kept_until(80, 90), 90, "it expired before the downtime");
-        assert_eq!(lapses.kept_until(1_100, 1_120), 1_120);
-        assert_eq!(lapses.kept_since(1_110, 20), 90);
-        assert_eq!(lapses.kept_since(1_120, 20), 1_100);
-        assert_eq!(lapses.kept_since(1_130, 20), 1_110);
+        let mut downtime = Downtime::default();
+        downtime.add(100, 1_100);
+        assert_eq!(downtime.kept_until(90, 110), 1_110);
+        assert_eq!(downtime.kept_until(80, 90), 90, "it expired before the downtime");
+        assert_eq!(downtime.kept_until(1_100, 1_120), 1_120);
+        assert_eq!(downtime.kept_since(1_110, 20), 90);
+        assert_eq!(downtime.kept_since(1_120, 20), 1_100);
+        assert_eq!(downtime.kept_since(1_130, 20), 1_110);
     }
 
     #[test]
     fn overlapping_downtime_counts_once() {
-        let mut lapses = Downtime::default();
-        assert_eq!(lapses.add(100, 200), 100);
-        assert_eq!(lapses.add(110, 200), 200, "nothing of it is new");
-        assert_eq!(lapses.add(120, 230), 200);
-        assert_eq!(lapses.spans(), [(100, 230)]);
+        let mut downtime = Downtime::default();
+        assert_eq!(downtime.add(100, 200), 100);
+        assert_eq!(downtime.add(110, 200), 200, "nothing of it is new");
+        assert_eq!(downtime.add(120, 230), 200);
+        assert_eq!(downtime.spans(), [(100, 230)]);
     }
 
     proptest! {
         /// Compares with a nanosecond-by-nanosecond model, using more intervals than the limit.
         #[test]
         fn records_are_kept_for_their_full_uptime(
-            lengths in prop::collection::vec((1_i64..20, 1_i64..50), 1..3 * LAPSES_COUNT_MAX),
+            lengths in prop::collection::vec((1_i64..20, 1_i64..50), 1..3 * DOWNTIME_INTERVALS_MAX),
             rest in 0_i64..50,
             since in 0.0..1.0,
             ttl in 1_i64..400,
         ) {
-            let (lapses, last_ns) = lapses_of(&lengths);
-            prop_assert!(lapses.spans().len() <= LAPSES_COUNT_MAX);
+            let (downtime, last_ns) = downtime_of(&lengths);
+            prop_assert!(downtime.spans().len() <= DOWNTIME_INTERVALS_MAX);
             let now_ns = last_ns + rest;
             let (mut running, mut at) = (Vec::new(), 0);
-            for (ran, lapsed) in &lengths {
+            for (ran, stopped) in &lengths {
                 running.extend(at..at + ran);
-                at += ran + lapsed;
+                at += ran + stopped;
             }
             running.extend(at..=now_ns);
             let since_ns = running[((running.len() - 1) as f64 * since) as usize];
             let ran = running.iter().filter(|at| (since_ns..now_ns).contains(at)).count() as i64;
-            let is_given_up = lapses.kept_until(since_ns, since_ns + ttl) <= now_ns;
+            let is_given_up = downtime.kept_until(since_ns, since_ns + ttl) <= now_ns;
             prop_assert!(!is_given_up || ran >= ttl);
-            prop_assert!(since_ns >= lapses.kept_since(now_ns, ttl) || ran > ttl);
-            if lengths.len() <= LAPSES_COUNT_MAX {
+            prop_assert!(since_ns >= downtime.kept_since(now_ns, ttl) || ran > ttl);
+            if lengths.len() <= DOWNTIME_INTERVALS_MAX {
                 prop_assert_eq!(is_given_up, ran >= ttl);
-                prop_assert_eq!(since_ns < lapses.kept_since(now_ns, ttl), ran > ttl);
+                prop_assert_eq!(since_ns < downtime.kept_since(now_ns, ttl), ran > ttl);
             }
         }
     }

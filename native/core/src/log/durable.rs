@@ -178,7 +178,7 @@ pub(super) struct Disk {
     /// offset).
     pub(super) start_beyond_index: HashMap<u32, (u64, u64)>,
     /// Start offsets of partitions whose topic record is still in the unindexed log tail.
-    pub(super) early_lows: Vec<(u64, u16, u64)>,
+    pub(super) early_start_offsets: Vec<(u64, u16, u64)>,
     /// LSNs below which a batch's successors may be lost: for `memory` topics, and for all topics.
     pub(super) lost_lsns: (u64, u64),
     /// Next offsets of `$sys.topics`, `$sys.manifest` and `$sys.subscriptions`, each by slot.
@@ -210,7 +210,7 @@ impl Disk {
             needs_queue_format: AtomicBool::new(false),
             needs_header_format: AtomicBool::new(false),
             start_beyond_index: HashMap::new(),
-            early_lows: Vec::new(),
+            early_start_offsets: Vec::new(),
             lost_lsns: (0, 0),
             internal_offsets: [(); 3].map(|()| vec![0; SLOTS_COUNT].into_boxed_slice()),
         }
@@ -235,7 +235,7 @@ impl Disk {
 
     /// Returns whether `from` is between a partition's indexed data and its persisted start offset,
     /// with nothing appended since recovery.
-    pub(super) fn is_below_low(&self, part: u32, from: u64, end: u64) -> bool {
+    pub(super) fn is_below_start_offset(&self, part: u32, from: u64, end: u64) -> bool {
         self.is_restored(part, end)
             && self
                 .start_beyond_index

@@ -118,7 +118,7 @@ impl Log {
             self.counters.retired_records += live;
             bytes += total;
         }
-        self.counters.retired_records += self.raise_low(handle, to);
+        self.counters.retired_records += self.raise_start_offset(handle, to);
         bytes
     }
 
@@ -133,11 +133,11 @@ impl Log {
         }
     }
 
-    /// Notifies subscriptions if the log start offset has risen above `previous_low`. A removed
+    /// Notifies subscriptions if the log start offset has risen above `previous_start`. A removed
     /// record may have been blocking later records of its key.
-    pub(super) fn notify_if_trimmed(&mut self, handle: u32, previous_low: u64) {
+    pub(super) fn notify_if_trimmed(&mut self, handle: u32, previous_start: u64) {
         let part = &self.parts[handle as usize];
-        if (previous_low + 1..part.visible).contains(&part.start_offset()) {
+        if (previous_start + 1..part.visible).contains(&part.start_offset()) {
             self.shown.push(handle);
             if part.watchers > 0 && self.woken.last() != Some(&handle) {
                 self.woken.push(handle);
@@ -201,15 +201,15 @@ impl Log {
         if let Some(disk) = self.disk.as_mut().filter(|_| self.replicas.is_none()) {
             // An unreplicated log is fully indexed after recovery, so nothing will be replayed.
             disk.start_beyond_index = HashMap::new();
-            disk.early_lows = Vec::new();
+            disk.early_start_offsets = Vec::new();
         }
         self.expire(now_ns);
         if !self.longer_windows.is_empty() {
             let windows_s = std::mem::take(&mut self.longer_windows);
-            let lapses = &self.lapses;
+            let downtime = &self.downtime;
             self.keys.extend(&windows_s, |append_ms, window_s| {
                 let append_ns = append_ms * 1_000_000;
-                lapses.kept_until(append_ns, append_ns + seconds(window_s))
+                downtime.kept_until(append_ns, append_ns + seconds(window_s))
             });
         }
         self.keys.expire(now_ns, KEYS_EXPIRED_MAX);
@@ -234,7 +234,7 @@ impl Log {
         });
         self.retained = retained;
         let late_s = if self.replicas.is_some() { FORGET_LATE_S } else { 0 };
-        let kept_since_ns = self.lapses.kept_since(now_ns, seconds(self.setup.delete_grace_s + late_s));
+        let kept_since_ns = self.downtime.kept_since(now_ns, seconds(self.setup.delete_grace_s + late_s));
         let all = std::mem::take(&mut self.hidden);
         let is_over = |topic: &u32| {
             let is_late = self.topics.get(*topic).deleted_ns < kept_since_ns;
@@ -265,7 +265,7 @@ impl Log {
                 while !self.part(handle).index.is_empty() {
                     self.counters.retired_records += self.drop_oldest(handle).0;
                 }
-                self.raise_low(handle, self.part(handle).end);
+                self.raise_start_offset(handle, self.part(handle).end);
                 self.parts[handle as usize].producers = None;
             }
             self.note_forgotten(topic);

@@ -11,7 +11,7 @@ use super::topic_record::TopicRecord;
 use super::Log;
 use crate::batch;
 use crate::envelope::{Envelope, ENVELOPE_LEN};
-use crate::limits::TOPIC_LIFETIMES_MAX;
+use crate::limits::TTL_HISTORY_MAX;
 use crate::problem::{Code, Problem};
 use crate::ring::Position;
 use hashbrown::{HashMap, HashSet};
@@ -191,7 +191,7 @@ impl Log {
     /// Returns a topic's TTL history as ascending (effective from, seconds) pairs. Empty if it has
     /// no TTL.
     #[must_use]
-    pub fn topic_lifetimes(&self, topic: u32) -> Vec<(i64, u64)> {
+    pub fn topic_ttl_history(&self, topic: u32) -> Vec<(i64, u64)> {
         let ttl_s = self.topics.get(topic).config.as_deref().map_or(0, |c| c.ttl_s);
         lifetimes_of(&self.recorded_lifetimes(topic), ttl_s)
     }
@@ -200,7 +200,7 @@ impl Log {
     /// (partition, base offset, unexpired part).
     pub(super) fn batches_to_recount(&self, topic: u32, record: &TopicRecord) -> Vec<(u32, u64, Unexpired)> {
         let mut found = Vec::new();
-        if self.topic_lifetimes(topic) == lifetimes_of(&record.lifetimes, record.config.ttl_s) {
+        if self.topic_ttl_history(topic) == lifetimes_of(&record.lifetimes, record.config.ttl_s) {
             return found;
         }
         for &handle in self.topics.get(topic).parts.as_slice() {
@@ -270,7 +270,7 @@ impl Log {
     }
 
     /// Loads the TTL history from a topic's newest record.
-    pub(super) fn restore_lifetimes(&mut self, topic: u32, lifetimes: &[(i64, u64)]) {
+    pub(super) fn restore_ttl_history(&mut self, topic: u32, lifetimes: &[(i64, u64)]) {
         if let Some((since_ns, _)) = lifetimes.last() {
             // New appends must sort after the change, even if the clock moved backward.
             self.last_ns = self.last_ns.max(*since_ns);
@@ -291,11 +291,11 @@ impl Log {
         let Some(changes) = self.lifetimes.ttl_history.get_mut(&topic) else { return Ok(()) };
         let first = changes.iter().rposition(|(since_ns, _)| *since_ns <= oldest_ns);
         changes.drain(..first.unwrap_or_default());
-        if changes.len() < TOPIC_LIFETIMES_MAX {
+        if changes.len() < TTL_HISTORY_MAX {
             return Ok(());
         }
         let detail = format!(
-            "topic retains messages from {} TTL settings and the limit is topic_lifetimes_max {TOPIC_LIFETIMES_MAX}: give messages a \
+            "topic retains messages from {} TTL settings and the limit is ttl_history_max {TTL_HISTORY_MAX}: give messages a \
              ttl_s of their own, or use a new topic",
             changes.len()
         );
@@ -312,7 +312,7 @@ impl Log {
         let oldest = |handle: &u32| match self.part(*handle) {
             // Only other nodes know what this partition retains.
             part if !self.stores(part.slot) => Some(i64::MIN),
-            part if part.low < part.memory_low() || is_unwritten(handle) => Some(i64::MIN),
+            part if part.low < part.memory_start() || is_unwritten(handle) => Some(i64::MIN),
             _ => self.time_range(*handle).map(|(oldest, _)| oldest),
         };
         self.topics.get(topic).parts.as_slice().iter().filter_map(oldest).min()
@@ -346,7 +346,7 @@ impl Log {
         if let Some(second) = (1..changes.len()).filter(|at| changes[at - 1].1 == changes[*at].1).nth(1) {
             changes.remove(second);
         }
-        if changes.len() < TOPIC_LIFETIMES_MAX {
+        if changes.len() < TTL_HISTORY_MAX {
             changes.push((self.last_ns, ttl_s));
         }
     }
@@ -433,7 +433,7 @@ impl Log {
             self.lifetimes.due.remove(&(rest.next_ns, handle, base));
         }
         self.account(handle, span, rest.live);
-        self.mark_low_dirty(handle);
+        self.mark_start_offset_dirty(handle);
         rest.live
     }
 
@@ -456,7 +456,7 @@ impl Log {
 
     /// Advances the start offset within the oldest batch. Returns the number of readable records
     /// removed.
-    pub(super) fn raise_low(&mut self, handle: u32, to: u64) -> u64 {
+    pub(super) fn raise_start_offset(&mut self, handle: u32, to: u64) -> u64 {
         let part = self.part(handle);
         let offsets = part.low..to;
         if offsets.is_empty() {
@@ -472,7 +472,7 @@ impl Log {
         };
         self.parts[handle as usize].low = to;
         self.account(handle, offsets.end - offsets.start, live);
-        self.mark_low_dirty(handle);
+        self.mark_start_offset_dirty(handle);
         live
     }
 

@@ -232,7 +232,7 @@ pub struct Log {
     lifetimes: lifetimes::Lifetimes,
     oldest: oldest::Oldest,
     /// Downtime intervals, which do not count toward data removal.
-    pub lapses: downtime::Downtime,
+    pub downtime: downtime::Downtime,
     last_ns: i64,
     /// Time of the newest append.
     appended_ns: i64,
@@ -297,7 +297,7 @@ impl Log {
             retire_from: 0,
             lifetimes: lifetimes::Lifetimes::default(),
             oldest: oldest::Oldest::default(),
-            lapses: downtime::Downtime::default(),
+            downtime: downtime::Downtime::default(),
             last_ns: 0,
             appended_ns: 0,
             random: setup.seed,

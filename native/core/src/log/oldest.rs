@@ -99,7 +99,7 @@ impl Log {
         let passed = self.oldest.of(tier).passed.get(&handle).copied().unwrap_or_default();
         let part = self.part(handle);
         match tier {
-            Tier::Disk => part.low.max(part.cold_end()).max(passed)..part.memory_low(),
+            Tier::Disk => part.low.max(part.cold_end()).max(passed)..part.memory_start(),
             Tier::Cloud => part.low.max(passed)..part.cold_end(),
         }
     }

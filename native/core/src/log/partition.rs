@@ -281,7 +281,7 @@ impl Partition {
     /// Returns the first offset served from memory. Retained offsets below it are on disk or in the
     /// cloud. Records that are not yet visible always count as in memory.
     #[must_use]
-    pub fn memory_low(&self) -> u64 {
+    pub fn memory_start(&self) -> u64 {
         let first = self.index.get(0).map_or(self.visible, |e| e.base.min(self.visible));
         first.max(self.low)
     }

@@ -162,7 +162,7 @@ impl Log {
     #[must_use]
     pub fn time_on_disk(&self, handle: u32, ns: i64) -> i64 {
         let part = self.part(handle);
-        let is_whole = self.disk.is_none() || part.low >= part.memory_low();
+        let is_whole = self.disk.is_none() || part.low >= part.memory_start();
         let oldest = part.index.get(0).map(|entry| self.envelope_at(entry).0.append_ns);
         if is_whole || oldest.is_some_and(|oldest| oldest < ns) {
             0

@@ -181,7 +181,7 @@ impl Log {
             earliest,
             visible: part.visible,
             end: part.end,
-            restored_end: restored_end.map_or(0, |end| part.memory_low().min(*end)),
+            restored_end: restored_end.map_or(0, |end| part.memory_start().min(*end)),
             newest_ns: part.newest_ns,
             started_ns: if self.leads(handle) { self.remote.started_ns } else { 0 },
         }

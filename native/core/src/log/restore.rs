@@ -301,7 +301,7 @@ impl Log {
             }
         }
         let index = self.topics.find_id(record.id).expect("it was just inserted");
-        self.restore_lifetimes(index, &record.lifetimes);
+        self.restore_ttl_history(index, &record.lifetimes);
         if record.config.has_retention() && !self.retained.contains(&index) {
             self.retained.push(index);
         }
@@ -356,14 +356,14 @@ impl Log {
     }
 
     /// Restores a partition's persisted log start offset.
-    pub fn restore_low(&mut self, topic_id: u64, number: u16, low: u64) {
+    pub fn restore_start_offset(&mut self, topic_id: u64, number: u16, low: u64) {
         if let Some(next) = self.disk.as_mut().and_then(|disk| disk.internal_offset(topic_id, number)) {
             *next = (*next).max(low);
             return;
         }
         let Some(handle) = self.known_part(topic_id, number) else {
             if let Some(disk) = &mut self.disk {
-                disk.early_lows.push((topic_id, number, low));
+                disk.early_start_offsets.push((topic_id, number, low));
             }
             return;
         };
@@ -380,10 +380,10 @@ impl Log {
     /// one.
     ///
     /// `unclean` lists (log end LSN, count) for unclean shutdowns. `memory` topics may have lost
-    /// visible records then, so their offsets jump ahead. `damaged_lsns` lists the ends of corrupt
+    /// visible records then, so their offsets jump ahead. `corrupt_lsns` lists the ends of corrupt
     /// ranges, which could belong to any partition without a later batch. A follower still accepts
     /// skipped offsets from its leader (`replica/apply.rs`).
-    pub fn finish_restore(&mut self, unclean: &[(u64, u64)], damaged_lsns: &[u64]) -> Option<u64> {
+    pub fn finish_restore(&mut self, unclean: &[(u64, u64)], corrupt_lsns: &[u64]) -> Option<u64> {
         let disk = self.disk.as_mut()?;
         let nameless = disk.topic_without_record.take();
         disk.start_beyond_index.retain(|handle, (_, low)| self.parts[*handle as usize].end == *low);
@@ -391,15 +391,15 @@ impl Log {
         let newest_of = |lsns: &mut dyn Iterator<Item = u64>| lsns.max().unwrap_or_default();
         disk.lost_lsns = (
             newest_of(&mut unclean.iter().map(|(end, _)| *end)),
-            newest_of(&mut damaged_lsns.iter().copied()),
+            newest_of(&mut corrupt_lsns.iter().copied()),
         );
-        if !(unclean.is_empty() && damaged_lsns.is_empty()) {
+        if !(unclean.is_empty() && corrupt_lsns.is_empty()) {
             disk.skipped_from = self.parts.iter().map(|part| part.end).collect();
         }
         let mut ends = Vec::with_capacity(self.parts.len());
         for handle in 0..self.parts.len() {
             let newest = newest.get(handle).copied().unwrap_or_default();
-            let mut count = damaged_lsns.iter().filter(|end| **end > newest).count() as u64;
+            let mut count = corrupt_lsns.iter().filter(|end| **end > newest).count() as u64;
             if self.level_of(self.parts[handle].topic) == Level::Memory {
                 count +=
                     unclean.iter().filter(|(end, _)| *end >= newest).map(|(_, times)| times).sum::<u64>();

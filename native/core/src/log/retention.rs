@@ -147,7 +147,7 @@ impl Log {
             topic_id: self.topics.get(part.topic).id,
             partition: part.number,
             low: part.low,
-            end: part.memory_low(),
+            end: part.memory_start(),
             before_ns,
             bytes,
             records,
@@ -205,7 +205,7 @@ impl Log {
         let age = config.retention_age_s;
         let mut excess = Excess { end, ..Excess::default() };
         if age > 0 {
-            excess.before_ns = self.lapses.kept_since(now_ns, seconds(age));
+            excess.before_ns = self.downtime.kept_since(now_ns, seconds(age));
         }
         if (config.retention_bytes > 0 || config.retention_count > 0) && !self.lifetimes.is_behind(now_ns) {
             let ending = self.lifetimes.expiring_this_second(
@@ -227,7 +227,7 @@ impl Log {
     }
 
     /// Marks a partition's start offset as needing to be persisted and, on its leader, replicated.
-    pub(super) fn mark_low_dirty(&mut self, handle: u32) {
+    pub(super) fn mark_start_offset_dirty(&mut self, handle: u32) {
         if let Some(disk) = &mut self.disk {
             disk.lows.insert(handle);
         }
@@ -249,11 +249,11 @@ impl Log {
         for handle in &taken {
             disk.lows.remove(handle);
         }
-        let low_of = |handle: u32| {
+        let start_offset_of = |handle: u32| {
             let part = self.part(handle);
             (self.topics.get(part.topic).id, part.number, part.low)
         };
-        taken.into_iter().map(low_of).collect()
+        taken.into_iter().map(start_offset_of).collect()
     }
 
     /// Clears the holds and tier totals of a topic being purged, and queues its persisted state for
@@ -296,7 +296,7 @@ impl Log {
     pub fn may_discard(&self, topic_id: u64, number: u16, end: u64) -> bool {
         let Some(handle) = self.known_part(topic_id, number) else { return true };
         let part = self.part(handle);
-        end <= part.low || (end <= part.memory_low() && !self.discards_new(part.topic))
+        end <= part.low || (end <= part.memory_start() && !self.discards_new(part.topic))
     }
 
     /// Returns when all records of a stored envelope can be deleted: the last expiry plus known
@@ -305,8 +305,8 @@ impl Log {
     /// # Errors
     /// `log_damaged` if `bytes` is not a complete, valid envelope.
     pub fn last_expiry(&self, bytes: &[u8]) -> Result<Option<i64>, Problem> {
-        let damaged = || Problem::new(Code::LogDamaged, "a log batch is corrupt");
-        let (envelope, total) = Envelope::check(bytes).map_err(|_| damaged())?.ok_or_else(damaged)?;
+        let corrupt = || Problem::new(Code::LogDamaged, "a log batch is corrupt");
+        let (envelope, total) = Envelope::check(bytes).map_err(|_| corrupt())?.ok_or_else(corrupt)?;
         let Some(handle) = self.known_part(envelope.topic_id, envelope.partition) else {
             return Ok(Some(i64::MIN));
         };
@@ -318,14 +318,14 @@ impl Log {
         let given_s = given_ttl_s(&envelope, &bytes[ENVELOPE_LEN..total], of_topic);
         let mut last = i64::MIN;
         let mut scratch = Vec::new();
-        for record in batch::records(&bytes[ENVELOPE_LEN..total], &mut scratch).map_err(|_| damaged())? {
-            match expiry_ns(record.map_err(|_| damaged())?.ttl_s, given_s, envelope.append_ns) {
+        for record in batch::records(&bytes[ENVELOPE_LEN..total], &mut scratch).map_err(|_| corrupt())? {
+            match expiry_ns(record.map_err(|_| corrupt())?.ttl_s, given_s, envelope.append_ns) {
                 0 => return Ok(None),
                 // Match the disk accounting: no earlier than the batch's first expiry, rounded up
                 // to a second.
                 at => last = last.max(whole_second(at.max(envelope.expiry_ns))),
             }
         }
-        Ok(Some(self.lapses.kept_until(envelope.append_ns, last)))
+        Ok(Some(self.downtime.kept_until(envelope.append_ns, last)))
     }
 }

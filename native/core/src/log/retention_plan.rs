@@ -78,7 +78,7 @@ impl Log {
                 return true;
             }
             let part = &mut self.parts[handle as usize];
-            if batch.base >= part.memory_low() || part.cold.is_some() {
+            if batch.base >= part.memory_start() || part.cold.is_some() {
                 return false;
             }
             if plan.offset == plan.low {

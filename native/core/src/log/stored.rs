@@ -8,7 +8,7 @@ use super::parse::base_offset;
 use super::partition::Tier;
 use super::time::whole_second;
 use super::Log;
-use crate::disk::{lifetime_entries, Damage, LifetimeEntry, PartitionEntry};
+use crate::disk::{expiry_entries, Corruption, ExpiryEntry, PartitionEntry};
 use crate::envelope::Envelope;
 use std::ops::Range;
 
@@ -60,7 +60,7 @@ impl StoredBatch {
 /// TTLs of on-disk records by partition and offset. Records that are not listed never expire.
 #[derive(Default)]
 pub struct Lifespans {
-    pub(super) runs: Vec<LifetimeEntry>,
+    pub(super) runs: Vec<ExpiryEntry>,
 }
 
 impl Lifespans {
@@ -68,10 +68,10 @@ impl Lifespans {
     ///
     /// # Errors
     /// A value is corrupt.
-    pub fn open(values: &[&[u8]]) -> Result<Self, Damage> {
+    pub fn open(values: &[&[u8]]) -> Result<Self, Corruption> {
         let mut runs = Vec::new();
         for value in values {
-            runs.extend(lifetime_entries(value)?);
+            runs.extend(expiry_entries(value)?);
         }
         // The input is sorted only within each window.
         runs.sort_by_key(|run| (run.topic_id, run.partition, run.first));
@@ -93,21 +93,16 @@ impl Lifespans {
     /// Reads the TTLs of one in-memory batch.
     pub(super) fn of_batch(envelope: &Envelope, batch: &[u8]) -> Self {
         let mut runs = Vec::new();
-        LifetimeEntry::push_all(envelope, batch, &mut runs).expect("stored batches were verified");
+        ExpiryEntry::push_all(envelope, batch, &mut runs).expect("stored batches were verified");
         if super::parse::is_compacted(envelope, batch) {
-            LifetimeEntry::push_compacted(envelope, batch, &mut runs).expect("stored batches were verified");
+            ExpiryEntry::push_compacted(envelope, batch, &mut runs).expect("stored batches were verified");
             runs.sort_unstable_by_key(|run| run.first);
         }
         Self { runs }
     }
 
     /// Returns the runs that overlap `offsets` in a partition.
-    fn of(
-        &self,
-        topic_id: u64,
-        partition: u16,
-        offsets: &Range<u64>,
-    ) -> impl Iterator<Item = &LifetimeEntry> {
+    fn of(&self, topic_id: u64, partition: u16, offsets: &Range<u64>) -> impl Iterator<Item = &ExpiryEntry> {
         let place = (topic_id, partition);
         let end = offsets.end;
         let start = self
@@ -164,7 +159,7 @@ impl Log {
     }
 
     /// Returns the expiry time of a TTL run, or `i64::MAX` for never.
-    fn run_expiry_ns(&self, handle: u32, run: &LifetimeEntry) -> i64 {
+    fn run_expiry_ns(&self, handle: u32, run: &ExpiryEntry) -> i64 {
         let topic_ttl_s = self.topic_ttl_s(self.part(handle).topic, run.append_ns);
         match expiry_ns(Some(run.ttl_s), topic_ttl_s, run.append_ns) {
             0 => i64::MAX,
@@ -183,7 +178,7 @@ impl Log {
             last_ns = last_ns.max(self.run_expiry_ns(handle, run));
         }
         let ends = dated == u64::from(batch.records) && last_ns < i64::MAX;
-        ends.then(|| self.lapses.kept_until(batch.append_ns, last_ns))
+        ends.then(|| self.downtime.kept_until(batch.append_ns, last_ns))
     }
 
     /// Adds a batch to the disk totals and schedules its expiry.
@@ -282,7 +277,7 @@ impl Log {
             if batch.end() <= part.low {
                 continue;
             }
-            let is_stored = batch.base < part.memory_low() && part.cold.is_none();
+            let is_stored = batch.base < part.memory_start() && part.cold.is_none();
             if !is_stored {
                 return false;
             }
@@ -372,9 +367,9 @@ impl Log {
     pub fn is_deletable(&self, batch: &StoredBatch, lifespans: &Lifespans) -> bool {
         let Some(handle) = self.known_part(batch.topic_id, batch.partition) else { return true };
         let part = self.part(handle);
-        let is_stored = batch.end() <= part.memory_low() && part.cold.is_none();
-        let has_lived = |run: &LifetimeEntry| {
-            self.lapses.kept_until(run.append_ns, self.run_expiry_ns(handle, run)) <= self.last_ns
+        let is_stored = batch.end() <= part.memory_start() && part.cold.is_none();
+        let has_lived = |run: &ExpiryEntry| {
+            self.downtime.kept_until(run.append_ns, self.run_expiry_ns(handle, run)) <= self.last_ns
         };
         batch.end() <= part.low
             || (is_stored
@@ -419,7 +414,7 @@ impl Log {
         let live = live + unnamed;
         self.parts[handle as usize].low = to;
         self.account(handle, span, live);
-        self.mark_low_dirty(handle);
+        self.mark_start_offset_dirty(handle);
         self.notify_if_trimmed(handle, low);
         cooled + live
     }
@@ -429,7 +424,7 @@ impl Log {
     pub(super) fn trim_evicted(&mut self, handle: u32) -> u64 {
         let cooled = self.trim_cloud(handle);
         let part = &mut self.parts[handle as usize];
-        let (low, end, held) = (part.low, part.memory_low(), std::mem::take(&mut part.moved));
+        let (low, end, held) = (part.low, part.memory_start(), std::mem::take(&mut part.moved));
         part.low = end;
         part.bytes -= held.bytes;
         if self.topics.get(self.part(handle).topic).deleted_ns == 0 {

@@ -3,7 +3,7 @@
 use super::*;
 use crate::batch::Record;
 use crate::envelope::ENVELOPE_LEN;
-use crate::limits::TOPIC_LIFETIMES_MAX;
+use crate::limits::TTL_HISTORY_MAX;
 use crate::log::dedup::Producer;
 use crate::log::durable::{Level, Room};
 use crate::log::parse::parsed;
@@ -498,19 +498,19 @@ fn recovery_restores_the_ttl_history() {
         put_for(&mut log, "t", None, SECOND);
     }
     let topic = log.topic(b"t").unwrap();
-    let lifetimes = log.topic_lifetimes(topic);
+    let lifetimes = log.topic_ttl_history(topic);
     assert_eq!(lifetimes.iter().map(|(_, ttl_s)| *ttl_s).collect::<Vec<_>>(), [4, 100, 0]);
     let (key, state) = log.topic_state(log.topics().get(topic).id).unwrap();
     let mut started = empty();
     started.restore_topic(&TopicRecord::decode(&key, &state).unwrap());
     let topic = started.topic(b"t").unwrap();
-    assert_eq!(started.topic_lifetimes(topic), lifetimes);
+    assert_eq!(started.topic_ttl_history(topic), lifetimes);
     // New appends sort after the last change even though the clock moved backward.
     assert!(started.advance(0) >= lifetimes[2].0);
     // A newer record with an empty TTL history clears the old history.
     let record = TopicRecord::decode(&key, &state).unwrap();
     started.restore_topic(&TopicRecord { lifetimes: Vec::new(), ..record });
-    assert_eq!(started.topic_lifetimes(topic), []);
+    assert_eq!(started.topic_ttl_history(topic), []);
 }
 
 #[test]
@@ -518,7 +518,7 @@ fn ttl_change_is_rejected_when_the_history_is_full() {
     let mut log = log();
     put_for(&mut log, "t", None, 0);
     let ttl = |ttl_s| Config { ttl_s, ..Config::default() };
-    let last_ttl_s = TOPIC_LIFETIMES_MAX as u64 - 1;
+    let last_ttl_s = TTL_HISTORY_MAX as u64 - 1;
     for ttl_s in 1..=last_ttl_s {
         log.put_topic(b"t", &ttl(ttl_s), 0).unwrap();
     }
@@ -530,7 +530,7 @@ fn ttl_change_is_rejected_when_the_history_is_full() {
     log.put_topic(b"t", &Config { retention_age_s: 1, ..ttl(last_ttl_s) }, 0).unwrap();
     log.sweep(3 * SECOND);
     log.put_topic(b"t", &ttl(5), 3 * SECOND).unwrap();
-    assert_eq!(log.topic_lifetimes(topic), [(i64::MIN, 5)]);
+    assert_eq!(log.topic_ttl_history(topic), [(i64::MIN, 5)]);
 }
 
 #[test]
@@ -666,7 +666,7 @@ fn reused_topic_entry_inherits_no_state() {
 
 /// Returns a recovered log with a `memory` and a `disk` topic. Each has offsets 0 to 9 in a batch
 /// ending at LSN 100.
-fn restored(unclean: &[(u64, u64)], damaged_lsns: &[u64]) -> Log {
+fn restored(unclean: &[(u64, u64)], corrupt_lsns: &[u64]) -> Log {
     let setup = Setup { disk_lsn: Some(1000), ..log().setup };
     let mut log = Log::new(setup, Arc::new(SlotTable::single("n", 1).unwrap()));
     for (id, name, level) in [(70, "m", Level::Memory), (71, "d", Level::Disk)] {
@@ -678,7 +678,7 @@ fn restored(unclean: &[(u64, u64)], damaged_lsns: &[u64]) -> Log {
             StoredBatch { topic_id: id, partition: 0, base, records, length: 50, append_ns: 5, end_lsn: 100 };
         log.restore_batch(&batch, &Lifespans::default());
     }
-    assert_eq!(log.finish_restore(unclean, damaged_lsns), None);
+    assert_eq!(log.finish_restore(unclean, corrupt_lsns), None);
     log
 }
 

@@ -4,7 +4,7 @@ use super::cleanup::CleanupPolicy;
 use super::durable::Level;
 use super::kafka_config::KafkaConfig;
 use super::topics::Config;
-use crate::limits::{TOPIC_LIFETIMES_MAX, TTL_S_MAX};
+use crate::limits::{TTL_HISTORY_MAX, TTL_S_MAX};
 use crate::partitioner::Partitioner;
 
 /// Key length of a topic record. Other internal records must use different lengths.
@@ -37,7 +37,7 @@ pub struct TopicRecord {
     /// When it was deleted, or 0.
     pub deleted_ns: i64,
     /// TTL history as ascending (effective from, seconds) pairs, where 0 seconds means no TTL. At
-    /// most `TOPIC_LIFETIMES_MAX` entries; empty if only the current TTL applies.
+    /// most `TTL_HISTORY_MAX` entries; empty if only the current TTL applies.
     pub lifetimes: Vec<(i64, u64)>,
 }
 
@@ -53,7 +53,7 @@ impl TopicRecord {
             Some(Level::Quorum) => 3,
         };
         let discard = u8::from(config.discard_new) | u8::from(config.discard_old) << 1;
-        debug_assert!(self.lifetimes.len() <= TOPIC_LIFETIMES_MAX);
+        debug_assert!(self.lifetimes.len() <= TTL_HISTORY_MAX);
         let flags = if config.purged_below.is_empty() { 0 } else { HAS_PURGE };
         let mut out = vec![VERSION, level, discard, flags];
         out.extend_from_slice(&config.partitions.to_le_bytes());
@@ -198,7 +198,7 @@ fn decode_lifetimes(bytes: &[u8]) -> Option<Vec<(i64, u64)>> {
         Some((i64::from_le_bytes(*since_ns), u64::from_le_bytes(ttl_s.try_into().ok()?)))
     };
     let lifetimes = bytes.chunks_exact(LIFETIME_LEN).map(read).collect::<Option<Vec<_>>>()?;
-    let is_valid = lifetimes.len() <= TOPIC_LIFETIMES_MAX
+    let is_valid = lifetimes.len() <= TTL_HISTORY_MAX
         && lifetimes.is_sorted_by(|one, next| one.0 < next.0)
         && lifetimes.iter().all(|(_, ttl_s)| *ttl_s <= TTL_S_MAX);
     is_valid.then_some(lifetimes)

@@ -3,7 +3,7 @@
 //! Consumers keep their own position and do not register. The feed is bounded, so a consumer that
 //! falls too far behind must rescan all its partitions.
 
-use crate::limits::SHOWN_PARTITIONS_MAX;
+use crate::limits::VISIBLE_PARTITIONS_MAX;
 use std::collections::VecDeque;
 
 /// The most recent visibility changes, with one entry per change.
@@ -15,7 +15,7 @@ pub struct VisibilityFeed {
 
 impl VisibilityFeed {
     pub(super) fn push(&mut self, part: u32) {
-        if self.parts.len() >= SHOWN_PARTITIONS_MAX {
+        if self.parts.len() >= VISIBLE_PARTITIONS_MAX {
             self.parts.pop_front();
         }
         self.parts.push_back(part);
@@ -44,12 +44,12 @@ mod tests {
     #[test]
     fn lagging_consumer_detects_dropped_changes() {
         let mut shown = VisibilityFeed::default();
-        (0..SHOWN_PARTITIONS_MAX as u32).for_each(|part| shown.push(part));
-        assert_eq!(shown.since(0).map(|parts| parts.len()), Some(SHOWN_PARTITIONS_MAX));
+        (0..VISIBLE_PARTITIONS_MAX as u32).for_each(|part| shown.push(part));
+        assert_eq!(shown.since(0).map(|parts| parts.len()), Some(VISIBLE_PARTITIONS_MAX));
         shown.push(7);
         assert!(shown.since(0).is_none());
         let newest: Vec<u32> = shown.since(shown.end() - 2).unwrap().collect();
-        assert_eq!(newest, [SHOWN_PARTITIONS_MAX as u32 - 1, 7]);
+        assert_eq!(newest, [VISIBLE_PARTITIONS_MAX as u32 - 1, 7]);
         assert_eq!(shown.since(shown.end()).unwrap().len(), 0);
     }
 }

@@ -143,7 +143,7 @@ impl Manifest {
 
     /// Encodes a piece without partitions. It overwrites a piece that a rewritten segment no longer needs.
     #[must_use]
-    pub fn empty_piece(&self, slot: u16) -> Vec<u8> {
+    pub fn empty_part(&self, slot: u16) -> Vec<u8> {
         let covers = self.covers.iter().copied().filter(|cover| cover.slot == slot).collect();
         let (groups, partitions, lifetimes) = (Vec::new(), Vec::new(), Vec::new());
         Self { key: self.key.clone(), covers, groups, partitions, lifetimes, ..*self }.encode()

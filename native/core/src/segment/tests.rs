@@ -460,15 +460,15 @@ fn a_flipped_bit_is_never_read() {
     };
     assert!(read(data).unwrap().is_some());
     for byte in (4..groups_end).chain(footer_at..data.len()) {
-        let mut damaged = data.clone();
-        damaged[byte] ^= 1 << (byte % 8);
-        assert!(read(&damaged).is_err(), "byte {byte}");
+        let mut corrupt = data.clone();
+        corrupt[byte] ^= 1 << (byte % 8);
+        assert!(read(&corrupt).is_err(), "byte {byte}");
     }
     let encoded = manifest.encode();
     for bit in 0..encoded.len() * 8 {
-        let mut damaged = encoded.clone();
-        damaged[bit / 8] ^= 1 << (bit % 8);
-        assert!(Manifest::parse(&damaged).is_err(), "bit {bit}");
+        let mut corrupt = encoded.clone();
+        corrupt[bit / 8] ^= 1 << (bit % 8);
+        assert!(Manifest::parse(&corrupt).is_err(), "bit {bit}");
     }
 }
 
@@ -552,9 +552,9 @@ fn internal_batches_are_covered_but_produce_no_rows() {
 fn corrupt_window_is_rejected() {
     let log = window(&[piece(0, 3)]);
     for byte in 0..log.len() {
-        let mut damaged = log.clone();
-        damaged[byte] ^= 0x10;
-        assert!(build(&[&damaged], &topics(), &Bounds::default()).is_err(), "byte {byte}");
+        let mut corrupt = log.clone();
+        corrupt[byte] ^= 0x10;
+        assert!(build(&[&corrupt], &topics(), &Bounds::default()).is_err(), "byte {byte}");
     }
     assert!(build(&[&log[..log.len() - 1]], &topics(), &Bounds::default()).is_err());
     assert!(build(&[&log[..ENVELOPE_LEN + HEADER_LEN - 1]], &topics(), &Bounds::default()).is_err());

@@ -187,7 +187,7 @@ fn sources(
         // A fully truncated topic is not listed, and its truncation marker comes later.
         let is_unnamed = envelope.kind == KIND_BATCH && !ranks.contains_key(&envelope.topic_id);
         if void.is_none() && (envelope.kind == KIND_TRUNCATION || is_unnamed) {
-            let void = truncated_ranges(0, &[log], &[]).map_err(|damage| fault(&damage.reason))?;
+            let void = truncated_ranges(0, &[log], &[]).map_err(|corruption| fault(&corruption.reason))?;
             return self::sources(log, topics, under, Some(&void));
         }
         let is_void = |void: &[(u64, u64)]| void.binary_search(&(at as u64, (at + length) as u64)).is_ok();

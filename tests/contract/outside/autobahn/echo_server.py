@@ -12,9 +12,9 @@ from sprawl import limits
 from sprawl._hot.listener import Listener
 from sprawl._hot.timing import NodeTime
 from sprawl._native import Engine
-from sprawl.edge.caps import ConnectionCaps
-from sprawl.edge.interfaces import ColdRequest, Connection
-from sprawl.edge.websocket import WebSocket
+from sprawl.edge.transport.connection_limits import ConnectionCaps
+from sprawl.edge.transport.interfaces import ColdRequest, Connection
+from sprawl.edge.transport.websocket import WebSocket
 
 PATH = "/v1/topics/echo/messages"
 """A path on which the node accepts WebSocket upgrades."""

@@ -11,7 +11,7 @@ import websockets
 from sprawl._native import SlotTable, encode_batch, partition_of_key
 from sprawl.broker.publish import Record
 from sprawl.broker.publish_remote import publish_remote
-from sprawl.edge.loopback import NO_CLIENT, loopback_connector
+from sprawl.edge.transport.loopback import NO_CLIENT, loopback_connector
 from sprawl.limits import SLOTS_COUNT
 from tests.models.ids import slot_of
 from tests.models.two_nodes import A, B, Pair, make_table, topic_of, until

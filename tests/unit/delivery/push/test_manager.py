@@ -12,10 +12,10 @@ from typing import Any
 import pytest
 
 from sprawl.clock import SECOND_NS
-from sprawl.delivery.config import PushConfig
 from sprawl.delivery.push import circuit, connector, endpoint, target
 from sprawl.delivery.push.connector import Connector, Resolve, resolve
 from sprawl.delivery.push.manager import PushManager
+from sprawl.delivery.state.config import PushConfig
 from sprawl.errors import Conflict, InvalidRequest
 from sprawl.limits import PUSH_FAILURES_MAX, PUSH_LANES_MAX
 from sprawl.node.tasks import Tasks

@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from sprawl.delivery.config import PushConfig
 from sprawl.delivery.push.request import check_headers, encode_request
 from sprawl.delivery.push.secret import read_secrets, sign
 from sprawl.delivery.push.target import read_target
+from sprawl.delivery.state.config import PushConfig
 from sprawl.errors import InvalidRequest
 
 # The example that the libraries of Standard Webhooks are tested with.

@@ -16,7 +16,7 @@ impl Subscription {
         let sources = self.sources.iter().take(PARTITIONS_MAX as usize).filter(|_| !self.policy.drops_oldest);
         for source in sources.filter(|source| !log.is_deleted(source.topic, source.topic_id)) {
             let part = log.part(source.part);
-            let from = source.progress.unread_from().max(part.low).max(part.memory_low());
+            let from = source.progress.unread_from().max(part.low).max(part.memory_start());
             for batch in log.batches(source.part, from) {
                 if scanned_bytes >= READ_SCAN_BYTES_MAX {
                     return count;

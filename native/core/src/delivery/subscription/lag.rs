@@ -91,7 +91,7 @@ fn oldest_due_ns(source: &mut Source, log: &Log, cost: &mut usize) -> i64 {
     if unread.from != from {
         *unread = UnreadScan::new(from);
     }
-    if unread.to < part.memory_low() {
+    if unread.to < part.memory_start() {
         // The record is not in memory, so use a lower bound for its append time.
         let tier = if unread.to < part.cold_end() { part.in_cloud() } else { part.moved };
         let append_ns =

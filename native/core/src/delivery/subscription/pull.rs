@@ -183,7 +183,7 @@ impl Subscription {
         // A page requested before the seek cannot resolve the seek's timestamp.
         let is_since = since_ns != 0 && page.since_ns() == since_ns;
         if is_since && page.covers(source.topic_id, source.number, next) {
-            let in_memory = page.first_record() >= log.part(source.part).memory_low();
+            let in_memory = page.first_record() >= log.part(source.part).memory_start();
             let first = log.first_since(source.part, since_ns);
             source.progress.pass(if in_memory { first } else { page.first_record() });
             source.progress.since_ns = 0;

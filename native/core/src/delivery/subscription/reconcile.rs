@@ -47,7 +47,7 @@ impl Source {
     /// Returns the end of the expired offsets that start at `from`, as far as memory shows it.
     pub(super) fn expired_until(&self, log: &Log, from: u64) -> u64 {
         let part = log.part(self.part);
-        let (to, removed) = (part.memory_low(), self.removed_count(log));
+        let (to, removed) = (part.memory_start(), self.removed_count(log));
         let is_expired = from < to
             && part.moved.records + part.in_cloud().records == 0
             && (to - part.low..LOST_TAIL_OFFSETS / 2).contains(&removed)

@@ -134,18 +134,18 @@ impl Scan<'_> {
     }
 
     /// Skips offsets without records, counting and reporting those that were lost.
-    fn pass(&mut self, to: u64, is_damaged: bool) {
+    fn pass(&mut self, to: u64, is_corrupt: bool) {
         let next = self.source.progress.next();
         if next >= to {
             return;
         }
-        let hole = if is_damaged { Some((to, "damaged")) } else { self.log.hole(self.source.part, next, to) };
+        let hole = if is_corrupt { Some((to, "damaged")) } else { self.log.hole(self.source.part, next, to) };
         if let Some((end, why)) = hole {
             let lost = self.source.progress.skip_lost(end);
             if lost > 0 {
                 // After a crash or a restore, offsets jump ahead. The width of that gap says nothing about the
                 // number of records lost. The subscription may already be some way into it.
-                let is_jump = why == "lost_tail" || (!is_damaged && end - next > LOST_TAIL_OFFSETS / 2);
+                let is_jump = why == "lost_tail" || (!is_corrupt && end - next > LOST_TAIL_OFFSETS / 2);
                 self.lost += if is_jump { 0 } else { lost };
                 self.report_gap(why, next, end);
             }
@@ -185,7 +185,7 @@ impl Scan<'_> {
     /// Locates the record at `offset`. Sets `want` if it must first be read from disk.
     fn tier(&mut self, offset: u64) -> Tier {
         let (source, part) = (&*self.source, self.log.part(self.source.part));
-        let is_cold = self.log.has_disk() && (offset < part.memory_low() || source.progress.since_ns != 0);
+        let is_cold = self.log.has_disk() && (offset < part.memory_start() || source.progress.since_ns != 0);
         if !is_cold {
             return Tier::Memory;
         }
@@ -199,7 +199,7 @@ impl Scan<'_> {
             partition: source.number,
             offset,
             since_ns: source.progress.since_ns,
-            end: part.memory_low(),
+            end: part.memory_start(),
             records: 0,
         });
         Tier::Disk

@@ -132,7 +132,7 @@ impl Source {
             return stats;
         }
         let mut expiry_ns = 0;
-        if floor >= part.memory_low() {
+        if floor >= part.memory_start() {
             let oldest = log.batches(self.part, floor).next().map(|batch| batch.envelope);
             (stats.oldest_ns, expiry_ns) = oldest.map_or((0, 0), |found| (found.append_ns, found.expiry_ns));
         } else {

@@ -1,8 +1,8 @@
 //! Removes dropped slots from a window's index, without reading the log.
 use super::super::dedup_index::{key_entries, producer_entries, KEY_ENTRY_LEN, PRODUCER_ENTRY_LEN};
-use super::super::entries::{lifetime_entries, PartitionEntries, SlotEntries};
+use super::super::entries::{expiry_entries, PartitionEntries, SlotEntries};
 use super::super::index::{put, Key, Section, HEAD_LEN};
-use super::super::{has_slot, snapshot, Damage, Header, SlotBits};
+use super::super::{has_slot, snapshot, Corruption, Header, SlotBits};
 use super::{Builder, Window};
 use crate::arena::Tail;
 use crate::ids::slot_of_topic_id;
@@ -22,7 +22,7 @@ fn slot_of_record(key: &[u8]) -> Option<u16> {
 
 /// Returns a window's index without the entries of `slots`, or `None` if it has no such entries.
 /// `index` must be complete and in key order.
-pub fn without_slots(index: &[(&[u8], &[u8])], slots: &SlotBits) -> Result<Option<Window>, Damage> {
+pub fn without_slots(index: &[(&[u8], &[u8])], slots: &SlotBits) -> Result<Option<Window>, Corruption> {
     let (mut builder, mut header) = (Builder::default(), None);
     let (mut dropped, mut has_dropped_records) = (BTreeSet::new(), false);
     for &(key, value) in index {
@@ -54,12 +54,12 @@ pub fn without_slots(index: &[(&[u8], &[u8])], slots: &SlotBits) -> Result<Optio
                     }
                 }
             }
-            Section::Lifetimes => builder.lifetimes.extend(lifetime_entries(value)?),
+            Section::Lifetimes => builder.lifetimes.extend(expiry_entries(value)?),
             Section::Keys => builder.keys.extend(key_entries(value)?),
             Section::Producers => builder.producers.extend(producer_entries(value)?),
         }
     }
-    let header = header.ok_or_else(|| Damage::new("the index has no header"))?;
+    let header = header.ok_or_else(|| Corruption::new("the index has no header"))?;
     if dropped.is_empty() && !has_dropped_records {
         return Ok(None);
     }
@@ -71,12 +71,12 @@ pub fn without_slots(index: &[(&[u8], &[u8])], slots: &SlotBits) -> Result<Optio
 }
 
 /// Returns a value of section 6 or 7 without the entries of `partitions`, or `None` if none remain.
-pub fn dedup_without(value: &[u8], partitions: &BTreeSet<(u64, u16)>) -> Result<Option<Vec<u8>>, Damage> {
+pub fn dedup_without(value: &[u8], partitions: &BTreeSet<(u64, u16)>) -> Result<Option<Vec<u8>>, Corruption> {
     filter_dedup(value, |topic_id, number| !partitions.contains(&(topic_id, number)))
 }
 
 /// Like [`dedup_without`], keeping the entries whose topic id and partition pass `keep`.
-pub fn filter_dedup(value: &[u8], keep: impl Fn(u64, u16) -> bool) -> Result<Option<Vec<u8>>, Damage> {
+pub fn filter_dedup(value: &[u8], keep: impl Fn(u64, u16) -> bool) -> Result<Option<Vec<u8>>, Corruption> {
     let (section, size, owners): (_, _, Vec<_>) = if value.get(1) == Some(&(Section::Keys as u8)) {
         (Section::Keys, KEY_ENTRY_LEN, key_entries(value)?.map(|it| (it.topic_id, it.partition)).collect())
     } else {

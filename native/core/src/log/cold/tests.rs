@@ -1,7 +1,7 @@
 //! Tests of cloud tier accounting. Randomized uploads and crashes are in `tests/durable.rs`.
 
 use super::*;
-use crate::disk::{self, LifetimeEntry};
+use crate::disk::{self, ExpiryEntry};
 use crate::log::durable::{Level, Room};
 use crate::log::topics::{name_hash, Config};
 use crate::log::{NewRecord, Options, Setup, TopicRecord, LOST_TAIL_OFFSETS};
@@ -62,7 +62,7 @@ pub(in crate::log) fn forever() -> Lifespans {
 pub(in crate::log) fn living(batch: &StoredBatch, ttl_s: u32) -> Lifespans {
     let StoredBatch { topic_id, partition, base, records, append_ns, .. } = *batch;
     Lifespans {
-        runs: vec![LifetimeEntry {
+        runs: vec![ExpiryEntry {
             topic_id,
             first: base,
             append_ns,
@@ -152,7 +152,7 @@ fn in_memory_batches_cannot_move_to_the_cloud() {
 fn recovery_ignores_repeated_ranges_and_removed_offsets() {
     let mut log = empty();
     topic(&mut log, &Config::default());
-    log.restore_low(ID, 0, 7);
+    log.restore_start_offset(ID, 0, 7);
     let gone = ColdRange { topic_id: 9, ..range(0, 5) };
     for found in [range(0, 5), range(5, 10), range(5, 10), range(0, 5), gone, range(12, 20), range(12, 20)] {
         log.restore_cold(&[found], 500);
@@ -173,7 +173,7 @@ fn recovery_ignores_repeated_ranges_and_removed_offsets() {
 fn start_offset_inside_a_sparse_range_prorates_its_counts() {
     let mut log = empty();
     topic(&mut log, &Config::default());
-    log.restore_low(ID, 0, 25);
+    log.restore_start_offset(ID, 0, 25);
     let cold = ColdRange { records: 10, bytes: 7, ..range(0, 100) };
     log.restore_cold(&[cold], 500);
     log.finish_restore(&[], &[]);
@@ -483,25 +483,25 @@ fn ttl_history_records_when_each_ttl_applied() {
     let mut log = empty();
     log.put_topic(b"t", &Config { ttl_s: 5, ..Config::default() }, SECOND).unwrap();
     let index = log.topic(b"t").unwrap();
-    assert_eq!(log.topic_lifetimes(index), [(i64::MIN, 5)]);
+    assert_eq!(log.topic_ttl_history(index), [(i64::MIN, 5)]);
     let record = NewRecord { value: b"v", ..NewRecord::default() };
     log.publish(index, &record, &Options::default(), 2 * SECOND).unwrap();
     log.put_topic(b"t", &Config { ttl_s: 9, ..Config::default() }, 3 * SECOND).unwrap();
-    let changed_ns = log.topic_lifetimes(index)[1].0;
+    let changed_ns = log.topic_ttl_history(index)[1].0;
     assert!(changed_ns > 2 * SECOND);
-    assert_eq!(log.topic_lifetimes(index), [(i64::MIN, 5), (changed_ns, 9)]);
+    assert_eq!(log.topic_ttl_history(index), [(i64::MIN, 5), (changed_ns, 9)]);
     log.put_topic(b"u", &Config::default(), 3 * SECOND).unwrap();
     let other = log.topic(b"u").unwrap();
-    assert_eq!(log.topic_lifetimes(other), []);
+    assert_eq!(log.topic_ttl_history(other), []);
     let (key, state) = log.topic_state(log.topics().get(index).id).unwrap();
     assert_eq!(TopicRecord::decode(&key, &state).unwrap().config.ttl_s, 9);
     assert_eq!(log.topic_state(12345), None);
 }
 
 /// Returns a TTL entry for one record of a batch.
-fn lifetime(batch: &StoredBatch, first: u64, ttl_s: u32) -> LifetimeEntry {
+fn lifetime(batch: &StoredBatch, first: u64, ttl_s: u32) -> ExpiryEntry {
     let StoredBatch { topic_id, partition, append_ns, .. } = *batch;
-    LifetimeEntry { topic_id, first, append_ns, earliest_ns: append_ns, records: 1, ttl_s, partition }
+    ExpiryEntry { topic_id, first, append_ns, earliest_ns: append_ns, records: 1, ttl_s, partition }
 }
 
 #[test]
@@ -836,7 +836,7 @@ impl World {
         let low = self.low();
         self.log = empty();
         topic(&mut self.log, &Config { ttl_s: self.topic_ttl_s, ..Config::default() });
-        self.log.restore_low(ID, 0, low);
+        self.log.restore_start_offset(ID, 0, low);
         for range in self.ranges() {
             self.log.restore_cold(&[range], 500);
         }
@@ -919,7 +919,7 @@ fn eviction_is_incremental_during_publishes() {
         let part = world.log.part(at);
         // A second batch would exceed the limit of 512 TTL records per step.
         assert_eq!(part.moved.records, moved + 300);
-        assert_eq!(part.memory_low(), part.moved.records);
+        assert_eq!(part.memory_start(), part.moved.records);
         moved = part.moved.records;
         world.publish(&[None]);
         world.seal();

@@ -109,7 +109,7 @@ fn trimming_a_cloud_range_triggers_a_lookup() {
 fn recovered_start_offset_inside_a_range_is_stale() {
     let mut log = empty();
     topic(&mut log, &Config::default());
-    log.restore_low(ID, 0, 7);
+    log.restore_start_offset(ID, 0, 7);
     log.restore_cold(&[range(0, 10)], 500);
     log.finish_restore(&[], &[]);
     assert_eq!((oldest_s(&log), doubts(&mut log, Tier::Cloud)), (0, vec![(7, 10)]));
@@ -119,7 +119,7 @@ fn recovered_start_offset_inside_a_range_is_stale() {
 fn recovered_start_offset_between_ttl_runs_is_stale() {
     let mut log = empty();
     topic(&mut log, &Config::default());
-    log.restore_low(ID, 0, 5);
+    log.restore_start_offset(ID, 0, 5);
     let rest = ColdRange { oldest_ns: 0, last_expiry_ns: 99 * SECOND, ..range(5, 10) };
     log.restore_cold(&[range(0, 5), rest], 500);
     log.restore_cold(&[range(10, 15)], 500);
@@ -131,7 +131,7 @@ fn recovered_start_offset_between_ttl_runs_is_stale() {
 fn recovered_start_offset_between_segments_is_exact() {
     let mut log = empty();
     topic(&mut log, &Config::default());
-    log.restore_low(ID, 0, 10);
+    log.restore_start_offset(ID, 0, 10);
     log.restore_cold(&[range(0, 10)], 500);
     log.restore_cold(&[range(10, 15)], 500);
     log.finish_restore(&[], &[]);

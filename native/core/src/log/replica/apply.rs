@@ -76,7 +76,7 @@ impl Log {
             }
             rest = &rest[length..];
         }
-        self.restore_lows();
+        self.restore_start_offsets();
         let head = self.ring.head_lsn();
         if let Some(disk) = &mut self.disk {
             disk.begin_at(head);
@@ -98,9 +98,9 @@ impl Log {
     }
 
     /// Reapplies the persisted start offsets after replay, capped at each partition's end.
-    fn restore_lows(&mut self) {
+    fn restore_start_offsets(&mut self) {
         let Some(disk) = &mut self.disk else { return };
-        let early = std::mem::take(&mut disk.early_lows);
+        let early = std::mem::take(&mut disk.early_start_offsets);
         let Some(disk) = &self.disk else { return };
         let early =
             early.into_iter().filter_map(|(id, number, low)| Some((self.known_part(id, number)?, low)));
@@ -181,12 +181,12 @@ impl Log {
         let (base, end) = (base_offset(batch), base_offset(batch) + u64::from(envelope.records_count));
         let (mut before, cold_end) = (self.part(handle).end, self.part(handle).cold_end());
         let disk = self.disk.as_ref().filter(|disk| base < before && disk.is_restored(handle, before));
-        let is_below_low = disk.is_some_and(|disk| disk.is_below_low(handle, base, before));
+        let is_below_start_offset = disk.is_some_and(|disk| disk.is_below_start_offset(handle, base, before));
         // The leader uploaded this batch before this node indexed it, so it counts in the cloud
         // tier.
         let is_cold = disk.is_some() && end <= cold_end;
         let is_skipped = disk.is_some_and(|disk| disk.has_skipped(handle, base, before));
-        if base < before && !(is_below_low || is_cold || is_skipped) {
+        if base < before && !(is_below_start_offset || is_cold || is_skipped) {
             let detail = format!("offset {base} follows {before} in the log");
             return Err(Problem::new(Code::InvalidBatch, detail));
         }
@@ -202,7 +202,7 @@ impl Log {
         if base < before && !is_cold {
             self.rewind_partition(handle, base);
         }
-        if is_below_low {
+        if is_below_start_offset {
             before = base;
         }
         let undo = self.undo_batch(handle, before, &header);
@@ -219,7 +219,8 @@ impl Log {
         }
         let window_s = self.topics.get(topic).config().dedup_window_s;
         let append_ms = millis(envelope.append_ns);
-        let mut until_ns = self.lapses.kept_until(envelope.append_ns, envelope.append_ns + seconds(window_s));
+        let mut until_ns =
+            self.downtime.kept_until(envelope.append_ns, envelope.append_ns + seconds(window_s));
         if is_new || self.last_ns - envelope.append_ns < seconds(CLOCK_STEP_S_MAX) {
             // Keep keys for a full window from now: this clock may be ahead of the leader's, or the
             // window may have just grown.
@@ -266,13 +267,13 @@ impl Log {
     fn rewind_partition(&mut self, handle: u32, to: u64) {
         let part = &mut self.parts[handle as usize];
         let skipped = part.end - part.low.max(to);
-        let is_below_low = to < part.low;
+        let is_below_start_offset = to < part.low;
         (part.low, part.end, part.visible) = (part.low.min(to), to, part.visible.min(to));
         self.lifetimes
             .set_unreadable(handle, self.lifetimes.unreadable_count(handle).saturating_sub(skipped));
         if let Some(disk) = &mut self.disk {
             disk.restored_ends[handle as usize] = to;
-            if is_below_low {
+            if is_below_start_offset {
                 disk.lows.insert(handle);
             }
         }

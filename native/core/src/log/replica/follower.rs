@@ -339,7 +339,7 @@ impl Log {
                 // If the leader's clock is behind, its new records would look old here.
                 if let Some(noted_ns) = self.unrecorded_skew(envelope.append_ns, self.last_ns) {
                     // The local clock did not jump, so idempotency keys are not extended.
-                    self.lapses.add(noted_ns, self.last_ns);
+                    self.downtime.add(noted_ns, self.last_ns);
                 }
             }
             let bytes = &rest[..length];

@@ -156,11 +156,11 @@ impl Log {
 
     /// Adds the source's downtime intervals, so that copied data is retained equally long.
     pub fn install_downtime(&mut self, spans: &[(i64, i64)]) {
-        let mut all = [self.lapses.spans(), spans].concat();
+        let mut all = [self.downtime.spans(), spans].concat();
         all.sort_unstable();
-        self.lapses = Downtime::default();
+        self.downtime = Downtime::default();
         for (start_ns, end_ns) in all {
-            self.lapses.add(start_ns, end_ns.min(self.last_ns));
+            self.downtime.add(start_ns, end_ns.min(self.last_ns));
         }
     }
 
@@ -182,7 +182,7 @@ impl Log {
             }
             let part = &mut self.parts[handle as usize];
             (part.low, part.end, part.visible) = (low, low, low);
-            self.mark_low_dirty(handle);
+            self.mark_start_offset_dirty(handle);
             // A batch that is still to come can start below this offset.
             let Some(disk) = &mut self.disk else { return };
             disk.start_beyond_index.insert(handle, (0, low));
@@ -243,7 +243,7 @@ impl Log {
             self.ends.restore(*slot, 0, last);
         }
         for (topic_id, offset) in INTERNAL_IDS.into_iter().zip(offsets) {
-            self.restore_low(topic_id, *slot, *offset);
+            self.restore_start_offset(topic_id, *slot, *offset);
         }
         let stream = self.replicas.as_deref_mut().and_then(|replicas| replicas.stream(*slot));
         if let Some(stream) = stream.filter(|stream| stream.is_installing) {

@@ -1,0 +1,4 @@
+"""Delete and rewrite objects after retention or key compaction.
+
+Start with ``janitor``.
+"""

@@ -1,0 +1,129 @@
+"""Remove obsolete rows from the bucket's segments, and keep each node's cloud totals in step."""
+
+import logging
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Final
+
+import msgspec
+
+from sprawl.cloud.cleanup.revisions import Obsolete, Revisions
+from sprawl.cloud.plan.interfaces import Engine, Peers
+from sprawl.errors import LogDamaged, ObjectNotFound
+from sprawl.limits import MIB
+from sprawl.log.catalogue.revision_keys import original_key
+from sprawl.log.catalogue.segments import Catalogue, ColdRange
+from sprawl.log.compaction.plan import Partition, PartitionId, Plan, require_page
+from sprawl.log.store.read_pool import Run
+
+_log: Final = logging.getLogger("sprawl.log")
+_REQUEST_BYTES: Final = 8 * MIB
+
+_Ranges = list[tuple[Partition, ColdRange]]
+
+
+class SegmentRewriter:
+    """Finds the obsolete rows of the partitions that this node leads. The coordinator removes them."""
+
+    def __init__(
+        self,
+        engine: Engine,
+        catalogue: Catalogue,
+        revisions: Revisions,
+        run: Run,
+        *,
+        peers: Callable[[], Peers | None],
+        is_writable: Callable[[], bool],
+    ) -> None:
+        self._engine: Final = engine
+        self._catalogue: Final = catalogue
+        self._revisions: Final = revisions
+        self._run: Final = run
+        self._peers: Final = peers
+        self._is_writable: Final = is_writable
+        # Each partition's cloud end offset and the catalogue's change count at its last recount.
+        self._counted: dict[PartitionId, tuple[int, int]] = {}
+
+    async def prepare(
+        self,
+        partitions: Sequence[Partition],
+        *,
+        is_requested: bool,  # noqa: ARG002 - the same offsets qualify either way
+    ) -> list[Partition]:
+        """Limit ``partitions`` to the bucket, so that a restore from it has every key."""
+        await self._recount(partitions)
+        if not self._is_writable():
+            return []
+        await self._revisions.recover()
+        led = set(self._engine.led_slots())
+        return [
+            one._replace(end=min(one.end, one.cold_end))
+            for one in partitions
+            if one.cold_end and one.slots[0] in led
+        ]
+
+    async def rewrite(self, plan: Plan) -> None:
+        """Rewrite the segments with obsolete rows. Corrupt ones are left alone."""
+        for key, ranges in (await self._run(partial(self._segments, plan))).items():
+            try:
+                await self._rewrite_segment(ranges, plan)
+            except (LogDamaged, ObjectNotFound) as error:
+                _log.warning("cannot compact segment %s: %s", key, error.detail)
+        await self._recount(plan.list_partitions())
+
+    def _segments(self, plan: Plan) -> dict[str, _Ranges]:
+        segments: dict[str, _Ranges] = {}
+        for partition in plan.partitions.values():
+            for found in self._catalogue.ranges(partition.slots[0], *partition.id):
+                if found.last >= partition.low and found.first < partition.end:
+                    segments.setdefault(original_key(found.key), []).append((partition, found))
+        return segments
+
+    async def _rewrite_segment(self, ranges: _Ranges, plan: Plan) -> None:
+        obsolete: Obsolete = []
+        for partition, found in ranges:
+            offset, end = found.first, min(found.last + 1, partition.end)
+            while offset < end:
+                page = await require_page(plan.read, partition.id, offset, end)
+                offsets = await self._run(partial(plan.index.obsolete_offsets, page, offset, end))
+                obsolete.append((partition.id, offsets))
+                offset = page.end
+        count = sum(len(offsets) for _, offsets in obsolete) // 8
+        if plan.is_worthwhile(count, sum(found.records for _, found in ranges)):
+            await self._replace(ranges[0][1].key, obsolete, plan)
+
+    async def _replace(self, key: str, obsolete: Obsolete, plan: Plan) -> None:
+        peers = self._peers()
+        if peers is None or not peers.is_remote(0):
+            await self._revisions.replace(key, obsolete, plan.require_current)
+            return
+        first = size = 0
+        for end, (_, offsets) in enumerate(obsolete, 1):
+            size += len(offsets)
+            if size >= _REQUEST_BYTES or end == len(obsolete):
+                plan.require_current()
+                await peers.revise(msgspec.msgpack.encode((key, obsolete[first:end])))
+                first, size = end, 0
+
+    async def _recount(self, partitions: Sequence[Partition]) -> None:
+        counted = {}
+        for partition in partitions:
+            version = partition.cold_end, self._catalogue.changes
+            if not partition.cold_end or self._counted.get(partition.id) == version:
+                counted[partition.id] = version
+                continue
+            totals = await self._run(partial(self._totals, partition))
+            if self._engine.recount_cold(partition.id, (partition.low, partition.cold_end), totals):
+                counted[partition.id] = version
+        self._counted = counted
+
+    def _totals(self, partition: Partition) -> list[tuple[int, int, int]]:
+        """Sum a partition's cloud-only data as (expiry time, records, bytes)."""
+        totals: dict[int, tuple[int, int]] = {}
+        spans = self._catalogue.spans(partition.slots[0], *partition.id, partition.low)
+        for *_, first, last, records, _, _, size, expiry_ns in spans:
+            inside = min(records, min(last + 1, partition.cold_end) - max(first, partition.low))
+            if inside > 0:
+                known = totals.get(expiry_ns, (0, 0))
+                totals[expiry_ns] = known[0] + inside, known[1] + size * inside // records
+        return [(expiry_ns, *total) for expiry_ns, total in totals.items()]

@@ -1,0 +1,146 @@
+"""Delete expired segments and find aborted uploads, on the coordinator.
+
+Any slot may reference an object, so nothing is deleted unless the leaders of all slots respond.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from sprawl.cloud.commit import grace_periods
+from sprawl.cloud.commit.recorder import Recorder, names_of
+from sprawl.cloud.commit.slot_leaders import SlotsUnavailable
+from sprawl.cloud.commit.slot_requests import Expire, ListSegments
+from sprawl.cloud.plan.interfaces import Disk
+from sprawl.cloud.plan.mover import Listed
+from sprawl.cloud.store.layout import build_name, manifest_key, object_name, topics_key
+from sprawl.cloud.store.objects import ObjectInfo
+from sprawl.log.catalogue.revision_keys import original_key
+from sprawl.log.store.log_store import LogStore
+
+_log: Final = logging.getLogger("sprawl.log")
+_RELEASED_PER_REQUEST: Final = 50_000
+
+
+class Janitor:
+    """Cleans up the bucket. ``on_stray_revision`` reports leftovers of key compaction."""
+
+    def __init__(
+        self,
+        recorder: Recorder,
+        store: LogStore,
+        disk: Disk,
+        *,
+        now_ns: Callable[[], int],
+        on_stray_revision: Callable[[], None],
+    ) -> None:
+        self._recorder: Final = recorder
+        self._ownership: Final = recorder.ownership
+        self._prefix: Final = recorder.prefix
+        self._store: Final = store
+        self._disk: Final = disk
+        self._now_ns: Final = now_ns
+        self._on_stray_revision: Final = on_stray_revision
+        self._unknown_count = 0
+        self._is_postponed = False
+
+    async def clean_up(self) -> Listed:
+        """Finish open commits, delete expired segments, and list the objects of aborted uploads."""
+        epoch = self._recorder.epoch
+        await self._recorder.catch_up()
+        await self._ownership.check()
+        try:
+            listed = await self._clean_up(epoch)
+        except SlotsUnavailable as error:
+            if not self._is_postponed:
+                _log.warning("bucket cleanup is postponed: %s", error.detail)
+            listed = Listed((), frozenset(), is_postponed=True)
+        self._is_postponed = listed.is_postponed
+        return listed
+
+    async def _clean_up(self, epoch: int | None) -> Listed:
+        recorder, is_replica = self._recorder, self._disk.is_replica
+        await recorder.require_all_leaders(epoch)
+        # Open builds finish first, or a partly committed segment could appear fully expired.
+        async with recorder.exclusive(epoch):
+            await self._delete_expired(epoch)
+        objects = await self._prefix.objects()
+        async with recorder.exclusive(epoch):
+            if is_replica:
+                # This commit proves that no newer coordinator existed during the listing, so
+                # unreferenced objects come from earlier coordinators or abandoned uploads.
+                await recorder.set_open_build("", epoch)
+            keys = (await recorder.leaders.require(ListSegments(), epoch)).segments
+            # Uploads are announced first, so active permits name all of their listed objects.
+            named = recorder.permits.names | await asyncio.to_thread(names_of, keys)
+            recorder.require_leading(epoch)
+            aborted = await self._sweep(objects, named)
+        return Listed(aborted, frozenset(named), is_final=is_replica)
+
+    async def _sweep(
+        self, objects: Sequence[ObjectInfo], named: set[str]
+    ) -> tuple[ObjectInfo, ...]:
+        """Empty expired trash, and return the objects that this cluster left unreferenced.
+
+        ``named`` has the object names still in use. Objects of unknown origin are only logged.
+        """
+        disposable, now_ns = self._ownership.disposable, self._now_ns()
+        unreferenced = {object_name(info.key) for info in objects} - named - {""}
+        unknown = unreferenced - disposable.keys()
+        # Compaction cleans up the other revisions of a referenced segment itself.
+        originals = set(map(original_key, named)) if unreferenced else set()
+        revisions = {name for name in unreferenced if original_key(name) in originals}
+        if revisions:
+            self._on_stray_revision()
+        foreign = unknown - revisions
+        if len(foreign) > self._unknown_count:
+            _log.warning(
+                "keeping objects under %s that this cluster has no record of (%d names, such as %s)",
+                self._prefix,
+                len(foreign),
+                min(foreign),
+            )
+        self._unknown_count = len(foreign)
+        # An intent outlives its objects, because a deposed leader's upload can arrive late.
+        gone = disposable.keys() - unreferenced - named
+        expired = {name for name in gone if grace_periods.has_expired(disposable[name], now_ns)}
+        trash = grace_periods.expired_trash(objects, now_ns)
+        if self._ownership.is_owner and (expired or trash):
+            await self._ownership.acquire(unmark=expired)
+            for key in trash:
+                await self._prefix.delete(key)
+        aborted = unreferenced - unknown - revisions
+        return tuple(info for info in objects if object_name(info.key) in aborted)
+
+    async def _delete_expired(self, epoch: int | None) -> None:
+        """Delete the segments that have had no readable record for the whole grace period."""
+        report = await self._recorder.leaders.require(Expire(), epoch)
+        # Slots can reference different revisions of a segment while it is being replaced.
+        readable = set(map(original_key, report.readable))
+        released = sorted(key for key in report.segments if original_key(key) not in readable)
+        due = await grace_periods.due_segments(self._store, self._disk, released, self._now_ns())
+        # A copy never takes the prefix over just to delete: the original may only be stopped.
+        if self._ownership.is_owner:
+            for at in range(0, len(due), _RELEASED_PER_REQUEST):
+                await self._delete_released(due[at : at + _RELEASED_PER_REQUEST], epoch)
+
+    async def _delete_released(self, due: list[str], epoch: int | None) -> None:
+        """Remove segments from the log, then from the inventory, then from the bucket."""
+        # With this evidence the next cleanup finishes the job after a crash.
+        await self._ownership.acquire(mark=names_of(due))
+        self._recorder.invalidate_segments()
+        report = await self._recorder.leaders.require(Expire(due), epoch)
+        await self._recorder.update_inventory(epoch)
+        segments = sorted(set(due).difference(report.segments))
+        deleted: set[str] = set()
+        for key in segments:
+            keys = [manifest_key(key), key]
+            is_first = original_key(key).endswith("-0000.parquet")
+            if is_first and build_name(key) in self._ownership.disposable:
+                keys.append(topics_key(key))
+            for one in keys:
+                await self._prefix.delete(one)
+            deleted.update(map(object_name, keys))
+        await self._ownership.acquire(unmark=deleted)
+        _log.info("deleted %d released segments after their grace period", len(segments))

@@ -1,0 +1,68 @@
+"""Grace periods before objects are deleted (docs/design/cloud.md, Deletion).
+
+A released segment stays in place, where a copy of this cluster can still read it. An aborted upload
+moves to the trash instead, because queries would see its messages twice after the retry.
+"""
+
+import asyncio
+from collections.abc import Collection, Iterable
+from typing import Final
+
+from sprawl.clock import SECOND_NS
+from sprawl.cloud.plan.interfaces import Disk
+from sprawl.cloud.store.layout import TRASH_PREFIX, trash_key
+from sprawl.cloud.store.objects import ObjectInfo
+from sprawl.cloud.store.prefix import Prefix
+from sprawl.limits import STATES_PUT_MAX
+from sprawl.log.store.log_store import LogStore, counter, counter_of
+
+RELEASED_GRACE_S: Final = 86_400
+ABORTED_GRACE_S: Final = 86_400
+
+# Followed by a segment key; the time at which this node first saw it without readable records.
+_RELEASED_STATE: Final = b"released:"
+
+
+async def due_segments(
+    store: LogStore, disk: Disk, released: Collection[str], now_ns: int
+) -> list[str]:
+    """Return the keys of the segments whose grace period before deletion has ended.
+
+    ``released`` has the keys of all segments without readable records. A segment's period starts
+    when it first appears there, and survives restarts.
+    """
+
+    def load() -> dict[bytes, int]:
+        return {name: counter_of(name, value) for name, value in store.state_iter(_RELEASED_STATE)}
+
+    since_ns = await asyncio.to_thread(load)
+    keys = {_RELEASED_STATE + key.encode(): key for key in released}
+    changed = sorted(keys.keys() ^ since_ns.keys())
+    for at in range(0, len(changed), STATES_PUT_MAX):
+        names = changed[at : at + STATES_PUT_MAX]
+        await disk.put_states(
+            {name: counter(now_ns) for name in names if name in keys},
+            [name for name in names if name not in keys],
+        )
+    limit_ns = now_ns - RELEASED_GRACE_S * SECOND_NS
+    return [key for name, key in keys.items() if since_ns.get(name, now_ns) <= limit_ns]
+
+
+async def move_to_trash(prefix: Prefix, key: str) -> None:
+    """Move an object out of sight of queries and restores, if it exists."""
+    if await prefix.remote.copy(prefix.path + key, prefix.path + trash_key(key)):
+        await prefix.delete(key)
+
+
+def has_expired(aborted_ns: int, now_ns: int) -> bool:
+    """Return whether the grace period of an aborted upload has ended."""
+    return now_ns - aborted_ns >= ABORTED_GRACE_S * SECOND_NS
+
+
+def expired_trash(objects: Iterable[ObjectInfo], now_ns: int) -> list[str]:
+    """Return the keys in the trash whose grace period has ended."""
+    return [
+        info.key
+        for info in objects
+        if info.key.startswith(TRASH_PREFIX) and has_expired(info.modified_ns, now_ns)
+    ]

@@ -1,0 +1,145 @@
+"""Write ``$sys.manifest`` for the slots that this node leads, and keep their catalogue current.
+
+Followers apply manifest records when they seal a window. A leader therefore seals what it has
+inherited before it uses a slot's catalogue, and applies its own records as soon as they commit.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
+from typing import Final
+
+from sprawl.cloud.plan.interfaces import Disk, Engine, Records, ReplicaPositions
+from sprawl.cloud.plan.permits import Epochs
+from sprawl.errors import Unavailable
+from sprawl.limits import STATES_PUT_MAX
+from sprawl.log.catalogue.segments import Catalogue, Record, revision_states
+from sprawl.log.index.windows import Windows
+
+# Slots appended to before yielding to the event loop.
+_SLOTS_PER_TURN: Final = 32
+_COMMIT_POLL_S: Final = 0.01
+# How long a request waits for inherited entries to commit before it leaves their slots out.
+_CATCH_UP_S: Final = 1.0
+
+
+class ManifestLog:
+    """Appends and applies the manifest records of the slots that this node leads."""
+
+    def __init__(
+        self,
+        *,
+        engine: Engine,
+        disk: Disk,
+        windows: Windows,
+        catalogue: Catalogue,
+        positions: ReplicaPositions,
+        now_ns: Callable[[], int],
+    ) -> None:
+        self._engine: Final = engine
+        self._disk: Final = disk
+        self._windows: Final = windows
+        self._catalogue: Final = catalogue
+        self._positions: Final = positions
+        self._now_ns: Final = now_ns
+        # For each slot, an epoch and the LSN below which all of its unapplied records lie.
+        self._inherited: Final[dict[int, tuple[int, int]]] = {}
+        self._locked: Final[set[int]] = set()
+
+    def led_epochs(self) -> dict[int, int]:
+        """Return the slots that this node serves as leader, with their epochs."""
+        slots = self._engine.led_slots()
+        return dict.fromkeys(slots, 0) | {one[0]: one[1] for one in self._positions(slots)}
+
+    def invalidate(self, slots: Iterable[int]) -> None:
+        """Record that ``slots`` may have records that only sealing will apply."""
+        for slot in slots:
+            self._inherited.pop(slot, None)
+
+    @asynccontextmanager
+    async def lock(self, epochs: Epochs) -> AsyncIterator[list[int]]:
+        """Lock and yield the slots that are led in ``epochs`` and have a current catalogue."""
+        wanted = [slot for slot in self.still_led(epochs) if slot not in self._locked]
+        self._locked.update(wanted)
+        try:
+            if self._disk.is_replica:
+                yield await self._catch_up({slot: epochs[slot] for slot in wanted})
+            else:
+                yield wanted
+        finally:
+            self._locked.difference_update(wanted)
+
+    def still_led(self, epochs: Epochs) -> list[int]:
+        """Return the slots that this node leads in the given epochs, in ascending order."""
+        return [slot for slot, epoch in self.led_epochs().items() if epochs.get(slot) == epoch]
+
+    async def _catch_up(self, epochs: Epochs) -> list[int]:
+        stale = [s for s, epoch in epochs.items() if self._inherited.get(s, (-1, 0))[0] != epoch]
+        ends = {slot: end for slot, _, _, end, _, _ in self._positions(stale)}
+        clock = asyncio.get_running_loop().time
+        until_s = clock() + _CATCH_UP_S
+        while (uncommitted := self._uncommitted(ends)) and clock() < until_s:  # noqa: ASYNC110
+            await asyncio.sleep(_COMMIT_POLL_S)
+        self.invalidate(stale)
+        head_lsn = self._engine.head_lsn()
+        for slot in set(stale) - uncommitted:
+            self._inherited[slot] = epochs[slot], head_lsn if ends.get(slot) else 0
+        lsns = {slot: self._inherited[slot][1] for slot in epochs if slot in self._inherited}
+        sealed_lsn = self._windows.all[-1].end_lsn if self._windows.all else 0
+        if max(lsns.values(), default=0) > sealed_lsn:
+            with suppress(Unavailable):
+                sealed_lsn = await self._disk.seal_until_now()
+        ready = [
+            s for s in self.still_led(epochs) if s in self._inherited and lsns[s] <= sealed_lsn
+        ]
+        self._inherited.update({slot: (epochs[slot], 0) for slot in ready})
+        return ready
+
+    def _uncommitted(self, ends: Mapping[int, int]) -> set[int]:
+        return {slot for slot, *_, committed in self._positions([*ends]) if committed < ends[slot]}
+
+    async def append(self, recorded: Sequence[tuple[int, Records]]) -> None:
+        """Append records without applying them, and wait until they commit.
+
+        Raises Unavailable (``no_leader``) if another node leads one of the slots. Some records may
+        have been appended by then.
+        """
+        slots, end_lsn = [slot for slot, _ in recorded], 0
+        epochs = {slot: epoch for slot, epoch, *_ in self._positions(slots)}
+        for number, (slot, records) in enumerate(recorded, 1):
+            end_lsn = self._engine.record_manifests(slot, records, self._now_ns())
+            if number % _SLOTS_PER_TURN == 0:
+                # Let publishes run between groups of slots.
+                await asyncio.sleep(0)
+        ends = {slot: end for slot, _, _, end, _, _ in self._positions(slots)}
+        await self._disk.durable(end_lsn)
+        while True:
+            # A new leader may have replaced the entries with its own.
+            if {slot: epoch for slot, epoch, *_ in self._positions(slots)} != epochs:
+                raise Unavailable("a slot's leader changed", code="no_leader", retry_after_s=1)
+            if not self._uncommitted(ends):
+                return
+            await asyncio.sleep(_COMMIT_POLL_S)
+
+    async def commit(
+        self, recorded: Sequence[tuple[int, list[Record]]], states: dict[bytes, bytes]
+    ) -> None:
+        """Append records, then store ``states``, their form in the catalogue."""
+        await self.append(recorded)
+        await self._apply(recorded, states)
+
+    async def _apply(
+        self, recorded: Sequence[tuple[int, list[Record]]], states: dict[bytes, bytes]
+    ) -> None:
+        if revised := await asyncio.to_thread(revision_states, states):
+            await self._disk.put_states(revised)
+        # Pieces sort before watermarks, so a stored watermark implies its pieces.
+        names = sorted(states.keys() - revised.keys())
+        for at in range(0, len(names), STATES_PUT_MAX):
+            await self._disk.put_states({n: states[n] for n in names[at : at + STATES_PUT_MAX]})
+
+        def add() -> None:
+            for slot, records in recorded:
+                self._catalogue.add(slot, records)
+
+        await asyncio.to_thread(add)

@@ -1,0 +1,156 @@
+"""Keep the metadata snapshot in the bucket up to date. Only the coordinator writes it."""
+
+import asyncio
+import contextlib
+import hashlib
+import logging
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+import msgspec
+
+from sprawl.clock import SECOND_NS
+from sprawl.cloud.commit.metadata import MetadataSnapshot, encode_snapshot
+from sprawl.cloud.commit.recorder import Recorder
+from sprawl.cloud.commit.slot_requests import GetState
+from sprawl.cloud.commit.slot_scans import iter_topics
+from sprawl.cloud.plan.interfaces import Engine
+from sprawl.errors import SprawlError
+from sprawl.log.index.checkpoint import load_subscriptions
+from sprawl.log.store.log_store import LogStore
+
+_log: Final = logging.getLogger("sprawl.log")
+_POLL_S: Final = 1.0
+# Polling takes time in proportion to the snapshot's size, so large clusters poll less often.
+_PAUSE_S_PER_ENTRY: Final = 0.0002
+# Offsets and consumer progress change all the time, and object stores charge for each request.
+_PROGRESS_INTERVAL_S: Final = 30
+# After a topic changes, offsets are checked at every poll: a lower retention limit takes effect.
+_RETENTION_DELAY_S: Final = 10
+_FLUSH_TIMEOUT_S: Final = 2.0
+
+
+class MetadataWriter:
+    """Polls the node's metadata and uploads a snapshot when it has changed.
+
+    ``epoch`` returns the coordinator epoch, or None while this node must not write the snapshot.
+    ``upload`` stores the object, and raises SprawlError if the bucket is unavailable or fenced.
+    """
+
+    def __init__(
+        self,
+        *,
+        engine: Engine,
+        store: LogStore,
+        recorder: Recorder,
+        now_ns: Callable[[], int],
+        epoch: Callable[[], int | None],
+        upload: Callable[[bytes, int], Awaitable[None]],
+    ) -> None:
+        self._engine = engine
+        self._store = store
+        self._recorder = recorder
+        self._now_ns = now_ns
+        self._epoch = epoch
+        self._upload = upload
+        self._lock = asyncio.Lock()
+        self._requested = asyncio.Event()
+        # Digests of the uploaded snapshot, and of the local structure when it was last checked.
+        self._uploaded: bytes | None = None
+        self._structure = b""
+        self._checked_ns = 0
+        self._topic_records: dict[bytes, bytes] = {}
+        self._topic_changed_ns = 0
+        self._has_uploaded = False
+        self._entries_count = 0
+        self._is_failing = False
+        self._is_stopped = False
+
+    def request(self) -> None:
+        """Upload any pending change without waiting for the next interval."""
+        self._requested.set()
+
+    async def run(self) -> None:
+        """Upload changes until cancelled. A failed upload is retried at the next poll."""
+        while True:
+            await asyncio.sleep(self._entries_count * _PAUSE_S_PER_ENTRY)
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(_POLL_S):
+                    await self._requested.wait()
+            is_requested = self._requested.is_set()
+            self._requested.clear()
+            try:
+                await self._sync(is_urgent=is_requested)
+            except SprawlError as error:
+                self._report(error.detail)
+
+    async def stop(self) -> None:
+        """Upload pending changes one last time, without delaying shutdown for long."""
+        try:
+            if not self._is_stopped and self._epoch() is not None:
+                async with asyncio.timeout(_FLUSH_TIMEOUT_S):
+                    await self._sync(is_urgent=True)
+        except SprawlError as error:
+            self._report(error.detail)
+        except TimeoutError:
+            self._report("timed out during shutdown")
+        self._is_stopped = True
+
+    async def _sync(self, *, is_urgent: bool) -> None:
+        async with self._lock:
+            epoch = self._epoch()
+            if epoch is None or self._is_stopped:
+                # By the time this node may write again, the object or the prefix may have changed.
+                self._uploaded, self._structure = None, b""
+                return
+            structure = await asyncio.to_thread(self._local_structure, epoch)
+            is_due = self._now_ns() - self._checked_ns >= _PROGRESS_INTERVAL_S * SECOND_NS
+            is_due |= self._now_ns() - self._topic_changed_ns < _RETENTION_DELAY_S * SECOND_NS
+            if structure == self._structure and not (is_due or is_urgent):
+                return
+            self._structure = b""
+            await self._upload_if_changed(epoch)
+            self._structure, self._checked_ns, self._is_failing = structure, self._now_ns(), False
+
+    def _local_structure(self, epoch: int) -> bytes:
+        """Digest what is uploaded without delay: commits, topics and the set of subscriptions."""
+        topics, keys = self._topics(), list(load_subscriptions(self._store))
+        self._entries_count = len(topics) + len(keys)
+        if any(self._topic_records.get(key, record) != record for key, record in topics.items()):
+            self._topic_changed_ns = self._now_ns()
+        self._topic_records = topics
+        return _digest(epoch, self._recorder.commits_count, topics, keys)
+
+    def _topics(self) -> dict[bytes, bytes]:
+        return {one.to_bytes(8, "big"): record for one, record, _ in iter_topics(self._engine)}
+
+    async def _upload_if_changed(self, epoch: int) -> None:
+        # Covers come first: a restore treats a topic as purged if a covered upload names it and
+        # the snapshot does not.
+        state = await self._recorder.leaders.require(GetState(with_offsets=True), epoch)
+        topics = await asyncio.to_thread(self._topics)
+        if not (topics or state.subscriptions or state.covers or self._has_uploaded):
+            return
+        await asyncio.to_thread(state.offsets.sort)
+        contents = state.covers, topics, state.offsets, state.subscriptions
+        # The epoch counts because another coordinator may have replaced the object in between.
+        digest = await asyncio.to_thread(_digest, epoch, contents)
+        if digest != self._uploaded:
+            # A request that fails may still have replaced the object.
+            self._uploaded = None
+            snapshot = MetadataSnapshot(*contents, self._now_ns())
+            await self._upload(await asyncio.to_thread(encode_snapshot, snapshot), epoch)
+            self._uploaded, self._has_uploaded = digest, True
+
+    def _report(self, reason: str) -> None:
+        # An unavailable or fenced bucket is already reported by the tier.
+        if not self._is_failing and self._epoch() is not None:
+            _log.warning(
+                "cannot upload the metadata snapshot; a restore would miss recent changes: %s",
+                reason,
+            )
+            self._is_failing = True
+
+
+def _digest(*parts: object) -> bytes:
+    return hashlib.sha256(msgspec.msgpack.encode(parts)).digest()

@@ -1,0 +1,484 @@
+"""Grant upload permits and commit uploads through the leaders of their slots.
+
+The coordinator or a standalone node does this work. Naming a build in slot 0 commits it; it stays
+open until each of its slots has the manifest records. A deposed coordinator grants and commits
+nothing.
+"""
+
+import asyncio
+from collections.abc import (
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Collection,
+    Iterable,
+    Iterator,
+    Mapping,
+    Sequence,
+)
+from contextlib import asynccontextmanager
+from typing import Final
+
+from sprawl._native import SegmentManifest
+from sprawl.cloud.commit import grace_periods
+from sprawl.cloud.commit.inventory import Inventory
+from sprawl.cloud.commit.slot_leaders import LEADER_WAIT_S, RETRY_INTERVAL_S, SlotLeaders
+from sprawl.cloud.commit.slot_requests import Append, GetCovers, ListSegments, LocateUpload
+from sprawl.cloud.commit.slot_service import SlotService
+from sprawl.cloud.commit.subscriptions_object import SubscriptionsObject
+from sprawl.cloud.fencing.ownership import Ownership
+from sprawl.cloud.plan import mover as plan
+from sprawl.cloud.plan.interfaces import Disk, Peers
+from sprawl.cloud.plan.permits import Epochs, Permit, Permits, Sequences
+from sprawl.cloud.plan.window_queries import ALL_SLOTS
+from sprawl.cloud.store.bucket_reader import parse_manifest_key
+from sprawl.cloud.store.client import RemoteStore
+from sprawl.cloud.store.layout import (
+    TOPICS_PREFIX,
+    build_name,
+    object_name,
+    segment_name,
+)
+from sprawl.cloud.store.objects import Upload
+from sprawl.cloud.store.prefix import Prefix
+from sprawl.errors import (
+    LogDamaged,
+    ObjectNotFound,
+    Unavailable,
+)
+from sprawl.limits import (
+    MANIFEST_BATCH_BYTES,
+)
+from sprawl.log.catalogue.owner_record import OWNER_KEY
+from sprawl.log.catalogue.revision_keys import original_key
+from sprawl.log.catalogue.segments import (
+    BUILD_KEY,
+    Catalogue,
+    Record,
+    slot_records,
+    states_of_records,
+)
+from sprawl.log.store.log_store import LogStore
+from sprawl.model import COORDINATOR_SLOT
+
+
+class Recorder:
+    """Commits uploads to the log, on the coordinator.
+
+    ``check_contact`` returns why the bucket is unreachable, or "". ``may_grant`` returns whether
+    this node is ready to grant permits. ``notify`` passes an event to the mover.
+    """
+
+    def __init__(
+        self,
+        *,
+        remote: RemoteStore,
+        prefix: str,
+        service: SlotService,
+        disk: Disk,
+        store: LogStore,
+        catalogue: Catalogue,
+        now_ns: Callable[[], int],
+        peers: Callable[[], Peers | None],
+        history: Callable[[], str],
+        check_contact: Callable[[], Awaitable[str]],
+        may_grant: Callable[[], bool],
+        notify: Callable[[plan.Event], None],
+    ) -> None:
+        self._remote: Final = remote
+        self.prefix: Final = Prefix(remote, prefix)
+        """The cluster's prefix, shared with the tier's other components."""
+        self._log: Final = service.log
+        self.leaders: Final = SlotLeaders(service, disk, peers, self.require_leading)
+        self._disk: Final = disk
+        self._catalogue: Final = catalogue
+        self._peers: Final = peers
+        self._may_grant: Final = may_grant
+        self._notify: Final = notify
+        # Whether the open builds of earlier coordinators have been loaded.
+        self._is_caught_up = True
+        # The records that slots have yet to commit, by build name.
+        self._open_builds: dict[str, dict[int, list[Record]]] = {}
+        # The cluster's committed segments by original key. None until all leaders have listed them.
+        self._segments: dict[str, str] | None = None
+        self._subscriptions: Final = SubscriptionsObject(self.prefix, self.leaders)
+        self.commits_count = 0
+        self.epoch: int | None = None if disk.is_replica else 0
+        """The coordinator epoch: 0 for the log's first leader, None if not the coordinator."""
+        self.permits: Final = Permits(self._uploads)
+        self.commit_lock: Final = asyncio.Lock()
+        """Held during a commit. The log must not become replicated while it is held."""
+        self.ownership: Final = Ownership(
+            prefix=self.prefix,
+            coordinator=self,
+            store=store,
+            disk=disk,
+            history=history,
+            check_contact=check_contact,
+            now_ns=now_ns,
+        )
+        self._inventory: Final = Inventory(self.prefix)
+        self._catching_up: Final = asyncio.Lock()
+        self._is_reconciled = False
+
+    def lead(self, epoch: int | None) -> None:
+        """Become the coordinator with an epoch above all previous ones, or step down with None."""
+        self.epoch, self._is_caught_up = epoch, False
+        self._open_builds, self._segments = {}, None
+        self._log.invalidate([COORDINATOR_SLOT])
+        self.permits.clear()
+        self._inventory.invalidate()
+        self._is_reconciled = False
+
+    def require_leading(self, epoch: int | None) -> None:
+        """Raise Unavailable unless this node is still the coordinator of ``epoch``.
+
+        The result is valid only until the next await.
+        """
+        if epoch is None or epoch != self.epoch:
+            raise Unavailable(
+                "this node is not the coordinator, or its epoch changed", retry_after_s=1
+            )
+
+    @property
+    def has_open_builds(self) -> bool:
+        """Whether a committed build is still missing from some of its slots."""
+        return bool(self._open_builds)
+
+    @asynccontextmanager
+    async def exclusive(self, epoch: int | None) -> AsyncIterator[None]:
+        """Finish open commits and block new ones. Raises Unavailable unless leading in ``epoch``."""
+        self.require_leading(epoch)
+        await self.catch_up()
+        async with self.commit_lock:
+            await self._resolve_permits_locked(epoch)
+            await self.finish_builds(epoch)
+            yield
+
+    # --- Records of slot 0 ---
+
+    async def set_open_build(self, names: str, epoch: int | None) -> None:
+        """Replicate the space-separated names of the open builds, for the next coordinator.
+
+        Raises Unavailable unless this node is the coordinator in ``epoch``.
+        """
+        await self._append((BUILD_KEY, names.encode()), epoch)
+
+    async def commit_owner(self, value: bytes, epoch: int | None) -> None:
+        """Append the bucket owner record and wait until a majority has synced it."""
+        await self._append((OWNER_KEY, value), epoch)
+
+    async def _append(self, record: Record, epoch: int | None) -> None:
+        until_s = asyncio.get_running_loop().time() + LEADER_WAIT_S
+        while True:
+            self.require_leading(epoch)
+            try:
+                await self._log.append([(COORDINATOR_SLOT, [record])])
+                break
+            except Unavailable as error:
+                if error.code != "no_leader" or asyncio.get_running_loop().time() >= until_s:
+                    raise
+                # The slot's epoch also changes with its replica set.
+                await asyncio.sleep(RETRY_INTERVAL_S)
+        self.require_leading(epoch)
+
+    # --- The list of segments ---
+
+    async def segments(self, epoch: int | None) -> Mapping[str, str]:
+        """Map the original key of each committed segment to the key of its newest revision.
+
+        The caller holds ``commit_lock``. Raises SlotsUnavailable.
+        """
+        if self._segments is None:
+            report = await self.leaders.require(ListSegments(), epoch)
+            self._segments = {original_key(key): key for key in sorted(report.segments)}
+        return self._segments
+
+    def invalidate_segments(self) -> None:
+        """Make the leaders list their segments again before the next inventory update."""
+        self._segments, self._is_reconciled = None, False
+
+    async def publish_commits(self, keys: Collection[str]) -> None:
+        """Exempt newly committed segments from cleanup, and list them in the bucket's inventory.
+
+        The caller holds ``commit_lock``. ``reconcile`` finishes what needs other slots' leaders.
+        """
+        self.commits_count += 1
+        self._is_reconciled = False
+        if self._segments is not None:
+            self._segments |= {original_key(key): key for key in keys}
+        if self._segments is None and self._disk.is_replica:
+            await self.ownership.acquire(unmark=names_of(keys))
+        else:
+            await self.update_inventory(self.epoch)
+
+    async def update_inventory(self, epoch: int | None) -> None:
+        """List exactly the committed segments in the bucket. The caller holds ``commit_lock``."""
+        keys = list((await self.segments(epoch)).values())
+        await self.ownership.acquire(unmark=await asyncio.to_thread(names_of, keys))
+        self.require_leading(epoch)
+        await self._inventory.update(keys)
+        self._is_reconciled = epoch == self.epoch
+
+    async def reconcile(self) -> None:
+        """Update the bucket's segment inventory if a crash, failover or upgrade left it stale."""
+        if not self._is_reconciled:
+            epoch = self.epoch
+            await self.require_all_leaders(epoch)
+            async with self.exclusive(epoch):
+                await self.update_inventory(epoch)
+
+    async def require_all_leaders(self, epoch: int | None) -> None:
+        """Raise SlotsUnavailable unless all slots respond. Commits continue during the wait."""
+        await self.leaders.require(GetCovers(), epoch)
+
+    # --- Manifest records ---
+
+    async def commit_standalone(
+        self, recorded: Sequence[tuple[int, list[Record]]], end_lsn: int, epoch: int | None
+    ) -> None:
+        """Commit an upload of the unreplicated log's window that ends at ``end_lsn``.
+
+        Existing records are overwritten, because a retry reuses the names of its objects.
+        """
+        for batch in _batches(recorded):
+            self.require_leading(epoch)
+            records = (record for of_slot in batch.values() for record in of_slot)
+            await self._log.commit(list(batch.items()), states_of_records(records, end_lsn))
+
+    async def commit_build(
+        self, name: str, recorded: Sequence[tuple[int, list[Record]]], epoch: int | None
+    ) -> None:
+        """Commit a build of a replicated log. The caller holds ``commit_lock``.
+
+        Slots that are unavailable get their records later, and no permit until then.
+        """
+        await self.set_open_build(" ".join({**self._open_builds, name: {}}), epoch)
+        self._open_builds[name] = dict(recorded)
+        await self._advance_builds(epoch)
+
+    async def commit_records(
+        self, recorded: Sequence[tuple[int, list[Record]]], epoch: int | None, *, waits: bool
+    ) -> set[int]:
+        """Have each slot's leader commit its records in order. Return the unavailable slots."""
+        failed: set[int] = set()
+        for batch in _batches(recorded):
+            slots = batch.keys() - failed
+            report = await self.leaders.collect(Append(batch), epoch, slots, waits=waits)
+            failed |= slots.difference(report.slots)
+        return failed
+
+    async def finish_builds(self, epoch: int | None, slots: Collection[int] = ALL_SLOTS) -> None:
+        """Commit the open builds in ``slots``, or raise SlotsUnavailable. Needs ``commit_lock``."""
+
+        def waiting() -> list[int]:
+            return [slot for left in self._open_builds.values() for slot in left if slot in slots]
+
+        if waiting():
+            await self._advance_builds(epoch, waits=True)
+        self.require_leading(epoch)
+        if waiting():
+            raise self.leaders.unavailable(waiting())
+
+    async def _advance_builds(self, epoch: int | None, *, waits: bool = False) -> None:
+        builds = self._open_builds
+        for name, left in list(builds.items()):
+            failed = await self.commit_records(list(left.items()), epoch, waits=waits)
+            builds[name] = {slot: left[slot] for slot in sorted(failed)}
+            if not failed:
+                await self.set_open_build(" ".join(one for one in builds if one != name), epoch)
+                del builds[name]
+
+    # --- Recovery after a coordinator change ---
+
+    async def catch_up(self) -> None:
+        """Apply what earlier coordinators committed in slot 0, and load their open builds."""
+        async with self._catching_up:
+            epoch = self.epoch
+            if not self._is_caught_up:
+                await self.leaders.require(GetCovers(), epoch, [COORDINATOR_SLOT])
+                names = (await asyncio.to_thread(self._catalogue.open_build)).split()
+                keys = [info.key for info in await self.prefix.objects()] if names else []
+                builds = {name: await self._load_build(name, keys) for name in names}
+                self.require_leading(epoch)
+                self._open_builds, self._is_caught_up = builds, True
+
+    async def _load_build(self, name: str, keys: Sequence[str]) -> dict[int, list[Record]]:
+        ours = [key for key in keys if (parse_manifest_key(key) or ("", 0))[0] == name]
+        if not (manifests := await self._manifests(ours)):
+            raise LogDamaged(f"cannot finish committing build {name}: its manifests are missing")
+        return dict(await asyncio.to_thread(slot_records, manifests[0].covers, manifests))
+
+    async def unknown_builds(self) -> tuple[bool, set[str]]:
+        """Inspect the complete uploads in the bucket that the log has not recorded.
+
+        Return whether one reaches past the end of the log and, if none does, the object names of
+        those whose data this log has yet to upload.
+        """
+        epoch = self.epoch
+        keys = [info.key for info in await self.prefix.objects()]
+        unknown = {object_name(key) for key in keys if key.startswith(TOPICS_PREFIX)}
+        unknown -= self._open_builds.keys()
+        if unknown:
+            unknown -= names_of((await self.leaders.collect(ListSegments(), epoch)).segments)
+        redundant: set[str] = set()
+        for key in keys:
+            if (build := parse_manifest_key(key)) is None or build[0] not in unknown:
+                continue
+            try:
+                manifest = SegmentManifest(await self.prefix.get(key) or b"")
+            except LogDamaged:
+                continue
+            lasts = {slot: last for slot, _, _, last in manifest.covers}
+            report = await self.leaders.require(LocateUpload(lasts), epoch, lasts)
+            if report.ahead:
+                return True, set()
+            if report.pending:
+                redundant |= names_of([manifest.key])
+        return False, redundant
+
+    async def _manifests(self, keys: Sequence[str]) -> list[SegmentManifest]:
+        """Download the manifests among ``keys``, in order. Raises LogDamaged if incomplete."""
+        manifests = [
+            SegmentManifest(bytes(await self._remote.get(self.prefix.path + key)))
+            for key in keys
+            if parse_manifest_key(key) is not None
+        ]
+        manifests.sort(key=lambda manifest: manifest.part)
+        if manifests and len(manifests) != manifests[0].part[1]:
+            raise LogDamaged(f"some manifests are missing from the build of {manifests[0].key}")
+        return manifests
+
+    # --- Upload permits ---
+
+    async def grant_permit(
+        self, node_id: str, epochs: Epochs, lasts: Sequences
+    ) -> tuple[int, Sequences]:
+        """Issue an upload permit to a node, replacing its previous one.
+
+        ``epochs`` has each slot's leader epoch, and ``lasts`` the last sequence to upload. Return
+        the permit number, which makes the object names unique, and the last sequence already
+        uploaded for each slot that has one.
+
+        Objects of revoked permits are removed first. Raises Unavailable during a leader change, or
+        unless this node is the coordinator and has caught up. Store errors propagate.
+        """
+        async with self.commit_lock:
+            epoch = self.epoch
+            if epoch is None or not (self._is_caught_up and self._may_grant()):
+                raise Unavailable("no coordinator is ready to commit an upload", retry_after_s=1)
+            self.permits.revoke(node_id)
+            await self._resolve_permits_locked(epoch)
+            await self.finish_builds(epoch, epochs)
+            covers = (await self.leaders.require(GetCovers(), epoch, epochs)).covers
+            if (permit := self.permits.issue(node_id, epochs, lasts, epoch)) is None:
+                raise Unavailable(
+                    "a leader change is in progress", code="no_leader", retry_after_s=1
+                )
+        return permit.number, covers
+
+    async def announce(self, node_id: str, number: int, keys: Sequence[str]) -> bool:
+        """Protect the objects that a node will upload under permit ``number`` from cleanup.
+
+        Return False if the permit was revoked.
+        """
+        if not self.permits.announce(node_id, number, tuple(keys)):
+            return False
+        await self.begin_upload(keys)
+        # The permit may have been revoked while the bucket was being updated.
+        return self.permits.announce(node_id, number, tuple(keys))
+
+    async def begin_upload(self, keys: Iterable[str]) -> None:
+        """Confirm bucket ownership and record ``keys``, so an aborted upload can be removed."""
+        await self.ownership.acquire(mark={name for key in keys if (name := object_name(key))})
+
+    async def commit(self, node_id: str, number: int) -> bool:
+        """Commit the objects that a node has uploaded and verified under permit ``number``.
+
+        Return False if the permit is no longer active, whether revoked or already committed. If
+        this raises, the coordinator retries the commit in the background.
+        """
+        async with self.commit_lock:
+            if self.epoch is None or not self.permits.verify(node_id, number):
+                return False
+            await self._resolve_permits_locked(self.epoch)
+        return True
+
+    def _uploads(self, node_id: str) -> Epochs:
+        peers = self._peers()
+        return ALL_SLOTS if peers is None else peers.uploads(node_id)
+
+    async def resolve_permits(self) -> None:
+        """Commit verified uploads, and trash the objects of those whose permit was revoked."""
+        async with self.commit_lock:
+            await self._resolve_permits_locked(self.epoch)
+            await self._advance_builds(self.epoch)
+
+    async def _resolve_permits_locked(self, epoch: int | None) -> None:
+        """Commit verified uploads and trash aborted ones. The caller holds ``commit_lock``."""
+        self.permits.revoke_stale()
+        for permit in self.permits.verified:
+            await self._commit_permit(permit, epoch)
+            self.permits.end(permit)
+            self._notify(plan.Tick())
+        if orphaned_keys := sorted(self.permits.orphaned_keys):
+            self._notify(plan.OrphansRemoved())
+            await self.ownership.acquire()
+            # A copy of this cluster can be given the same names; only recorded intents are ours.
+            ours = self.ownership.disposable
+            await self.discard([key for key in orphaned_keys if object_name(key) in ours], ())
+            self.permits.orphaned_keys.difference_update(orphaned_keys)
+
+    async def _commit_permit(self, permit: Permit, epoch: int | None) -> None:
+        """Commit a verified upload, or its remaining slots, using the manifests in the bucket."""
+        try:
+            manifests = await self._manifests(permit.keys)
+        except (ObjectNotFound, LogDamaged):
+            # The manifests changed after verification, so the uploader must rebuild.
+            self.permits.invalidate(permit)
+            raise
+        covers = manifests[0].covers if manifests else []
+        records = dict(await asyncio.to_thread(slot_records, covers, manifests))
+        # A slot's last entries may be in no segment, if their topic is deleted or they are corrupt.
+        built = {slot: last for slot, _, _, last in covers}
+        short = [(s, 0, 0, last) for s, last in permit.lasts.items() if built.get(s, -1) < last]
+        for slot, watermark in slot_records(short, []):
+            records[slot] = records.get(slot, [])[:-1] + watermark
+        if not manifests:
+            if failed := await self.commit_records(list(records.items()), epoch, waits=True):
+                self.permits.end(permit)
+                raise self.leaders.unavailable(failed)
+            return
+        await self.ownership.acquire()
+        await self._subscriptions.update(epoch)
+        permit.is_committing = True
+        await self.commit_build(build_name(manifests[0].key), list(records.items()), epoch)
+        await self.publish_commits([manifest.key for manifest in manifests])
+
+    async def discard(self, keys: Sequence[str], uploads: Sequence[Upload]) -> None:
+        """Move the objects of aborted uploads to the trash, and abort multipart uploads."""
+        for key in keys:
+            await grace_periods.move_to_trash(self.prefix, key)
+        for upload in uploads:
+            await self._remote.abort(upload)
+
+
+def names_of(segment_keys: Iterable[str]) -> frozenset[str]:
+    """Return the names (see ``object_name``) of these segments and of their topics objects."""
+    names = set(map(segment_name, segment_keys))
+    return frozenset(names | {name.partition("-")[0] for name in names})
+
+
+def _batches(recorded: Sequence[tuple[int, list[Record]]]) -> Iterator[dict[int, list[Record]]]:
+    """Split records into batches of bounded size. A slot's watermark stays after its pieces."""
+    batch: dict[int, list[Record]] = {}
+    size = 0
+    for slot, records in recorded:
+        for key, value in records:
+            batch.setdefault(slot, []).append((key, value))
+            size += len(key) + len(value)
+            if size >= MANIFEST_BATCH_BYTES:
+                yield batch
+                batch, size = {}, 0
+    if batch:
+        yield batch

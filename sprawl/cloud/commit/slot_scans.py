@@ -1,0 +1,132 @@
+"""Read what a leader reports about its slots. These functions block.
+
+A scan takes slots in ascending order and may stop early, to bound its duration and the response.
+"""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+from sprawl._native import SegmentManifest, slot_of
+from sprawl.cloud.commit.slot_requests import SlotReport
+from sprawl.cloud.plan.interfaces import Engine
+from sprawl.limits import MIB, SLOTS_COUNT
+from sprawl.log.catalogue.segments import COLD_STATE, Catalogue
+from sprawl.log.index.checkpoint import load_subscriptions
+from sprawl.log.store.log_store import LogStore
+from sprawl.model import COORDINATOR_SLOT
+
+_PAGE_PIECES: Final = 20_000
+_PAGE_BYTES: Final = 8 * MIB
+_OFFSET_BYTES: Final = 32
+_TOPICS_PER_LOCK: Final = 200
+# End offsets are rounded down to this, so that publishing rarely changes the metadata snapshot.
+_END_OFFSET_STEP: Final = 1 << 20
+
+
+@dataclass(slots=True)
+class Expiry:
+    """The uploaded data that retention no longer needs, and the segments that it still needs.
+
+    ``ranges`` has (manifest, topic id, partition) for each expired range; expanded into offset
+    spans, it could be 100 times larger.
+    """
+
+    ranges: list[tuple[SegmentManifest, int, int]] = field(default_factory=list)
+    readable: set[str] = field(default_factory=set)
+
+
+def slot_of_part(name: bytes) -> int:
+    """Return the slot in the state key of a manifest piece."""
+    return int.from_bytes(name.removeprefix(COLD_STATE)[:2], "big")
+
+
+def scan_parts(
+    store: LogStore, catalogue: Catalogue, slots: Sequence[int]
+) -> tuple[list[int], dict[bytes, SegmentManifest]]:
+    """Return the slots that were scanned, and their manifest pieces by state key."""
+    scanned: list[int] = []
+    pieces: dict[bytes, SegmentManifest] = {}
+    next_used = -1
+    for slot in slots:
+        scanned.append(slot)
+        if slot > next_used:
+            with store.state_view() as states:
+                found = states.seek_ge(COLD_STATE + slot.to_bytes(2, "big"), COLD_STATE)
+                next_used = SLOTS_COUNT if found is None else slot_of_part(found[0])
+        if slot == next_used:
+            pieces.update(catalogue.pieces(slot))
+        if len(pieces) >= _PAGE_PIECES:
+            break
+    return scanned, pieces
+
+
+def find_expired(engine: Engine, pieces: Sequence[SegmentManifest], now_ns: int) -> Expiry:
+    """Classify pieces given in offset order. A live range retains later ones in its partition."""
+    found = Expiry()
+    kept: set[tuple[int, int]] = set()
+    for manifest in pieces:
+        for topic_id, partition, _, _, last, _, since_ns, _, _, expiry_ns in manifest.partitions:
+            if not engine.is_needed(topic_id, partition, last + 1):
+                continue
+            place = topic_id, partition
+            if place not in kept and 0 < engine.kept_until(since_ns, expiry_ns) < now_ns:
+                found.ranges.append((manifest, *place))
+            else:
+                kept.add(place)
+                found.readable.add(manifest.key)
+    return found
+
+
+def read_covers(catalogue: Catalogue, slots: Sequence[int]) -> dict[int, int]:
+    """Return the upload watermarks of those ``slots`` that have one."""
+    wanted = set(slots)
+    return {slot: cover for slot, cover in catalogue.covers() if slot in wanted}
+
+
+def slot_of_subscription_key(key: bytes) -> int:
+    """Return the slot that owns a record of ``$sys.subscriptions``."""
+    return int.from_bytes(key[1:3], "big") if key.startswith(b"/") else COORDINATOR_SLOT
+
+
+def scan_state(
+    engine: Engine, store: LogStore, slots: Sequence[int], *, with_offsets: bool
+) -> SlotReport:
+    """Report the checkpointed subscription records of slots, and optionally their offsets."""
+    records: dict[int, dict[bytes, bytes]] = {}
+    for key, value in load_subscriptions(store).items():
+        records.setdefault(slot_of_subscription_key(key), {})[key] = value
+    offsets = _offsets_by_slot(engine) if with_offsets else {}
+    report, size = SlotReport(), 0
+    for slot in slots:
+        report.slots.append(slot)
+        if slot in records:
+            report.subscriptions |= records[slot]
+            size += sum(len(key) + len(value) for key, value in records[slot].items())
+        report.offsets += offsets.get(slot, ())
+        if size + _OFFSET_BYTES * len(report.offsets) >= _PAGE_BYTES:
+            break
+    return report
+
+
+def iter_topics(engine: Engine) -> Iterator[tuple[int, bytes, list[tuple[int, int]]]]:
+    """Yield each topic's id, its record, and the local (start, end) offsets of its partitions."""
+    after = None
+    while page := engine.export_topics(after, _TOPICS_PER_LOCK):
+        for (_, topic_id), record, partitions in page:
+            yield topic_id, record, partitions
+        after = page[-1][0]
+
+
+def _offsets_by_slot(engine: Engine) -> dict[int, list[tuple[int, int, int, int]]]:
+    offsets: dict[int, list[tuple[int, int, int, int]]] = {}
+    for topic_id, _, partitions in iter_topics(engine):
+        rows = [
+            (topic_id, partition, start, end - end % _END_OFFSET_STEP)
+            for partition, (start, end) in enumerate(partitions)
+            if start or end >= _END_OFFSET_STEP
+        ]
+        if rows and (name := engine.topics_for_segment([topic_id])[0][1]) is not None:
+            for row in rows:
+                offsets.setdefault(slot_of(name, row[1]), []).append(row)
+    return offsets

@@ -1,0 +1,169 @@
+"""Serve the coordinator's requests for the slots that this node leads."""
+
+import asyncio
+from collections.abc import Callable, Collection, Mapping
+from typing import Final
+
+import msgspec
+
+from sprawl.cloud.commit import slot_requests as requests
+from sprawl.cloud.commit import slot_scans as scans
+from sprawl.cloud.commit.manifest_log import ManifestLog
+from sprawl.cloud.commit.slot_requests import SlotReport, SlotRequest, decode_message
+from sprawl.cloud.plan.interfaces import Disk, Engine
+from sprawl.cloud.plan.window_queries import Indexes
+from sprawl.errors import Unavailable
+from sprawl.limits import STATES_PUT_MAX
+from sprawl.log.catalogue.segments import COLD_STATE, Catalogue, Record, unapplied_states
+from sprawl.log.index.publisher_ids import expired_publisher_id_keys
+from sprawl.log.store.log_store import LogStore
+
+# A slot without a quorum holds up the coordinator for at most this long.
+_TIMEOUT_S: Final = 20.0
+
+
+class SlotService:
+    """Runs operations on the led slots whose catalogue is current, and omits the other slots."""
+
+    def __init__(
+        self,
+        log: ManifestLog,
+        *,
+        has_metadata: Callable[[], bool],
+        engine: Engine,
+        disk: Disk,
+        store: LogStore,
+        catalogue: Catalogue,
+        indexes: Indexes,
+        now_ns: Callable[[], int],
+    ) -> None:
+        self.log: Final = log
+        self._has_metadata: Final = has_metadata
+        self._engine: Final = engine
+        self._disk: Final = disk
+        self._store: Final = store
+        self._catalogue: Final = catalogue
+        self._indexes: Final = indexes
+        self._now_ns: Final = now_ns
+        self._tasks: Final[set[asyncio.Task[SlotReport]]] = set()
+
+    async def handle(self, body: bytes) -> bytes:
+        """Serve an encoded request from the coordinator."""
+        return msgspec.msgpack.encode(await self.serve(decode_message(body, SlotRequest)))
+
+    async def serve(self, request: SlotRequest) -> SlotReport:
+        """Serve a request. Raises Unavailable if it times out; it may still take effect then."""
+        if isinstance(request.operation, requests.Expire) and not self._has_metadata():
+            # The data of an unknown topic counts as unreadable.
+            raise Unavailable("a leader's topic metadata is not current", retry_after_s=1)
+        if not self._disk.is_replica:
+            return await self._serve_locked(request)
+        # Cancellation could separate the stored catalogue from its cache.
+        task = asyncio.create_task(self._serve_locked(request), name="cloud.slot_request")
+        self._tasks.add(task)
+        task.add_done_callback(self._forget)
+        await asyncio.wait([task], timeout=_TIMEOUT_S)
+        if not task.done():
+            raise Unavailable("the manifest records are not committed yet", retry_after_s=1)
+        return task.result()
+
+    def stop(self) -> None:
+        """Cancel the requests in progress."""
+        for task in self._tasks:
+            task.cancel()
+
+    def _forget(self, task: asyncio.Task[SlotReport]) -> None:
+        self._tasks.discard(task)
+        if not task.cancelled():
+            # After a timeout, the retry reports the error.
+            task.exception()
+
+    async def _serve_locked(self, request: SlotRequest) -> SlotReport:
+        async with self.log.lock(request.epochs) as slots:
+            if not slots:
+                return SlotReport()
+            try:
+                report = await self._run(request.operation, slots)
+            except BaseException:
+                self.log.invalidate(slots)
+                raise
+            if not set(self.log.still_led(request.epochs)).issuperset(report.slots):
+                # The slot may have been dropped from this node during the scan.
+                raise Unavailable("a slot's leader changed", code="no_leader", retry_after_s=1)
+            return report
+
+    async def _run(self, operation: requests.Operation, slots: list[int]) -> SlotReport:
+        report, catalogue = SlotReport(slots), self._catalogue
+        match operation:
+            case requests.Append(records):
+                await self._append({slot: records.get(slot, []) for slot in slots})
+            case requests.GetCovers():
+                report.covers = await asyncio.to_thread(scans.read_covers, catalogue, slots)
+            case requests.ListSegments():
+                report.slots, pieces = await asyncio.to_thread(
+                    scans.scan_parts, self._store, catalogue, slots
+                )
+                report.segments = sorted({piece.key for piece in pieces.values()})
+            case requests.Expire(release):
+                report = await self._expire(slots, set(release))
+            case requests.LocateUpload(lasts):
+                ours = {slot: lasts.get(slot, -1) for slot in slots}
+                end_lsn = await self._indexes.query(self._indexes.sealed_until, ours)
+                report.ahead, report.pending = end_lsn is None, bool(end_lsn)
+            case requests.CountPieces(lasts, part):
+                report.pieces = await asyncio.to_thread(
+                    lambda: {
+                        s: len(catalogue.stored_pieces(s, lasts.get(s, 0), part)) for s in slots
+                    }
+                )
+            case requests.GetState(with_offsets):
+                report = await asyncio.to_thread(
+                    scans.scan_state, self._engine, self._store, slots, with_offsets=with_offsets
+                )
+                report.covers = await asyncio.to_thread(scans.read_covers, catalogue, report.slots)
+        return report
+
+    async def _append(self, recorded: Mapping[int, list[Record]]) -> None:
+        records = [record for of_slot in recorded.values() for record in of_slot]
+        states = await self._indexes.query(
+            unapplied_states, records, self._catalogue, self._indexes.window_ends
+        )
+        # A repeated record must not follow a newer one with the same key.
+        new = {name.partition(b":")[2] for name in states}
+        changed = [one for one in recorded.items() if any(key in new for key, _ in one[1])]
+        if changed:
+            await self.log.commit(changed, states)
+
+    async def _expire(self, slots: list[int], release: Collection[str]) -> SlotReport:
+        slots, pieces = await asyncio.to_thread(
+            scans.scan_parts, self._store, self._catalogue, slots
+        )
+        found = await asyncio.to_thread(
+            scans.find_expired, self._engine, list(pieces.values()), self._now_ns()
+        )
+        for manifest, topic_id, partition in found.ranges:
+            self._engine.skip_cold_ranges(manifest.spans(topic_id, partition))
+            # Let publishes run between ranges.
+            await asyncio.sleep(0)
+        keys = {piece.key for piece in pieces.values()}
+        if unreadable := keys - found.readable:
+            # After the deletion, the log start offset may be the only record of a partition's end.
+            await self._disk.save_start_offsets()
+        released = unreadable.intersection(release)
+        names = [name for name, piece in pieces.items() if piece.key in released]
+        for at in range(0, len(names), STATES_PUT_MAX):
+            await self._remove({name: pieces[name].key for name in names[at : at + STATES_PUT_MAX]})
+        oldest_ns = self._catalogue.times[0] or self._now_ns()
+        if names := await asyncio.to_thread(expired_publisher_id_keys, self._store, oldest_ns):
+            await self._disk.put_states({}, names)
+        return SlotReport(slots, segments=sorted(keys - released), readable=sorted(found.readable))
+
+    async def _remove(self, pieces: Mapping[bytes, str]) -> None:
+        """Delete manifest pieces, given as state keys with their segments' keys."""
+        tombstones: dict[int, list[tuple[bytes, None]]] = {}
+        for name in pieces:
+            key = name.removeprefix(COLD_STATE)
+            tombstones.setdefault(scans.slot_of_part(name), []).append((key, None))
+        await self.log.append(list(tombstones.items()))
+        await self._disk.put_states({}, list(pieces))
+        await asyncio.to_thread(self._catalogue.remove, pieces, pieces.values())

@@ -1,0 +1,59 @@
+"""Upload the subscription records that accompany a cluster's builds."""
+
+import asyncio
+import hashlib
+from collections.abc import Sequence
+from typing import Final
+
+from sprawl._native import snapshot_entries, snapshot_pack
+from sprawl.cloud.commit.slot_leaders import SlotLeaders
+from sprawl.cloud.commit.slot_requests import GetState
+from sprawl.cloud.commit.slot_scans import slot_of_subscription_key
+from sprawl.cloud.store.layout import SUBSCRIPTIONS_KEY, pack_values, unpack_values
+from sprawl.cloud.store.prefix import Prefix
+from sprawl.errors import LogDamaged, ObjectDamaged
+from sprawl.limits import SLOTS_COUNT
+
+
+class SubscriptionsObject:
+    """Writes ``_sprawl/subscriptions``. The caller owns the prefix and serializes calls."""
+
+    def __init__(self, prefix: Prefix, leaders: SlotLeaders) -> None:
+        self._prefix: Final = prefix
+        self._leaders: Final = leaders
+        self._uploaded: tuple[int | None, str, bytes] | None = None
+
+    async def update(self, epoch: int | None) -> None:
+        """Upload the leaders' records if they changed. Unavailable slots keep their old ones."""
+        report = await self._leaders.collect(GetState(), epoch, waits=False)
+        records = report.subscriptions
+        if len(current := set(report.slots)) < SLOTS_COUNT:
+            previous = await self._prefix.get(SUBSCRIPTIONS_KEY) or b""
+            records |= await asyncio.to_thread(_records_except, previous, current)
+        data = await asyncio.to_thread(lambda: pack_states(sorted(records.items())))
+        version = epoch, self._prefix.path, hashlib.sha256(data).digest()
+        if version == self._uploaded:
+            return
+        self._uploaded = None
+        await self._prefix.put(SUBSCRIPTIONS_KEY, data)
+        if await self._prefix.get(SUBSCRIPTIONS_KEY) != data:
+            raise ObjectDamaged(f"{SUBSCRIPTIONS_KEY} differs from what was uploaded")
+        self._uploaded = version
+
+
+def pack_states(states: Sequence[tuple[bytes, bytes]]) -> bytes:
+    """Encode topic or subscription records as the body of an object."""
+    return pack_values(bytes(value) for value in snapshot_pack(states))
+
+
+def _records_except(data: bytes, slots: set[int]) -> dict[bytes, bytes]:
+    try:
+        return {
+            key: record
+            for value in unpack_values(data)
+            for key, record in snapshot_entries(value)
+            if record is not None and slot_of_subscription_key(key) not in slots
+        }
+    except (LogDamaged, ObjectDamaged):
+        # A restore could not use the previous object either.
+        return {}

@@ -1,0 +1,4 @@
+"""Connect a node to its cluster's bucket, and handle outages.
+
+Start with ``session``.
+"""

@@ -1,0 +1,202 @@
+"""Bind all replicas to one bucket when the cloud tier is enabled on an existing cluster.
+
+This module performs the steps that ``binding_plan.py`` chooses. A binding is durable before it is
+reported, and never changes. The only object written is a history marker under an empty prefix, and
+only the node that wrote it may request the first bindings.
+"""
+
+import asyncio
+from collections.abc import Callable
+from typing import Final
+
+from sprawl.cloud.connection.binding_plan import (
+    Activate,
+    Bind,
+    BucketStatus,
+    Step,
+    Wait,
+    WriteMarker,
+    next_step,
+)
+from sprawl.cloud.fencing.history import (
+    CLAIM,
+    missing_history_error,
+    put_history,
+    read_history,
+    split_claim,
+)
+from sprawl.cloud.plan.interfaces import Disk, Peers
+from sprawl.cloud.store.client import RemoteStore
+from sprawl.cloud.store.layout import HISTORY_KEY, cluster_prefix
+from sprawl.errors import ObjectNotFound, SprawlError, Unavailable
+from sprawl.log.catalogue.segments import (
+    BINDING_STATE,
+    CLUSTER_STATE,
+    HISTORY_STATE,
+    TAKEOVER_STATE,
+    Catalogue,
+    new_history,
+)
+
+
+class BucketBinding:
+    """This node's durable commitment to one bucket, and its part in agreeing on that bucket.
+
+    ``peers`` raises Unavailable while the node has no cluster.
+    """
+
+    def __init__(
+        self,
+        remote: RemoteStore,
+        catalogue: Catalogue,
+        disk: Disk,
+        peers: Callable[[], Peers | None],
+    ) -> None:
+        self._remote: Final = remote
+        self._catalogue: Final = catalogue
+        self._disk: Final = disk
+        self._peers: Final = peers
+        self._place: Final = f"bucket {remote.place.bucket} at {remote.place.url}"
+        self._lock: Final = asyncio.Lock()
+        self.claim = catalogue.bucket_binding()
+        """The bound claim. Empty if unbound, or if the cloud tier predates replication."""
+        self.is_waiting = disk.is_replica and not catalogue.cluster_id()
+        """Whether the log is replicated and has not started to use a bucket."""
+
+    async def require_consensus(self) -> None:
+        """Run one round of the protocol by which all replicas agree on one bucket.
+
+        On return, this node has committed to that bucket and may call ``activate``. Raises
+        Unavailable with the reason to wait. Store errors propagate.
+        """
+        step = await self._next_step()
+        if isinstance(step, WriteMarker):
+            await self._write_marker()
+            step = await self._next_step()
+        if isinstance(step, Bind):
+            if step.is_first:
+                await self._require_own_marker(step.claim)
+            step = await self._next_step(step.claim)
+        if not isinstance(step, Activate):
+            reason = step.reason if isinstance(step, Wait) else "waiting for the other nodes"
+            raise Unavailable(reason, retry_after_s=1)
+        # If a peer is already active, a snapshot transfer may have erased the local binding.
+        await self.bind(step.claim)
+
+    async def bind(self, claim: str) -> None:
+        """Durably commit this replica to a bucket, unless it already has one.
+
+        ``claim`` is the identity found in that bucket: cluster id followed by history id, in hex.
+        """
+        async with self._lock:
+            if self.is_waiting and not self.claim:
+                await self._disk.put_states({BINDING_STATE: bytes.fromhex(claim)})
+                self.claim = claim
+
+    async def activate(self) -> None:
+        """Start using the agreed bucket: store its cluster id and history id as the log's own."""
+        cluster_id, history = map(bytes.fromhex, split_claim(self.claim))
+        states = {CLUSTER_STATE: cluster_id, HISTORY_STATE: history}
+        # A restored log that first started without a cloud tier has no takeover to complete.
+        await self._disk.put_states(states, [TAKEOVER_STATE])
+        self.is_waiting = False
+
+    async def status(self, cluster_id: str, claim: str = "") -> BucketStatus:
+        """Report which identity this node finds in its bucket, and which it has committed to.
+
+        A node without a commitment looks under the prefix of ``cluster_id``, and commits to the
+        bucket if it finds the identity ``claim`` there. Store errors are returned in ``reason``.
+        """
+        try:
+            bound, is_active = await asyncio.to_thread(self._bound_claim)
+            cluster_id = split_claim(bound)[0] or cluster_id
+            found = await self._read_claim(cluster_id)
+            if found and found == claim and not bound:
+                await self.bind(claim)
+                bound = self.claim
+        except SprawlError as error:
+            return BucketStatus(f"its object store cannot be used: {error.detail}")
+        if not found and self._catalogue.segments_count:
+            return BucketStatus(
+                missing_history_error(self._remote.place, cluster_prefix(cluster_id)).detail
+            )
+        if not self._disk.is_replica and found == claim:
+            # Nothing is stored: the request to become a replica will repeat the claim.
+            bound = claim
+        return BucketStatus("", self._place, found, bound, is_active)
+
+    def _bound_claim(self) -> tuple[str, bool]:
+        """Return the replica's committed bucket identity (or "") and whether it is in use.
+
+        Blocks on disk reads.
+        """
+        if not self._disk.is_replica:
+            return "", False
+        if cluster_id := self._catalogue.cluster_id():
+            return cluster_id + self._catalogue.history(), True
+        return self.claim, False
+
+    async def _next_step(self, claim: str = "") -> Step:
+        """Poll all members' bucket status and choose the next step towards agreement.
+
+        Members that find the identity ``claim`` in their bucket commit to it first.
+        """
+        peers = self._members()
+        own, responses = await asyncio.gather(
+            self.status(peers.cluster_id, claim), peers.bucket_statuses(claim)
+        )
+        statuses = {node_id: BucketStatus(*one) for node_id, one in responses.items()}
+        return next_step(own, statuses, is_coordinator=not peers.is_remote(0))
+
+    def _members(self) -> Peers:
+        peers = self._peers()
+        if peers is None:
+            raise Unavailable("this node has not joined a cluster yet", retry_after_s=1)
+        return peers
+
+    async def _read_claim(self, cluster_id: str) -> str:
+        """Read the bucket identity (cluster id + history id) under a cluster's prefix.
+
+        Return "" if there is no history marker. Raises Unavailable if it is malformed.
+        """
+        prefix = cluster_prefix(cluster_id)
+        try:
+            history = await read_history(self._remote, prefix)
+        except ObjectNotFound:
+            return ""
+        if not CLAIM.fullmatch(cluster_id + history):
+            detail = f"{prefix}{HISTORY_KEY} in {self._place} cannot be read: use another bucket"
+            raise Unavailable(detail, retry_after_s=1)
+        return cluster_id + history
+
+    async def _write_marker(self) -> None:
+        """Tie the bucket to this log by storing a new random history id in both, log first.
+
+        Raises Unavailable if the prefix is not empty, to protect its objects from cleanup.
+        """
+        cluster_id = self._members().cluster_id
+        prefix = cluster_prefix(cluster_id)
+        await self._remote.prepare()
+        if await self._remote.page(prefix, limit=1):
+            raise Unavailable(
+                f"{self._place} holds objects of another log under {prefix}: use another bucket",
+                retry_after_s=1,
+            )
+        # Always use a new id, because the old one may have been written to another bucket.
+        history = new_history()
+        await self._disk.put_states({HISTORY_STATE: history})
+        await put_history(self._remote, cluster_id, history.hex())
+
+    async def _require_own_marker(self, claim: str) -> None:
+        """Raise Unavailable unless this node wrote the bucket identity ``claim``.
+
+        Only the history id proves that, because unrelated clusters can have the same cluster id.
+        """
+        cluster_id, history = split_claim(claim)
+        if history != await asyncio.to_thread(self._catalogue.history):
+            raise Unavailable(
+                f"waiting for the node that wrote {cluster_prefix(cluster_id)}{HISTORY_KEY} to "
+                f"{self._place}; if that node is not in this cluster, use another bucket, or "
+                "delete the object if no other cluster uses it",
+                retry_after_s=1,
+            )

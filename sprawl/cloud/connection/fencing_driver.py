@@ -1,0 +1,222 @@
+"""Run the fencing protocol on one node, share its outcome with the cluster, and fork on request.
+
+The coordinator polls the bucket; followers poll the coordinator. See docs/fencing.md.
+"""
+
+import asyncio
+import logging
+import secrets
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+import msgspec
+
+from sprawl.cloud.commit.recorder import Recorder, names_of
+from sprawl.cloud.commit.slot_requests import ListSegments, decode_message
+from sprawl.cloud.fencing.generations import Location
+from sprawl.cloud.fencing.history import put_history
+from sprawl.cloud.fencing.ownership import POLL_S
+from sprawl.cloud.plan.interfaces import Peers
+from sprawl.cloud.store.layout import (
+    CONDITIONAL_PUT_KEY,
+    DATA_PREFIX,
+    cluster_prefix,
+    locate_objects,
+    object_name,
+)
+from sprawl.errors import InvalidRequest, SprawlError
+from sprawl.log.catalogue.owner_record import OwnerRecord
+from sprawl.log.stats import NON_ATOMIC_FENCING
+
+_log: Final = logging.getLogger("sprawl.log")
+
+
+class _Request(msgspec.Struct, frozen=True):
+    record: OwnerRecord
+    is_owner: bool
+    location: Location
+    starts_fork: bool
+
+
+class _Response(msgspec.Struct, frozen=True):
+    record: OwnerRecord
+    is_owner: bool
+    fence_reason: str
+    is_forking: bool
+    fork_status: str
+
+
+class Fencing:
+    """Stops bucket writes when another copy of this cluster owns the prefix, and runs forks.
+
+    A fork copies a fenced cluster's objects to a new prefix, where it can write again. ``is_bound``
+    returns whether the bucket is reachable and has this log's history. ``switch_prefix`` points the
+    tier at the prefix of a fork; it is idempotent.
+    """
+
+    def __init__(
+        self,
+        recorder: Recorder,
+        *,
+        peers: Callable[[], Peers | None],
+        is_bound: Callable[[], bool],
+        switch_prefix: Callable[[str], Awaitable[None]],
+    ) -> None:
+        self._recorder = recorder
+        self._ownership = recorder.ownership
+        self._peers = peers
+        self._is_bound = is_bound
+        self._switch_prefix = switch_prefix
+        # Kept after a failed fork, so that a retry leaves no second partial copy.
+        self._fork_id = ""
+        self.is_forking = False
+        self.fork_status = ""
+        """Progress of the running fork, or why the last one failed."""
+        self.is_atomic: bool | None = None
+        """Whether the store enforces conditional puts. None until this node has tested it."""
+
+    async def run(self) -> None:
+        """Check bucket ownership periodically and run requested forks, until cancelled."""
+        # Separate loops: waiting for a commit must not delay the response to a probe.
+        await asyncio.gather(
+            _repeat(self._poll), _repeat(self._reconcile), self._test_conditional_put()
+        )
+
+    async def start_fork(self) -> None:
+        """Start copying all objects to a new prefix. Raises InvalidRequest unless fenced."""
+        if self._recorder.epoch is None:
+            await self.sync(starts_fork=True)
+        elif not self.is_forking:
+            if not self._ownership.fence_reason:
+                raise InvalidRequest(
+                    f"the cloud tier is not fenced, so it keeps using {self._recorder.prefix}",
+                    code="invalid_parameter",
+                )
+            self.is_forking, self.fork_status = True, "listing objects"
+
+    async def sync(self, *, starts_fork: bool = False) -> None:
+        """On a follower, exchange bucket ownership state with the coordinator.
+
+        ``starts_fork`` also asks the coordinator to move the fenced cluster to a new prefix.
+        """
+        ownership, peers = self._ownership, self._peers()
+        if peers is None or not peers.is_remote(0):
+            return
+        request = _Request(ownership.record, ownership.is_owner, ownership.location, starts_fork)
+        body = await peers.sync_ownership(msgspec.msgpack.encode(request))
+        response = decode_message(body, _Response)
+        if await self._learn(response.record) and self._recorder.epoch is None:
+            ownership.is_owner |= response.is_owner
+            ownership.set_fence(response.fence_reason)
+            self.is_forking, self.fork_status = response.is_forking, response.fork_status
+
+    async def handle_sync(self, body: bytes) -> bytes:
+        """On the coordinator, merge a follower's bucket ownership state and return its own."""
+        ownership, request = self._ownership, decode_message(body, _Request)
+        self._recorder.require_leading(self._recorder.epoch)
+        if await self._learn(request.record):
+            ownership.member_locations.add(request.location)
+            ownership.is_owner |= request.is_owner and not ownership.fence_reason
+        if request.starts_fork:
+            await self.start_fork()
+        response = _Response(
+            ownership.record,
+            ownership.is_owner,
+            ownership.fence_reason,
+            self.is_forking,
+            self.fork_status,
+        )
+        return msgspec.msgpack.encode(response)
+
+    async def _learn(self, record: OwnerRecord) -> bool:
+        """Apply a peer's bucket owner record. Return False if it belongs to a different log.
+
+        That happens until a new replica has adopted the cluster's bucket identity.
+        """
+        if record.history != self._ownership.record.history:
+            return False
+        await self._ownership.learn(record)
+        await self._apply_fork()
+        return True
+
+    async def _apply_fork(self) -> None:
+        if fork_id := self._ownership.record.fork_id:
+            await self._switch_prefix(fork_id)
+
+    async def _poll(self) -> None:
+        await self._apply_fork()
+        if self._recorder.epoch is None:
+            await self.sync()
+        elif self.is_forking:
+            try:
+                # A new coordinator may find that its predecessor completed the fork.
+                if self._ownership.fence_reason:
+                    await self._fork()
+                self.fork_status = ""
+            except SprawlError as error:
+                self.fork_status = f"fork failed: {error.detail}"
+                _log.warning("%s", self.fork_status)
+            self.is_forking = False
+        elif self._is_bound():
+            await self._ownership.poll()
+
+    async def _reconcile(self) -> None:
+        if self._recorder.epoch is not None and self._ownership.is_owner and self._is_bound():
+            await self._recorder.reconcile()
+
+    async def _test_conditional_put(self) -> None:
+        """Set ``is_atomic`` as soon as this cluster may write to the prefix."""
+        prefix = self._recorder.prefix
+        while self.is_atomic is None:
+            await asyncio.sleep(POLL_S)
+            if self._ownership.is_owner and self._is_bound():
+                try:
+                    key = prefix.path + CONDITIONAL_PUT_KEY
+                    self.is_atomic = await prefix.remote.supports_conditional_put(key)
+                except SprawlError as error:
+                    _log.debug("conditional put test failed: %s", error.detail)
+        if not self.is_atomic:
+            _log.warning("%s", NON_ATOMIC_FENCING)
+
+    async def _fork(self) -> None:
+        """Copy every object that the log references, then commit the new prefix."""
+        recorder, source, epoch = self._recorder, self._recorder.prefix, self._recorder.epoch
+        fork_id = self._fork_id = self._fork_id or secrets.token_hex(16)
+        target = cluster_prefix(fork_id)
+        async with recorder.commit_lock:
+            # Drop open permits and finish a partly recorded build, as a new coordinator does.
+            recorder.require_leading(epoch)
+            recorder.lead(epoch)
+            await recorder.catch_up()
+            await recorder.finish_builds(epoch)
+            report = await recorder.leaders.require(ListSegments(), epoch)
+            names = await asyncio.to_thread(names_of, report.segments)
+            # The owner may have compacted some segments and moved them to the trash.
+            located = locate_objects(info.key for info in await source.objects())
+            keys = [key for key in located if object_name(key) in names]
+            missing = {name for name in names if "-" in name}
+            for count, key in enumerate(keys):
+                self.fork_status = f"copied {count} of {len(keys)} objects to {target}"
+                recorder.require_leading(epoch)
+                is_copied = await source.remote.copy(source.path + located[key], target + key)
+                if is_copied and key.startswith(DATA_PREFIX):
+                    missing.discard(object_name(key))
+            await put_history(source.remote, fork_id, self._ownership.record.history)
+            await self._ownership.commit_fork(fork_id, epoch)
+            self._fork_id = ""
+            await self._apply_fork()
+        if missing:
+            _log.warning(
+                "%d segments were deleted before the fork; `sprawlctl tier verify` lists them",
+                len(missing),
+            )
+
+
+async def _repeat(step: Callable[[], Awaitable[None]]) -> None:
+    while True:
+        try:
+            await step()
+        except SprawlError as error:
+            # Every write repeats the check and reports its failure.
+            _log.debug("bucket ownership check failed: %s", error.detail)
+        await asyncio.sleep(POLL_S)

@@ -1,0 +1,106 @@
+"""Find peers that should take over leadership while this node cannot reach the bucket.
+
+No peer qualifies while the store is down for all nodes, or just after it has recovered for some.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from sprawl.clock import SECOND_NS
+from sprawl.cloud.connection.binding_plan import BucketStatus
+from sprawl.cloud.connection.session import BucketSession
+from sprawl.cloud.plan.health import Health
+from sprawl.cloud.plan.interfaces import Disk, Peers
+from sprawl.cloud.plan.permits import Permits
+from sprawl.errors import SprawlError
+from sprawl.limits import CLOUD_LOCAL_OUTAGE_S, CLOUD_OUTAGE_POLL_S
+
+_log: Final = logging.getLogger("sprawl.log")
+
+
+class HealthyPeers:
+    """The peers that have reached the bucket for ``CLOUD_LOCAL_OUTAGE_S`` while this node could not."""
+
+    def __init__(self) -> None:
+        self.nodes: frozenset[str] = frozenset()
+        self._since_ns: dict[str, int] = {}
+
+    def update(self, healthy: Iterable[str], now_ns: int) -> None:
+        """Record the ids of the peers that reached the bucket in the latest poll.
+
+        ``healthy`` is empty once this node has reconnected.
+        """
+        self._since_ns = {node_id: self._since_ns.get(node_id, now_ns) for node_id in healthy}
+        until_ns = now_ns - CLOUD_LOCAL_OUTAGE_S * SECOND_NS
+        self.nodes = frozenset(name for name, at_ns in self._since_ns.items() if at_ns <= until_ns)
+
+
+class OutageMonitor:
+    """Polls the bucket status of peers while this node is disconnected from the bucket."""
+
+    def __init__(
+        self,
+        *,
+        session: BucketSession,
+        health: Health,
+        permits: Permits,
+        disk: Disk,
+        claim: Callable[[], str],
+        peers: Callable[[], Peers | None],
+        now_ns: Callable[[], int],
+    ) -> None:
+        self._session: Final = session
+        self._health: Final = health
+        self._permits: Final = permits
+        self._disk: Final = disk
+        self._claim: Final = claim
+        self._peers: Final = peers
+        self._now_ns: Final = now_ns
+        self._healthy: Final = HealthyPeers()
+
+    @property
+    def preferred_leaders(self) -> frozenset[str]:
+        """The peers that should lead this node's slots. Empty while the bucket is reachable."""
+        return frozenset() if self._session.is_connected else self._healthy.nodes
+
+    async def run(self) -> None:
+        """Poll every ``CLOUD_OUTAGE_POLL_S`` until cancelled."""
+        while True:
+            await asyncio.sleep(CLOUD_OUTAGE_POLL_S)
+            if self._disk.is_replica and (self._health.error or self._permits.is_busy):
+                # Some steps, and commits for other nodes, fail without checking the connection.
+                await self._session.check_writable()
+            before, healthy = self.preferred_leaders, []
+            try:
+                healthy = await self._poll_peers()
+            except SprawlError as error:
+                _log.debug("failed to get the bucket status of peers: %s", error.detail)
+            self._healthy.update(healthy, self._now_ns())
+            if self.preferred_leaders and not before:
+                _log.warning("transferring leadership to nodes that can reach the bucket")
+
+    async def _poll_peers(self) -> list[str]:
+        """While disconnected, return the peers that reach the bucket and upload without errors.
+
+        A disconnected coordinator makes all uploads fail, until shortly after it has transferred
+        leadership. Those failures do not disqualify a peer.
+        """
+        if (
+            self._session.is_connected
+            or not self._disk.is_replica
+            or (peers := self._peers()) is None
+        ):
+            return []
+        statuses = {
+            node_id: BucketStatus(*one)
+            for node_id, one in (await peers.bucket_statuses("")).items()
+        }
+        connected = [name for name, status in statuses.items() if status.uses(self._claim())]
+        if not peers.is_remote(0):
+            return connected
+        known = self._healthy.nodes
+        return [
+            name for name in connected if name in known or not await peers.request_upload(name, {})
+        ]

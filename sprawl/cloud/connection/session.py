@@ -1,0 +1,354 @@
+"""Connect to the bucket and verify that its prefix belongs to this log.
+
+Nothing is created, written or deleted under a prefix that has another log's history id. A restored
+or re-bootstrapped log may take the prefix over from its predecessor, unless the bucket contains
+data that the log lacks.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable
+from typing import Final
+
+from sprawl._native import SegmentManifest
+from sprawl.clock import rfc3339
+from sprawl.cloud.commit.recorder import Recorder, names_of
+from sprawl.cloud.connection.binding import BucketBinding
+from sprawl.cloud.fencing.history import (
+    missing_history_error,
+    put_history,
+    read_history,
+    require_history,
+    split_claim,
+)
+from sprawl.cloud.plan.health import Health
+from sprawl.cloud.plan.interfaces import Disk, Peers, ReplicaPositions
+from sprawl.cloud.plan.mover import Mover
+from sprawl.cloud.plan.scheduler import POLL_INTERVAL_S
+from sprawl.cloud.store.bucket_reader import parse_manifest_key
+from sprawl.cloud.store.client import RemoteStore
+from sprawl.cloud.store.layout import TOPICS_PREFIX, cluster_prefix
+from sprawl.errors import (
+    LogDamaged,
+    ObjectNotFound,
+    SprawlError,
+    StartError,
+    StoreRefused,
+    Unavailable,
+)
+from sprawl.limits import CLOUD_OPEN_TIMEOUT_S
+from sprawl.log.catalogue.segments import (
+    CLUSTER_STATE,
+    HISTORY_STATE,
+    TAKEOVER_STATE,
+    Catalogue,
+    Held,
+    new_history,
+    takeover_state,
+)
+
+_log: Final = logging.getLogger("sprawl.log")
+
+
+class BucketSession:
+    """The log's identity in the bucket (cluster id and history id) and the connection state.
+
+    ``may_claim`` returns whether to claim an unused prefix. It returns False while the node may
+    still discard its log to join a cluster.
+    """
+
+    def __init__(
+        self,
+        *,
+        remote: RemoteStore,
+        cluster_id: str,
+        catalogue: Catalogue,
+        disk: Disk,
+        binding: BucketBinding,
+        recorder: Recorder,
+        mover: Mover,
+        health: Health,
+        positions: ReplicaPositions,
+        peers: Callable[[], Peers | None],
+        may_claim: Callable[[], bool],
+    ) -> None:
+        self._remote: Final = remote
+        self._catalogue: Final = catalogue
+        self._disk: Final = disk
+        self._binding: Final = binding
+        self._recorder: Final = recorder
+        self._ownership: Final = recorder.ownership
+        self._prefix: Final = recorder.prefix
+        self._mover: Final = mover
+        self._health: Final = health
+        self._positions: Final = positions
+        self._peers: Final = peers
+        self._may_claim: Final = may_claim
+        self.cluster_id = cluster_id
+        self.history = catalogue.history()
+        # For a pending takeover: the previous history id, and where each slot ended locally.
+        self._predecessor, self._inherited_ends = catalogue.pending_takeover()
+        # Builds in the bucket that contain nothing that this log lacks.
+        self._checked_builds: set[str] = set()
+        self._must_claim = False
+        self._stored_fork_id = ""
+        self._first_attempt_done: Final = asyncio.Event()
+        self.is_connected = False
+        self.has_claimed = False
+        """Whether the log had claimed the prefix at the last successful connection check."""
+
+    @property
+    def is_takeover_pending(self) -> bool:
+        """Whether this restored or re-bootstrapped log has yet to take over the bucket prefix."""
+        return bool(self._predecessor)
+
+    def is_bound(self) -> bool:
+        """Return whether the last check reached the bucket and found it marked as this log's."""
+        return self.is_connected and self.has_claimed and not self._predecessor
+
+    async def open(self) -> None:
+        """Make the first connection attempt, for at most ``CLOUD_OPEN_TIMEOUT_S``.
+
+        An unreachable store only degrades the tier. Raises StoreRefused for rejected credentials
+        or names, and StartError if the prefix belongs to another log or lacks this log's objects.
+        """
+        try:
+            async with asyncio.timeout(CLOUD_OPEN_TIMEOUT_S):
+                await self._connect()
+        except (StoreRefused, StartError):
+            raise
+        except (SprawlError, TimeoutError) as error:
+            self._health.fail(
+                error.detail if isinstance(error, SprawlError) else "request timed out"
+            )
+        finally:
+            self._first_attempt_done.set()
+
+    async def check_writable(self) -> str:
+        """Return why the bucket cannot be written to now, or "" if it can."""
+        return await self.check_connection() or self._ownership.fence_reason
+
+    async def check_connection(self) -> str:
+        """Return why the bucket cannot be used now, or "" if it can.
+
+        Waits for ``open`` to finish. While disconnected, returns the last error without sending a
+        request; the upload loop reconnects.
+        """
+        await self._first_attempt_done.wait()
+        if not self.is_connected:
+            # Without an error, ``open`` raised or was cancelled. Both stop the node.
+            return self._health.error or "the node is shutting down"
+        return await self.reconnect()
+
+    async def reconnect(self) -> str:
+        """Probe the bucket, even while disconnected. Return the error, or "" on success."""
+        try:
+            await self._connect()
+        except SprawlError as error:
+            self.is_connected = False
+            self._health.fail(error.detail)
+            return error.detail
+        return ""
+
+    async def claim_prefix(self) -> str:
+        """Mark an unused bucket prefix as this log's, even if ``may_claim`` returns False.
+
+        Return why the bucket cannot be written to, or "" on success.
+        """
+        self._must_claim = True
+        return await self.check_writable()
+
+    async def read_history(self, cluster_id: str) -> str:
+        """Wait for ``open``, then return the id of the log owning a cluster's prefix, or ""."""
+        await self._first_attempt_done.wait()
+        try:
+            return await read_history(self._remote, cluster_prefix(cluster_id))
+        except ObjectNotFound:
+            return ""
+
+    def refresh_health(self) -> None:
+        """Set the tier's health from the last upload step. A connection error takes precedence."""
+        if not self.is_connected:
+            return
+        if self._mover.error:
+            self._health.fail(self._mover.error)
+        else:
+            self._health.recover()
+
+    def set_cluster_id(self, cluster_id: str) -> None:
+        """Direct all further reads and writes to the prefix of ``cluster_id``."""
+        self.cluster_id, self._prefix.path = cluster_id, cluster_prefix(cluster_id)
+
+    async def adopt(self, claim: str) -> None:
+        """Give an empty log the bucket identity of the cluster that it joins."""
+        cluster_id, history = split_claim(claim)
+        states = {CLUSTER_STATE: bytes.fromhex(cluster_id), HISTORY_STATE: bytes.fromhex(history)}
+        await self._disk.put_states(states, [TAKEOVER_STATE])
+        self.set_cluster_id(cluster_id)
+        self.history, self._predecessor, self._inherited_ends = history, "", {}
+        self._ownership.reset()
+        self._ownership.is_owner = False
+
+    async def persist_fork_id(self, fork_id: str) -> None:
+        """Replace the log's stored cluster id, if any, with the one chosen by ``tier fork``."""
+        if fork_id != self._stored_fork_id:
+            if await asyncio.to_thread(self._catalogue.cluster_id):
+                await self._disk.put_states({CLUSTER_STATE: bytes.fromhex(fork_id)})
+            self._stored_fork_id = fork_id
+
+    async def wait_for_binding(self) -> None:
+        """Wait until all replicas have agreed on one bucket. The tier is degraded until then."""
+        while self._binding.is_waiting:
+            try:
+                await self._binding.require_consensus()
+                await self._activate_binding()
+            except SprawlError as error:
+                self._health.fail(error.detail)
+                await asyncio.sleep(POLL_INTERVAL_S)
+
+    async def begin_takeover(self) -> None:
+        """Give the log a new history id, which takes over the prefix once the node has a cluster.
+
+        This locks out former replicas, which could return and delete objects unknown to them.
+        Raises StartError if they uploaded data that this log lacks. If the store is unreachable,
+        that check runs on reconnect.
+        """
+        if self._binding.is_waiting:
+            if not self._binding.claim:
+                # The former peers may still bind to a history id that this node wrote.
+                await self._disk.put_states({HISTORY_STATE: new_history()})
+                return
+            # The former peers may have uploaded already, and this log may reference their objects.
+            await self._activate_binding()
+            await self.reconnect()
+        if self._predecessor:
+            return
+        ends = {slot: (last, end - 1) for slot, _, last, end, *_ in self._positions() if end > 0}
+        if not await self.check_writable():
+            try:
+                await self._require_bucket_not_ahead(ends)
+            except StartError:
+                raise
+            except SprawlError as error:
+                self._health.fail(error.detail)
+        previous, history = self.history, new_history()
+        await self._disk.put_states({HISTORY_STATE: history, **takeover_state(previous, ends)})
+        self.history, self._predecessor, self._inherited_ends = history.hex(), previous, ends
+
+    async def _activate_binding(self) -> None:
+        """Adopt the cluster id and history id of the bucket that the replicas agreed on."""
+        # ``begin_takeover`` may run concurrently, and its new history id must not be overwritten.
+        async with self._recorder.commit_lock:
+            if self._binding.is_waiting:
+                await self._binding.activate()
+                cluster_id, self.history = split_claim(self._binding.claim)
+                self.set_cluster_id(cluster_id)
+                self._predecessor, self._inherited_ends = "", {}
+                _log.info(
+                    "all nodes have enabled the cloud tier with the same bucket; starting uploads"
+                )
+
+    async def _connect(self) -> None:
+        """Verify that the prefix belongs to this log.
+
+        Only an unreplicated log without segments claims a prefix, and only on first contact.
+        """
+        if self._binding.is_waiting:
+            raise Unavailable("waiting for the other nodes", retry_after_s=1)
+        # These can change during the awaits below. The next call sees the new values.
+        cluster_id, history, predecessor = self.cluster_id, self.history, self._predecessor
+        is_used = self.has_claimed or self._catalogue.segments_count > 0
+        # A replica must not write its history id to a second bucket, which it would then mistake
+        # for the cluster's. The id of a takeover is new, so no bucket has it yet.
+        expects_marker = is_used or (self._disk.is_replica and not predecessor)
+        claims = is_used or self._disk.is_replica or self._must_claim or self._may_claim()
+        try:
+            await self._remote.prepare(may_create=not expects_marker)
+            if claims and (
+                expects_marker
+                or not await put_history(self._remote, cluster_id, history)
+                or predecessor
+            ):
+                await self._verify_history(history, predecessor)
+        except ObjectNotFound:
+            error = missing_history_error(self._remote.place, self._prefix.path)
+            if is_used:
+                raise error from None
+            if expects_marker:
+                # The log references no objects, so the node can keep serving.
+                raise Unavailable(error.detail, retry_after_s=1) from None
+            raise
+        self.is_connected, self.has_claimed = True, claims
+        self.refresh_health()
+
+    async def _verify_history(self, history: str, predecessor: str) -> None:
+        """Check that the bucket's marker has this log's id, ``history``.
+
+        If it has ``predecessor``, the id of the log that this one replaces, try to take over first.
+        The takeover waits until the node has a cluster. A node that discovers the original cluster
+        still running exits without having changed the bucket.
+        """
+        if predecessor and await read_history(self._remote, self._prefix.path) == predecessor:
+            if self._ownership.fence_reason:
+                return
+            try:
+                await self._require_bucket_not_ahead(self._inherited_ends)
+            except StartError as error:
+                if not self._inherited_ends:
+                    raise
+                # The store was unreachable at bootstrap, and the cluster has accepted writes since.
+                raise Unavailable(error.detail, retry_after_s=1) from error
+            try:
+                self._peers()
+            except Unavailable:
+                return
+            if not await self._ownership.is_vacant():
+                return
+            await put_history(self._remote, self.cluster_id, history, create_only=False)
+        await require_history(self._remote, self._prefix.path, history)
+        if predecessor:
+            await self._disk.put_states({}, [TAKEOVER_STATE])
+            self._predecessor = ""
+
+    async def _require_bucket_not_ahead(self, ends: Held) -> None:
+        """Raise StartError if the bucket has data that this log lacks and a takeover would orphan.
+
+        ``ends`` has each slot's last local (epoch, sequence). It is empty for a restored log, which
+        references each upload for all of its slots or for none. Incomplete uploads are ignored.
+        """
+        objects = await self._prefix.objects()
+        if not ends:
+            self._checked_builds |= await asyncio.to_thread(
+                names_of, self._catalogue.segment_keys()
+            )
+        sizes = {info.key: info.size_bytes for info in objects}
+        manifests = {
+            build[0]: key for key in sizes if (build := parse_manifest_key(key)) is not None
+        }
+        complete = {key.rpartition("/")[2] for key in sizes if key.startswith(TOPICS_PREFIX)}
+        for name in sorted((complete & manifests.keys()) - self._checked_builds):
+            data = bytes(await self._remote.get(self._prefix.path + manifests[name]))
+            try:
+                manifest = SegmentManifest(data)
+            except LogDamaged:
+                # Treat it as missing: the restore reported it, and the operator chose to skip it.
+                continue
+            exists = sizes.get(manifest.key) == manifest.size
+            if exists and await asyncio.to_thread(self._is_ahead, manifest, ends):
+                place = self._remote.place
+                raise StartError(
+                    f"bucket {place.bucket} at {place.url} has messages or acknowledgements that "
+                    f"are not in this log (newest: {rfc3339(manifest.newest_ns)}); rebuild the "
+                    "data directory from the bucket with sprawlctl tier restore"
+                )
+            self._checked_builds.add(name)
+
+    def _is_ahead(self, manifest: SegmentManifest, ends: Held) -> bool:
+        """Return whether an upload has entries beyond the local log and its recorded uploads.
+
+        ``ends`` has each slot's last local (epoch, sequence).
+        """
+        return any(
+            last > self._catalogue.cover(slot) and (epoch, last) > ends.get(slot, (0, 0))
+            for slot, epoch, _, last in manifest.covers
+        )

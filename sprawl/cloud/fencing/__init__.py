@@ -1,0 +1,4 @@
+"""Keep two clusters from writing to the same bucket prefix.
+
+Start with ``ownership``.
+"""

@@ -1,0 +1,329 @@
+"""Decide whether this cluster may write to its prefix, and fence it if not.
+
+Copies of a data directory share a cluster id and a history, so neither identifies the writer.
+Before each change to the bucket the coordinator commits the next generation to the log, then
+creates it in the bucket. A cluster that finds a generation its log does not know is a stale copy.
+A copy that is not stale has to probe first; a running owner responds by advancing the generation,
+which makes the copy stale. See docs/design/cloud.md, Ownership.
+"""
+
+import asyncio
+import logging
+import secrets
+from collections.abc import Awaitable, Callable, Collection, Mapping
+from typing import Final, Protocol
+
+import msgspec
+from msgspec.structs import replace
+
+from sprawl.cloud.fencing import generations
+from sprawl.cloud.fencing.generations import Generation, Location
+from sprawl.cloud.plan.interfaces import Disk
+from sprawl.cloud.store.layout import PROBE_KEY
+from sprawl.cloud.store.prefix import Prefix
+from sprawl.errors import Unavailable
+from sprawl.log.catalogue.owner_record import OWNER_KEY, OwnerRecord, decode_owner
+from sprawl.log.store.log_store import LogStore
+
+_log: Final = logging.getLogger("sprawl.log")
+
+POLL_S: Final = 1.0
+"""Interval at which the owner looks for a probe."""
+PROBE_WAIT_S: Final = 6.0
+"""Time that a running owner has to respond to a probe."""
+# An idle owner and a fenced cluster read the generation only this often.
+_RECHECK_S: Final = 30.0
+# The same for a cluster whose probe has had no response.
+_UNDECIDED_RECHECK_S: Final = 3.0
+
+
+class Coordinator(Protocol):
+    """The log operations that bucket fencing needs; implemented by ``Recorder``."""
+
+    epoch: int | None
+
+    def require_leading(self, epoch: int | None) -> None:
+        """Raise Unavailable unless this node is still the coordinator in ``epoch``."""
+
+    async def catch_up(self) -> None:
+        """Wait until this node knows everything that earlier coordinators committed."""
+
+    async def commit_owner(self, value: bytes, epoch: int | None) -> None:
+        """Append an encoded bucket owner record and wait until a majority has synced it.
+
+        Raises Unavailable unless this node is the coordinator in ``epoch``.
+        """
+
+    async def unknown_builds(self) -> tuple[bool, set[str]]:
+        """Inspect the complete uploads in the bucket that the log has not recorded.
+
+        Return whether one reaches past the end of the log and, if none does, the object names of
+        those whose data this log has yet to upload.
+        """
+
+
+class Ownership:
+    """One node's view of whether this cluster, and not a copy of it, owns the bucket prefix.
+
+    Only the coordinator reads and writes the generation objects that decide this. ``check_contact``
+    returns why the bucket is unreachable or has another history, or "".
+    """
+
+    def __init__(
+        self,
+        *,
+        prefix: Prefix,
+        coordinator: Coordinator,
+        store: LogStore,
+        disk: Disk,
+        history: Callable[[], str],
+        check_contact: Callable[[], Awaitable[str]],
+        now_ns: Callable[[], int],
+    ) -> None:
+        self._prefix = prefix
+        self._coordinator = coordinator
+        self._store = store
+        self._disk = disk
+        self._history = history
+        self._check_contact = check_contact
+        self._now_ns = now_ns
+        self._lock = asyncio.Lock()
+        self._writer = secrets.token_hex(16)
+        self._record = decode_owner(store.state_get(OWNER_KEY))
+        self._serial = 0
+        self._latest: Generation | None = None
+        self._checked_epoch: int | None = None
+        self._recheck_s = 0.0
+        self._has_probed = False
+        self._takeover_probe: tuple[float, Generation | None] | None = None
+        self.location: Final = generations.locate(store.path.parent)
+        self.member_locations: Final[set[Location]] = {self.location}
+        self.is_owner = False
+        """This cluster is known to be the prefix's writer. Followers share it for failover."""
+        self.fence_reason = ""
+        """Why this cluster must not write, with instructions for the operator; otherwise empty."""
+
+    @property
+    def record(self) -> OwnerRecord:
+        """The newest committed bucket ownership record that this node knows."""
+        return self._record.for_history(self._history())
+
+    @property
+    def disposable(self) -> Mapping[str, int]:
+        """The object names of uncommitted uploads and expired segments, with the time added.
+
+        Cleanup may delete them unless the log or an active upload permit references them.
+        """
+        return {} if self._latest is None else self._latest.disposable
+
+    async def learn(self, record: OwnerRecord) -> None:
+        """Persist a committed bucket ownership record if it is newer than the known one."""
+        if record.serial > self._record.serial:
+            self._record, self._recheck_s = record, 0.0
+            await self._disk.put_states({OWNER_KEY: msgspec.json.encode(record)})
+
+    def set_fence(self, reason: str) -> None:
+        """Block this node's bucket writes for ``reason``, or allow them again if it is empty."""
+        if reason and reason != self.fence_reason:
+            # One line per sentence, because the log truncates long messages.
+            for sentence in reason.split(". "):
+                _log.error("the cloud tier is fenced: %s", sentence)
+        elif self.fence_reason and not reason:
+            _log.warning("the cloud tier is no longer fenced")
+        self.fence_reason = reason
+        if reason:
+            self.is_owner = False
+
+    async def poll(self) -> None:
+        """Detect another writer of the prefix, and send or respond to ownership probes.
+
+        The coordinator calls this regularly. Raises Unavailable if a check fences this cluster.
+        """
+        is_new_term = self._checked_epoch != self._coordinator.epoch
+        if is_new_term or _now_s() >= self._recheck_s:
+            await self.check()
+        if self.fence_reason or self._latest is None:
+            return
+        if self.is_owner:
+            await self._respond_to_probe()
+        elif any(self._latest.location[0] == directory for directory, _ in self.member_locations):
+            # The last writer's directory after a reboot, or a block-level snapshot of it.
+            await self.acquire()
+        elif not self._has_probed:
+            # A copy claims nothing until it has to write, so the original can still come back.
+            await self._probe()
+
+    async def check(self) -> None:
+        """Check that no other copy of this cluster has written to the bucket prefix.
+
+        Otherwise fence this cluster and raise Unavailable.
+        """
+        async with self._lock:
+            await self._check()
+
+    async def acquire(self, *, mark: Collection[str] = (), unmark: Collection[str] = ()) -> None:
+        """Confirm that this cluster owns the bucket prefix, before a write.
+
+        ``mark`` and ``unmark`` are object names to add to and remove from ``disposable``, the set
+        that cleanup may delete. Can wait ``PROBE_WAIT_S`` for another owner to respond. Raises
+        Unavailable if this cluster is fenced or this node is not the coordinator.
+        """
+        async with self._lock:
+            epoch = await self._check()
+            if not self.is_owner:
+                await self._probe()
+                deadline_s = _now_s() + PROBE_WAIT_S
+                while not self.is_owner:
+                    await asyncio.sleep(min(POLL_S, PROBE_WAIT_S))
+                    has_expired = _now_s() >= deadline_s
+                    epoch = await self._check()
+                    self.is_owner |= has_expired
+            names = dict.fromkeys(sorted(mark), self._now_ns()) | dict(self.disposable)
+            names = {name: at_ns for name, at_ns in names.items() if name not in unmark}
+            if names != self.disposable:
+                await self._advance(names, epoch)
+
+    async def is_vacant(self) -> bool:
+        """Return True once a restored log may take over the prefix. Call it until then.
+
+        Fences this node if the previous owner responds to the probe.
+        """
+        now_s = _now_s()
+        latest = await generations.read_latest(self._prefix, ())
+        if latest is None:
+            return True
+        if self._takeover_probe is None:
+            await self._prefix.put(PROBE_KEY, self._writer.encode())
+            self._takeover_probe = _now_s() + PROBE_WAIT_S, latest
+        deadline_s, probed = self._takeover_probe
+        if latest != probed:
+            self.set_fence(
+                self._explain("the cluster that this one was restored from is still running")
+            )
+        return not self.fence_reason and now_s >= deadline_s
+
+    async def commit_fork(self, fork_id: str, epoch: int | None) -> None:
+        """Commit that the cluster's objects are under a new prefix from now on."""
+        async with self._lock:
+            await self._load_record()
+            await self._commit(OwnerRecord(history=self._history(), fork_id=fork_id), epoch)
+
+    def reset(self) -> None:
+        """Forget what was read under the previous prefix."""
+        self._latest = self._checked_epoch = None
+        self.set_fence("")
+
+    async def _check(self) -> int | None:
+        epoch = self._coordinator.epoch
+        self._coordinator.require_leading(epoch)
+        is_new_term = self._checked_epoch != epoch
+        if is_new_term:
+            await self._coordinator.catch_up()
+            await self._load_record()
+        if self.record.fork_id not in self._prefix.path:
+            raise Unavailable("the cloud tier is switching to a new prefix", retry_after_s=1)
+        hints = [number for number, _ in self.record.accepted] or [0]
+        latest = await generations.read_latest(self._prefix, hints)
+        # After the read: a generation of another history is a predecessor's, not a successor's.
+        await self._require_contact()
+        is_unclaimed = latest is None or latest.history not in ("", self._history())
+        if self.record.is_behind or not (is_unclaimed or self._recognizes(latest)):
+            raise await self._fence(self.record, epoch)
+        if latest is not None and latest.location in self.member_locations and not is_unclaimed:
+            self.is_owner = True
+        redundant: set[str] = set()
+        if is_unclaimed or (is_new_term and not self.is_owner):
+            # Earlier versions upload without creating generations.
+            is_ahead, redundant = await self._coordinator.unknown_builds()
+            if is_ahead:
+                raise await self._fence(replace(self.record, is_behind=True), epoch)
+        self._latest = latest
+        if is_unclaimed:
+            # After a takeover, this log re-uploads local data that its predecessor had uploaded.
+            inherited = dict.fromkeys(sorted(redundant) if latest else (), self._now_ns())
+            await self._advance({**self.disposable, **inherited}, epoch, is_first=True)
+            self.is_owner = True
+        self._coordinator.require_leading(epoch)
+        interval_s = _RECHECK_S if self.is_owner else _UNDECIDED_RECHECK_S
+        self._checked_epoch, self._recheck_s = epoch, _now_s() + interval_s
+        self.set_fence("")
+        return epoch
+
+    def _recognizes(self, latest: Generation | None) -> bool:
+        assert latest is not None
+        accepted = self.record.accepted
+        if not latest.history:
+            # Only the number of a corrupt generation is known.
+            return latest.number in ([number for number, _ in accepted] or [0])
+        return (latest.number, latest.writer) in accepted if accepted else not latest.writer
+
+    async def _fence(self, record: OwnerRecord, epoch: int | None) -> Unavailable:
+        if not self.fence_reason or record != self.record:
+            # A deposed coordinator also sees unknown generations, but cannot commit.
+            await self._commit(record, epoch)
+        self._checked_epoch, self._recheck_s = epoch, _now_s() + _RECHECK_S
+        self.set_fence(
+            self._explain(
+                "the bucket is ahead of this cluster's state: it was started from an older copy of "
+                "its data, or another cluster with the same identity uses the prefix"
+            )
+        )
+        return Unavailable(self.fence_reason, retry_after_s=1)
+
+    def _explain(self, cause: str) -> str:
+        return (
+            f"{cause}. Uploads and deletes under {self._prefix.path} are stopped. To keep "
+            "this cluster's data and continue under a new prefix, run `sprawlctl tier fork`. To "
+            "adopt the newer data in the bucket instead, stop every cluster that uses the prefix, "
+            "run `sprawlctl tier restore --path NEW_DIR` and start a node on that directory"
+        )
+
+    async def _advance(
+        self, disposable: dict[str, int], epoch: int | None, *, is_first: bool = False
+    ) -> None:
+        latest, record = self._latest, self.record
+        number = 0 if latest is None else latest.number + 1
+        # The first generation needs no record, so a new log stays empty and can join a cluster.
+        writer = "" if is_first and not record.accepted else self._writer
+        if writer:
+            # An earlier coordinator's attempt at this number may still reach the bucket.
+            accepted = {one for one in record.accepted if number - 1 <= one[0] <= number}
+            accepted.add((number, writer))
+            if latest is not None:
+                accepted.add((latest.number, latest.writer))
+            await self._commit(replace(record, accepted=tuple(sorted(accepted))), epoch)
+        generation = Generation(number, self._history(), writer, self.location, disposable)
+        await generations.create(self._prefix, generation)
+        self._latest = generation
+
+    async def _commit(self, record: OwnerRecord, epoch: int | None) -> None:
+        # An append that failed may still be committed, so its serial is never reused.
+        self._serial = max(self._serial, self._record.serial) + 1
+        record = replace(record, serial=self._serial)
+        await self._coordinator.commit_owner(msgspec.json.encode(record), epoch)
+        await self.learn(record)
+
+    async def _load_record(self) -> None:
+        await self.learn(decode_owner(await asyncio.to_thread(self._store.state_get, OWNER_KEY)))
+
+    async def _probe(self) -> None:
+        await self._prefix.put(PROBE_KEY, self._writer.encode())
+        self._has_probed = True
+
+    async def _respond_to_probe(self) -> None:
+        if (prober := await self._prefix.get(PROBE_KEY)) is None:
+            return
+        async with self._lock:
+            epoch = await self._check()
+            if prober != self._writer.encode():
+                await self._advance(dict(self.disposable), epoch)
+                _log.info("responded to an ownership probe under %s", self._prefix)
+            await self._prefix.delete(PROBE_KEY)
+
+    async def _require_contact(self) -> None:
+        if why := await self._check_contact():
+            raise Unavailable(why, retry_after_s=1)
+
+
+def _now_s() -> float:
+    return asyncio.get_running_loop().time()

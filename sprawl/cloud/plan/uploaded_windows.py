@@ -1,0 +1,257 @@
+"""Determine which windows of a replica are fully uploaded ("covered") and can be dropped.
+
+A window is covered if the bucket has all of its readable messages. Upload watermarks do not always
+decide this: window boundaries differ between replicas, and internal records (acks, manifests) may
+stay above a slot's watermark forever. Partition offsets decide those cases. Runs on pool threads.
+"""
+
+import struct
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from itertools import groupby
+from typing import Final, Protocol
+
+from sprawl._native import last_entries
+from sprawl.clock import SECOND_NS
+from sprawl.cloud.plan.window_queries import INTERNAL_TOPIC_ID_MAX
+from sprawl.errors import LogDamaged
+from sprawl.log.catalogue.segments import Catalogue, ColdRange
+from sprawl.log.index.checkpoint import cut_sequence
+from sprawl.log.index.retention_queries import ColdSpan, Expiring, indexed_expiry
+from sprawl.log.index.windows import Window, Windows, newest_sequences
+from sprawl.log.store.log_store import LogStore, Pruned
+
+_PARTITION_ORDER: Final = 1
+_SECTION: Final = struct.Struct(">QB")
+# How long a negative result is cached while the catalogue is unchanged.
+_RECHECK_S: Final = 60
+
+Partition = tuple[int, int]
+"""Topic id and partition number."""
+
+
+class Engine(Expiring, Protocol):
+    """The engine methods that the coverage check uses."""
+
+    def is_needed(self, topic_id: int, partition: int, end: int) -> bool:
+        """Return whether records before offset ``end`` are still retained, ignoring TTLs."""
+
+    def is_sparse(self, topic_id: int) -> bool:
+        """Return whether compaction may have removed records from a topic."""
+
+    def kept_until(self, since_ns: int, until_ns: int) -> int:
+        """Return the expiry time ``until_ns``, extended by the downtime since ``since_ns``."""
+
+    def last_expiry(self, data: bytes) -> int | None:
+        """Return when the last record of a log entry expires, or None. Raises LogDamaged."""
+
+
+class CoveredWindows:
+    """Checks whether the oldest sealed log windows are fully uploaded, and caches the results."""
+
+    def __init__(
+        self,
+        store: LogStore,
+        windows: Windows,
+        catalogue: Catalogue,
+        engine: Engine,
+        now_ns: Callable[[], int],
+    ) -> None:
+        self._store = store
+        self._windows = windows
+        self._catalogue = catalogue
+        self._engine = engine
+        self._now_ns = now_ns
+        self._not_covered: Window | None = None
+        self._seen = 0
+        self._until_ns = 0
+        # The covered windows, each with the catalogue's change count when it was checked.
+        self._known: dict[Window, int] = {}
+        # Expired data that was never uploaded, by window start: (slot, partition, first offset).
+        self._expired: dict[int, list[tuple[int, Partition, int]]] = {}
+
+    def end(self, below_lsn: int) -> int:
+        """Return the LSN below which all local log windows are fully uploaded, or 0 if none is.
+
+        Windows that end after ``below_lsn`` are not considered.
+        """
+        end_lsn = 0
+        known, self._known = self._known, {}
+        for window in self._windows.all:
+            changes = self._catalogue.changes
+            is_known = known.get(window) == changes or (
+                window in known and self._is_still_covered(window)
+            )
+            if window.end_lsn > below_lsn or not (is_known or self._is_covered(window)):
+                break
+            self._known[window] = changes
+            end_lsn = window.end_lsn
+        # Retention also deletes windows.
+        here = {window.first_lsn for window in self._known}
+        self._expired = {lsn: expired for lsn, expired in self._expired.items() if lsn in here}
+        return end_lsn
+
+    def lost(self, window: Window) -> list[ColdSpan]:
+        """Return the offset ranges that no tier will have once an uploaded window is deleted.
+
+        The leader dropped them without uploading, or has deleted them from the bucket. The log
+        start offset must pass them: they may be the only record of where a partition ends, and
+        readers would report a missing range at its start as corruption.
+        """
+        spans: list[ColdSpan] = []
+        for slot, of_slot in groupby(self._ends(window), lambda found: found[0]):
+            ends = {place: end for _, place, end in of_slot}
+            moved = self._catalogue.moved(slot, ends, cut_sequence(self._store, slot))
+            missing: dict[Partition, int] = {}
+            for place, end in ends.items():
+                if (
+                    self._engine.is_sparse(place[0])
+                    and self._catalogue.last(slot, *place) >= end - 1
+                ):
+                    # Compaction explains the missing offsets, and the bucket has the end offset.
+                    continue
+                first, last = moved.get(place, (end, -1))
+                if last < end - 1:
+                    missing[place] = end
+                elif self._has_unuploaded_start(window, place, first):
+                    missing[place] = first
+            if missing:
+                # The cache may predate manifest fragments that arrived with the watermarks.
+                self._catalogue.invalidate_slot(slot)
+                spans += self._missing_spans(slot, missing)
+        return spans
+
+    def _has_unuploaded_start(self, window: Window, place: Partition, moved: int) -> bool:
+        """Return whether a log window has intact records of a partition below offset ``moved``.
+
+        ``moved`` is the partition's first uploaded offset. Corrupt records do not count, because
+        the upload did not omit them deliberately.
+        """
+        # Usually the upload starts at offset 0, or the log start offset has passed it.
+        if not moved or not self._engine.is_needed(*place, moved):
+            return False
+        first = self._windows.first_in(window, *place)
+        return first is not None and first < moved and self._is_intact(window, place, moved)
+
+    def _is_intact(self, window: Window, place: Partition, end: int) -> bool:
+        """Return whether a partition's batches below offset ``end`` in a window are intact."""
+        for batch in self._windows.batches_in(window, *place, 0):
+            if batch.base >= end:
+                break
+            (data,) = self._store.read_entries([(batch.lsn, batch.length)])
+            if isinstance(data, Pruned):
+                continue
+            if not isinstance(data, bytes):
+                return False
+            try:
+                self._engine.last_expiry(data)
+            except LogDamaged:
+                return False
+        return True
+
+    def _missing_spans(self, slot: int, ends: Mapping[Partition, int]) -> Iterator[ColdSpan]:
+        """Yield each partition's offsets between its last uploaded one and its end in ``ends``.
+
+        Partitions that still have older readable records in the bucket are skipped.
+        """
+        now_ns = self._now_ns()
+        for place, end in ends.items():
+            below = [one for one in self._catalogue.ranges(slot, *place) if one.first < end]
+            last = max((one.last for one in below), default=-1)
+            # The log start offset must not skip live data in the bucket.
+            if last < end - 1 and not self._any_live(place, below, now_ns):
+                yield (*place, slot, last + 1, end - 1, end - 1 - last, 0, 0, 0, 1)
+
+    def _is_still_covered(self, window: Window) -> bool:
+        """Return whether a log window still counts as uploaded after the segment list changed.
+
+        Uploaded data stays for as long as it is needed. Expired data that was never uploaded may be
+        ignored only while its partition has no live data in the bucket.
+        """
+        now_ns = self._now_ns()
+        return not any(
+            self._catalogue.last(slot, *place) >= first or self._has_live_data(slot, place, now_ns)
+            for slot, place, first in self._expired.get(window.first_lsn, ())
+        )
+
+    def _is_covered(self, window: Window) -> bool:
+        changes = self._catalogue.changes
+        if (
+            window is self._not_covered
+            and changes == self._seen
+            and self._now_ns() < self._until_ns
+        ):
+            return False
+        try:
+            if self._has_all(window):
+                # An incomplete index could hide records that are still needed.
+                self._windows.verify_window_index(window)
+                return True
+        except LogDamaged:
+            # The index is rebuilt before the window is uploaded or dropped.
+            pass
+        self._not_covered, self._seen = window, changes
+        # Read the clock again, because the check can take long.
+        self._until_ns = self._now_ns() + _RECHECK_S * SECOND_NS
+        return False
+
+    def _has_all(self, window: Window) -> bool:
+        self._expired.pop(window.first_lsn, None)
+        newest = newest_sequences(self._store, window)
+        behind = {slot for slot, at in newest.items() if self._catalogue.cover(slot) < at}
+        if not behind:
+            return True
+        now_ns = self._now_ns()
+        expired: list[tuple[int, Partition, int]] = []
+        for slot, place, end in self._ends(window):
+            if slot not in behind:
+                continue
+            last = self._catalogue.last(slot, *place)
+            if last >= end - 1 or not self._engine.is_needed(*place, end):
+                continue
+            if self._has_live_data(slot, place, now_ns):
+                # The log start offset must not skip live data in the bucket. While that data
+                # exists, the leader uploads expired records too.
+                return False
+            # Check the newest batch first, which usually finds live data without a full scan.
+            if not self._is_expired(window, place, end - 1, now_ns):
+                return False
+            expired.append((slot, place, last + 1))
+        if not all(self._is_expired(window, place, first, now_ns) for _, place, first in expired):
+            return False
+        self._expired[window.first_lsn] = expired
+        return True
+
+    def _ends(self, window: Window) -> list[tuple[int, Partition, int]]:
+        """Return (slot, partition, end offset) for each user partition in a window, by slot."""
+        section = _SECTION.pack(window.first_lsn, _PARTITION_ORDER)
+        # A partition can continue in the next index value. Its last entry wins.
+        ends = {
+            (slot, (topic_id, partition)): base + records
+            for _, value in self._store.index_iter(section)
+            for topic_id, partition, slot, base, records, _ in last_entries(value)
+            if topic_id > INTERNAL_TOPIC_ID_MAX
+        }
+        return [(*where, end) for where, end in sorted(ends.items())]
+
+    def _is_expired(self, window: Window, place: Partition, offset: int, now_ns: int) -> bool:
+        """Return whether all of a partition's batches in a window have expired, from ``offset``."""
+        for batch in self._windows.batches_in(window, *place, offset):
+            (data,) = self._store.read_entries([(batch.lsn, batch.length)])
+            if isinstance(data, Pruned):
+                until_ns = indexed_expiry(self._windows, self._engine, place, batch)
+            else:
+                until_ns = self._engine.last_expiry(data) if isinstance(data, bytes) else None
+            if until_ns is None or until_ns >= now_ns:
+                return False
+        return True
+
+    def _has_live_data(self, slot: int, place: Partition, now_ns: int) -> bool:
+        """Return whether the bucket has readable records of a partition, even if also on disk."""
+        return self._any_live(place, self._catalogue.ranges(slot, *place), now_ns)
+
+    def _any_live(self, place: Partition, ranges: Iterable[ColdRange], now_ns: int) -> bool:
+        return any(
+            self._engine.is_needed(*place, found.last + 1)
+            and not 0 < self._engine.kept_until(found.oldest_ns, found.expiry_ns) < now_ns
+            for found in ranges
+        )

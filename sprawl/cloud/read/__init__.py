@@ -1,0 +1,4 @@
+"""Serve reads of messages that are only in the bucket.
+
+Start with ``reader``.
+"""

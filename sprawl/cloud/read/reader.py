@@ -1,0 +1,290 @@
+"""Serve reads of data that exists only in the bucket, as pages like those read from disk.
+
+The worker process (``reading.py``) downloads, caches and decodes segments, and verifies them
+against their manifests. Only decoded batches reach this process. Sequential reads trigger
+read-ahead.
+"""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from dataclasses import replace
+from functools import partial
+from typing import Any, Final, Protocol, TypeVar
+
+import msgspec
+
+from sprawl._native import Page
+from sprawl.cloud.read.messages import ByteRange, PageRequest, PageResponse
+from sprawl.cloud.store.prefix import Prefix
+from sprawl.errors import LogDamaged, ObjectNotFound, SprawlError, StoreRefused
+from sprawl.limits import (
+    COLD_FETCHES_MAX,
+    COLD_SEGMENTS_MAX,
+    CORRUPT_RANGES_LISTED_MAX,
+    DISK_PAGE_BYTES,
+)
+from sprawl.log.read.pages import ColdWant, Parts, Want
+from sprawl.log.stats import CorruptRange
+from sprawl.log.store.read_pool import Run
+from sprawl.worker.frames import Body
+from sprawl.worker.host import BACKGROUND, URGENT
+from sprawl.worker.work import Response
+
+_log: Final = logging.getLogger("sprawl.log")
+T = TypeVar("T")
+
+
+class WorkerCaller(Protocol):
+    """The part of ``RemoteStore`` that reads use."""
+
+    async def call(
+        self,
+        name: str,
+        members: Mapping[str, object],
+        *body: Body,
+        urgency: int = BACKGROUND,
+    ) -> Response:
+        """Call the worker process's handler ``name`` with the request fields in ``members``."""
+
+
+class ColdStats(msgspec.Struct):
+    """Read counters since startup. ``kept_reads`` counts cache hits."""
+
+    reads: int = 0
+    requests: int = 0
+    fetched_bytes: int = 0
+    kept_reads: int = 0
+    failed: int = 0
+
+
+class ColdReads:
+    """Reads pages from the bucket. Use it on the event loop only.
+
+    ``locate`` finds the data that follows an offset, in the bucket or on disk. ``check_store``
+    returns why the store is unusable, or "". ``skip_expired`` skips a missing range and returns
+    True if that range had expired. ``require_current`` raises if compaction has replaced its segment.
+    """
+
+    def __init__(
+        self,
+        store: WorkerCaller,
+        prefix: Prefix,
+        *,
+        run: Run,
+        locate: Callable[[Want, int], ColdWant | Parts],
+        check_store: Callable[[], Awaitable[str]],
+        skip_expired: Callable[[ColdWant], bool],
+        require_current: Callable[[ColdWant], Awaitable[None]] | None = None,
+    ) -> None:
+        self.stats: Final = ColdStats()
+        self.corrupt_count = 0
+        self._corrupt: dict[tuple[int, int, int], CorruptRange] = {}
+        self._store = store
+        self._prefix = prefix
+        self._run = run
+        self._locate = locate
+        self._check_store = check_store
+        self._skip_expired = skip_expired
+        self._require_current = require_current
+        self._fetch_limit = asyncio.Semaphore(COLD_FETCHES_MAX)
+        self._tasks: set[asyncio.Task[Any]] = set()
+        self._is_stopped = False
+
+    @property
+    def corrupt(self) -> tuple[CorruptRange, ...]:
+        """The corrupt ranges found since startup, at most ``CORRUPT_RANGES_LISTED_MAX``."""
+        return tuple(self._corrupt.values())
+
+    def read(self, want: ColdWant, done: Callable[[Page | None], None]) -> None:
+        """Read a page of messages from the bucket in the background, and pass it to ``done``.
+
+        ``want`` has the offset range and its first segment. ``done`` gets None if the read fails.
+        """
+
+        async def act() -> None:
+            page = None
+            try:
+                page = await self.page(want)
+            except SprawlError as error:
+                self.stats.failed += 1
+                if not self._is_stopped:
+                    _log.error("the cloud tier cannot be read: %s", error.detail)
+            finally:
+                # Always notify the caller, even on cancellation.
+                done(page)
+
+        self._start(act())
+
+    async def stop(self) -> None:
+        """Cancel pending reads, whose callbacks get None, and stop logging read failures."""
+        self._is_stopped = True
+        tasks = tuple(self._tasks)
+        for task in tasks:
+            task.cancel()
+        if tasks:
+            await asyncio.wait(tasks)
+
+    async def page(self, cold: ColdWant) -> Page:
+        """Read one page of the offset range in ``cold``, across segments and on to the disk.
+
+        The offsets of a missing or corrupt segment become a gap. Raises StoreUnreachable,
+        StoreRefused, Timeout or WorkerLost.
+        """
+        self.stats.reads += 1
+        want, found = cold.want, _PageBuilder([], [], 0)
+        following: ColdWant | Parts = cold
+        for _ in range(COLD_SEGMENTS_MAX):
+            if isinstance(following, Parts):
+                found.add_disk_parts(following)
+                break
+            await self._read_segment(following, found)
+            is_cut = found.end < min(following.end, following.found.last + 1)
+            is_enough = 0 < want[5] <= found.records
+            if is_cut or is_enough or found.end >= want[4] or found.size >= DISK_PAGE_BYTES:
+                break
+            rest = (want[0], want[1], found.end, 0, want[4], want[5] and want[5] - found.records)
+            left = DISK_PAGE_BYTES - found.size
+            following = await self._run(partial(self._locate, rest, left))
+        return await self._run(partial(_page_of, want, found))
+
+    async def _read_segment(self, cold: ColdWant, found: "_PageBuilder") -> None:
+        for bypass_cache in (False, True):
+            try:
+                found.add_entries(
+                    *await self._fetch_entries(cold, DISK_PAGE_BYTES - found.size, bypass_cache)
+                )
+            except StoreRefused:
+                # Make the failure visible in the tier's status too.
+                await self._check_store()
+                raise
+            except (LogDamaged, ObjectNotFound) as error:
+                # The download may have been corrupted in transit, so retry once without the cache.
+                if bypass_cache:
+                    # A wrong or missing bucket is no evidence that this log's data is corrupt.
+                    if why := await self._check_store():
+                        raise StoreRefused(why) from error
+                    if isinstance(error, ObjectNotFound) and await self._run(
+                        partial(self._skip_expired, cold)
+                    ):
+                        found.end = min(cold.found.last + 1, cold.end)
+                        return
+                    if isinstance(error, ObjectNotFound) and self._require_current is not None:
+                        await self._require_current(cold)
+                    gap = _gap(cold, error)
+                    found.add_gap(gap.first, gap.end)
+                    self._record_corruption(cold, gap)
+            else:
+                return
+
+    def _record_corruption(self, cold: ColdWant, gap: CorruptRange) -> None:
+        """Record a corrupt range, counting it once per segment and partition."""
+        place = (gap.topic_id, gap.partition, cold.found.first)
+        known = self._corrupt.get(place)
+        if known is not None:
+            first, end = min(known.first, gap.first), max(known.end, gap.end)
+            self._corrupt[place] = replace(gap, first=first, end=end)
+            return
+        self.corrupt_count += 1
+        if len(self._corrupt) < CORRUPT_RANGES_LISTED_MAX:
+            self._corrupt[place] = gap
+
+    async def _fetch_entries(
+        self, cold: ColdWant, bytes_max: int, bypass_cache: bool
+    ) -> tuple[Body, int, int]:
+        """Read log entries from one segment. Return them, their end offset and the record count."""
+        topic_id, partition, offset, since_ns, _, records_max = cold.want
+        first = max(offset, cold.found.first)
+        request = PageRequest(
+            prefix=self._prefix.path,
+            topic_id=topic_id,
+            partition=partition,
+            offset=first,
+            since_ns=since_ns,
+            records_max=records_max,
+            bytes_max=bytes_max,
+            bypass_cache=bypass_cache,
+        )
+        async with self._fetch_limit:
+            response = await self._store.call(
+                "segments.page", msgspec.to_builtins(request), cold.found.piece, urgency=URGENT
+            )
+        page = msgspec.convert(response.members, PageResponse)
+        self._count(page.requests, page.fetched_bytes)
+        self.stats.kept_reads += page.requests == 0
+        if page.ahead is not None:
+            self._start(self._read_ahead(page.ahead))
+        end = min(page.end, cold.end)
+        return response.body, end, min(page.records, end - first)
+
+    async def _read_ahead(self, place: ByteRange) -> None:
+        try:
+            response = await self._store.call("segments.ahead", {"place": place})
+        except SprawlError as error:
+            # A reader that needs this range will fetch it and get the error.
+            _log.debug("read-ahead of %s failed: %s", place[0], error.detail)
+        else:
+            found = msgspec.convert(response.members, dict[str, int])
+            self._count(found["requests"], found["fetched_bytes"])
+
+    def _count(self, requests: int, fetched_bytes: int) -> None:
+        self.stats.requests += requests
+        self.stats.fetched_bytes += fetched_bytes
+
+    def _start(self, work: Coroutine[Any, Any, T]) -> "asyncio.Task[T]":
+        task = asyncio.get_running_loop().create_task(work, name="log.cold-read")
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return task
+
+
+class _PageBuilder(msgspec.Struct):
+    """Accumulates the entries and gaps of a page, up to the offset ``end``."""
+
+    parts: list[Body]
+    gaps: list[tuple[int, int]]
+    end: int
+    size: int = 0
+    records: int = 0
+
+    def add_entries(self, envelopes: Body, end: int, records: int) -> None:
+        """Append log entries read from a segment."""
+        self.parts.append(envelopes)
+        self.records += records
+        self.size += len(envelopes)
+        self.end = end
+
+    def add_gap(self, first: int, end: int) -> None:
+        """Append a range of unreadable offsets."""
+        self.gaps.append((first, end))
+        self.end = end
+
+    def add_disk_parts(self, parts: Parts) -> None:
+        """Append entries read from disk. If any is corrupt, leave them all to the next read."""
+        if len(parts.sound) == len(parts.data) and not parts.gaps:
+            self.parts += parts.sound
+            self.end = parts.end
+
+
+def _page_of(want: Want, found: _PageBuilder) -> Page:
+    try:
+        parts = [memoryview(part).toreadonly() for part in found.parts]
+        return Page(want, found.end, parts, found.gaps, is_cold=True)
+    except ValueError as error:
+        # Row groups are verified before decoding, so this is disk corruption or a bug.
+        raise LogDamaged(f"topic id {want[0]:x}, partition {want[1]}: {error}") from error
+
+
+def _gap(cold: ColdWant, error: SprawlError) -> CorruptRange:
+    topic_id, partition, offset, *_ = cold.want
+    end = min(cold.found.last + 1, cold.end)
+    first = max(offset, cold.found.first)
+    _log.error(
+        "corrupt segment: topic id %x, partition %d, offsets %d to %d cannot be read: %s",
+        topic_id,
+        partition,
+        first,
+        end,
+        error.detail,
+    )
+    return CorruptRange(topic_id, partition, first, end, error.detail)

@@ -1,0 +1,169 @@
+"""Worker-process handlers that download Parquet row groups and decode them into log entries.
+
+Bytes are verified against the manifest before decoding. Concurrent readers share one download. The
+cache is bounded and stays in the worker process.
+"""
+
+import threading
+from collections import OrderedDict
+from collections.abc import Callable, Mapping
+from concurrent.futures import Future
+from typing import Final
+
+import msgspec
+
+from sprawl._native import SegmentManifest
+from sprawl.clock import SystemClock
+from sprawl.cloud.read.messages import ByteRange, PageRequest, PageResponse
+from sprawl.cloud.store.layout import trash_key
+from sprawl.cloud.store.worker import ObjectWork, deadline_of
+from sprawl.errors import LogDamaged, ObjectNotFound
+from sprawl.limits import COLD_CACHE_BYTES, COLD_FETCH_BYTES, SEGMENT_GROUP_ROWS_MAX
+from sprawl.worker.work import Call, Handler, Response
+
+
+class SegmentReads:
+    """Handles page and read-ahead requests, using a cache of downloaded byte ranges."""
+
+    def __init__(self, objects: ObjectWork) -> None:
+        self._objects: Final = objects
+        self._clock = SystemClock()
+        self._cache = RangeCache(COLD_CACHE_BYTES)
+
+    def handlers(self) -> Mapping[str, Handler]:
+        """Return the handlers by request name."""
+        return {"segments.page": self.page, "segments.ahead": self.ahead}
+
+    def page(self, call: Call) -> Response:
+        """Handle a ``PageRequest``. The body is a manifest, or its fragment for the partition."""
+        request = msgspec.convert(call.members, PageRequest)
+        manifest = SegmentManifest(memoryview(call.body).toreadonly())
+        try:
+            return self._page(request.prefix + manifest.key, manifest, request, call)
+        except ObjectNotFound as missing:
+            # Compaction may have replaced the segment before this node applied the new manifest.
+            try:
+                return self._page(request.prefix + trash_key(manifest.key), manifest, request, call)
+            except ObjectNotFound:
+                raise missing from None
+
+    def _page(
+        self, key: str, manifest: SegmentManifest, request: PageRequest, call: Call
+    ) -> Response:
+        if request.bypass_cache:
+            self._cache.evict(key)
+        at = self._locate(manifest, request, request.offset)
+        if at is None:
+            raise _missing(manifest, request)
+        fetched: list[int] = []
+        footer_at = manifest.footer_at
+        footer = self._bytes((key, footer_at, manifest.size - footer_at), call, fetched)
+        data = self._bytes((key, *at), call, fetched)
+        found = manifest.page(
+            footer,
+            at[0],
+            data,
+            request.topic_id,
+            request.partition,
+            request.offset,
+            request.since_ns,
+            request.records_max,
+            request.bytes_max,
+        )
+        if found is None:
+            raise _missing(manifest, request)
+        envelopes, end, records = found
+        # Suggest read-ahead once the next offset is beyond the downloaded range.
+        then = self._locate(manifest, request, end)
+        is_next = then is not None and then[0] >= at[0] + at[1]
+        ahead = (key, *then) if then is not None and is_next else None
+        members = PageResponse(end, records, ahead, len(fetched), sum(fetched))
+        return Response(msgspec.to_builtins(members), envelopes)
+
+    def ahead(self, call: Call) -> Response:
+        """Prefetch the byte range ``place`` and respond with request and byte counts."""
+        fetched: list[int] = []
+        self._bytes(msgspec.convert(call.members["place"], ByteRange), call, fetched)
+        return Response({"requests": len(fetched), "fetched_bytes": sum(fetched)})
+
+    @staticmethod
+    def _locate(
+        manifest: SegmentManifest, request: PageRequest, offset: int
+    ) -> tuple[int, int] | None:
+        since_ns = request.since_ns if offset == request.offset else 0
+        return manifest.locate(
+            request.topic_id,
+            request.partition,
+            offset,
+            since_ns,
+            SEGMENT_GROUP_ROWS_MAX,
+            COLD_FETCH_BYTES,
+        )
+
+    def _bytes(self, place: ByteRange, call: Call, fetched: list[int]) -> bytes:
+        """Read a byte range through the cache. On a miss, append its size to ``fetched``."""
+        key, start, length = place
+
+        def fetch() -> bytes:
+            deadline = deadline_of(call, self._clock)
+            data = self._objects.store.get(key, deadline, start=start, length=length)
+            fetched.append(len(data))
+            if len(data) != length:
+                raise LogDamaged(
+                    f"short read of {key} at {start}: got {len(data)} of {length} bytes"
+                )
+            return data
+
+        return self._cache.get(place, fetch)
+
+
+class RangeCache:
+    """A thread-safe LRU cache of up to ``bytes_max`` bytes. The newest range is always kept."""
+
+    def __init__(self, bytes_max: int) -> None:
+        self._bytes_max = bytes_max
+        self._lock = threading.Lock()
+        self._ranges: OrderedDict[ByteRange, Future[bytes]] = OrderedDict()
+
+    def get(self, place: ByteRange, fetch: Callable[[], bytes]) -> bytes:
+        """Return a cached range or call ``fetch``. Concurrent callers share its result or error."""
+        with self._lock:
+            found = self._ranges.get(place)
+            if found is not None:
+                self._ranges.move_to_end(place)
+            else:
+                future = self._ranges[place] = Future()
+        if found is not None:
+            return found.result()
+        try:
+            future.set_result(fetch())
+        except BaseException as error:
+            self._drop(place, future)
+            future.set_exception(error)
+            raise
+        self._shrink()
+        return future.result()
+
+    def evict(self, key: str) -> None:
+        """Evict all cached ranges of an object."""
+        with self._lock:
+            for place in [place for place in self._ranges if place[0] == key]:
+                del self._ranges[place]
+
+    def _drop(self, place: ByteRange, future: "Future[bytes]") -> None:
+        with self._lock:
+            if self._ranges.get(place) is future:
+                del self._ranges[place]
+
+    def _shrink(self) -> None:
+        with self._lock:
+            size = sum(length for _, _, length in self._ranges)
+            while size > self._bytes_max and len(self._ranges) > 1:
+                (_, _, length), _ = self._ranges.popitem(last=False)
+                size -= length
+
+
+def _missing(manifest: SegmentManifest, request: PageRequest) -> LogDamaged:
+    return LogDamaged(
+        f"segment {manifest.key} lacks offset {request.offset} listed in its manifest"
+    )

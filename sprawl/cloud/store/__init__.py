@@ -1,0 +1,4 @@
+"""Access to the object store: S3, a local directory, credentials and the key layout.
+
+Start with ``objects``, the interface. A node calls it through ``client``.
+"""

@@ -1,0 +1,153 @@
+"""Read a cluster's objects directly from a bucket, for tools that run without a node.
+
+Access is read-only. Listings are in key order and hold one page in memory at a time. ``objects.py``
+lists the exceptions.
+"""
+
+import re
+from collections.abc import Iterator
+from itertools import groupby
+from typing import Final
+
+import msgspec
+
+from sprawl.clock import Clock
+from sprawl.cloud.store.layout import HISTORY_KEY, MANIFESTS_PREFIX, ROOT_PREFIX, cluster_prefix
+from sprawl.cloud.store.objects import Deadline, ObjectInfo, ObjectStore
+from sprawl.errors import ObjectDamaged, ObjectNotFound, StoreRefused
+from sprawl.limits import BUCKET_CALL_TIMEOUT_S, BUCKET_CHUNK_BYTES, OBJECTS_PAGE_MAX
+from sprawl.log.catalogue.revision_keys import original_key
+
+_MANIFEST: Final = re.compile(
+    MANIFESTS_PREFIX + r"day=\d{4}-\d\d-\d\d/(?P<cover>[0-9a-f]{32})-(?P<part>\d{4})"
+    r"(?:r[0-9a-f]{24})?"
+)
+_ID: Final = re.compile(r"[0-9a-f]{32}", re.ASCII)
+# The character after "/". Appended to a directory name, it skips that directory in a listing.
+_AFTER_SLASH: Final = "0"
+
+
+class History(msgspec.Struct, forbid_unknown_fields=True):
+    """The marker object that names the log owning a prefix. ``history`` is 32 hex digits."""
+
+    version: int
+    cluster_id: str
+    history: str
+
+
+def clusters(store: ObjectStore, clock: Clock) -> Iterator[str]:
+    """Yield the ids of the clusters that have objects in the bucket."""
+    after = ROOT_PREFIX
+    while found := store.page(ROOT_PREFIX, _deadline(clock), after=after, limit=1):
+        cluster_id = found[0].key.split("/")[1]
+        if _ID.fullmatch(cluster_id):  # Ignore foreign objects.
+            yield cluster_id
+        after = f"{ROOT_PREFIX}{cluster_id}{_AFTER_SLASH}"
+
+
+def choose_cluster(store: ObjectStore, clock: Clock, requested: str, display_name: str) -> str:
+    """Return the ``requested`` cluster id or, if that is empty, the only one in the bucket.
+
+    Raises StoreRefused if there is no such cluster, or several to choose from. ``display_name`` names the
+    bucket in that error.
+    """
+    found = list(clusters(store, clock))
+    if requested in found:
+        return requested
+    named = ", ".join(found)
+    if requested:
+        held = f"it has {named}" if found else "it has none"
+        raise StoreRefused(f"{display_name} has no cluster {requested}; {held}")
+    if not found:
+        raise StoreRefused(f"{display_name} has no cluster: no objects found under {ROOT_PREFIX}")
+    if len(found) > 1:
+        raise StoreRefused(f"{display_name} has {len(found)} clusters; specify one of: {named}")
+    return found[0]
+
+
+class Bucket:
+    """A read-only view of one cluster's objects. Keys are relative to the cluster's prefix."""
+
+    def __init__(self, store: ObjectStore, cluster_id: str, clock: Clock) -> None:
+        self.cluster_id: Final = cluster_id
+        self._store = store
+        self._clock = clock
+        self._prefix = cluster_prefix(cluster_id)
+
+    def objects(self, prefix: str) -> Iterator[ObjectInfo]:
+        """Yield the objects under a prefix, in key order."""
+        after = ""
+        while True:
+            page = self._store.page(self._prefix + prefix, _deadline(self._clock), after=after)
+            for info in page:
+                yield ObjectInfo(
+                    info.key.removeprefix(self._prefix),
+                    info.size_bytes,
+                    info.etag,
+                    info.modified_ns,
+                )
+            if len(page) < OBJECTS_PAGE_MAX:
+                return
+            after = page[-1].key
+
+    def manifests(self) -> Iterator[ObjectInfo]:
+        """Yield the manifest objects in key order, omitting those that compaction has replaced."""
+        for _, revisions in groupby(
+            self.objects(MANIFESTS_PREFIX), lambda info: original_key(info.key)
+        ):
+            yield list(revisions)[-1]
+
+    def read(self, key: str) -> bytes:
+        """Download a whole object."""
+        return self._store.get(self._prefix + key, _deadline(self._clock))
+
+    def has(self, key: str) -> bool:
+        """Return whether an object exists now. Unlike a listing, the result is not stale."""
+        try:
+            self._store.head(self._prefix + key, _deadline(self._clock))
+        except ObjectNotFound:
+            return False
+        return True
+
+    def pieces(self, key: str) -> Iterator[bytes]:
+        """Download an object in chunks of ``BUCKET_CHUNK_BYTES``."""
+        start = 0
+        while True:
+            deadline = _deadline(self._clock)
+            piece = self._store.get(
+                self._prefix + key, deadline, start=start, length=BUCKET_CHUNK_BYTES
+            )
+            yield piece
+            start += len(piece)
+            if len(piece) < BUCKET_CHUNK_BYTES:
+                return
+
+    def history(self) -> History:
+        """Read the marker object that identifies the log owning this prefix.
+
+        Raises ObjectNotFound if it is missing, and ObjectDamaged if it is invalid.
+        """
+        try:
+            found = msgspec.json.decode(self.read(HISTORY_KEY), type=History)
+        except msgspec.MsgspecError as error:
+            raise ObjectDamaged(f"{HISTORY_KEY} cannot be read: {error}") from error
+        if found.version != 1 or not _ID.fullmatch(found.history):
+            raise ObjectDamaged(f"{HISTORY_KEY} is not a valid version 1 marker")
+        if found.cluster_id != self.cluster_id:
+            raise ObjectDamaged(
+                f"{HISTORY_KEY} names cluster {found.cluster_id}, expected {self.cluster_id}"
+            )
+        return found
+
+
+def parse_manifest_key(key: str) -> tuple[str, int] | None:
+    """Parse a manifest key into its build name and part number. Return None for other keys.
+
+    The build name is shared by all segments uploaded from one log window. The part numbers them.
+    """
+    match = _MANIFEST.fullmatch(key)
+    return None if match is None else (match["cover"], int(match["part"]))
+
+
+def _deadline(clock: Clock) -> Deadline:
+    return Deadline(clock, BUCKET_CALL_TIMEOUT_S)

@@ -1,0 +1,242 @@
+"""An object store in a local directory, for ``file://`` endpoints and development.
+
+Objects are stored at ``<path>/<bucket>/<key>``. Each is written and fsynced in ``.uploads/``, then
+renamed (or hard-linked, for create-only puts), and its directories are fsynced. After a power loss
+an object is therefore complete or absent.
+
+Only ``prepare`` creates the bucket directory, so writes fail if a network share is unmounted.
+"""
+
+import contextlib
+import errno
+import os
+import secrets
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+from sprawl import portable
+from sprawl.cloud.store.location import StoreLocation
+from sprawl.cloud.store.objects import (
+    Bytes,
+    Deadline,
+    ObjectInfo,
+    Upload,
+    require_key,
+    require_size,
+)
+from sprawl.errors import (
+    ObjectExists,
+    ObjectNotFound,
+    SprawlError,
+    StorageFull,
+    StoreRefused,
+    StoreUnreachable,
+)
+from sprawl.limits import OBJECTS_PAGE_MAX
+from sprawl.log.store.filesystem import require_writable, sync_folder
+
+_UPLOADS: Final = ".uploads"
+_FULL: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
+_REFUSED: Final = frozenset(
+    {errno.EACCES, errno.EPERM, errno.EROFS, errno.ENOTDIR, errno.EISDIR, errno.EEXIST}
+)
+_ABSENT: Final = frozenset({errno.ENOENT, errno.ENOTDIR, errno.EISDIR})
+
+
+class FolderStore:
+    """Implements ``Store`` with one file per object."""
+
+    def __init__(self, place: StoreLocation) -> None:
+        self._display_name = place.url
+        self._root = Path(place.folder) / place.bucket
+        self._uploads = self._root / _UPLOADS
+
+    def prepare(self, deadline: Deadline, *, may_create: bool = True) -> None:
+        """Create the directories and test a write. Without ``may_create``, only check existence."""
+        self._check_deadline(deadline)
+        with self._translated("create its directory"):
+            if not may_create:
+                if not self._root.is_dir():
+                    raise ObjectNotFound(f"no directory {self._root}")
+                return
+            _make_folders(self._uploads)
+            probe = self._uploads / f"probe-{secrets.token_hex(8)}"
+            _write(probe, b"")
+            probe.unlink()
+
+    def check_creatable(self, deadline: Deadline) -> None:
+        """Check permissions without creating anything: a parent may have to stay empty for now."""
+        self._check_deadline(deadline)
+        with self._translated("create its directory"):
+            require_writable(self._uploads)
+
+    def put(
+        self, key: str, data: Bytes, deadline: Deadline, *, create_only: bool = False
+    ) -> ObjectInfo:
+        """Store an object atomically and durably."""
+        require_key(key)
+        require_size(key, data)
+        self._check_deadline(deadline)
+        path = self._root / key
+        with self._translated(f"put {key}"):
+            _make_folders(path.parent, below=self._root)
+            _make_folders(self._uploads, below=self._root)
+            written = self._uploads / f"{_token()}"
+            try:
+                _write(written, data)
+                if create_only:
+                    try:
+                        os.link(written, path)
+                    except FileExistsError as error:
+                        raise ObjectExists(
+                            f"object {key} already exists at {self._display_name}"
+                        ) from error
+                else:
+                    written.replace(path)
+            finally:
+                written.unlink(missing_ok=True)
+            sync_folder(path.parent)
+            return _info(key, path.stat())
+
+    def supports_conditional_put(self, key: str, deadline: Deadline) -> bool:
+        """Return True: ``put`` creates a file with a hard link, which is atomic."""
+        del key, deadline
+        return True
+
+    def get(
+        self, key: str, deadline: Deadline, *, start: int = 0, length: int | None = None
+    ) -> bytes:
+        """Read a byte range of an object."""
+        require_key(key)
+        self._check_deadline(deadline)
+        with self._translated(f"get {key}", key), (self._root / key).open("rb") as file:
+            file.seek(start)
+            return file.read(-1 if length is None else length)
+
+    def head(self, key: str, deadline: Deadline) -> ObjectInfo:
+        """Return an object's metadata."""
+        require_key(key)
+        self._check_deadline(deadline)
+        with self._translated(f"head {key}", key):
+            path = self._root / key
+            if path.is_dir():
+                raise ObjectNotFound(f"no object {key} at {self._display_name}")
+            return _info(key, path.stat())
+
+    def page(
+        self, prefix: str, deadline: Deadline, *, after: str = "", limit: int = OBJECTS_PAGE_MAX
+    ) -> list[ObjectInfo]:
+        """List up to ``limit`` objects under ``prefix`` with keys after ``after``, in key order."""
+        assert 0 < limit <= OBJECTS_PAGE_MAX
+        self._check_deadline(deadline)
+        if folder := prefix.rpartition("/")[0]:
+            require_key(folder)
+        found: list[ObjectInfo] = []
+        with self._translated(f"list {prefix}"):
+            keys = sorted(k for k in self._keys(prefix) if k.startswith(prefix) and k > after)
+            for key in keys:
+                if len(found) == limit:
+                    break
+                # Skip files that were deleted during the walk.
+                with contextlib.suppress(FileNotFoundError):
+                    found.append(_info(key, (self._root / key).stat()))
+        return found
+
+    def delete(self, key: str, deadline: Deadline) -> None:
+        """Delete an object if it exists, leaving its directories in place."""
+        require_key(key)
+        self._check_deadline(deadline)
+        with self._translated(f"delete {key}"):
+            try:
+                (self._root / key).unlink()
+            except OSError as error:
+                if error.errno not in _ABSENT:
+                    raise
+                return
+            sync_folder((self._root / key).parent)
+
+    def uploads(self, prefix: str, deadline: Deadline) -> list[Upload]:
+        """List all temporary files. Their target keys are unknown, so ``prefix`` is ignored."""
+        del prefix
+        self._check_deadline(deadline)
+        found: list[Upload] = []
+        with self._translated("list unfinished uploads"):
+            if not self._uploads.exists():
+                return found
+            for path in sorted(self._uploads.iterdir())[:OBJECTS_PAGE_MAX]:
+                with contextlib.suppress(FileNotFoundError):
+                    found.append(Upload("", path.name, path.stat().st_mtime_ns))
+        return found
+
+    def abort(self, upload: Upload, deadline: Deadline) -> None:
+        """Delete the temporary file of an unfinished upload."""
+        self._check_deadline(deadline)
+        if "/" in upload.upload_id or upload.upload_id in ("", ".", ".."):
+            raise StoreRefused(f"invalid upload id {upload.upload_id!r}")
+        with self._translated("abort an upload"):
+            (self._uploads / upload.upload_id).unlink(missing_ok=True)
+
+    def close(self) -> None:
+        """Do nothing: this store keeps no files open."""
+
+    def _keys(self, prefix: str) -> Iterator[str]:
+        top = self._root / prefix.rpartition("/")[0]
+        for folder, names, files in os.walk(top):
+            if _UPLOADS in names:
+                names.remove(_UPLOADS)
+            for file in files:
+                yield (Path(folder) / file).relative_to(self._root).as_posix()
+
+    def _check_deadline(self, deadline: Deadline) -> None:
+        if deadline.has_passed:
+            raise StoreUnreachable(f"deadline exceeded before the request to {self._display_name}")
+
+    @contextlib.contextmanager
+    def _translated(self, what: str, key: str = "") -> Iterator[None]:
+        try:
+            yield
+        except OSError as error:
+            raise self._error(error, what, key) from error
+
+    def _error(self, error: OSError, what: str, key: str) -> SprawlError:
+        if key and error.errno in _ABSENT:
+            return ObjectNotFound(f"no object {key} at {self._display_name}")
+        why = error.strerror or str(error)
+        detail = f"the object store {self._display_name} cannot {what}: {why}"
+        if error.errno in _FULL:
+            return StorageFull(detail)
+        if error.errno in _REFUSED:
+            return StoreRefused(detail)
+        return StoreUnreachable(detail)
+
+
+def _token() -> str:
+    return secrets.token_hex(8)
+
+
+def _info(key: str, found: os.stat_result) -> ObjectInfo:
+    etag = f"{found.st_ino:x}-{found.st_mtime_ns:x}-{found.st_size:x}"
+    return ObjectInfo(key, found.st_size, etag, found.st_mtime_ns)
+
+
+def _write(path: Path, data: Bytes) -> None:
+    with path.open("xb", buffering=0) as file:
+        rest = memoryview(data)
+        while rest:
+            rest = rest[file.write(rest) :]
+        portable.fdatasync(file.fileno())
+
+
+def _make_folders(path: Path, below: Path | None = None) -> None:
+    """Create a directory and its missing parents durably. ``below`` must already exist."""
+    if path.is_dir():
+        return
+    if path == below:
+        raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), str(path))
+    _make_folders(path.parent, below)
+    with contextlib.suppress(FileExistsError):
+        path.mkdir()
+    if not path.is_dir():
+        raise NotADirectoryError(errno.ENOTDIR, os.strerror(errno.ENOTDIR), str(path))
+    sync_folder(path.parent)

@@ -1,0 +1,652 @@
+"""The S3 object store. It imports minio, so a node loads it only in the worker process.
+
+- Transient failures (connection errors, malformed responses, and those that ``is_transient`` lists)
+  are retried with jittered backoff until the deadline.
+- Every network wait is bounded by ``STORE_IDLE_TIMEOUT_S`` and the deadline.
+- A put whose ETag is not the MD5 of its body is verified by reading it back.
+- Every connection returns to the pool, and credentials never appear in errors or logs.
+
+minio's retries ignore deadlines, and it transfers bodies in one piece. A custom pool therefore
+disables those retries, streams bodies, limits upload bandwidth and adds ``If-None-Match``, which
+``put_object`` cannot send and which may be unsigned. Multipart uploads are never used.
+"""
+
+import contextlib
+import email.utils
+import hashlib
+import http.client
+import io
+import logging
+import random
+import threading
+import time
+from collections.abc import Callable, Iterator
+from http import HTTPStatus
+from itertools import islice
+from typing import Any, Final, TypeVar
+from xml.etree.ElementTree import ParseError
+
+import urllib3
+from minio import Minio
+from minio.datatypes import Object
+from minio.error import InvalidResponseError, MinioException, S3Error, ServerError
+from urllib3.exceptions import HTTPError, MaxRetryError, NewConnectionError, SSLError
+from urllib3.response import BaseHTTPResponse, HTTPResponse
+
+from sprawl.clock import SECOND_NS, Clock
+from sprawl.cloud.store.layout import ROOT_PREFIX
+from sprawl.cloud.store.location import StoreLocation
+from sprawl.cloud.store.objects import (
+    Bytes,
+    Deadline,
+    ObjectInfo,
+    Upload,
+    require_key,
+    require_size,
+)
+from sprawl.cloud.store.s3_credentials import RoleProvider
+from sprawl.cloud.store.s3_transport import VerifiedPool, is_transient
+from sprawl.errors import (
+    ObjectDamaged,
+    ObjectExists,
+    ObjectNotFound,
+    SprawlError,
+    StorageFull,
+    StoreRefused,
+    StoreUnreachable,
+)
+from sprawl.limits import (
+    MIB,
+    OBJECT_BYTES_MAX,
+    OBJECTS_PAGE_MAX,
+    STORE_CHUNK_BYTES,
+    STORE_CONNECTIONS_MAX,
+    STORE_IDLE_TIMEOUT_S,
+    STORE_RESPONSE_BYTES_MAX,
+    STORE_RETRY_S_MAX,
+    STORE_RETRY_S_MIN,
+)
+
+_log: Final = logging.getLogger("sprawl.log.cloud")
+_T = TypeVar("_T")
+_SUCCESS: Final = frozenset({200, 204, 206})
+_KEY_CODES: Final = frozenset(
+    {"InvalidAccessKeyId", "SignatureDoesNotMatch", "InvalidToken", "InvalidTokenId"}
+)
+_EXPIRED_CODES: Final = frozenset({"ExpiredToken", "TokenRefreshRequired"})
+_REGION_CODES: Final = frozenset(
+    {"PermanentRedirect", "AuthorizationHeaderMalformed", "IllegalLocationConstraintException"}
+)
+_ABSENT_CODES: Final = frozenset({"NoSuchKey", "NoSuchObject", "NotFound"})
+_FULL_CODES: Final = frozenset({"XMinioStorageFull", "InsufficientStorage", "QuotaExceeded"})
+# OpenSSL's messages for a non-TLS response (before and since 3.2) and a rejected certificate.
+_NO_TLS: Final = ("wrong version number", "record layer failure", "certificate verify failed")
+_PART_BYTES: Final = max(OBJECT_BYTES_MAX, 5 * MIB)
+_MESSAGE_CHARS_MAX: Final = 200
+
+
+class Bandwidth:
+    """A rate limiter shared by all threads. A ``bytes_per_s`` of 0 means unlimited."""
+
+    def __init__(self, bytes_per_s: int, clock: Clock, sleep: Callable[[float], None]) -> None:
+        self._ns_per_byte = SECOND_NS / bytes_per_s if bytes_per_s else 0.0
+        self._clock = clock
+        self._sleep = sleep
+        self._lock = threading.Lock()
+        self._free_at_ns = 0.0
+
+    def take(self, byte_count: int) -> None:
+        """Block until ``byte_count`` more bytes may be sent."""
+        if not self._ns_per_byte:
+            return
+        with self._lock:
+            now_ns = self._clock.monotonic_ns()
+            start_ns = max(self._free_at_ns, now_ns)
+            self._free_at_ns = start_ns + byte_count * self._ns_per_byte
+        if start_ns > now_ns:
+            self._sleep((start_ns - now_ns) / SECOND_NS)
+
+
+class _DeadlineExceeded(Exception):
+    """The deadline passed in the middle of an attempt."""
+
+
+class _BadResponse(Exception):
+    """A response had the wrong length or the wrong byte range."""
+
+
+class _Attempt(threading.local):
+    """Per-thread request state shared between the store and its connection pool."""
+
+    deadline: Deadline
+    create_only = False
+    status = 0
+    """HTTP status of the last response, or 0 if the attempt has had none."""
+
+
+class _Pool(VerifiedPool):
+    """A connection pool that enforces deadlines, bandwidth and response size limits."""
+
+    def __init__(self, attempt: _Attempt, bandwidth: Bandwidth) -> None:
+        super().__init__(num_pools=1, maxsize=STORE_CONNECTIONS_MAX, block=True, retries=False)
+        self._attempt = attempt
+        self._bandwidth = bandwidth
+
+    def urlopen(  # type: ignore[override] # the client calls it by these names only
+        self,
+        method: str,
+        url: str,
+        *,
+        body: bytes | None = None,
+        headers: Any = None,
+        preload_content: bool = True,
+        **_: object,
+    ) -> BaseHTTPResponse:
+        """Send one request. Buffer the response body, unless it is a successful object download."""
+        deadline = self._attempt.deadline
+        wait_s = min(STORE_IDLE_TIMEOUT_S, deadline.left_s)
+        if wait_s == 0:
+            raise _DeadlineExceeded
+        if method == "PUT" and self._attempt.create_only:
+            headers["If-None-Match"] = "*"
+        response = super().urlopen(
+            method,
+            url,
+            body=self._pieces(body, deadline) if body else body,
+            headers=headers,
+            preload_content=False,
+            decode_content=False,
+            redirect=False,
+            retries=False,
+            timeout=urllib3.Timeout(connect=wait_s, read=wait_s),
+            pool_timeout=wait_s,
+        )
+        self._attempt.status = response.status
+        if response.status in _SUCCESS and not preload_content:
+            return response
+        with _released(response):
+            data = b"" if method == "HEAD" else _read(response, deadline, STORE_RESPONSE_BYTES_MAX)
+        return HTTPResponse(
+            body=io.BytesIO(data),
+            headers=response.headers,
+            status=response.status,
+            reason=response.reason,
+            request_method=method,
+            enforce_content_length=False,
+            decode_content=False,
+        )
+
+    def _pieces(self, body: bytes, deadline: Deadline) -> Iterator[bytes]:
+        for at in range(0, len(body), STORE_CHUNK_BYTES):
+            if deadline.has_passed:
+                raise _DeadlineExceeded
+            piece = body[at : at + STORE_CHUNK_BYTES]
+            self._bandwidth.take(len(piece))
+            yield piece
+
+
+class _Client(Minio):
+    """A minio client that omits the empty ``delimiter=`` parameter, which some servers misread."""
+
+    def _url_open(  # type: ignore[override] # the client names all but two of them
+        self, method: str, region: str, **parts: Any
+    ) -> BaseHTTPResponse:
+        # minio has no public hook before signing. pyproject.toml caps its version for this.
+        query = parts.get("query_params")
+        if query and query.get("delimiter") == "":
+            parts["query_params"] = {k: v for k, v in query.items() if k != "delimiter"}
+        return super()._url_open(method, region, **parts)
+
+
+class S3Store:
+    """Implements ``Store`` for S3. Thread-safe; all threads share ``upload_bytes_per_s``."""
+
+    def __init__(
+        self,
+        place: StoreLocation,
+        *,
+        clock: Clock,
+        rng: random.Random,
+        upload_bytes_per_s: int = 0,
+        sleep: Callable[[float], None] = time.sleep,
+    ) -> None:
+        self._display_name = f"{place.url}/{place.bucket}"
+        self._place = place
+        self._bucket = place.bucket
+        self._clock = clock
+        self._rng = rng
+        self._sleep = sleep
+        self._attempt = _Attempt()
+        self._pool = _Pool(self._attempt, Bandwidth(upload_bytes_per_s, clock, sleep))
+        self._role: RoleProvider | None = None
+        if place.role:
+            self._role = RoleProvider(place.role, clock, lambda: self._attempt.deadline)
+        try:
+            self._client = _Client(
+                endpoint=place.host,
+                access_key=place.access_key,
+                secret_key=place.secret_key,
+                session_token=place.session_token,
+                credentials=self._role,
+                region=place.region,
+                secure=place.is_secure,
+                http_client=self._pool,
+            )
+        except ValueError as error:
+            raise StoreRefused(f"unsupported S3 endpoint {place.url}: {error}") from error
+
+    def prepare(self, deadline: Deadline, *, may_create: bool = True) -> None:
+        """Check access by listing Sprawl's prefix. With ``may_create``, create a missing bucket.
+
+        A refused connection is not retried, because startup waits for this call and can continue
+        without the store.
+        """
+
+        def check_bucket() -> None:
+            try:
+                next(self._client.list_objects(bucket_name=self._bucket, prefix=ROOT_PREFIX), None)
+            except S3Error as error:
+                if error.code != "NoSuchBucket":
+                    raise
+                if not may_create:
+                    detail = f"the object store {self._display_name} has no bucket {self._bucket}"
+                    raise ObjectNotFound(detail) from error
+                try:
+                    self._client.make_bucket(bucket_name=self._bucket, location=self._place.region)
+                except S3Error as rejection:
+                    if rejection.code == "AccessDenied":
+                        raise StoreRefused(
+                            f"the object store {self._display_name} does not allow these keys to create "
+                            "the bucket, which does not exist: create it or check SPRAWL_S3_BUCKET"
+                        ) from rejection
+                    # Another node may have created it concurrently.
+                    if rejection.code != "BucketAlreadyOwnedByYou":
+                        raise
+
+        self._call("use the bucket", deadline, check_bucket, needs_listener=True)
+
+    def check_creatable(self, deadline: Deadline) -> None:
+        """Create the bucket if it is missing, which is the only way to test that permission."""
+        self.prepare(deadline)
+
+    def put(
+        self, key: str, data: Bytes, deadline: Deadline, *, create_only: bool = False
+    ) -> ObjectInfo:
+        """Upload an object in one request, and read it back if the ETag is not its MD5."""
+        require_key(key)
+        require_size(key, data)
+        tries = 0
+
+        def put() -> str:
+            nonlocal tries
+            tries += 1
+            if create_only:
+                self._require_absent(key)
+            return self._put_object(key, data, create_only=create_only)
+
+        own_etag = hashlib.md5(data, usedforsecurity=False).hexdigest()
+        try:
+            etag = self._call(f"put {key}", deadline, put)
+        except ObjectExists:
+            # An earlier attempt may have succeeded and lost its response.
+            if tries == 1 or self.get(key, deadline) != data:
+                raise
+            return self.head(key, deadline)
+        if etag != own_etag and self.get(key, deadline) != data:
+            raise ObjectDamaged(
+                f"the object store {self._display_name} acknowledged {key} with ETag {etag!r} "
+                "but stored different bytes"
+            )
+        return ObjectInfo(key, len(data), etag, self._clock.now_ns())
+
+    def supports_conditional_put(self, key: str, deadline: Deadline) -> bool:
+        """Return whether the server rejects a conditional put of an existing object."""
+        require_key(key)
+
+        def put() -> str:
+            return self._put_object(key, b"", create_only=True)
+
+        try:
+            # The first put may create the object.
+            for _ in range(2):
+                self._call(f"put {key}", deadline, put)
+        except ObjectExists:
+            return True
+        return False
+
+    def get(
+        self, key: str, deadline: Deadline, *, start: int = 0, length: int | None = None
+    ) -> bytes:
+        """Read a byte range of an object, rejecting a response with the wrong range or length."""
+        require_key(key)
+        assert start >= 0
+        if length == 0:
+            return b""
+
+        def get() -> bytes:
+            try:
+                response = self._client.get_object(
+                    bucket_name=self._bucket, object_name=key, offset=start, length=length or 0
+                )
+            except S3Error as error:
+                if error.code == "InvalidRange":
+                    return b""
+                self._check_hidden_absence(key, error)
+                raise
+            with _released(response):
+                _require_range(response, start, length)
+                bytes_max = OBJECT_BYTES_MAX if length is None else length
+                return _read(response, deadline, bytes_max)
+
+        return self._call(f"get {key}", deadline, get)
+
+    def head(self, key: str, deadline: Deadline) -> ObjectInfo:
+        """Return an object's metadata."""
+        require_key(key)
+
+        def head() -> ObjectInfo:
+            found = self._stat(key)
+            modified_ns = (
+                int(found.last_modified.timestamp() * SECOND_NS) if found.last_modified else 0
+            )
+            return ObjectInfo(key, found.size or 0, found.etag or "", modified_ns)
+
+        return self._call(f"head {key}", deadline, head)
+
+    def page(
+        self, prefix: str, deadline: Deadline, *, after: str = "", limit: int = OBJECTS_PAGE_MAX
+    ) -> list[ObjectInfo]:
+        """List up to ``limit`` objects under ``prefix`` with keys after ``after``, in key order."""
+        assert 0 < limit <= OBJECTS_PAGE_MAX
+
+        def list_page() -> list[ObjectInfo]:
+            found = self._client.list_objects(
+                bucket_name=self._bucket,
+                prefix=prefix or None,
+                recursive=True,
+                start_after=after or None,
+            )
+            return [
+                ObjectInfo(
+                    entry.object_name or "",
+                    entry.size or 0,
+                    (entry.etag or "").strip('"'),
+                    int(entry.last_modified.timestamp() * SECOND_NS) if entry.last_modified else 0,
+                )
+                for entry in islice(found, limit)
+            ]
+
+        return self._call(f"list {prefix}", deadline, list_page)
+
+    def delete(self, key: str, deadline: Deadline) -> None:
+        """Delete an object if it exists."""
+        require_key(key)
+
+        def delete() -> None:
+            self._client.remove_object(bucket_name=self._bucket, object_name=key)
+
+        with contextlib.suppress(ObjectNotFound):
+            self._call(f"delete {key}", deadline, delete)
+
+    def uploads(self, prefix: str, deadline: Deadline) -> list[Upload]:
+        """Return no uploads: each object is a single PUT, which leaves nothing on failure."""
+        del prefix, deadline
+        return []
+
+    def abort(self, upload: Upload, deadline: Deadline) -> None:
+        """Do nothing: a multipart upload in the bucket belongs to another program."""
+
+    def close(self) -> None:
+        """Close all connections."""
+        self._pool.clear()
+
+    def _put_object(self, key: str, data: Bytes, *, create_only: bool) -> str:
+        """Send a put and return its ETag. Omit the condition if the server does not implement it."""
+        self._attempt.create_only = create_only
+        try:
+            response = self._client.put_object(
+                bucket_name=self._bucket,
+                object_name=key,
+                data=io.BytesIO(data),
+                length=len(data),
+                part_size=_PART_BYTES,
+            )
+        except MinioException:
+            if not create_only or self._attempt.status != HTTPStatus.NOT_IMPLEMENTED:
+                raise
+            return self._put_object(key, data, create_only=False)
+        finally:
+            self._attempt.create_only = False
+        return response.etag or ""
+
+    def _stat(self, key: str) -> Object:
+        try:
+            return self._client.stat_object(bucket_name=self._bucket, object_name=key)
+        except S3Error as error:
+            self._check_hidden_absence(key, error)
+            raise
+
+    def _check_hidden_absence(self, key: str, error: S3Error) -> None:
+        """Raise ObjectNotFound if a 403 stands for a missing key.
+
+        S3 can respond with 403 instead of 404 to a caller that may not list the whole bucket.
+        """
+        if error.code == "AccessDenied":
+            listed = self._client.list_objects(bucket_name=self._bucket, prefix=key, recursive=True)
+            first = next(listed, None)
+            if first is None or first.object_name != key:
+                raise ObjectNotFound(
+                    f"object {key} does not exist at {self._display_name}"
+                ) from error
+
+    def _require_absent(self, key: str) -> None:
+        """Raise ObjectExists if the key exists, before the body is sent.
+
+        A server that rejects a put early may reset the connection, which loses its response.
+        """
+        try:
+            self._stat(key)
+        except ObjectNotFound:
+            return
+        except S3Error as error:
+            if error.code in _ABSENT_CODES:
+                return
+            raise
+        raise ObjectExists(f"object {key} already exists at {self._display_name}")
+
+    def _call(
+        self,
+        what: str,
+        deadline: Deadline,
+        attempt: Callable[[], _T],
+        *,
+        needs_listener: bool = False,
+    ) -> _T:
+        """Retry ``attempt`` until it succeeds, fails permanently or reaches the deadline.
+
+        With ``needs_listener``, a refused connection, a DNS failure, a non-TLS response and an
+        invalid certificate also count as permanent.
+
+        ``what`` names the operation in error messages.
+        """
+        pause_s = STORE_RETRY_S_MIN
+        why: SprawlError | None = None
+        while True:
+            if deadline.has_passed:
+                raise why or StoreUnreachable(
+                    f"the object store {self._display_name} cannot {what}: deadline exceeded"
+                )
+            self._attempt.deadline, self._attempt.status = deadline, 0
+            try:
+                return attempt()
+            except (MinioException, HTTPError, http.client.HTTPException, OSError) as error:
+                why, is_retryable = self._translate(what, error)
+                if not is_retryable or (needs_listener and _has_no_listener(error)):
+                    raise why from error
+                why.__cause__ = error
+            except (ParseError, ValueError) as error:
+                # minio cannot parse the response, which may come from a proxy.
+                if not self._attempt.status:
+                    raise
+                why, is_retryable = self._translate_status(what)
+                if not is_retryable:
+                    raise why from error
+            except StoreUnreachable as error:
+                why = error  # from the credentials endpoint or the CA file
+            except _BadResponse as error:
+                why = ObjectDamaged(f"the object store {self._display_name} cannot {what}: {error}")
+            except _DeadlineExceeded:
+                raise why or StoreUnreachable(
+                    f"the object store {self._display_name} took too long to {what}"
+                ) from None
+            _log.debug("retrying: %s", why.detail)
+            self._sleep(min(deadline.left_s, pause_s * self._rng.uniform(0.5, 1)))
+            pause_s = min(2 * pause_s, STORE_RETRY_S_MAX)
+
+    def _translate(self, what: str, error: Exception) -> tuple[SprawlError, bool]:
+        """Translate a client exception into a SprawlError and whether it is retryable."""
+        here = f"the object store {self._display_name}"
+        if isinstance(error, S3Error):
+            return self._signing_error(here, error) or self._translate_s3_error(what, here, error)
+        if isinstance(error, InvalidResponseError | ServerError):
+            return self._translate_status(what)
+        how = " over https" if isinstance(error, SSLError) else ""
+        return StoreUnreachable(f"{here} cannot be reached{how}: {self._root_cause(error)}"), True
+
+    def _translate_status(self, what: str) -> tuple[SprawlError, bool]:
+        """Translate a response that has no valid S3 document, like ``_translate``."""
+        here, status = f"the object store {self._display_name}", self._attempt.status
+        if status in _SUCCESS:
+            return StoreUnreachable(f"{here} cannot {what}: the response is malformed"), True
+        if status == 412:
+            return ObjectExists(f"{here} cannot {what}: it exists"), False
+        if status == 404:
+            return ObjectNotFound(f"{here} cannot {what}: not found"), False
+        if status == 507:
+            return StorageFull(f"{here} cannot {what}: it is full"), False
+        detail = f"{here} cannot {what}: HTTP {status} without an error code"
+        if is_transient(status):
+            return StoreUnreachable(detail), True
+        return StoreRefused(detail), False
+
+    def _signing_error(self, here: str, error: S3Error) -> tuple[SprawlError, bool] | None:
+        """Translate a credentials or region error into (error, is retryable); None for others.
+
+        ``here`` names the store in the message.
+        """
+        code = error.code
+        if code in _REGION_CODES:
+            actual = error.response.headers.get("x-amz-bucket-region")
+            reason = f"the bucket is in {actual}" if actual else error.message or code
+            detail = f"rejected region {self._place.region} ({self._scrubbed(reason)}): set SPRAWL_S3_REGION"
+        elif code not in _KEY_CODES | _EXPIRED_CODES:
+            return None
+        elif self._role:
+            self._role.invalidate()
+            detail = f"rejected the role's credentials ({code})"
+        elif code in _EXPIRED_CODES:
+            detail = "rejected the expired session token: restart with a new one, or use a role"
+        else:
+            detail = (
+                f"does not accept the keys ({code}): check MINIO_ACCESS_KEY and MINIO_SECRET_KEY"
+            )
+            detail += ", and the session token" if self._place.session_token else ""
+        return StoreRefused(f"{here} {detail}"), bool(self._role) and code in _EXPIRED_CODES
+
+    def _translate_s3_error(self, what: str, here: str, error: S3Error) -> tuple[SprawlError, bool]:
+        code = error.code or ""
+        status = error.response.status
+        if code in _ABSENT_CODES:
+            return ObjectNotFound(f"{here} cannot {what}: not found"), False
+        if code == "PreconditionFailed" or status == 412:
+            return ObjectExists(f"{here} cannot {what}: it exists"), False
+        if code == "NoSuchBucket":
+            return StoreRefused(f"{here} is gone: it has no bucket {self._bucket}"), False
+        if code in ("AccessDenied", "AllAccessDisabled"):
+            return StoreRefused(f"{here} does not allow these keys to {what}"), False
+        if code == "RequestTimeTooSkewed":
+            return StoreRefused(f"{here} reports clock skew: {self._skew(error)}"), False
+        reason = self._scrubbed(f"{code or f'HTTP {status}'} {error.message or ''}")
+        detail = f"{here} cannot {what}: {reason}"
+        if code in _FULL_CODES or status == 507:
+            return StorageFull(detail), False
+        if is_transient(status, code):
+            return StoreUnreachable(detail), True
+        return StoreRefused(detail), False
+
+    def _skew(self, error: S3Error) -> str:
+        date = error.response.headers.get("Date", "")
+        try:
+            there_s = email.utils.parsedate_to_datetime(date).timestamp()
+        except ValueError:
+            return "synchronize the clocks"
+        behind_s = there_s - self._clock.now_ns() / SECOND_NS
+        side = "behind" if behind_s > 0 else "ahead"
+        return f"the local clock is {abs(behind_s):.0f} s {side}; synchronize the clocks"
+
+    def _root_cause(self, error: Exception) -> str:
+        """Return the root cause of an error as one line, with secrets removed."""
+        reason: BaseException | None = error
+        if isinstance(error, MaxRetryError) and error.reason:
+            reason = error.reason
+        text = str(reason).rpartition(": ")[2]
+        if isinstance(reason, SSLError):
+            # Strip OpenSSL's bracketed error code.
+            text = text.rpartition("] ")[2]
+        return self._scrubbed(text or type(reason).__name__)
+
+    def _scrubbed(self, text: str) -> str:
+        static = self._place.session_token, self._place.secret_key, self._place.access_key
+        for secret in self._role.secrets if self._role else static:
+            text = text.replace(secret, "***") if secret else text
+        return " ".join(text.split())[:_MESSAGE_CHARS_MAX]
+
+
+def _has_no_listener(error: Exception) -> bool:
+    """Return whether the endpoint has no usable server. An interrupted handshake does not count."""
+    if isinstance(error, SSLError):
+        return any(text in str(error) for text in _NO_TLS)
+    return isinstance(error, NewConnectionError)
+
+
+@contextlib.contextmanager
+def _released(response: BaseHTTPResponse) -> Iterator[None]:
+    """Release the response's connection to the pool on exit, closing it first after an error."""
+    try:
+        yield
+    except BaseException:
+        response.close()
+        raise
+    finally:
+        response.release_conn()
+
+
+def _read(response: BaseHTTPResponse, deadline: Deadline, bytes_max: int) -> bytes:
+    """Read a response body, enforcing the deadline, ``bytes_max`` and its Content-Length."""
+    announced = response.headers.get("Content-Length", "")
+    parts: list[bytes] = []
+    count = 0
+    while True:
+        if deadline.has_passed:
+            raise _DeadlineExceeded
+        piece = response.read1(STORE_CHUNK_BYTES, decode_content=False)
+        if not piece:
+            break
+        parts.append(piece)
+        count += len(piece)
+        if count > bytes_max:
+            raise _BadResponse(f"the response has more than {bytes_max} bytes")
+    if announced.isdecimal() and int(announced) != count:
+        raise _BadResponse(f"the response ended after {count} of {announced} bytes")
+    return b"".join(parts)
+
+
+def _require_range(response: BaseHTTPResponse, start: int, length: int | None) -> None:
+    """Reject a response that does not begin at the requested offset."""
+    if start == 0 and length is None:
+        return
+    content_range = response.headers.get("Content-Range", "")
+    if response.status != 206 or not content_range.startswith(f"bytes {start}-"):
+        raise _BadResponse(
+            f"requested bytes from {start}, got status {response.status} {content_range!r}"
+        )

@@ -1,0 +1,489 @@
+"""Assemble and run the cloud tier of a node.
+
+Invariants:
+
+- A window leaves the disk only after its objects were read back and its manifest records in
+  ``$sys.manifest`` are durable.
+- Nothing blocks the event loop, and an unreachable store blocks neither publishing nor startup.
+- In a cluster, each node uploads the slots it leads, under a permit from the coordinator.
+- If the tier is enabled on an existing cluster, uploads wait until all nodes use one bucket.
+
+See docs/design/cloud.md.
+"""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from contextlib import AbstractAsyncContextManager, nullcontext
+from typing import Final
+
+from sprawl._native import SegmentManifest
+from sprawl.clock import SECOND_NS
+from sprawl.cloud.cleanup.compaction import SegmentRewriter
+from sprawl.cloud.cleanup.janitor import Janitor
+from sprawl.cloud.cleanup.revisions import Revisions
+from sprawl.cloud.commit.manifest_log import ManifestLog
+from sprawl.cloud.commit.metadata import METADATA_KEY
+from sprawl.cloud.commit.metadata_writer import MetadataWriter
+from sprawl.cloud.commit.recorder import Recorder
+from sprawl.cloud.commit.slot_service import SlotService
+from sprawl.cloud.connection.admission import ReplicaAdmission
+from sprawl.cloud.connection.binding import BucketBinding
+from sprawl.cloud.connection.fencing_driver import Fencing
+from sprawl.cloud.connection.outage import OutageMonitor
+from sprawl.cloud.connection.session import BucketSession
+from sprawl.cloud.plan import mover as plan
+from sprawl.cloud.plan.health import Health
+from sprawl.cloud.plan.interfaces import Disk, Engine, Peers, ReplicaPositions
+from sprawl.cloud.plan.mover import Mover
+from sprawl.cloud.plan.scheduler import POLL_INTERVAL_S, Scheduler
+from sprawl.cloud.plan.window_queries import Indexes
+from sprawl.cloud.read.reader import ColdReads
+from sprawl.cloud.store.client import RemoteStore
+from sprawl.cloud.store.layout import cluster_prefix
+from sprawl.cloud.store.location import StoreLocation
+from sprawl.cloud.upload.builder import SegmentBuilder
+from sprawl.cloud.upload.coordinator_client import CoordinatorClient
+from sprawl.cloud.upload.expediter import Expediter
+from sprawl.cloud.upload.uploader import Uploader
+from sprawl.cloud.upload.window_tracker import WindowTracker
+from sprawl.errors import SprawlError, Unavailable
+from sprawl.limits import CLOUD_MANIFEST_APPLY_S, CLOUD_PROBE_INTERVAL_S
+from sprawl.log.catalogue.segments import Catalogue
+from sprawl.log.index.windows import Windows
+from sprawl.log.read.pages import ColdWant, Parts, Want
+from sprawl.log.stats import CloudStats
+from sprawl.log.store.log_store import LogStore
+from sprawl.log.store.read_pool import Run
+from sprawl.worker.host import Worker
+
+_log: Final = logging.getLogger("sprawl.log")
+
+
+class CloudTier:
+    """Owns the cloud tier's components and background tasks.
+
+    Create it on the event loop after the disk tier, call ``open`` once, then start ``run`` as a
+    task. Reads work immediately, because everything read from the bucket is verified.
+
+    ``peers`` returns None on a standalone node and raises Unavailable while membership is unknown.
+    ``has_metadata`` returns whether this node knows the current topics of all slots. If the tier
+    was enabled on an existing cluster, uploads wait until ``prepare_log`` has succeeded.
+    """
+
+    def __init__(
+        self,
+        *,
+        worker: Worker,
+        remote: RemoteStore,
+        cluster_id: str,
+        engine: Engine,
+        disk: Disk,
+        store: LogStore,
+        windows: Windows,
+        catalogue: Catalogue,
+        age_s: float,
+        local_bytes_max: int,
+        now_ns: Callable[[], int],
+        run: Run,
+        locate: Callable[[Want, int], ColdWant | Parts],
+        positions: ReplicaPositions,
+        peers: Callable[[], Peers | None] = lambda: None,
+        may_claim: Callable[[], bool] = lambda: True,
+        has_metadata: Callable[[], bool] = lambda: True,
+        prepare_log: Callable[[], Awaitable[None]] | None = None,
+    ) -> None:
+        self.place: Final[StoreLocation] = remote.place
+        self.catalogue: Final = catalogue
+        self._worker: Final = worker
+        self._engine: Final = engine
+        self._disk: Final = disk
+        self._windows: Final = windows
+        self._now_ns: Final = now_ns
+        self._peers: Final = peers
+        self._prepare_log: Final = prepare_log
+        self._has_metadata: Final = has_metadata
+        cluster_id = catalogue.owner().for_history(catalogue.history()).fork_id or cluster_id
+        indexes = Indexes(store, windows, catalogue, disk)
+        self._mover: Final = Mover(
+            age_s=int(age_s), local_bytes_max=local_bytes_max, leads=not disk.is_replica
+        )
+        self._scheduler: Final = Scheduler(self._mover, now_ns)
+        self.binding: Final = BucketBinding(remote, catalogue, disk, peers)
+        manifests = ManifestLog(
+            engine=engine,
+            disk=disk,
+            windows=windows,
+            catalogue=catalogue,
+            positions=positions,
+            now_ns=now_ns,
+        )
+        self.slots: Final = SlotService(
+            manifests,
+            has_metadata=has_metadata,
+            engine=engine,
+            disk=disk,
+            store=store,
+            catalogue=catalogue,
+            indexes=indexes,
+            now_ns=now_ns,
+        )
+        self.recorder: Final[Recorder] = Recorder(
+            remote=remote,
+            prefix=cluster_prefix(cluster_id),
+            service=self.slots,
+            disk=disk,
+            store=store,
+            catalogue=catalogue,
+            now_ns=now_ns,
+            peers=peers,
+            history=lambda: self.session.history,
+            # The session depends on the recorder, so it is looked up late.
+            check_contact=lambda: self.session.check_connection(),  # noqa: PLW0108
+            may_grant=lambda: (
+                self._coordinator.assignment is not None and self._mover.has_cleaned_up
+            ),
+            notify=self._scheduler.notify,
+        )
+        self._ownership: Final = self.recorder.ownership
+        self._prefix: Final = self.recorder.prefix
+        self._health: Final = Health(
+            lambda: worker.is_stopped or bool(self._ownership.fence_reason)
+        )
+        self.session: Final[BucketSession] = BucketSession(
+            remote=remote,
+            cluster_id=cluster_id,
+            catalogue=catalogue,
+            disk=disk,
+            binding=self.binding,
+            recorder=self.recorder,
+            mover=self._mover,
+            health=self._health,
+            positions=positions,
+            peers=peers,
+            may_claim=may_claim,
+        )
+        self.reads: Final = ColdReads(
+            remote,
+            self._prefix,
+            run=run,
+            locate=locate,
+            check_store=self.session.check_connection,
+            skip_expired=self._skip_expired,
+            require_current=self._require_current,
+        )
+        self.fencing: Final = Fencing(
+            self.recorder,
+            peers=peers,
+            is_bound=self.session.is_bound,
+            switch_prefix=self._switch_prefix,
+        )
+        self._coordinator: Final[CoordinatorClient] = CoordinatorClient(
+            self.recorder, self.fencing, peers
+        )
+        self._tracker: Final = WindowTracker(
+            mover=self._mover,
+            engine=engine,
+            disk=disk,
+            store=store,
+            windows=windows,
+            catalogue=catalogue,
+            now_ns=now_ns,
+            is_leader=lambda: bool(engine.led_slots()),
+            # Waiting for the other nodes can take arbitrarily long.
+            trusts_indexes=not self.binding.is_waiting,
+        )
+        self.expediter: Final = Expediter(
+            scheduler=self._scheduler,
+            coordinator=self._coordinator,
+            catalogue=catalogue,
+            health=self._health,
+            engine=engine,
+            disk=disk,
+            windows=windows,
+            indexes=indexes,
+            now_ns=now_ns,
+            peers=peers,
+        )
+        self._builder: Final = SegmentBuilder(
+            remote=remote,
+            recorder=self.recorder,
+            engine=engine,
+            disk=disk,
+            store=store,
+            windows=windows,
+            catalogue=catalogue,
+            indexes=indexes,
+            peers=peers,
+        )
+        self.revisions: Final = Revisions(
+            self.recorder, engine, owner_epoch=self._metadata_epoch, now_ns=now_ns
+        )
+        self.janitor: Final = Janitor(
+            self.recorder, store, disk, now_ns=now_ns, on_stray_revision=self.revisions.invalidate
+        )
+        self._uploader: Final = Uploader(
+            scheduler=self._scheduler,
+            session=self.session,
+            binding=self.binding,
+            tracker=self._tracker,
+            builder=self._builder,
+            coordinator=self._coordinator,
+            expediter=self.expediter,
+            janitor=self.janitor,
+            recorder=self.recorder,
+            health=self._health,
+            disk=disk,
+        )
+        self.admission: Final = ReplicaAdmission(
+            place=remote.place,
+            session=self.session,
+            binding=self.binding,
+            recorder=self.recorder,
+            scheduler=self._scheduler,
+            catalogue=catalogue,
+            indexes=indexes,
+            disk=disk,
+        )
+        self.outage: Final = OutageMonitor(
+            session=self.session,
+            health=self._health,
+            permits=self.recorder.permits,
+            disk=disk,
+            claim=lambda: self.admission.claim,
+            peers=peers,
+            now_ns=now_ns,
+        )
+        self._metadata: Final = MetadataWriter(
+            engine=engine,
+            store=store,
+            recorder=self.recorder,
+            now_ns=now_ns,
+            epoch=self._metadata_epoch,
+            upload=self._upload_metadata,
+        )
+        self.rewriter: Final = SegmentRewriter(
+            engine, catalogue, self.revisions, run, peers=peers, is_writable=self._owns_bucket
+        )
+
+    async def open(self) -> None:
+        """Connect to the bucket. Raises StoreRefused or StartError if the node must not start."""
+        await self.session.open()
+
+    async def run(self) -> None:
+        """Run the background tasks until cancelled."""
+        await asyncio.gather(self._run_once_bound(), self.outage.run())
+
+    async def stop(self) -> None:
+        """Stop the metadata writer, pending reads and the worker process."""
+        await self._metadata.stop()
+        self.slots.stop()
+        await self.reads.stop()
+        await self._worker.stop()
+
+    def lead(self, epoch: int) -> None:
+        """Become the coordinator. ``epoch`` must exceed that of every previous coordinator.
+
+        The local log does not have to be committed or sealed yet.
+        """
+        self.recorder.lead(epoch)
+        self._scheduler.notify(plan.Elected())
+
+    def follow(self) -> None:
+        """Step down as the coordinator."""
+        self.recorder.lead(None)
+        self._scheduler.notify(plan.Deposed())
+
+    async def check_store(self) -> str:
+        """Return why the bucket cannot be written to now, or "" if it can."""
+        return await self.session.check_writable()
+
+    async def fork(self) -> None:
+        """Start moving a fenced cluster to a new prefix; ``stats`` reports the progress."""
+        await self.fencing.start_fork()
+
+    def ask(self) -> None:
+        """Schedule the metadata and all sealed windows for upload, regardless of their age."""
+        self._metadata.request()
+        if windows := self._windows.all:
+            self.expediter.request(windows[-1].end_lsn)
+
+    async def flush(self) -> None:
+        """Schedule everything in the local log for immediate upload."""
+        await self._disk.evict_memory()
+        self.ask()
+
+    async def flush_cluster(self) -> None:
+        """Schedule the messages of all slots for upload. Raises Unavailable if a leader fails to."""
+        await self.flush()
+        if not self._disk.is_replica or (peers := self._peers()) is None:
+            return
+        try:
+            await asyncio.gather(*map(peers.flush, peers.uploaders()))
+        except SprawlError as error:
+            detail = f"a slot leader did not schedule its upload: {error.detail}"
+            raise Unavailable(detail, retry_after_s=1) from error
+        # The other leaders have checkpointed their subscriptions now.
+        self._metadata.request()
+
+    def pause_commits(self) -> AbstractAsyncContextManager[None]:
+        """On the coordinator, return a context in which each build is in all of its slots or none."""
+        epoch = self.recorder.epoch
+        return nullcontext() if epoch is None else self.recorder.exclusive(epoch)
+
+    async def watermarks(self) -> dict[int, int]:
+        """Return the upload watermarks in the local catalogue."""
+        return dict(await asyncio.to_thread(self.catalogue.covers))
+
+    def make_room(self, *, ahead_bytes: int = 0) -> None:
+        """Free disk space by uploading the oldest sealed log windows, regardless of their age.
+
+        By default, drop the oldest window even if a lagging replica needs it. With ``ahead_bytes``,
+        upload that many bytes in advance and retain them for lagging replicas as usual.
+        """
+        if windows := self._windows.all:
+            if not ahead_bytes:
+                self._tracker.reclaim(windows[0].end_lsn)
+            until_lsn = windows[0].first_lsn + ahead_bytes
+            last = next((one for one in windows if one.end_lsn >= until_lsn), windows[-1])
+            self.expediter.request(last.end_lsn)
+
+    async def envelope(self, topic_id: int, partition: int, offset: int) -> bytes:
+        """Read the local log entry at an offset for a peer. Empty if it is deleted or corrupt."""
+        return await self._disk.envelope(topic_id, partition, offset)
+
+    def stats(self) -> CloudStats:
+        """Return the status and statistics of the tier."""
+        covered_lsn = max(self._mover.covered_lsn, self._tracker.covered_lsn)
+        waiting = [w for w in self._windows.all if w.records and w.end_lsn > covered_lsn]
+        now_ns = self._now_ns()
+        stats = self.reads.stats
+        oldest_ns, newest_ns = self.catalogue.times
+        fence_reason = self._ownership.fence_reason
+        return CloudStats(
+            endpoint=self.place.url,
+            bucket=self.place.bucket,
+            prefix=self._prefix.path,
+            is_degraded=self._health.error is not None or bool(fence_reason),
+            error=fence_reason or self._health.error or "",
+            is_fenced=bool(fence_reason),
+            is_forking=self.fencing.is_forking,
+            fork_status=self.fencing.fork_status,
+            is_fencing_atomic=self.fencing.is_atomic,
+            segments_count=self.catalogue.segments_count,
+            stored_bytes=self.catalogue.stored_bytes,
+            oldest_ns=oldest_ns,
+            newest_ns=newest_ns,
+            moved_windows=self._tracker.dropped_count,
+            uploaded_bytes=self._uploader.uploaded_bytes,
+            waiting_windows=len(waiting),
+            lag_s=max(0, now_ns - waiting[0].newest_ns) / SECOND_NS if waiting else 0.0,
+            reads=stats.reads,
+            requests=stats.requests,
+            fetched_bytes=stats.fetched_bytes,
+            kept_reads=stats.kept_reads,
+            failed_reads=stats.failed,
+            corrupt=self.reads.corrupt,
+            corrupt_count=self.reads.corrupt_count,
+        )
+
+    def fault(self) -> tuple[str, str]:
+        """Return ``fenced``, ``unreachable`` or ``failing`` and the error, or two empty strings."""
+        if reason := self._ownership.fence_reason:
+            return "fenced", reason
+        if self._health.error is None:
+            return "", ""
+        return "failing" if self.session.is_connected else "unreachable", self._health.error
+
+    async def _run_once_bound(self) -> None:
+        await self.session.wait_for_binding()
+        while self.binding.claim and self._prepare_log is not None:
+            try:
+                await self._prepare_log()
+                break
+            except SprawlError as error:
+                self._health.fail(error.detail)
+                await asyncio.sleep(POLL_INTERVAL_S)
+        await asyncio.gather(
+            self._uploader.run(),
+            self._resolve_permits(),
+            self.expediter.run(),
+            self._metadata.run(),
+            self.fencing.run(),
+            self._probe_bucket(),
+        )
+
+    async def _probe_bucket(self) -> None:
+        """Detect an outage even while there is nothing to upload or read."""
+        while True:
+            await asyncio.sleep(CLOUD_PROBE_INTERVAL_S)
+            if not self._ownership.fence_reason:
+                await self.session.check_connection()
+
+    async def _resolve_permits(self) -> None:
+        """On the coordinator, commit or clean up abandoned uploads every second."""
+        while True:
+            await asyncio.sleep(POLL_INTERVAL_S)
+            is_busy = self.recorder.permits.is_busy or self.recorder.has_open_builds
+            if is_busy and not self._ownership.fence_reason:
+                await self._health.attempt(self.recorder.resolve_permits())
+            if self.revisions.has_strays:
+                await self._health.attempt(self.revisions.recover())
+
+    async def _switch_prefix(self, fork_id: str) -> None:
+        """Switch to the new bucket prefix that ``tier fork`` committed. Idempotent."""
+        if fork_id != self.session.cluster_id:
+            self.session.set_cluster_id(fork_id)
+            self._uploader.abandon_upload()
+            self._ownership.reset()
+            self._mover.retry_now()
+            self._health.error = None
+            _log.warning("the cloud tier continues under the new prefix %s", self._prefix.path)
+        await self.session.persist_fork_id(fork_id)
+
+    def _owns_bucket(self) -> bool:
+        return self.session.is_bound() and self._ownership.is_owner
+
+    def _metadata_epoch(self) -> int | None:
+        """Return the coordinator epoch if this node has caught up and owns the bucket."""
+        # A topic that is not known yet would be treated as purged.
+        is_ready = self._owns_bucket() and self._mover.has_cleaned_up and self._has_metadata()
+        return self.recorder.epoch if is_ready else None
+
+    async def _upload_metadata(self, data: bytes, epoch: int) -> None:
+        await self._ownership.acquire()
+        self.recorder.require_leading(epoch)
+        await self._prefix.put(METADATA_KEY, data)
+
+    async def _require_current(self, cold: ColdWant) -> None:
+        """Raise Unavailable if a missing segment was replaced, so that the read is retried.
+
+        A replica applies a replacement only when it seals a window.
+        """
+        if not self._disk.is_replica or not self._engine.compacted_partitions(self._now_ns()):
+            return
+        try:
+            await asyncio.wait_for(self._disk.seal_until_now(), CLOUD_MANIFEST_APPLY_S)
+        except TimeoutError:
+            raise Unavailable("this replica is still catching up", retry_after_s=1) from None
+        if cold.found.key not in await asyncio.to_thread(self.catalogue.segment_keys):
+            raise Unavailable(f"{cold.found.key} has been replaced", retry_after_s=1)
+
+    def _skip_expired(self, cold: ColdWant) -> bool:
+        """Advance the log start offset past a missing range if it and all older data has expired.
+
+        The coordinator can delete an expired segment before this node applies the deletion. Return
+        False if the range should still exist.
+        """
+        topic_id, partition, *_ = cold.want
+        manifest = SegmentManifest(cold.found.piece)
+        ((slot, *_),) = manifest.covers
+        now_ns = self._now_ns()
+        for found in self.catalogue.ranges(slot, topic_id, partition):
+            is_expired = 0 < self._engine.kept_until(found.oldest_ns, found.expiry_ns) < now_ns
+            if self._engine.is_needed(topic_id, partition, found.last + 1) and not is_expired:
+                return False
+            if found.last >= cold.found.last:
+                break
+        self._engine.skip_cold_ranges(manifest.spans(topic_id, partition))
+        return True

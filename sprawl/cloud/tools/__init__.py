@@ -1,0 +1,4 @@
+"""Verify, query and restore a bucket without a running node.
+
+Each ``sprawlctl tier`` command starts in ``verify``, ``sql`` or ``restore``.
+"""

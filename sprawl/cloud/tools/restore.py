@@ -1,0 +1,305 @@
+"""Rebuild a log's metadata from a bucket, so that a node can serve the messages stored there.
+
+The restore writes topics, log start offsets, upload watermarks and manifests. It reads no messages
+and ignores incomplete builds. Offsets and slot sequences resume well above the restored values,
+because consumers may have seen numbers that were never uploaded.
+
+The bucket is not modified. The restored log takes it over when a node starts.
+"""
+
+import math
+import struct
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from itertools import chain
+from typing import Final
+
+from sprawl._native import SegmentManifest, snapshot_entries
+from sprawl.cloud.commit.metadata import METADATA_KEY, MetadataSnapshot, decode_snapshot
+from sprawl.cloud.store.bucket_reader import Bucket, parse_manifest_key
+from sprawl.cloud.store.layout import (
+    DATA_PREFIX,
+    SUBSCRIPTIONS_KEY,
+    TOPICS_PREFIX,
+    manifest_key,
+    unpack_values,
+)
+from sprawl.cloud.tools.restore_topics import merge_topics
+from sprawl.errors import LogDamaged, ObjectDamaged
+from sprawl.limits import LOST_SEQUENCES, MIB, SLOTS_COUNT, STATES_PUT_MAX
+from sprawl.log.catalogue.segments import (
+    COVER_STATE,
+    HISTORY_STATE,
+    MANIFEST_PART_KEY,
+    new_history,
+    slot_records,
+    states_of_records,
+    takeover_state,
+)
+from sprawl.log.index.checkpoint import (
+    sequence_states,
+    start_offset_states,
+    subscription_states,
+    topic_states,
+)
+from sprawl.log.index.node_time import time_state
+from sprawl.log.recovery.scan import RESTORED_STATE, corruption_state
+from sprawl.log.store.boot_records import start_state
+from sprawl.log.store.log_store import LogStore, counter
+
+_SLOT: Final = struct.Struct(">H")
+_PUT_BYTES_MAX: Final = 8 * MIB
+# An LSN after every lost batch and before the first new one.
+_LOST_LSN: Final = 1
+# Each position marked as lost advances offsets by this much (``LOST_TAIL_OFFSETS`` in the engine).
+_JUMP_OFFSETS: Final = 1 << 24
+# The marked positions must lie within the header of the first entry that will be appended.
+_JUMPS_MAX: Final = 64
+# The window end recorded for restored segments. It precedes all future appends.
+_GONE_LSN: Final = 0
+
+Fault = Callable[[str, str], None]
+"""Called with an object's key and the reason to skip it. Raises to abort the restore."""
+
+
+@dataclass(slots=True)
+class Restored:
+    """A restore summary. ``newest_ns``, the newest message's append time, is the recovery point.
+
+    ``unfinished_builds`` counts interrupted uploads, whose messages are not restored.
+    """
+
+    cluster_id: str
+    history: str
+    segments: int = 0
+    records: int = 0
+    bytes: int = 0
+    partitions: int = 0
+    topics: int = 0
+    deleted_topics: int = 0
+    unfinished_builds: int = 0
+    oldest_ns: int = 0
+    newest_ns: int = 0
+    metadata_ns: int = 0
+    """Time of the metadata snapshot, or 0 if the bucket has none."""
+
+
+def restore_states(bucket: Bucket, store: LogStore, start: int, fault: Fault) -> Restored:
+    """Write the metadata from a bucket into a new log, so that it can serve those messages.
+
+    ``start`` is the node's start counter, recorded as a clean shutdown. ``fault`` gets the key and
+    reason of each object that is skipped, and may raise to abort. Raises ObjectNotFound or
+    ObjectDamaged if the history marker is missing or invalid.
+    """
+    history = bucket.history()
+    found = Restored(bucket.cluster_id, history.history)
+    states, totals = _StateWriter(store), _Totals(_read_snapshot(bucket, fault))
+    topics = {info.key.rpartition("/")[2]: info.key for info in bucket.objects(TOPICS_PREFIX)}
+    unfinished: set[str] = set()
+    for cover, manifest in _manifests(bucket, fault):
+        if cover not in topics:
+            unfinished.add(cover)
+        elif totals.add(cover, manifest):
+            _count(found, manifest)
+            states.put(_pieces(manifest))
+        else:
+            fault(manifest.key, "the manifests of its build contradict each other")
+    found.unfinished_builds, found.partitions = len(unfinished), len(totals.lows)
+    _restore_metadata(bucket, states, totals, topics, found, fault)
+    states.put({COVER_STATE + _SLOT.pack(s): counter(last) for s, last in totals.covered.items()})
+    # The snapshot also knows the sequences of segments that have been removed since.
+    lasts = [
+        max(totals.covered.get(slot, 0), totals.snapshot.covers.get(slot, 0))
+        for slot in range(SLOTS_COUNT)
+    ]
+    states.put(sequence_states((slot, last + LOST_SEQUENCES, 0) for slot, last in enumerate(lasts)))
+    # A new history id locks out former nodes, which would delete objects unknown to them.
+    states.put({HISTORY_STATE: new_history(), **takeover_state(history.history, {})})
+    states.put(start_state(start, 0))
+    states.flush()
+    return found
+
+
+class _StateWriter:
+    """Writes state entries in transactions of bounded size. The last value for a key wins."""
+
+    def __init__(self, store: LogStore) -> None:
+        self._store = store
+        self._waiting: dict[bytes, bytes] = {}
+        self._bytes = 0
+
+    def put(self, states: Mapping[bytes, bytes]) -> None:
+        """Buffer state entries, flushing when the buffer is full."""
+        for name, value in states.items():
+            self._waiting[name] = value
+            self._bytes += len(value)
+            if len(self._waiting) >= STATES_PUT_MAX or self._bytes >= _PUT_BYTES_MAX:
+                self.flush()
+
+    def flush(self) -> None:
+        """Write and fsync the buffered entries."""
+        self._store.state_put(self._waiting)
+        self._waiting, self._bytes = {}, 0
+
+
+class _Totals:
+    """Partition offset ranges and last uploaded slot sequences, over all restored segments."""
+
+    def __init__(self, snapshot: MetadataSnapshot) -> None:
+        self.snapshot: Final = snapshot
+        self.newer: Final[set[str]] = set()
+        """The builds that were recorded after the snapshot was taken."""
+        self.ends: Final[dict[tuple[int, int], int]] = {}
+        """End offset of each partition."""
+        self.lows: Final[dict[tuple[int, int], int]] = {}
+        """First offset of each partition."""
+        self.covered: Final[dict[int, int]] = {}
+        """Last covered sequence of each slot."""
+        self._builds: dict[str, tuple[int, int]] = {}
+        """The segment count and newest append time of each build."""
+
+    def add(self, cover: str, manifest: SegmentManifest) -> bool:
+        """Add a segment of the upload named ``cover``.
+
+        Return False if that upload's manifests disagree on its number of segments.
+        """
+        for slot, _, _, last in manifest.covers:
+            # Include skipped segments, so that the takeover does not see them as unknown data.
+            self.covered[slot] = max(self.covered.get(slot, 0), last)
+            if last > self.snapshot.covers.get(slot, -1):
+                self.newer.add(cover)
+        parts = manifest.part[1]
+        known, newest_ns = self._builds.get(cover, (parts, manifest.newest_ns))
+        if known != parts:
+            return False
+        self._builds[cover] = parts, max(newest_ns, manifest.newest_ns)
+        for topic_id, partition, _, first, last, *_ in manifest.partitions:
+            place = topic_id, partition
+            self.lows[place] = min(self.lows.get(place, first), first)
+            self.ends[place] = max(self.ends.get(place, 0), last + 1)
+        return True
+
+    def covers(self) -> list[str]:
+        """Return the names of the uploads added so far, oldest first."""
+        return sorted(self._builds, key=lambda cover: self._builds[cover][1])
+
+
+def _read_snapshot(bucket: Bucket, fault: Fault) -> MetadataSnapshot:
+    """Return the bucket's metadata snapshot, or an empty one that is older than every upload."""
+    if bucket.has(METADATA_KEY):
+        try:
+            return decode_snapshot(bucket.read(METADATA_KEY))
+        except ObjectDamaged as error:
+            fault(METADATA_KEY, error.detail)
+    return MetadataSnapshot(covers={}, topics={}, offsets=[], subscriptions={}, taken_ns=0)
+
+
+def _restore_metadata(
+    bucket: Bucket,
+    states: _StateWriter,
+    totals: _Totals,
+    topic_keys: Mapping[str, str],
+    found: Restored,
+    fault: Fault,
+) -> None:
+    """Restore topics, subscriptions and offsets from the metadata snapshot and later uploads.
+
+    ``topic_keys`` maps each upload's name to its topics object. Updates the counts in ``found``.
+    """
+    snapshot = totals.snapshot
+    now_ns = found.newest_ns or snapshot.taken_ns
+    newer = (_records(bucket, [topic_keys[c]], fault) for c in totals.covers() if c in totals.newer)
+    topics = merge_topics(chain([snapshot.topics], newer), now_ns)
+    states.put(topic_states({key: topic.record for key, topic in topics.items()}))
+    found.deleted_topics = sum(topic.is_deleted for topic in topics.values())
+    found.topics, found.metadata_ns = len(topics) - found.deleted_topics, snapshot.taken_ns
+
+    subscriptions = snapshot.subscriptions
+    if (totals.newer or not snapshot.taken_ns) and bucket.has(SUBSCRIPTIONS_KEY):
+        subscriptions = _records(bucket, [SUBSCRIPTIONS_KEY], fault)
+    states.put(subscription_states(subscriptions))
+
+    # Compaction removes a partition's first records without advancing its log start offset.
+    sparse = {int.from_bytes(key, "big") for key, topic in topics.items() if topic.is_sparse}
+    lows = {place: low for place, low in totals.lows.items() if place[0] not in sparse}
+    missing = 0
+    for topic_id, partition, low, end in snapshot.offsets:
+        place = topic_id, partition
+        lows[place] = max(low, lows.get(place, 0))
+        missing = max(missing, end - max(low, totals.ends.get(place, 0)))
+    states.put(start_offset_states((*place, low) for place, low in lows.items()))
+    # Jump past offsets that are known to have been assigned, for example after an earlier restore.
+    jumps = min(1 + math.ceil(missing / _JUMP_OFFSETS), _JUMPS_MAX)
+    states.put(corruption_state(range(_LOST_LSN, _LOST_LSN + jumps)))
+    created_ns = max((topic.created_ns for topic in topics.values()), default=0)
+    states.put({RESTORED_STATE: counter(created_ns)})
+    # The time since the recovery point counts as downtime, which retention ignores.
+    states.put(time_state(now_ns))
+
+
+def _manifests(bucket: Bucket, fault: Fault) -> Iterator[tuple[str, SegmentManifest]]:
+    """Yield (build name, manifest) for each valid manifest whose segment has the expected size."""
+    sizes = _SegmentSizes(bucket)
+    for info in bucket.manifests():
+        build = parse_manifest_key(info.key)
+        if build is None:
+            continue  # A foreign object.
+        try:
+            manifest = SegmentManifest(bucket.read(info.key))
+            matches_key = manifest_key(manifest.key) == info.key
+        except (LogDamaged, ObjectDamaged) as error:
+            fault(info.key, error.detail)
+            continue
+        if not matches_key:
+            fault(info.key, f"it describes {manifest.key}")
+        elif (size := sizes.of(manifest.key)) != manifest.size:
+            has = "is missing" if size is None else f"has {size} bytes"
+            fault(manifest.key, f"it {has}, its manifest says {manifest.size}")
+        else:
+            yield build[0], manifest
+
+
+class _SegmentSizes:
+    """Looks up segment sizes in one pass over their listing, which sorts like the manifests."""
+
+    def __init__(self, bucket: Bucket) -> None:
+        self._objects = bucket.objects(DATA_PREFIX)
+        self._key, self._size = "", 0
+
+    def of(self, key: str) -> int | None:
+        """Return an object's size, or None if it is missing. Call with ascending keys."""
+        while self._key < key:
+            info = next(self._objects, None)
+            if info is None:
+                return None
+            self._key, self._size = info.key, info.size_bytes
+        return self._size if self._key == key else None
+
+
+def _count(found: Restored, manifest: SegmentManifest) -> None:
+    found.segments += 1
+    found.records += manifest.records
+    found.bytes += manifest.size
+    found.oldest_ns = min(found.oldest_ns or manifest.oldest_ns, manifest.oldest_ns)
+    found.newest_ns = max(found.newest_ns, manifest.newest_ns)
+
+
+def _pieces(manifest: SegmentManifest) -> dict[bytes, bytes]:
+    """Return the state entries that list a segment in the catalogue, without slot watermarks."""
+    states: dict[bytes, bytes] = {}
+    for _, records in slot_records(manifest.covers, [manifest]):
+        pieces = [record for record in records if len(record[0]) == MANIFEST_PART_KEY.size]
+        states |= states_of_records(pieces, _GONE_LSN)
+    return states
+
+
+def _records(bucket: Bucket, keys: Iterable[str], fault: Fault) -> dict[bytes, bytes]:
+    """Merge state snapshot objects, given oldest first, into the latest record for each key."""
+    newest: dict[bytes, bytes | None] = {}
+    for key in keys:
+        try:
+            for value in unpack_values(bucket.read(key)):
+                newest |= dict(snapshot_entries(value))
+        except (LogDamaged, ObjectDamaged) as error:
+            fault(key, error.detail)
+    return {key: record for key, record in newest.items() if record is not None}

@@ -1,0 +1,185 @@
+"""Run a SQL query over a bucket's segments with DuckDB, without a node.
+
+Only a single SELECT is accepted, and only the byte ranges it needs are downloaded. DuckDB reads
+through Sprawl's object store, because its own S3 reader is an extension that it downloads at run
+time. The packages of the ``sql`` extra are imported on first use.
+"""
+
+import contextlib
+import fnmatch
+import tempfile
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from datetime import UTC, datetime
+from typing import Any, Final
+
+from sprawl._native import topic_id_text
+from sprawl.clock import SECOND_NS, Clock
+from sprawl.cloud.store.bucket_reader import Bucket
+from sprawl.cloud.store.layout import cluster_prefix
+from sprawl.cloud.store.objects import Deadline, ObjectInfo, ObjectStore
+from sprawl.cloud.tools.readable_rows import Readable, find_readable
+from sprawl.errors import InvalidRequest, NotAvailable, ObjectNotFound, SprawlError
+from sprawl.limits import BUCKET_CALL_TIMEOUT_S, QUERY_ROWS_COUNT
+
+_SCHEME: Final = "sprawl"
+_RESTORED_INFIX: Final = "~restored-"
+_TIMESTAMP_ADVICE: Final = (
+    "a producer sent a timestamp that is not in milliseconds, so omit that column: "
+    "select * exclude (create_time)"
+)
+_MISSING: Final = "tier query needs more packages: run pip install '.[sql]' in a Sprawl checkout"
+
+
+class Result:
+    """The column names and rows of a query result."""
+
+    def __init__(self, cursor: Any) -> None:
+        self._cursor = cursor
+        self.columns: Final = [column[0] for column in cursor.description]
+
+    def rows(self) -> Iterator[Sequence[object]]:
+        """Yield the rows in order, fetching a bounded number at a time."""
+        while found := self._cursor.fetchmany(QUERY_ROWS_COUNT):
+            yield from found
+
+
+@contextlib.contextmanager
+def query(store: ObjectStore, cluster_id: str, sql: str, clock: Clock) -> Iterator[Result]:
+    """Run one SELECT over the ``messages`` view, which has the segment columns and ``day``.
+
+    The view has the messages that a reader could read, as of the bucket's metadata snapshot.
+
+    Raises NotAvailable if the ``sql`` extra is not installed, and InvalidRequest unless ``sql`` is
+    a single valid SELECT. Store errors propagate.
+    """
+    try:
+        import duckdb
+        import fsspec
+        import pytz
+    except ImportError as error:
+        raise NotAvailable(_MISSING, code="not_available") from error
+    del fsspec, pytz  # Imported only to give a clearer error than DuckDB does.
+    readable = find_readable(Bucket(store, cluster_id, clock))
+    files, prefix = _Files(store, clock), cluster_prefix(cluster_id)
+    files.add(prefix, readable.segments)
+    if not readable.segments:
+        raise ObjectNotFound(f"cluster {cluster_id} has no segment yet")
+    with tempfile.TemporaryDirectory() as folder, duckdb.connect() as connection:
+        try:
+            _prepare(connection, folder, files)
+            _create_view(connection, prefix, readable, clock.now_ns())
+            yield Result(connection.execute(_only_select(duckdb, sql)))
+        except duckdb.Error as error:
+            if files.failure is not None:
+                raise files.failure from error
+            detail = " ".join(str(error).split())
+            if "Timestamp(MS)" in detail:
+                detail += f"; {_TIMESTAMP_ADVICE}"
+            raise InvalidRequest(detail) from error
+
+
+def _prepare(connection: Any, folder: str, files: "_Files") -> None:
+    connection.register_filesystem(_file_system(files))
+    connection.execute(
+        f"set temp_directory = '{folder}'; set timezone = 'UTC';"
+        "set autoinstall_known_extensions = false; set autoload_known_extensions = false;"
+    )
+
+
+def _create_view(connection: Any, prefix: str, readable: Readable, now_ns: int) -> None:
+    paths = [f"{_SCHEME}://{prefix}{info.key}" for info in readable.segments]
+    connection.read_parquet(paths, hive_partitioning=True).create_view("_rows")
+    connection.execute(
+        "create table _topics as select unnest(?::varchar[]) as id, unnest(?::varchar[]) as name",
+        [list(map(topic_id_text, readable.topics)), list(readable.topics.values())],
+    )
+    connection.execute(
+        "create table _starts as select unnest(?::varchar[]) as id,"
+        " unnest(?::integer[]) as number, unnest(?::bigint[]) as start",
+        [
+            [topic_id_text(topic_id) for topic_id, _ in readable.starts],
+            [number for _, number in readable.starts],
+            list(readable.starts.values()),
+        ],
+    )
+    # An undelete can rename a topic. Otherwise the stored column lets DuckDB skip row groups.
+    is_renamed = any(_RESTORED_INFIX in name for name in readable.topics.values())
+    connection.execute(
+        f"create view messages as select _rows.* {'replace (name as topic)' if is_renamed else ''}"  # noqa: S608
+        " from _rows join _topics on _topics.id = topic_id"
+        ' anti join _starts on _starts.id = topic_id and number = partition and "offset" < start'
+        f" where expiry_time is null or epoch_us(expiry_time) > {now_ns // 1000}"
+    )
+
+
+def _only_select(duckdb: Any, sql: str) -> Any:
+    statements = duckdb.extract_statements(sql)
+    if len(statements) != 1 or statements[0].type != duckdb.StatementType.SELECT:
+        raise InvalidRequest("the query must be exactly one SELECT statement")
+    return statements[0]
+
+
+class _Files:
+    """Object access for DuckDB. Caches listed metadata and remembers the last store error."""
+
+    def __init__(self, store: ObjectStore, clock: Clock) -> None:
+        self.failure: SprawlError | None = None
+        self._store = store
+        self._clock = clock
+        self._known: dict[str, ObjectInfo] = {}
+
+    @property
+    def keys(self) -> Iterable[str]:
+        """The keys of the known objects."""
+        return self._known.keys()
+
+    def add(self, prefix: str, listed: Iterable[ObjectInfo]) -> None:
+        """Cache the metadata of objects whose keys are relative to ``prefix``."""
+        self._known |= {prefix + info.key: info for info in listed}
+
+    def info(self, key: str) -> ObjectInfo:
+        """Return an object's metadata."""
+        if key not in self._known:
+            self._known[key] = self._call(self._store.head, key)
+        return self._known[key]
+
+    def read(self, key: str, start: int, end: int) -> bytes:
+        """Read the bytes ``[start, end)`` of an object."""
+        found: bytes = self._call(self._store.get, key, start=start, length=end - start)
+        return found
+
+    def _call(self, call: Callable[..., Any], key: str, **arguments: object) -> Any:
+        try:
+            return call(key, Deadline(self._clock, BUCKET_CALL_TIMEOUT_S), **arguments)
+        except SprawlError as error:
+            self.failure = error
+            raise
+
+
+def _file_system(files: _Files) -> object:
+    """Wrap the objects in an fsspec file system that DuckDB can register."""
+    from fsspec.spec import AbstractBufferedFile, AbstractFileSystem
+
+    class File(AbstractBufferedFile):
+        def _fetch_range(self, start: int, end: int) -> bytes:
+            return files.read(self.path, start, end)
+
+    class FileSystem(AbstractFileSystem):
+        protocol = _SCHEME
+        cachable = False
+
+        def glob(self, path: str, **_: object) -> list[str]:
+            return fnmatch.filter(files.keys, self._strip_protocol(path))
+
+        def info(self, path: str, **_: object) -> dict[str, object]:
+            key = self._strip_protocol(path)
+            return {"name": key, "size": files.info(key).size_bytes, "type": "file"}
+
+        def modified(self, path: str) -> datetime:
+            modified_ns = files.info(self._strip_protocol(path)).modified_ns
+            return datetime.fromtimestamp(modified_ns // SECOND_NS, UTC)
+
+        def _open(self, path: str, mode: str = "rb", **_: object) -> File:
+            return File(self, path, mode, cache_type="none")
+
+    return FileSystem()

@@ -1,0 +1,369 @@
+"""Verify a bucket's objects against their manifests, without a node.
+
+Every segment is read in full. Per-partition and per-build data goes to a temporary database, which
+bounds memory use. Faults are reported as they are found; only a store failure aborts the run. A
+node may upload or delete concurrently, so differences between listings are rechecked.
+"""
+
+import hashlib
+import sqlite3
+import struct
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing
+from dataclasses import dataclass
+from typing import Final
+
+import xxhash
+
+from sprawl._native import SegmentManifest, snapshot_entries, topic_id_text
+from sprawl.cloud.commit.inventory import decode_inventory
+from sprawl.cloud.store.bucket_reader import (
+    Bucket,
+    parse_manifest_key,
+)
+from sprawl.cloud.store.layout import (
+    DATA_PREFIX,
+    HISTORY_KEY,
+    INVENTORY_PREFIX,
+    TOPICS_PREFIX,
+    build_name,
+    manifest_key,
+    unpack_values,
+)
+from sprawl.errors import LogDamaged, ObjectDamaged, ObjectNotFound
+from sprawl.limits import MANIFEST_BYTES_MAX
+from sprawl.log.catalogue.revision_keys import original_key
+
+_PLACE: Final = struct.Struct(">QH")
+_OFFSET: Final = struct.Struct(">Q")
+_MISSING: Final = (
+    "missing data: the segment was committed and never released, but is not in the bucket"
+)
+_TABLES: Final = """
+    create table parts (cover text, part integer, parts integer, covers blob, key text);
+    create table copies (key text primary key) without rowid;
+    create table ranges (place blob, first blob, last blob, key text);
+    create table finished (cover text primary key) without rowid;
+    create table topics (id blob primary key) without rowid;
+"""
+
+Fault = Callable[[str, str], None]
+"""Called with an object's key and a description of its fault."""
+
+
+@dataclass(slots=True)
+class Verified:
+    """A verification summary.
+
+    ``unfinished_builds`` and ``unnamed_objects`` (segments without a manifest) come from running or
+    aborted uploads. ``removed_segments`` were deleted because they had no readable records left.
+    ``missing_segments`` are in the inventory, but gone together with their manifests.
+    """
+
+    cluster_id: str
+    history: str = ""
+    manifests: int = 0
+    builds: int = 0
+    records: int = 0
+    bytes: int = 0
+    partitions: int = 0
+    topics: int = 0
+    unfinished_builds: int = 0
+    removed_segments: int = 0
+    unnamed_objects: int = 0
+    missing_segments: int = 0
+    faults: int = 0
+    oldest_ns: int = 0
+    newest_ns: int = 0
+
+
+def verify(bucket: Bucket, fault: Fault) -> Verified:
+    """Verify everything under the cluster's prefix, calling ``fault`` for each problem."""
+    found = Verified(bucket.cluster_id)
+
+    def report(key: str, why: str) -> None:
+        found.faults += 1
+        fault(key, why)
+
+    with closing(_Ledger()) as ledger:
+        found.history = _history(bucket, report)
+        for key, manifest in _manifests(bucket, ledger, report):
+            ledger.add(key, manifest)
+            _count(found, manifest)
+            for why in _object_faults(bucket, manifest):
+                report(manifest.key, why)
+        _topics(bucket, ledger, report)
+        for key, why in ledger.faults():
+            report(key, why)
+        found.unnamed_objects = _unnamed(bucket, ledger, report)
+        found.missing_segments = _check_inventory(bucket, ledger, report)
+        found.builds, found.partitions, found.topics = ledger.counts()
+        found.unfinished_builds, found.removed_segments = ledger.missing()
+    return found
+
+
+def _history(bucket: Bucket, report: Fault) -> str:
+    try:
+        return bucket.history().history
+    except (ObjectNotFound, ObjectDamaged) as error:
+        report(HISTORY_KEY, error.detail)
+        return ""
+
+
+def _manifests(
+    bucket: Bucket, ledger: "_Ledger", report: Fault
+) -> Iterator[tuple[str, SegmentManifest]]:
+    for info in bucket.manifests():
+        if parse_manifest_key(info.key) is None:
+            continue  # A foreign object.
+        ledger.note(info.key)
+        if info.size_bytes > MANIFEST_BYTES_MAX:
+            report(info.key, f"{info.size_bytes} bytes exceed {MANIFEST_BYTES_MAX}")
+            continue
+        try:
+            manifest = SegmentManifest(bucket.read(info.key))
+            matches_key = manifest_key(manifest.key) == info.key
+        except ObjectNotFound:
+            continue  # Deleted since the listing.
+        except (LogDamaged, ObjectDamaged) as error:
+            report(info.key, error.detail)
+            continue
+        if not matches_key:
+            report(info.key, f"it describes {manifest.key}")
+            continue
+        yield info.key, manifest
+
+
+def _count(found: Verified, manifest: SegmentManifest) -> None:
+    found.manifests += 1
+    found.records += manifest.records
+    found.bytes += manifest.size
+    found.oldest_ns = min(found.oldest_ns or manifest.oldest_ns, manifest.oldest_ns)
+    found.newest_ns = max(found.newest_ns, manifest.newest_ns)
+
+
+def _object_faults(bucket: Bucket, manifest: SegmentManifest) -> Iterator[str]:
+    sha256, size, sums = hashlib.sha256(), 0, _Checksums(manifest.checksums)
+    try:
+        for piece in bucket.pieces(manifest.key):
+            sha256.update(piece)
+            size += len(piece)
+            yield from sums.feed(piece)
+    except ObjectNotFound:
+        # If the manifest is gone too, the segment was deleted concurrently.
+        if bucket.has(manifest_key(manifest.key)):
+            yield "it has a manifest but is missing"
+        return
+    except ObjectDamaged as error:
+        yield error.detail
+        return
+    if size != manifest.size:
+        yield f"it has {size} bytes, its manifest says {manifest.size}"
+    elif sha256.digest() != manifest.sha256:
+        yield "its SHA-256 does not match its manifest"
+
+
+class _Checksums:
+    """Verifies a stream against ascending (start, length, checksum) ranges."""
+
+    def __init__(self, ranges: Sequence[tuple[int, int, int]]) -> None:
+        self._ranges = ranges
+        self._number = 0
+        self._at = 0
+        self._hash = xxhash.xxh3_64()
+
+    def feed(self, piece: bytes) -> Iterator[str]:
+        """Consume the next chunk, and yield an error for each corrupt range that ends in it."""
+        view, end = memoryview(piece), self._at + len(piece)
+        while self._number < len(self._ranges):
+            start, length, expected = self._ranges[self._number]
+            stop = start + length
+            self._hash.update(view[max(start, self._at) - self._at : max(0, stop - self._at)])
+            if stop > end:
+                break
+            if self._hash.intdigest() != expected:
+                yield f"checksum mismatch in bytes {start} to {stop}"
+            self._number += 1
+            self._hash.reset()
+        self._at = end
+
+
+def _topics(bucket: Bucket, ledger: "_Ledger", report: Fault) -> None:
+    for info in bucket.objects(TOPICS_PREFIX):
+        ledger.finish(info.key.rpartition("/")[2])
+        try:
+            for value in unpack_values(bucket.read(info.key)):
+                ledger.add_topics(key for key, _ in snapshot_entries(value))
+        except (LogDamaged, ObjectDamaged, ObjectNotFound) as error:
+            report(info.key, error.detail)
+
+
+def _check_inventory(bucket: Bucket, ledger: "_Ledger", report: Fault) -> int:
+    """Report committed segments that a restore would miss. Return how many are gone entirely."""
+    count = 0
+    for info in bucket.objects(INVENTORY_PREFIX):
+        try:
+            losses = {
+                key: _loss(bucket, ledger, key) for key in decode_inventory(bucket.read(info.key))
+            }
+            # A running node unlists a segment before deleting it.
+            listed = decode_inventory(bucket.read(info.key)) if any(losses.values()) else []
+        except ObjectNotFound:
+            continue
+        except ObjectDamaged as error:
+            report(info.key, error.detail)
+            continue
+        for key in listed:
+            if why := losses.get(key):
+                count += why == _MISSING
+                report(key, why)
+    return count
+
+
+def _loss(bucket: Bucket, ledger: "_Ledger", key: str) -> str:
+    """Describe what is missing for the committed segment ``key``.
+
+    Return "" if nothing is, or if another check reports it.
+    """
+    manifest, build = manifest_key(key), build_name(key)
+    if not (ledger.has(manifest) or bucket.has(manifest) or bucket.has(key)):
+        return _MISSING
+    if not ledger.is_finished(build):
+        # The build may have been committed since the first listing.
+        for info in bucket.objects(TOPICS_PREFIX):
+            if info.key.endswith(build):
+                return ""
+        return "the topic configurations of this committed segment are missing"
+    return ""
+
+
+def _unnamed(bucket: Bucket, ledger: "_Ledger", report: Fault) -> int:
+    """Report the segments of complete uploads that lack a manifest.
+
+    Return the number of other data objects without one, such as those of running uploads.
+    """
+    count = 0
+    for info in bucket.objects(DATA_PREFIX):
+        try:
+            key = manifest_key(info.key)
+        except ObjectDamaged:
+            count += 1  # A foreign object.
+            continue
+        if ledger.has(key):
+            continue
+        cover, _ = parse_manifest_key(key) or ("", 0)
+        # The manifest may have been uploaded, or the segment deleted, since the listing.
+        # A revision without a manifest is from a running or interrupted compaction.
+        is_complete = ledger.is_finished(cover) and original_key(key) == key
+        if is_complete and not bucket.has(key) and bucket.has(info.key):
+            report(info.key, "its build is complete, but it has no manifest")
+        else:
+            count += 1
+    return count
+
+
+class _Ledger:
+    """A temporary SQLite database for cross-checking manifests and topic configurations."""
+
+    def __init__(self) -> None:
+        self._database = sqlite3.connect("")
+        self._database.executescript(_TABLES)
+
+    def close(self) -> None:
+        """Close and delete the database."""
+        self._database.close()
+
+    def add(self, key: str, manifest: SegmentManifest) -> None:
+        """Record which upload the manifest at ``key`` belongs to, and its offset ranges."""
+        cover, part = parse_manifest_key(key) or ("", 0)
+        covers = hashlib.sha256(repr(manifest.covers).encode()).digest()
+        self._database.execute(
+            "insert into parts values (?, ?, ?, ?, ?)",
+            (cover, part, manifest.part[1], covers, key),
+        )
+        self._database.executemany(
+            "insert into ranges values (?, ?, ?, ?)",
+            (
+                (_PLACE.pack(topic_id, partition), _OFFSET.pack(first), _OFFSET.pack(last), key)
+                for topic_id, partition, _, first, last, *_ in manifest.partitions
+            ),
+        )
+
+    def add_topics(self, keys: Iterator[bytes]) -> None:
+        """Record that these topic ids have a configuration in the bucket."""
+        self._database.executemany(
+            "insert or ignore into topics values (?)", ((key,) for key in keys)
+        )
+
+    def finish(self, cover: str) -> None:
+        """Record that the upload named ``cover`` is complete."""
+        self._database.execute("insert or ignore into finished values (?)", (cover,))
+
+    def is_finished(self, cover: str) -> bool:
+        """Return whether the upload named ``cover`` is complete."""
+        found = self._database.execute("select 1 from finished where cover = ?", (cover,))
+        return found.fetchone() is not None
+
+    def note(self, key: str) -> None:
+        """Record that a manifest key was listed."""
+        self._database.execute("insert or ignore into copies values (?)", (key,))
+
+    def has(self, key: str) -> bool:
+        """Return whether a manifest key was listed, valid or not."""
+        found = self._database.execute("select 1 from copies where key = ?", (key,))
+        return found.fetchone() is not None
+
+    def counts(self) -> tuple[int, int, int]:
+        """Count the uploads, the partitions and the topics with a configuration."""
+        builds, partitions, topics = self._database.execute(
+            "select (select count(distinct cover) from parts),"
+            " (select count(distinct place) from ranges), (select count(*) from topics)"
+        ).fetchone()
+        return builds, partitions, topics
+
+    def missing(self) -> tuple[int, int]:
+        """Count the incomplete uploads, and the segments deleted from complete ones."""
+        unfinished, removed = self._database.execute(
+            "select count(*) filter (where not is_whole),"
+            " coalesce(sum(parts - count) filter (where is_whole), 0) from"
+            " (select cover in (select cover from finished) as is_whole, max(parts) as parts,"
+            " count(distinct part) as count from parts group by cover)"
+        ).fetchone()
+        return unfinished, removed
+
+    def faults(self) -> Iterator[tuple[str, str]]:
+        """Yield (key, reason) for conflicting manifests, offset overlaps and unknown topics."""
+        yield from self._builds()
+        yield from self._overlaps()
+        yield from self._unknown_topics()
+
+    def _builds(self) -> Iterator[tuple[str, str]]:
+        for (key,) in self._database.execute(
+            "select min(key) from parts group by cover"
+            " having count(distinct parts) > 1 or count(distinct covers) > 1 order by 1"
+        ):
+            yield key, "the manifests of its build contradict each other"
+
+    def _overlaps(self) -> Iterator[tuple[str, str]]:
+        place, end, before = b"", b"", ""
+        for here, first, last, key in self._database.execute(
+            "select place, first, last, key from ranges order by place, first"
+        ):
+            if here != place:
+                place, end, before = here, b"", ""
+            if before and first <= end:
+                topic_id, partition = _PLACE.unpack(here)
+                name = f"{topic_id_text(topic_id)}-{partition}"
+                offset = _OFFSET.unpack(first)[0]
+                yield key, f"offset {offset} of partition {name} is also in {before}"
+            if last > end:
+                end, before = last, key
+
+    def _unknown_topics(self) -> Iterator[tuple[str, str]]:
+        for topic, key in self._database.execute(
+            "select substr(place, 1, 8) as topic, min(key) from ranges"
+            " where topic not in (select id from topics)"
+            " and substr(key, 33, 32) in (select cover from finished) group by topic"
+        ):
+            name = topic_id_text(int.from_bytes(topic, "big"))
+            yield key, f"the bucket has no configuration for topic id {name}"

@@ -1,0 +1,4 @@
+"""Build, upload and verify the objects of a window.
+
+Start with ``uploader``.
+"""

@@ -1,0 +1,126 @@
+"""Report local windows to the mover, and drop them from disk once they are uploaded."""
+
+import asyncio
+from collections import deque
+from collections.abc import Callable
+from typing import Final
+
+from sprawl.clock import SECOND_NS
+from sprawl.cloud.plan import mover as plan
+from sprawl.cloud.plan.interfaces import Disk, Engine
+from sprawl.cloud.plan.mover import LocalWindow, Mover
+from sprawl.cloud.plan.uploaded_windows import CoveredWindows
+from sprawl.limits import COVERED_KEPT_S
+from sprawl.log.catalogue.segments import Catalogue
+from sprawl.log.index.windows import Window, Windows
+from sprawl.log.store.log_store import LogStore
+
+
+class WindowTracker:
+    """Tracks which sealed log windows can be uploaded, have been, and may leave the disk.
+
+    ``trusts_indexes`` skips the index check for existing windows, which startup has just verified.
+    """
+
+    def __init__(
+        self,
+        *,
+        mover: Mover,
+        engine: Engine,
+        disk: Disk,
+        store: LogStore,
+        windows: Windows,
+        catalogue: Catalogue,
+        now_ns: Callable[[], int],
+        is_leader: Callable[[], bool],
+        trusts_indexes: bool,
+    ) -> None:
+        self._mover: Final = mover
+        self._engine: Final = engine
+        self._disk: Final = disk
+        self._windows: Final = windows
+        self._catalogue: Final = catalogue
+        self._now_ns: Final = now_ns
+        self._is_leader: Final = is_leader
+        self._covered: Final = CoveredWindows(store, windows, catalogue, engine, now_ns)
+        # (end LSN, time first seen) of uploaded ranges that are retained for lagging replicas.
+        self._retained: Final[deque[tuple[int, int]]] = deque()
+        self._released_lsn = 0
+        self._reported_lsn = 0
+        self._verified_lsn = windows.all[-1].end_lsn if windows.all and trusts_indexes else 0
+        # The disk needs the space below this LSN.
+        self._pressure_lsn = 0
+        self.dropped_count = 0
+        self.covered_lsn = 0
+        """On a replica, the end of the windows with nothing to upload, even if still in memory."""
+
+    async def report_sealed(self) -> None:
+        """Tell the upload planner which log windows were evicted from memory or deleted."""
+        windows, tail_lsn, now_ns = self._windows.all, self._engine.tail_lsn(), self._now_ns()
+        self._mover.receive(
+            plan.WindowsDeleted(windows[0].first_lsn if windows else self._reported_lsn), now_ns
+        )
+        for window in windows:
+            if window.first_lsn < self._reported_lsn:
+                continue
+            if window.end_lsn > tail_lsn:
+                return
+            is_verified = window.end_lsn <= self._verified_lsn
+            if not (is_verified or await self._disk.verify_index(window)):
+                return  # The next call reports it, with its index rebuilt.
+            # Window boundaries differ between replicas, so replicas rely on ``report_covered``.
+            is_covered = not self._disk.is_replica and await asyncio.to_thread(
+                self._catalogue.is_covered, window
+            )
+            self._reported_lsn = window.end_lsn
+            self._mover.receive(plan.Sealed(local_window(window), is_covered=is_covered), now_ns)
+
+    async def report_covered(self) -> None:
+        """On a replica, tell the upload planner which log windows are uploaded and droppable."""
+        if self._disk.is_replica:
+            self.covered_lsn = await asyncio.to_thread(self._covered.end, self._engine.head_lsn())
+            end_lsn = min(self.covered_lsn, self._reported_lsn)
+            self._release(end_lsn)
+            self._mover.receive(plan.Released(self._released_lsn), self._now_ns())
+            self._mover.receive(plan.Covered(end_lsn), self._now_ns())
+
+    def reclaim(self, end_lsn: int) -> None:
+        """Stop retaining windows below ``end_lsn`` for lagging replicas: the disk needs space."""
+        self._pressure_lsn = end_lsn
+        self._released_lsn = max(self._released_lsn, end_lsn)
+
+    def urgent_drop(self) -> LocalWindow | None:
+        """Return the uploaded window to drop now to free disk space."""
+        window = self._mover.droppable
+        if not self._disk.is_replica or window is None or window.end_lsn > self._pressure_lsn:
+            return None
+        return window
+
+    async def drop(self, window: LocalWindow) -> None:
+        """Delete an uploaded window from disk, if it is still the oldest one."""
+        for oldest in self._windows.all[:1]:
+            if oldest.first_lsn == window.first_lsn:
+                unreadable = self._covered.lost if self._disk.is_replica else None
+                await self._disk.release_to_cloud(oldest, unreadable)
+                self.dropped_count += 1
+
+    def _release(self, covered_lsn: int) -> None:
+        """Allow dropping the uploaded log windows below ``covered_lsn`` after a delay.
+
+        The delay, ``COVERED_KEPT_S``, lets a replica that was briefly offline catch up from this
+        disk. A leader skips it for windows that all of its followers have.
+        """
+        now_ns = self._now_ns()
+        if not self._retained or self._retained[-1][0] < covered_lsn:
+            self._retained.append((covered_lsn, now_ns))
+        while self._retained and now_ns - self._retained[0][1] >= COVERED_KEPT_S * SECOND_NS:
+            self._released_lsn = max(self._released_lsn, self._retained.popleft()[0])
+        if self._is_leader():
+            self._released_lsn = max(self._released_lsn, self._engine.shared_lsn())
+
+
+def local_window(window: Window) -> LocalWindow:
+    """Convert a sealed log window to the upload planner's representation."""
+    return LocalWindow(
+        window.first_lsn, window.end_lsn, window.oldest_ns, window.newest_ns, window.cleaned_bytes
+    )

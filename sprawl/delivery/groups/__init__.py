@@ -1,0 +1,4 @@
+"""Consumer groups, which HTTP and Kafka clients share.
+
+Start with ``offsets``.
+"""

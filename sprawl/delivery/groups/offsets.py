@@ -1,0 +1,576 @@
+"""Consumer groups and their committed offsets, which HTTP and Kafka clients share.
+
+The legacy API lists a group's members explicitly. They read topics directly or share the group's
+subscription. Kafka members are stored by ``memberships``. Invariants of the HTTP operations:
+
+- The generation increases only when the group changes or one of its topics gains partitions.
+- A commit must carry the current generation. It never moves back or past the readable end.
+- A reset needs no generation and may set any offset, unless the group has Kafka members.
+- An offset does not carry over to a recreated topic with the same name.
+"""
+
+import re
+import struct
+from collections.abc import Callable, Collection, Container, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from itertools import islice
+from operator import gt
+from typing import Any, Final, Literal, NamedTuple, Protocol
+
+import orjson
+import xxhash
+from msgspec import Struct
+
+from sprawl._native import topic_id_parse
+from sprawl.delivery.groups.memberships import Memberships, is_membership, slot_of_membership
+from sprawl.delivery.state.records import Records, slot_of_subscription
+from sprawl.errors import Conflict, InvalidRequest, NotFound, RateLimited
+from sprawl.limits import (
+    GROUP_NAME_LENGTH_MAX,
+    GROUP_OFFSETS_MAX,
+    GROUPS_MAX,
+    GROUPS_STATE_BYTES_MAX,
+    SUBSCRIPTION_TOPICS_MAX,
+)
+
+_GROUP: Final = b"g"
+_OFFSET: Final = b"o"
+# The following are separate records, which older versions ignore.
+_COUNTS: Final = b"c"
+_NEGATIVE_OFFSET: Final = b"n"
+_LEADER_EPOCH: Final = b"x"
+_TOPIC: Final = b"i"
+_METADATA: Final = b"d"
+_OFFSET_KINDS: Final = (_METADATA, _LEADER_EPOCH, _TOPIC, _NEGATIVE_OFFSET, _OFFSET)
+_OF_TOPIC: Final = struct.Struct(">Qq")
+_NO_TOPIC: Final = _OF_TOPIC.pack(0, -1)
+_OF_EPOCH: Final = struct.Struct(">iq")
+_NO_EPOCH: Final = _OF_EPOCH.pack(-1, -1)
+_TIDIED_COUNT: Final = 8
+
+Place = tuple[str, str, int]
+"""Group, topic, partition."""
+
+
+_SHARED: Final = re.compile("group-[0-9a-f]{32}")
+
+
+def subscription_of(group: str) -> str:
+    """Return the deterministic name of the subscription that a group's consumers share."""
+    return f"group-{xxhash.xxh3_128_hexdigest(group.encode())}"
+
+
+def slot_of_group(group: str) -> int:
+    """Return the slot that stores a group, its offsets and its subscription."""
+    return slot_of_subscription(subscription_of(group))
+
+
+def is_name_too_long(group: str) -> bool:
+    """Return True if a group name exceeds the limit. A name may contain any character."""
+    return len(group.encode()) > GROUP_NAME_LENGTH_MAX
+
+
+def is_shared(subscription_id: str) -> bool:
+    """Return True if the id has the format of a group's shared subscription."""
+    return _SHARED.fullmatch(subscription_id) is not None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Group:
+    """A consumer group, whose members divide the partitions of its topics."""
+
+    name: str
+    topics: tuple[str, ...]
+    members: tuple[str, ...]
+    metadata: object
+    generation: int
+
+    def assignments(self, partitions: Callable[[str], int]) -> dict[str, list[dict[str, object]]]:
+        """Return ``partitions_by_member`` in the format of the legacy API."""
+        return {
+            member: [{"topic": topic, "partition": number} for topic, number in places]
+            for member, places in self.partitions_by_member(partitions).items()
+        }
+
+    def partitions_by_member(
+        self, partitions: Callable[[str], int]
+    ) -> dict[str, list[tuple[str, int]]]:
+        """Assign partitions to members round-robin.
+
+        ``partitions`` returns a topic's partition count.
+        """
+        assigned: dict[str, list[tuple[str, int]]] = {member: [] for member in self.members}
+        places = [(topic, number) for topic in self.topics for number in range(partitions(topic))]
+        if self.members:
+            for turn, (topic, number) in enumerate(places):
+                member = self.members[turn % len(self.members)]
+                assigned[member].append((topic, number))
+        return assigned
+
+
+class Commit(NamedTuple):
+    """An offset commit for one partition."""
+
+    offset: int
+    metadata: str = ""
+    leader_epoch: int = -1
+
+
+class Committed(Struct, frozen=True):
+    """A group's next offset in a partition, and the commit time in Unix nanoseconds."""
+
+    offset: int
+    """A Kafka client may store a negative offset, which means that the group has no position."""
+    at_ns: int
+    topic_id: int = 0
+    """0 if the topic did not exist or an older version wrote the offset."""
+    metadata: str = ""
+    """Text that a Kafka client stored with the offset."""
+    leader_epoch: int = -1
+    """The Kafka leader epoch of the last consumed record, or -1."""
+
+
+class Topics(Protocol):
+    """The topic lookups that groups need from the engine."""
+
+    has_all_metadata: bool
+
+    def topic_get(self, name: str) -> Mapping[str, Any] | None:
+        """Return a topic's description, or None if it does not exist."""
+
+    def is_known(self, topic_id: int) -> bool:
+        """Return True if the topic exists or was deleted only recently."""
+
+
+class Groups:
+    """The consumer groups and committed offsets in the slots that this node serves."""
+
+    def __init__(
+        self,
+        found: Mapping[bytes, bytes],
+        records: Records,
+        topics: Topics,
+        *,
+        now_ns: Callable[[], int],
+    ) -> None:
+        """Load groups and offsets from the records ``found`` at startup."""
+        self._records = records
+        self._topics = topics
+        self._now_ns = now_ns
+        self._groups: dict[str, Group] = {}
+        # Partition counts of each group's topics as of its current generation.
+        self._counts: dict[str, tuple[int, ...]] = {}
+        self._offsets: dict[Place, Committed] = {}
+        # The partitions that have an offset, by group and topic.
+        self._partitions: dict[str, dict[str, set[int]]] = {}
+        self._metadata_bytes = 0
+        self.memberships: Final = Memberships(slot_of_group, self._write)
+        # Slots that have contained a group or an offset.
+        self._slots: set[int] = set()
+        self.take_over(found)
+
+    def take_over(self, found: Mapping[bytes, bytes]) -> None:
+        """Load the groups and offsets from the records of newly acquired slots."""
+        for key, value in found.items():
+            if is_group(key):
+                group = read_group(value)
+                self._groups[group.name] = group
+                self._slots.add(slot_of_group(group.name))
+                counts = tuple(orjson.loads(found.get(_COUNTS + key[1:], b"[]")))
+                if len(counts) == len(group.topics):
+                    self._counts[group.name] = counts
+            elif key[:1] in (_OFFSET, _NEGATIVE_OFFSET):
+                # Both exist if an older version committed last.
+                place, committed = _read_offset(found, key[1:])
+                self._index(place, committed)
+                self._slots.add(slot_of_group(place[0]))
+            elif is_membership(key):
+                self._slots.add(slot_of_membership(key))
+        self.memberships.load(found)
+
+    def give_up(self, slots: Collection[int]) -> None:
+        """Unload the groups and offsets of slots that moved to another node."""
+        if self._slots.isdisjoint(slots):
+            return
+        self._slots.difference_update(slots)
+        for name in self.names():
+            if slot_of_group(name) in slots:
+                self._groups.pop(name, None)
+                self._counts.pop(name, None)
+                self.memberships.unload(name)
+                for place in self._places(name):
+                    self._unindex(place)
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether there are no groups and no offsets."""
+        return not (self._groups or self._offsets or self.memberships.names)
+
+    @property
+    def in_slots(self) -> bool:
+        """Whether this node knows that groups are served by their own slots' leaders."""
+        return self._records.in_slots
+
+    def names(self) -> set[str]:
+        """Return the names that have a legacy definition, an offset or a Kafka membership."""
+        return {*self._groups, *self._partitions, *self.memberships.names}
+
+    def exists(self, name: str) -> bool:
+        """Return True if ``name`` is among ``names``."""
+        return name in self._groups or name in self._partitions or name in self.memberships.names
+
+    def definition(self, name: str) -> Group | None:
+        """Return a group as the legacy API defined it, or None."""
+        return self._groups.get(name)
+
+    def require_capacity(self, name: str) -> None:
+        """Raise RateLimited if a Kafka membership for ``name`` would exceed the node's limit."""
+        names = self.memberships.names
+        if name not in names and len(names) >= GROUPS_MAX:
+            raise _too_many_groups()
+
+    def require_no_members(self, name: str) -> None:
+        """Raise Conflict if Kafka consumers are using the group."""
+        if self.memberships.current(name).members:
+            detail = f"consumer group {name[:64]!r} has active Kafka consumers; stop them first"
+            raise Conflict(detail, code="group_not_empty")
+
+    def __iter__(self) -> Iterator[Group]:
+        return iter(self._groups.values())
+
+    def get(self, name: str) -> Group:
+        """Return a group, starting a new generation if its topics have grown. Raises NotFound."""
+        group = self._groups.get(name)
+        if group is None:
+            raise group_not_found(name)
+        counts, known = self._counted(group.topics), self._counts.get(name)
+        if known is None or any(map(gt, counts, known)):
+            # The assignment has changed. Members learn this from the generation.
+            generation = group.generation + (known is not None)
+            group = replace(group, generation=generation)
+            self._keep(group, tuple(map(max, counts, known or counts)))
+        return group
+
+    def _counted(self, topics: Sequence[str]) -> tuple[int, ...]:
+        found = map(self._topics.topic_get, topics)
+        # A topic that does not exist yet will start with one partition.
+        return tuple(1 if topic is None else len(topic["partitions"]) for topic in found)
+
+    def _write(self, name: str, records: Sequence[tuple[bytes, bytes | None]]) -> None:
+        """Atomically append records to a group's slot."""
+        slot = slot_of_group(name)
+        self._records.write_all(slot, records)
+        self._slots.add(slot)
+
+    def _keep(self, group: Group, counts: tuple[int, ...]) -> None:
+        key = _group_key(group.name)
+        records = [(key, orjson.dumps(group)), (_COUNTS + key[1:], orjson.dumps(counts))]
+        self._write(group.name, records)
+        self._groups[group.name], self._counts[group.name] = group, counts
+
+    def put(
+        self,
+        name: str,
+        topics: Sequence[str],
+        members: Sequence[str],
+        metadata: object,
+        *,
+        registered_count: int = 0,
+    ) -> Literal["created", "replaced"]:
+        """Create or update a group.
+
+        ``registered_count`` is the cluster-wide number of groups. Raises RateLimited at the limit.
+        """
+        known = self._groups.get(name)
+        if known is None and max(len(self._groups), registered_count) >= GROUPS_MAX:
+            raise _too_many_groups()
+        content = (tuple(topics), tuple(members), metadata)
+        if known is None or (known.topics, known.members, known.metadata) != content:
+            group = Group(
+                name=name,
+                topics=content[0],
+                members=content[1],
+                metadata=metadata,
+                generation=1 if known is None else known.generation + 1,
+            )
+            self._keep(group, self._counted(topics))
+        return "created" if known is None else "replaced"
+
+    def delete(self, name: str, *, force: bool = False) -> None:
+        """Delete a group and its offsets.
+
+        Raises NotFound, or Conflict if it has Kafka members and ``force`` is not set.
+        """
+        if not self.exists(name):
+            raise group_not_found(name)
+        if not force:
+            self.require_no_members(name)
+        for place in self._places(name):
+            self.delete_offset(place)
+        self.memberships.delete(name)
+        # Delete the group last, so that a retry after a crash still finds it.
+        if self._groups.pop(name, None) is not None:
+            key = _group_key(name)
+            self._counts.pop(name, None)
+            self._write(name, [(_COUNTS + key[1:], None), (key, None)])
+
+    def delete_offset(self, place: Place) -> None:
+        """Delete the offset of a (group, topic, partition), if there is one."""
+        if place in self._offsets:
+            digest = _offset_digest(place)
+            self._write(place[0], [(kind + digest, None) for kind in _OFFSET_KINDS])
+            self._unindex(place)
+
+    def _places(self, name: str) -> list[Place]:
+        by_topic = self._partitions.get(name, {})
+        return [(name, topic, number) for topic, numbers in by_topic.items() for number in numbers]
+
+    def _index(self, place: Place, committed: Committed) -> None:
+        name, topic, partition = place
+        self._metadata_bytes += len(committed.metadata.encode()) - self._metadata_size(place)
+        self._offsets[place] = committed
+        self._partitions.setdefault(name, {}).setdefault(topic, set()).add(partition)
+
+    def _unindex(self, place: Place) -> None:
+        name, topic, partition = place
+        self._metadata_bytes -= self._metadata_size(place)
+        del self._offsets[place]
+        by_topic = self._partitions[name]
+        by_topic[topic].remove(partition)
+        if not by_topic[topic]:
+            del by_topic[topic]
+        if not by_topic:
+            del self._partitions[name]
+
+    def _metadata_size(self, place: Place) -> int:
+        return len(self._offsets[place].metadata.encode()) if place in self._offsets else 0
+
+    def committed(self, place: Place) -> Committed:
+        """Return the committed offset of a (group, topic, partition). Raises NotFound if none."""
+        found = self._find(place)
+        if found is None:
+            name, topic, partition = place
+            raise NotFound(
+                f"consumer group {name[:64]!r} has no offset in partition {partition} of {topic[:64]!r}",
+                code="offset_not_found",
+            )
+        return found
+
+    def topics_of(self, name: str) -> tuple[str, ...]:
+        """Return a group's topics, or none if it does not exist."""
+        return self._groups[name].topics if name in self._groups else ()
+
+    def committed_topics(self, group: str) -> set[str]:
+        """Return the topics in which a group has an offset."""
+        return set(self._partitions.get(group, ()))
+
+    def listed_topics(self, name: str) -> set[str]:
+        """Return the topics that a group's definition lists or its Kafka members subscribe to."""
+        return self.memberships.current(name).topics.union(self.topics_of(name))
+
+    def all_topics(self, name: str) -> set[str]:
+        """Return the topics that a group lists, subscribes to or has an offset in."""
+        return self.listed_topics(name) | self.committed_topics(name)
+
+    def offsets_of(self, name: str) -> dict[str, dict[int, Committed]]:
+        """Return a group's offsets by topic and partition, without those of deleted topics."""
+        topics = sorted(self._partitions.get(name, ()))
+        return {topic: found for topic in topics if (found := self.offsets_in(name, topic))}
+
+    def offsets_in(self, name: str, topic: str) -> dict[int, Committed]:
+        """Return a group's offsets in one topic by partition, or none if the topic was deleted."""
+        if not (numbers := self._partitions.get(name, {}).get(topic)):
+            return {}
+        topic_id = self._topic_id(topic)
+        # A node that is catching up cannot tell a deleted topic from one that it lacks.
+        is_unsure = not topic_id and not self._topics.has_all_metadata
+        offsets = ((number, self._offsets[name, topic, number]) for number in sorted(numbers))
+        return {at: one for at, one in offsets if is_unsure or one.topic_id in (0, topic_id)}
+
+    def committed_in(self, group: str, topics: Container[str]) -> list[tuple[str, int, int]]:
+        """Return (topic, partition, offset) for each of a group's commits in ``topics``."""
+        return [
+            (topic, partition, committed.offset)
+            for name, topic, partition in self._places(group)
+            if topic in topics
+            if (committed := self._find((name, topic, partition))) is not None
+        ]
+
+    def _find(self, place: Place) -> Committed | None:
+        """Return the committed offset, unless it is negative or from an earlier topic."""
+        found = self._offsets.get(place)
+        if found is None or found.offset < 0:
+            return None
+        if not found.topic_id:
+            return found
+        return found if self._topic_id(place[1]) in (0, found.topic_id) else None
+
+    def _topic_id(self, name: str) -> int:
+        known = self._topics.topic_get(name)
+        return 0 if known is None else topic_id_parse(known["topic_id"]) or 0
+
+    def _tidy(self) -> None:
+        """Check a few offsets in round-robin order and delete those of purged topics."""
+        for place in tuple(islice(self._offsets, _TIDIED_COUNT)):
+            committed = self._offsets[place]
+            if committed.topic_id and not self._topics.is_known(committed.topic_id):
+                self.delete_offset(place)
+            else:
+                # Move to the end.
+                self._offsets[place] = self._offsets.pop(place)
+
+    def reset(self, place: Place, offset: int) -> Committed:
+        """Set the offset of a (group, topic, partition), even backwards, in any generation.
+
+        Raises RateLimited if too many offsets exist, and Conflict if the group has Kafka members.
+        """
+        name, topic, partition = place
+        self.require_no_members(name)
+        self.store_offsets(name, topic, {partition: Commit(offset)})
+        return self._offsets[place]
+
+    def store_offsets(self, name: str, topic: str, offsets: Mapping[int, Commit]) -> None:
+        """Append a commit for each partition, unconditionally. Raises RateLimited."""
+        at_ns, topic_id = self._now_ns(), self._topic_id(topic)
+        commits = {
+            (name, topic, partition): Committed(offset, at_ns, topic_id, metadata, leader_epoch)
+            for partition, (offset, metadata, leader_epoch) in offsets.items()
+        }
+        self.check_new_topics(name, (topic,))
+        self._check_offset_limits(commits)
+        records: list[tuple[bytes, bytes | None]] = []
+        for place, committed in commits.items():
+            previous = self._offsets.get(place)
+            values = _offset_values(place, committed)
+            stale = () if previous is None else _offset_values(place, previous)
+            digest = _offset_digest(place)
+            records += ((kind + digest, value) for kind, value in values.items())
+            records += ((kind + digest, None) for kind in stale if kind not in values)
+        self._write(name, records)
+        for place, committed in commits.items():
+            self._index(place, committed)
+
+    def check_new_topics(self, name: str, topics: Collection[str]) -> None:
+        """Raise RateLimited if offsets in ``topics`` would make too many groups or group topics."""
+        known = self._partitions.get(name, {})
+        if not (added_count := sum(topic not in known for topic in topics)):
+            return
+        if not known and len(self._partitions) >= GROUPS_MAX:
+            raise _too_many_groups()
+        if len(known) + added_count > SUBSCRIPTION_TOPICS_MAX:
+            for topic in [topic for topic in known if not self.offsets_in(name, topic)]:
+                for number in tuple(known[topic]):
+                    self.delete_offset((name, topic, number))
+        if len(known) + added_count > SUBSCRIPTION_TOPICS_MAX:
+            raise RateLimited(
+                f"consumer group {name[:64]!r} would have offsets in more than "
+                f"{SUBSCRIPTION_TOPICS_MAX} topics; delete some or use another group"
+            )
+
+    def _check_offset_limits(self, commits: Mapping[Place, Committed]) -> None:
+        if new_count := sum(place not in self._offsets for place in commits):
+            for _ in range(new_count if self._topics.has_all_metadata else 0):
+                self._tidy()
+            if len(self._offsets) + new_count > GROUP_OFFSETS_MAX:
+                raise RateLimited(
+                    f"{GROUP_OFFSETS_MAX} offsets are committed; delete a group first"
+                )
+        added_bytes = sum(
+            len(one.metadata.encode()) - self._metadata_size(at) for at, one in commits.items()
+        )
+        if added_bytes > max(0, GROUPS_STATE_BYTES_MAX - self._metadata_bytes):
+            raise RateLimited(
+                f"commit metadata exceeds {GROUPS_STATE_BYTES_MAX} bytes; delete a group first"
+            )
+
+    def commit(self, place: Place, offset: int, generation: int, end: int) -> Committed:
+        """Advance the offset of a (group, topic, partition). A lower offset has no effect.
+
+        Raises Conflict for a wrong generation, NotFound for an unknown group, and InvalidRequest if
+        ``offset`` is past ``end``, the partition's readable end.
+        """
+        group = self.get(place[0])
+        if generation != group.generation:
+            raise Conflict(
+                f"generation {generation} of consumer group {group.name[:64]!r} is stale; the current generation is {group.generation}",
+                code="stale_generation",
+            )
+        if offset > end:
+            raise InvalidRequest(
+                f"offset {offset} is out of range: partition {place[2]} of topic {place[1][:64]!r} ends at {end}",
+                code="offset_out_of_range",
+                location="/offset",
+            )
+        known = self._find(place)
+        return known if known is not None and known.offset >= offset else self.reset(place, offset)
+
+
+def group_not_found(name: str) -> NotFound:
+    """Return the error for a group that does not exist."""
+    return NotFound(f"consumer group {name[:64]!r} does not exist", code="group_not_found")
+
+
+def _too_many_groups() -> RateLimited:
+    return RateLimited(f"{GROUPS_MAX} consumer groups exist; delete one first")
+
+
+def is_group(key: bytes) -> bool:
+    """Return True if ``key`` belongs to a group record."""
+    return key[:1] == _GROUP
+
+
+def read_group(value: bytes) -> Group:
+    """Decode a group record."""
+    members = orjson.loads(value)
+    topics, named = tuple(members.pop("topics")), tuple(members.pop("members"))
+    return Group(topics=topics, members=named, **members)
+
+
+def group_slots(records: Mapping[bytes, bytes]) -> dict[bytes, int]:
+    """Map the key of each group and offset record to the slot that should store it."""
+    slots: dict[bytes, int] = {}
+    for key, value in records.items():
+        if is_group(key):
+            slots[key] = slots[_COUNTS + key[1:]] = slot_of_group(read_group(value).name)
+        elif key[:1] in (_OFFSET, _NEGATIVE_OFFSET):
+            slot = slot_of_group(orjson.loads(value)[0])
+            slots |= {kind + key[1:]: slot for kind in _OFFSET_KINDS}
+        elif is_membership(key):
+            slots[key] = slot_of_membership(key)
+    return slots
+
+
+def _group_key(name: str) -> bytes:
+    return _GROUP + xxhash.xxh3_64_digest(name.encode())
+
+
+def _offset_digest(place: Place) -> bytes:
+    return xxhash.xxh3_128_digest(orjson.dumps(place))
+
+
+def _offset_values(place: Place, committed: Committed) -> dict[bytes, bytes]:
+    """Encode a commit as record values by kind. The offset comes last."""
+    at_ns, values = committed.at_ns, {}
+    if committed.metadata:
+        values[_METADATA] = orjson.dumps([at_ns, committed.metadata])
+    if committed.leader_epoch != -1:
+        values[_LEADER_EPOCH] = _OF_EPOCH.pack(committed.leader_epoch, at_ns)
+    values[_TOPIC] = _OF_TOPIC.pack(committed.topic_id, at_ns)
+    kind = _NEGATIVE_OFFSET if committed.offset < 0 else _OFFSET
+    return values | {kind: orjson.dumps([*place, committed.offset, at_ns])}
+
+
+def _read_offset(found: Mapping[bytes, bytes], digest: bytes) -> tuple[Place, Committed]:
+    value = found.get(_OFFSET + digest) or found[_NEGATIVE_OFFSET + digest]
+    name, topic, partition, offset, at_ns = orjson.loads(value)
+    topic_id, topic_ns = _OF_TOPIC.unpack(found.get(_TOPIC + digest, _NO_TOPIC))
+    metadata_ns, metadata = orjson.loads(found.get(_METADATA + digest, b'[-1,""]'))
+    leader_epoch, epoch_ns = _OF_EPOCH.unpack(found.get(_LEADER_EPOCH + digest, _NO_EPOCH))
+    # Older versions rewrite only some of the records, so the others may be stale.
+    return (name, topic, partition), Committed(
+        offset,
+        at_ns,
+        topic_id if topic_ns == at_ns else 0,
+        metadata if metadata_ns == at_ns else "",
+        leader_epoch if epoch_ns == at_ns else -1,
+    )

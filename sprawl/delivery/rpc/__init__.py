@@ -1,0 +1,4 @@
+"""Requests between a subscription's owner and its shards.
+
+Start with ``messages``.
+"""

@@ -1,0 +1,129 @@
+"""Apply the delivery rules that span partitions when different nodes lead them.
+
+Two rules do: key order after a topic grows, and delivering suspects one at a time (both in
+docs/design/delivery.md). The subscription's owner sends a ``Directive`` with each pull from a
+partition leader and gets ``Withheld`` back. Missing or outdated reports only delay messages.
+"""
+
+from collections.abc import Callable, Iterator
+from collections.abc import Set as AbstractSet
+from contextlib import contextmanager
+from typing import Final
+
+from msgspec.structs import replace
+
+from sprawl._native import Subscription
+from sprawl.delivery.rpc.messages import Directive, KeyReport, Withheld
+
+ROUNDS_TO_RELEASE: Final = 3
+"""Rounds of pulls that a withheld message needs: find it, collect the reports, deliver it."""
+
+_REPORTED_KEYS_MAX: Final = 4_096
+_NOTHING_TO_DO: Final = Directive(allows_suspects=False)
+
+
+def follow_directive(native: Subscription, directive: Directive) -> None:
+    """Apply the subscription owner's cross-partition delivery constraints to local partitions."""
+    native.coordinate(directive.allows_suspects, directive.reports)
+
+
+def report_withheld(native: Subscription, wanted_topics: list[int], now_ns: int) -> Withheld | None:
+    """Report what this partition leader withholds to the subscription's owner, or return None.
+
+    The report includes the unacknowledged keys of ``wanted_topics``, which other leaders need to
+    preserve key order.
+    """
+    if not (wanted_topics or native.has_suspects or native.fenced_topics):
+        return None
+    reports = native.key_reports(wanted_topics, _REPORTED_KEYS_MAX, now_ns)
+    return Withheld(native.has_suspects, native.fenced_topics, reports)
+
+
+class Coordination:
+    """Enforces, on a subscription's owner, the delivery rules that span partition leaders.
+
+    Leaders withhold messages to preserve key order after a topic gains partitions, and so that
+    suspects (messages that may crash their consumer) are delivered one at a time.
+    """
+
+    def __init__(self, native: Subscription, node_id: str, now_ns: Callable[[], int]) -> None:
+        self._native: Final = native
+        self._node_id: Final = node_id
+        self._now_ns: Final = now_ns
+        self._remote: dict[str | None, Withheld] = {}
+        self._suspects_node: str | None = None
+        self._seeks_count = 0
+        self.generation = 0
+        """Increases whenever reports that were requested earlier become invalid."""
+
+    @property
+    def is_active(self) -> bool:
+        """Whether a message is withheld, so that the other leaders have to be polled."""
+        native = self._native
+        return native.has_remote and bool(
+            self._remote or native.has_suspects or native.fenced_topics
+        )
+
+    def update_local(self) -> None:
+        """Apply the cross-partition delivery constraints to this node's own partitions."""
+        if self._native.has_remote:
+            follow_directive(self._native, self.directive(self._node_id))
+        else:
+            self._remote.clear()
+            self._native.coordinate(True, ())
+
+    def directive(self, node_id: str | None) -> Directive:
+        """Build the cross-partition delivery constraints for the next pull from a node."""
+        if not self.is_active:
+            return _NOTHING_TO_DO
+        local = Withheld(self._native.has_suspects, self._native.fenced_topics)
+        nodes = {**self._remote, self._node_id: local}
+        candidates = [node for node, withheld in nodes.items() if withheld.has_suspects]
+        if self._suspects_node not in candidates:
+            self._suspects_node = next(iter(candidates), None)
+        own = nodes.pop(node_id, Withheld())
+        wanted = {topic for other in nodes.values() for topic in other.fenced_topics}
+        reports = self._reports_for(node_id, own.fenced_topics)
+        return Directive(node_id == self._suspects_node, sorted(wanted), reports)
+
+    def _reports_for(self, node_id: str | None, topics: list[int]) -> list[KeyReport]:
+        if not topics or self._seeks_count:
+            return []
+        others = (withheld for node, withheld in self._remote.items() if node != node_id)
+        reports = [report for withheld in others for report in withheld.reports]
+        if node_id != self._node_id:
+            reports += self._native.key_reports(topics, _REPORTED_KEYS_MAX, self._now_ns())
+        return reports
+
+    def observe(self, node_id: str | None, withheld: Withheld | None, generation: int) -> None:
+        """Store what a partition leader reported as withheld in its pull response.
+
+        ``generation`` is the value of that attribute when the pull was sent. If it has changed
+        since, the reported keys are discarded.
+        """
+        if withheld is None or node_id == self._node_id:
+            self._remote.pop(node_id, None)
+        elif generation == self.generation:
+            self._remote[node_id] = withheld
+        else:
+            self._remote[node_id] = replace(withheld, reports=[])
+
+    def retain(self, leaders: AbstractSet[str | None]) -> None:
+        """Forget the nodes that no longer lead a partition of the subscription."""
+        for node_id in self._remote.keys() - leaders:
+            del self._remote[node_id]
+
+    def invalidate(self) -> None:
+        """Discard the leaders' reports of unacked keys: a seek or failover may have undone acks."""
+        self.generation += 1
+        self._remote = {node: replace(one, reports=[]) for node, one in self._remote.items()}
+
+    @contextmanager
+    def seeking(self) -> Iterator[None]:
+        """Stop relaying unacked keys between leaders while a seek has reached only some."""
+        self._seeks_count += 1
+        try:
+            yield
+        finally:
+            self._seeks_count -= 1
+            self.invalidate()

@@ -1,0 +1,289 @@
+"""The MessagePack requests between a subscription's owner and its shards, and the response.
+
+Every request names the revision and slots it is meant for. Numbers are range-checked while
+decoding. A malformed message fails the call.
+"""
+
+from collections.abc import Sequence
+from typing import Annotated, Final, Literal, TypeVar
+
+import msgspec
+from msgspec import Meta, Struct
+
+from sprawl.delivery.rpc.stats import SubscriptionStats
+from sprawl.errors import LinkBroken
+from sprawl.limits import (
+    LEASE_S_MAX,
+    PULL_MESSAGES_MAX,
+    REASON_LENGTH_MAX,
+    SHARD_POSITIONS_MAX,
+    SLOTS_COUNT,
+)
+
+Verb = Literal["ack", "nack", "defer", "extend", "term"]
+"""Ack actions. ``defer`` is a nack that does not count as a delivery attempt."""
+
+Form = Literal["json", "ndjson", "sse", "ws-json"]
+"""Output formats: JSON array elements, JSON lines, server-sent events or WebSocket frames."""
+
+STARTS_BATCH_MAX: Final = 64
+"""The number of subscriptions whose start positions are read together."""
+
+_T = TypeVar("_T")
+_U64 = Annotated[int, Meta(ge=0)]
+_U16 = Annotated[int, Meta(ge=0, lt=2**16)]
+_U32 = Annotated[int, Meta(ge=0, lt=2**32)]
+_I63 = Annotated[int, Meta(ge=0, le=2**63 - 1)]
+
+Position = tuple[tuple[_U64, _U16], _I63, _I63]
+"""A seek target: (topic id, partition), next offset, and an unresolved append time or 0."""
+
+CursorEntry = tuple[_U64, _U16, _U32, _U64]
+"""Topic id, partition, stamp and next offset."""
+
+KeyReport = tuple[_U64, list[_U16], _I63, list[tuple[_I63, _U64]]]
+"""Topic id, partitions, complete-until time, and (append time, hash) of unsettled keys."""
+
+
+class Directive(Struct, frozen=True, array_like=True):
+    """Cross-partition delivery constraints that a subscription's owner sends with a pull.
+
+    ``allows_suspects`` lets this leader deliver messages that may crash their consumer.
+    ``wanted_topics`` requests its unacked keys, and ``reports`` has those of the other leaders.
+    """
+
+    allows_suspects: bool = True
+    wanted_topics: list[_U64] = []
+    reports: list[KeyReport] = []
+
+
+class Withheld(Struct, frozen=True, array_like=True):
+    """A partition leader's report on messages that it cannot deliver without coordination.
+
+    ``has_suspects`` means that some may crash their consumer. ``fenced_topics`` have messages that
+    wait for their key in other partitions. ``reports`` has the requested unacked keys.
+    """
+
+    has_suspects: bool = False
+    fenced_topics: list[_U64] = []
+    reports: list[KeyReport] = []
+
+
+class Address(Struct, frozen=True, array_like=True):
+    """The target of a request: a subscription id, its configuration revision and a slot bitset.
+
+    ``wants_in_flight`` requests per-consumer in-flight counts in the response.
+    """
+
+    number: _U64
+    revision: _U32
+    slots: Annotated[bytes, Meta(max_length=SLOTS_COUNT // 8)]
+    wants_in_flight: bool = False
+    directive: Directive | None = None
+
+
+class _Request(Struct, array_like=True):
+    pass
+
+
+class Pull(_Request, tag=1):
+    """Lease the messages that are available now."""
+
+    consumer: _U32
+    form: Form
+    messages_max: Annotated[int, Meta(ge=1, le=PULL_MESSAGES_MAX)]
+    bytes_max: _U32
+    lease_ns: _I63
+
+
+class Acknowledge(_Request, tag=2):
+    """Apply an ack, nack or other action to leased messages."""
+
+    verb: Verb
+    ack_ids: Annotated[list[str], Meta(max_length=PULL_MESSAGES_MAX)]
+    seconds: Annotated[float, Meta(ge=0, le=2 * LEASE_S_MAX)] | None
+    reason: Annotated[str, Meta(max_length=REASON_LENGTH_MAX)]
+
+    def __post_init__(self) -> None:
+        is_timed = self.seconds is not None
+        if self.verb != "nack" and is_timed != (self.verb in {"defer", "extend"}):
+            raise ValueError(f"invalid ack action {self.verb} with duration {self.seconds}")
+
+
+class Sent(_Request, tag=3):
+    """Acknowledge all of a consumer's messages, which have been sent (``ack: auto``)."""
+
+    consumer: _U32
+
+
+class Poll(_Request, tag=4):
+    """Expire overdue leases at a partition leader, and return only its delivery status."""
+
+
+class GetStats(_Request, tag=5):
+    """Return the subscription's backlog statistics for the receiver's partitions."""
+
+
+class FlushDeadLetters(_Request, tag=6):
+    """Publish the pending dead letters of the receiver's partitions."""
+
+
+class Seek(_Request, tag=7):
+    """Move partitions to new positions."""
+
+    positions: Annotated[list[Position], Meta(max_length=SHARD_POSITIONS_MAX)]
+
+
+class NextChunk(_Request, tag=8):
+    """Fetch the next chunk of a response that was too large for one message."""
+
+    number: _U64
+
+
+class Inspect(_Request, tag=9):
+    """Return the delivery state of one message."""
+
+    topic_id: _U64
+    partition: _U16
+    offset: _I63
+
+
+class Resolve(_Request, tag=10):
+    """Return the positions that a seek to ``start`` would have in the addressed slots."""
+
+    number: _U64
+    name: str
+    topics: tuple[str, ...]
+    dead_letter: str
+    start: str | Sequence[tuple[str, _U16, _U64]]
+
+
+class ReadStarts(_Request, tag=11):
+    """Return the revisions and start positions of subscriptions that the receiver owns."""
+
+    numbers: Annotated[list[_U64], Meta(max_length=STARTS_BATCH_MAX)]
+
+
+class ListHolds(_Request, tag=12):
+    """Return the revision of each subscription in the addressed slots that holds retention.
+
+    Rejected if the receiver serves one of the slots, because the list could then change.
+    """
+
+
+class ClampOffsets(_Request, tag=13):
+    """Limit each (topic, partition, offset) to the end of its partition."""
+
+    offsets: list[tuple[str, _U32, _U64]]
+
+
+class CheckCursor(_Request, tag=14):
+    """Return the entries that are past messages lost in a restore, rewound to the first of those."""
+
+    entries: list[CursorEntry]
+
+
+Query = Resolve | ReadStarts | ListHolds | ClampOffsets | CheckCursor
+"""A read-only request that needs no shard. Its result is MessagePack in ``Response.data``."""
+
+Request = (
+    Pull
+    | Acknowledge
+    | Sent
+    | Poll
+    | GetStats
+    | FlushDeadLetters
+    | Seek
+    | NextChunk
+    | Inspect
+    | Query
+)
+
+
+class MessageState(Struct, frozen=True, array_like=True):
+    """The response to ``Inspect``.
+
+    - ``name``: a state of ``Subscription.message_state``, ``filtered``, ``expired`` or ``missing``.
+    - ``detail``: the consumer's last error, or the filter header that the message lacks.
+    - ``origin``: the id by which its dead letters refer to the message.
+    - ``has_dead_letters``: whether this leader's partitions have ever had a dead letter.
+    """
+
+    name: str
+    attempts: int = 0
+    until_ns: int = 0
+    blocker: str | None = None
+    detail: str = ""
+    origin: str = ""
+    append_ns: int = 0
+    has_dead_letters: bool = False
+
+
+class RejectedLetter(Struct, frozen=True, array_like=True):
+    """A message whose dead letter was rejected with the error ``code``."""
+
+    topic: str
+    partition: int
+    message_id: str
+    code: str
+
+
+class Response(Struct, array_like=True):
+    """A partition leader's delivery status, followed by the result of the request.
+
+    - ``due_in_ns``: time until the next lease or retry deadline; None if there is none.
+    - ``shares``: (consumer, messages, bytes) in flight.
+    - ``rest``: token for the next chunk of ``data``; 0 if it is complete.
+    - ``leased_for_ns``: time until the last lease ends, in response to ``GetStats``.
+    """
+
+    due_in_ns: int | None = None
+    has_more: bool = False
+    shares: list[tuple[int, int, int]] = []
+    stalled: list[int] = []
+    data: bytes = b""
+    messages: int = 0
+    gaps: tuple[dict[str, object], ...] = ()
+    rest: int = 0
+    outcome: list[str] = []
+    standings: SubscriptionStats | None = None
+    withheld: Withheld | None = None
+    leased_for_ns: int = 0
+    rejected: list[RejectedLetter] = []
+    inspected: MessageState | None = None
+
+
+class _AddressedRequest(Struct, array_like=True, gc=False):
+    address: Address
+    request: Request
+
+
+encode: Final = msgspec.msgpack.Encoder().encode
+_requests: Final = msgspec.msgpack.Decoder(_AddressedRequest)
+_responses: Final = msgspec.msgpack.Decoder(Response)
+_MALFORMED: Final = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError)
+
+
+def decode_request(body: bytes) -> tuple[Address, Request]:
+    """Decode a request and its shard address. Raises LinkBroken if it is malformed."""
+    try:
+        message = _requests.decode(body)
+    except _MALFORMED as error:
+        raise LinkBroken(f"malformed subscription shard request: {error}") from error
+    return message.address, message.request
+
+
+def decode_response(body: bytes) -> Response:
+    """Decode a shard's response. Raises LinkBroken if it is malformed."""
+    try:
+        return _responses.decode(body)
+    except _MALFORMED as error:
+        raise LinkBroken(f"malformed subscription shard response: {error}") from error
+
+
+def decode_result(data: bytes, kind: type[_T]) -> _T:
+    """Decode the result of a query. Raises LinkBroken if it is malformed."""
+    try:
+        return msgspec.msgpack.decode(data, type=kind)
+    except _MALFORMED as error:
+        raise LinkBroken(f"malformed subscription query result: {error}") from error

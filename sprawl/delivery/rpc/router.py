@@ -1,0 +1,102 @@
+"""Send subscription requests to slot leaders, retrying while leadership changes."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from typing import Any, Protocol, TypeVar
+
+from sprawl.delivery.rpc.messages import Address, NextChunk, Query, Request, Response, decode_result
+from sprawl.errors import SprawlError, Timeout, Unavailable
+from sprawl.limits import SHARD_RETRY_S
+from sprawl.model import Slots, slot_bits
+
+_T = TypeVar("_T")
+
+
+class ShardRouter(Protocol):
+    """Routes requests to slot leaders, including this node. Implemented by ``LocalShards``."""
+
+    @property
+    def node_id(self) -> str:
+        """This node's id."""
+
+    def leaders(self, slots: Slots) -> Mapping[str | None, Slots]:
+        """Group ``slots`` by leader. The key None holds leaderless slots."""
+
+    def request(
+        self, node_id: str | None, address: Address, request: Request
+    ) -> Awaitable[Response]:
+        """Execute a subscription request on a partition leader, which may be this node.
+
+        Raises SprawlError, whose outcome ``none`` means that it had no effect. A ``node_id`` of
+        None stands for leaderless slots and always fails.
+        """
+
+    def spawn(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
+        """Run a coroutine as a background task."""
+
+    def new_consumer(self) -> int:
+        """Allocate an unused consumer id."""
+
+
+async def at_all_leaders(
+    router: ShardRouter,
+    slots: Slots,
+    do: Callable[[str | None, Slots], Awaitable[object]],
+    seconds: float,
+) -> None:
+    """Run ``do`` for each leader of ``slots``, retrying failures that had no effect.
+
+    Raises Unavailable after ``seconds``, or Timeout as soon as an outcome is unknown.
+    """
+    loop = asyncio.get_running_loop()
+    deadline_s = loop.time() + seconds
+    while slots:
+        leaders = list(router.leaders(slots).items())
+        done = await asyncio.gather(*(do(*one) for one in leaders), return_exceptions=True)
+        failure: SprawlError | None = None
+        for (_, led), result in zip(leaders, done, strict=True):
+            if not isinstance(result, BaseException):
+                slots &= ~led
+            elif not isinstance(result, SprawlError):
+                raise result
+            elif result.outcome != "none":
+                raise unknown_outcome_error(result) from result
+            else:
+                failure = result
+        if failure is not None:
+            if loop.time() >= deadline_s:
+                raise unreachable_error(failure) from failure
+            await asyncio.sleep(SHARD_RETRY_S)
+
+
+async def query_leader(
+    router: ShardRouter, node_id: str | None, slots: Slots, query: Query, kind: type[_T]
+) -> _T:
+    """Return the result of a query about ``slots``. Raises SprawlError, which is safe to retry."""
+    try:
+        response = await router.request(node_id, Address(0, 0, slot_bits(slots)), query)
+        await read_chunks(router, node_id, response)
+    except SprawlError as error:
+        if error.outcome == "none":
+            raise
+        raise Unavailable(error.detail, code="no_leader", retry_after_s=1) from error
+    return decode_result(response.data, kind)
+
+
+async def read_chunks(router: ShardRouter, node_id: str | None, response: Response) -> None:
+    """Append the remaining chunks of an oversized response to its data."""
+    while response.rest:
+        more = await router.request(node_id, Address(0, 0, b""), NextChunk(response.rest))
+        response.data, response.rest = response.data + more.data, more.rest
+
+
+def unreachable_error(failure: SprawlError) -> Unavailable:
+    """Build the error for a request that reached no partition leader."""
+    detail = f"a partition leader of this subscription is unreachable: {failure.detail}"
+    return Unavailable(detail, code="no_leader", retry_after_s=1)
+
+
+def unknown_outcome_error(failure: SprawlError) -> Timeout:
+    """Build the error for a request that some partition leaders may have applied."""
+    detail = f"the request may not have been applied to all partitions: {failure.detail}"
+    return Timeout(detail, code="leader_lost")

@@ -1,0 +1,157 @@
+"""Backlog and lag statistics of a subscription, summed over its partitions.
+
+Collection yields to the event loop between batches, so the result is not an atomic snapshot.
+"""
+
+import asyncio
+from dataclasses import dataclass, field
+from operator import attrgetter
+from typing import Final, NamedTuple, Protocol
+
+from sprawl._native import PartitionStats, Subscription
+from sprawl.limits import PARTITION_STATS_AT_ONCE, PARTITION_STATS_LISTED_MAX, SHARD_READ_WAIT_S
+from sprawl.predictor.loss import Loss
+
+
+class Served(Protocol):
+    """The attributes of ``LiveSubscription`` that statistics are computed from."""
+
+    native: Subscription
+    loss: Loss | None
+
+    def now_ns(self) -> int:
+        """Return the node time."""
+
+    async def reconcile(self, first: int, end: int, until: float) -> None:
+        """Count the removed messages of some partitions, until an event loop time."""
+
+    def persist_losses(self) -> None:
+        """Write the progress if ``lost`` has grown."""
+
+
+class PartitionSummary(NamedTuple):
+    """The serializable subset of one partition's ``PartitionStats``."""
+
+    topic: str
+    topic_id: int
+    partition: int
+    floor: int
+    end: int
+    backlog: int
+    in_flight: int
+    waiting: int
+    held: int
+    dead: int
+    oldest_ns: int | None
+
+
+_shown: Final = attrgetter(*PartitionSummary._fields)
+_SUMS: Final = (
+    "backlog",
+    "backlog_bytes",
+    "in_flight",
+    "waiting",
+    "delayed",
+    "held",
+    "dead",
+    "dead_letters",
+    "lost",
+    "dropped",
+    "blocked",
+    "partitions_count",
+)
+
+
+@dataclass(slots=True, kw_only=True)
+class SubscriptionStats:
+    """A subscription's backlog and delivery counts, summed over its partitions.
+
+    Times are in Unix nanoseconds, or None if not applicable. ``partitions`` lists all partitions
+    or, if there are too many, some that have a backlog. ``is_whole`` is False if a partition leader
+    did not respond.
+    """
+
+    partitions_count: int
+    backlog: int = 0
+    backlog_bytes: int = 0
+    in_flight: int = 0
+    waiting: int = 0
+    delayed: int = 0
+    held: int = 0
+    dead: int = 0
+    oldest_ns: int | None = None
+    until_ns: int | None = None
+    is_dated: bool = True
+    is_counted: bool = True
+    is_whole: bool = True
+    dead_letters: int = 0
+    lost: int = 0
+    dropped: int = 0
+    blocked: int = 0
+    partitions: list[PartitionSummary] = field(default_factory=list)
+
+    @property
+    def estimated(self) -> list[str]:
+        """The names of the response fields that are estimates."""
+        if not self.is_whole:
+            return [*_SUMS, "oldest_unacked", "backlog_s", "time_to_loss_s"]
+        known = [] if self.is_counted else ["backlog"]
+        if not self.backlog:
+            return known
+        times = ["oldest_unacked", "backlog_s", "time_to_loss_s"]
+        return [*known, "backlog_bytes", *([] if self.is_dated else times)]
+
+    def add(self, one: PartitionStats) -> None:
+        """Add one partition's backlog and in-flight counts."""
+        self.backlog += one.backlog
+        self.backlog_bytes += one.bytes
+        self.in_flight += one.in_flight
+        self.waiting += one.waiting
+        self.delayed += one.delayed
+        self.held += one.held
+        self.dead += one.dead
+        self._take_times(one)
+        is_listed = one.backlog or self.partitions_count <= PARTITION_STATS_LISTED_MAX
+        if is_listed and len(self.partitions) < PARTITION_STATS_LISTED_MAX:
+            self.partitions.append(PartitionSummary(*_shown(one)))
+
+    def join(self, other: "SubscriptionStats") -> None:
+        """Merge in the same subscription's statistics from another partition leader."""
+        for name in _SUMS:
+            setattr(self, name, getattr(self, name) + getattr(other, name))
+        self._take_times(other)
+        both = (*self.partitions, *other.partitions)
+        is_few = self.partitions_count <= PARTITION_STATS_LISTED_MAX
+        self.partitions = sorted(one for one in both if is_few or one.backlog)[
+            :PARTITION_STATS_LISTED_MAX
+        ]
+
+    def _take_times(self, one: "PartitionStats | SubscriptionStats") -> None:
+        self.oldest_ns = _earlier(self.oldest_ns, one.oldest_ns)
+        self.until_ns = _earlier(self.until_ns, one.until_ns)
+        self.is_dated &= one.is_dated
+        self.is_counted &= one.is_counted
+
+
+async def collect_stats(live: Served) -> SubscriptionStats:
+    """Collect statistics for the local partitions, yielding to the event loop between batches."""
+    native = live.native
+    standings = SubscriptionStats(partitions_count=native.partitions_count)
+    until = asyncio.get_running_loop().time() + SHARD_READ_WAIT_S
+    for first in range(0, standings.partitions_count, PARTITION_STATS_AT_ONCE):
+        if first:
+            await asyncio.sleep(0)
+        await live.reconcile(first, first + PARTITION_STATS_AT_ONCE, until)
+        for one in native.partition_stats(first, PARTITION_STATS_AT_ONCE):
+            standings.add(one)
+    live.persist_losses()
+    standings.delayed += native.count_unread_delayed(live.now_ns())
+    if live.loss is not None and standings.backlog:
+        standings.until_ns = _earlier(standings.until_ns, live.loss.at_ns)
+    standings.dead_letters, standings.lost = native.dead_count, native.lost
+    standings.dropped, standings.blocked = native.dropped, native.blocked
+    return standings
+
+
+def _earlier(one_ns: int | None, other_ns: int | None) -> int | None:
+    return other_ns if one_ns is None else one_ns if other_ns is None else min(one_ns, other_ns)

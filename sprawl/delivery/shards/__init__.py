@@ -1,0 +1,4 @@
+"""A partition leader's part of each subscription: progress and retention holds.
+
+Start with ``service``.
+"""

@@ -1,0 +1,323 @@
+"""Route subscription requests to slot leaders, and handle those for this node's shards.
+
+Invariants:
+
+- A request has no effect unless the shard serves every slot that it names.
+- Acks and seeks are committed before the response is sent.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from contextlib import suppress
+from itertools import count
+from typing import Any, Final, Protocol
+
+from sprawl.clock import SECOND_NS
+from sprawl.delivery.rpc.coordination import follow_directive, report_withheld
+from sprawl.delivery.rpc.messages import (
+    Acknowledge,
+    Address,
+    ClampOffsets,
+    Directive,
+    FlushDeadLetters,
+    GetStats,
+    Inspect,
+    ListHolds,
+    NextChunk,
+    Pull,
+    Query,
+    ReadStarts,
+    Request,
+    Resolve,
+    Response,
+    Seek,
+    Sent,
+    decode_request,
+    decode_response,
+    encode,
+)
+from sprawl.delivery.rpc.stats import collect_stats
+from sprawl.delivery.shards.lifecycle import Read, ShardLifecycle
+from sprawl.delivery.shards.retention_holds import RetentionHolds
+from sprawl.delivery.state.records import Records
+from sprawl.delivery.subscriptions.live import (
+    NEVER_NS,
+    LiveSubscription,
+    PullOptions,
+    not_leader_error,
+)
+from sprawl.delivery.subscriptions.manager import Subscriptions
+from sprawl.delivery.subscriptions.remote_shards import RemoteShards
+from sprawl.errors import SprawlError, Timeout
+from sprawl.limits import (
+    OFFSET_WAIT_S,
+    SHARD_COMMIT_TIMEOUT_S,
+    SHARD_DEAD_LETTER_POLL_S,
+    SHARD_READ_WAIT_S,
+    SHARD_RESPONSE_BYTES_MAX,
+    SHARD_RPC_TIMEOUT_S,
+)
+from sprawl.model import Slots
+
+_DEAD_NS: Final = int(SHARD_DEAD_LETTER_POLL_S * SECOND_NS)
+
+
+class Leaders(Protocol):
+    """RPC access to slot leaders. Implemented by ``cluster.subscription_rpc.SubscriptionRpc``."""
+
+    @property
+    def node_id(self) -> str:
+        """This node's id."""
+
+    def led(self) -> Mapping[str | None, Slots]:
+        """Return each leader's slots from the latest slot table. None holds leaderless slots."""
+
+    def call(self, node_id: str, body: bytes, timeout_s: float) -> Awaitable[bytes]:
+        """Send an encoded subscription RPC to a node and return its response.
+
+        Raises SprawlError if the request fails or times out.
+        """
+
+    def spawn(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
+        """Run a coroutine as a background task."""
+
+
+class LocalShards:
+    """Runs this node's shards: each subscription's state for the partitions that it leads.
+
+    Also routes requests to other nodes' shards. ``read`` reads committed progress, ``learn``
+    applies newly committed records, and ``load_soon`` schedules a call to ``lifecycle.load``.
+    """
+
+    def __init__(
+        self,
+        delivery: Subscriptions,
+        records: Records,
+        leaders: Leaders,
+        holds: RetentionHolds,
+        *,
+        read: Read,
+        learn: Callable[[], None],
+        load_soon: Callable[[], None],
+    ) -> None:
+        self.node_id: Final = leaders.node_id
+        self.spawn: Final = leaders.spawn
+        self._delivery: Final = delivery
+        self._holds: Final = holds
+        self._leaders: Final = leaders
+        assert delivery.edge is not None, "the server starts before the cluster"
+        self._edge: Final = delivery.edge
+        self._learn: Final = learn
+        self._now_ns: Final = delivery.now_ns
+        self.lifecycle: Final = ShardLifecycle(
+            delivery, records, self, read=read, learn=learn, load_soon=load_soon
+        )
+        # Remaining chunks of oversized responses, by token.
+        self._chunks: Final[dict[int, memoryview]] = {}
+        self._numbers: Final = count(1)
+        # Slot leadership at the last tick.
+        self._led: Mapping[str | None, Slots] = {}
+
+    def new_shard_client(self, live: LiveSubscription) -> RemoteShards:
+        """Create the client through which an owned subscription reaches other partition leaders."""
+        return RemoteShards(live, self, self._now_ns)
+
+    # Owner side
+
+    def tick(self) -> None:
+        """Notify owned subscriptions of leader changes since the last call."""
+        self.lifecycle.tick()
+        before, led = self._led, self._leaders.led()
+        if led is before:
+            return
+        self._led, moved = led, 0
+        for node_id, slots in led.items():
+            moved |= 0 if node_id is None else slots & ~before.get(node_id, 0)
+        for live in tuple(self._delivery) if moved else ():
+            if live.shards is not None:
+                live.shards.invalidate(moved)
+
+    def leaders(self, slots: Slots) -> Mapping[str | None, Slots]:
+        """Group ``slots`` by leader. The key None holds leaderless slots."""
+        return {node_id: led & slots for node_id, led in self._leaders.led().items() if led & slots}
+
+    def new_consumer(self) -> int:
+        """Allocate an unused consumer id."""
+        return self._delivery.new_consumer()
+
+    async def request(self, node_id: str | None, address: Address, request: Request) -> Response:
+        """Execute a subscription request on a partition leader, which may be this node.
+
+        Raises SprawlError, whose outcome ``none`` means that it had no effect. A ``node_id`` of
+        None stands for leaderless slots and always fails.
+        """
+        if node_id is None:
+            raise not_leader_error()
+        if node_id == self.node_id:
+            return await self._execute(address, request, is_own=True)
+        timeout_s = (
+            SHARD_RPC_TIMEOUT_S
+            if isinstance(request, Pull | GetStats | Query)
+            else SHARD_COMMIT_TIMEOUT_S
+        )
+        return decode_response(
+            await self._leaders.call(node_id, encode((address, request)), timeout_s)
+        )
+
+    # Shard side
+
+    async def handle(self, body: bytes) -> bytes:
+        """Execute an encoded request from a subscription's owner, and encode the response.
+
+        Raises LinkBroken if it is malformed.
+        """
+        address, request = decode_request(body)
+        if isinstance(request, NextChunk):
+            if (rest := self._chunks.pop(request.number, None)) is None:
+                raise not_leader_error()
+            return encode(self._chunk(Response(), rest))
+        response = await self._execute(address, request, is_own=False)
+        return encode(self._chunk(response, memoryview(response.data)))
+
+    def _chunk(self, response: Response, data: memoryview) -> Response:
+        """Put as much of ``data`` in the response as fits, and briefly keep the remainder."""
+        response.data = bytes(data[:SHARD_RESPONSE_BYTES_MAX])
+        if len(data) > SHARD_RESPONSE_BYTES_MAX:
+            response.rest = next(self._numbers)
+            self._chunks[response.rest] = data[SHARD_RESPONSE_BYTES_MAX:]
+            loop = asyncio.get_running_loop()
+            loop.call_later(SHARD_COMMIT_TIMEOUT_S, self._chunks.pop, response.rest, None)
+        return response
+
+    async def _execute(self, address: Address, request: Request, *, is_own: bool) -> Response:
+        if isinstance(request, Query):
+            slots = int.from_bytes(address.slots, "little")
+            return Response(data=encode(await self._query(slots, request)))
+        live, response = await self._await_shard(address), Response()
+        delivery, native = self._delivery, live.native
+        match request:
+            case Pull():
+                directive = address.directive or Directive()
+                follow_directive(native, directive)
+                await self._take(live, request, response)
+                response.withheld = report_withheld(native, directive.wanted_topics, self._now_ns())
+            case Acknowledge(verb, ack_ids, seconds, reason):
+                response.outcome, written = delivery.acks.apply_local(
+                    live, verb, ack_ids, seconds, reason
+                )
+                response.has_more = native.take_freed()
+                await self._await_commit(written)
+            case Sent(consumer):
+                delivery.acks.settle_sent(live, consumer)
+                response.has_more = native.take_freed()
+            case Seek(positions):
+                native.seek_to(positions)
+                response.has_more = True
+                await self._await_commit(delivery.writer.write_soon(live))
+            case FlushDeadLetters():
+                response.rejected = await self._edge.flush_dead_letters(live)
+            case Inspect():
+                response.inspected = await self._edge.inspect_message(live, request)
+            case GetStats():
+                response.standings = await collect_stats(live)
+                response.leased_for_ns = max(0, native.leased_until_ns - self._now_ns())
+            case _:
+                live.expire()
+                response.has_more = True
+        self._describe(live, response, wants_in_flight=address.wants_in_flight and not is_own)
+        return response
+
+    async def _query(self, slots: Slots, query: Query) -> object:
+        # Commits caused by a local fsync trigger no notification.
+        self._learn()
+        served = self._delivery.table.served
+        if slots & (served if isinstance(query, ListHolds) else ~served):
+            raise not_leader_error()
+        match query:
+            case ListHolds():
+                return self._holds.revisions(slots)
+            case ReadStarts(numbers):
+                return await self.lifecycle.read_starts(numbers)
+            case Resolve():
+                return self._delivery.positions.resolve_locally(slots, query)
+            case ClampOffsets(offsets):
+                return self._delivery.positions.clamp_locally(offsets)
+            case _:
+                return await self._edge.rewind_cursor(query.entries)
+
+    async def _take(self, live: LiveSubscription, take: Pull, response: Response) -> None:
+        live.expire()
+        if take.consumer in live.stalled:
+            # The owner disconnects the consumer when it gets this response.
+            response.has_more = True
+            return
+        options = PullOptions(
+            consumer=take.consumer,
+            form=take.form,
+            messages_max=take.messages_max,
+            bytes_max=take.bytes_max,
+            lease_ns=take.lease_ns,
+        )
+        try:
+            # Respond early during a slow disk read, so that the owner can try other shards.
+            async with asyncio.timeout(SHARD_READ_WAIT_S):
+                batch = await live.pull(options, 0, is_shard=True)
+        except TimeoutError:
+            batch = None
+        response.has_more = not live.is_exhausted
+        if batch is not None:
+            response.data, response.messages, response.gaps = batch
+            if live.config.ack == "none":
+                await self._await_commit(self._delivery.writer.write_soon(live))
+
+    async def _await_commit(self, written: "asyncio.Future[None] | None") -> None:
+        """Wait until changes so far are committed. Raises Timeout if the outcome is unknown."""
+        try:
+            if written is not None:
+                await asyncio.shield(written)
+            await self._edge.settled()
+        except SprawlError as error:
+            raise Timeout(error.detail, code="leader_lost") from error
+
+    def _describe(
+        self, live: LiveSubscription, response: Response, *, wants_in_flight: bool
+    ) -> None:
+        """Fill in the status fields that every response carries."""
+        due_ns = live.native.due_ns
+        if live.native.dead(1):
+            # Storing the dead letters will unblock later messages with the same keys.
+            due_ns = min(due_ns, self._now_ns() + _DEAD_NS)
+        response.due_in_ns = None if due_ns == NEVER_NS else max(0, due_ns - self._now_ns())
+        response.shares = sorted(live.native.in_flight_by_consumer()) if wants_in_flight else []
+        response.stalled = sorted(live.stalled)
+        live.stalled.clear()
+
+    async def _await_shard(self, address: Address) -> LiveSubscription:
+        """Return the addressed subscription once it serves the requested revision and slots.
+
+        Raises Unavailable after a short wait, or at once if this node does not lead those slots.
+        """
+        slots = int.from_bytes(address.slots, "little")
+        deadline_s = asyncio.get_running_loop().time() + OFFSET_WAIT_S
+        while True:
+            live = self._delivery.table.find(address.number)
+            if (
+                live
+                and live.revision == address.revision > 0
+                and live.scope
+                and not slots & ~live.scope
+            ):
+                return live
+            # Commits caused by a local fsync trigger no notification.
+            self._learn()
+            listed = self.lifecycle.to_serve(address.number)
+            is_due = listed is not None and listed.revision == address.revision
+            if is_due and not slots & ~self._delivery.table.served:
+                self.lifecycle.want(address.number)
+            left_s = deadline_s - asyncio.get_running_loop().time()
+            # Fail fast if another node leads the slots; the owner will retry.
+            if left_s <= 0 or slots & ~self._leaders.led().get(self.node_id, 0):
+                raise not_leader_error()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(min(left_s, OFFSET_WAIT_S / 50)):
+                    await self.lifecycle.changed()

@@ -1,0 +1,4 @@
+"""The stored form of subscriptions: configuration, records and signing keys.
+
+Start with ``config``.
+"""

@@ -1,0 +1,93 @@
+"""Progress of shards that are not currently running, kept so that they can resume.
+
+For each partition, the record with the highest revision wins. On a tie, the record in the
+partition's slot wins over the start position in the owner's slot.
+"""
+
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping
+from typing import Final, NamedTuple
+
+from sprawl.delivery.state.records import Partition, progress_keys, progress_of
+
+Rank = tuple[int, bool]
+"""A record's revision, and whether it is stored outside the owner's slot."""
+
+
+class SavedProgress(NamedTuple):
+    """One subscription's progress and leases in one partition, as stored in ``slot``.
+
+    ``number`` is the subscription's id, and ``revision`` the configuration version that wrote it.
+    """
+
+    number: int
+    slot: int
+    partition: Partition
+    revision: int
+    progress: bytes
+    leases: bytes = b""
+
+    def rank(self, name_slot: int) -> Rank:
+        """Return the record's precedence among those of its partition. The higher rank wins.
+
+        ``name_slot`` is the slot that the subscription's name hashes to. It stores start positions,
+        which lose against progress of the same revision in another slot.
+        """
+        return self.revision, self.slot != name_slot
+
+
+def progress_in_slot(slot: int, records: Mapping[bytes, bytes]) -> Iterator[SavedProgress]:
+    """Yield the per-partition progress among a slot's ``$sys.subscriptions`` records."""
+    for key, value in records.items():
+        if (found := progress_of(key, value)) is not None:
+            number, partition, revision, progress = found
+            leases = records.get(progress_keys(number, partition)[-1], b"")
+            yield SavedProgress(number, slot, partition, revision, progress, leases)
+
+
+def effective_progress(found: Iterable[SavedProgress], name_slot: int) -> list[SavedProgress]:
+    """Choose the record that each partition of a subscription resumes from.
+
+    The highest ``SavedProgress.rank`` wins, then the later record. ``name_slot`` is the slot that
+    the subscription's name hashes to.
+    """
+    ranked = sorted(found, key=lambda saved: saved.rank(name_slot))
+    return list({saved.partition: saved for saved in ranked}.values())
+
+
+class InactiveShards:
+    """Per-partition progress of subscriptions that this node is not running now, by id."""
+
+    def __init__(self) -> None:
+        self._kept: Final[dict[int, dict[tuple[int, Partition], SavedProgress]]] = {}
+
+    def __contains__(self, number: int) -> bool:
+        return number in self._kept
+
+    def __iter__(self) -> Iterator[int]:
+        return iter(tuple(self._kept))
+
+    def put(self, found: Iterable[SavedProgress]) -> None:
+        """Store progress, unless the slot and partition have some from a newer configuration."""
+        for saved in found:
+            of, place = self._kept.setdefault(saved.number, {}), (saved.slot, saved.partition)
+            if place not in of or of[place].revision <= saved.revision:
+                of[place] = saved
+
+    def of(self, number: int) -> Iterable[SavedProgress]:
+        """Return the saved progress of the subscription with id ``number``."""
+        return self._kept.get(number, {}).values()
+
+    def take(
+        self, number: int, is_meant: Callable[[SavedProgress], bool] = lambda _: True
+    ) -> list[SavedProgress]:
+        """Remove and return the progress of subscription ``number`` that ``is_meant`` accepts."""
+        of = self._kept.get(number, {})
+        taken = [of.pop(place) for place, saved in tuple(of.items()) if is_meant(saved)]
+        if not of:
+            self._kept.pop(number, None)
+        return taken
+
+    def give_up(self, slots: Container[int]) -> None:
+        """Drop the records of slots that moved to another node."""
+        for number in self:
+            self.take(number, lambda saved: saved.slot in slots)

@@ -1,0 +1,47 @@
+"""The ack signing keys that this node currently uses."""
+
+from collections.abc import Callable, Collection
+from typing import Final
+
+from sprawl._native import AckSeal
+from sprawl.delivery.state.ack_keys import AckKeys
+from sprawl.delivery.state.records import (
+    Records,
+)
+from sprawl.model import COORDINATOR_SLOT
+
+
+class Keyring:
+    """Keeps the keys that sign ack ids in step with the log.
+
+    ``stored`` is the key record found at startup. ``slots`` is the live set of served slots.
+    """
+
+    def __init__(
+        self,
+        stored: bytes | None,
+        records: Records,
+        slots: Collection[int],
+        now_ns: Callable[[], int],
+    ) -> None:
+        self._records: Final = records
+        self._slots: Final = slots
+        self._now_ns: Final = now_ns
+        self._keys = AckKeys.first() if stored is None else AckKeys.decode(stored)
+        self.seal: Final = AckSeal(self._keys.signing_last())
+
+    def use_keys(self, keys: AckKeys | None) -> None:
+        """Switch to the committed keys, or keep the current signing key if there are none."""
+        self._use(keys or self._keys.unwritten())
+
+    def renew_keys(self) -> None:
+        """On the coordinator, rotate and persist the ack signing keys if rotation is due."""
+        now_ns = self._now_ns()
+        if COORDINATOR_SLOT in self._slots and self._keys.is_due(now_ns):
+            keys = self._keys.renewed(now_ns)
+            self._records.write_keys(keys)
+            self._use(keys)
+
+    def _use(self, keys: AckKeys) -> None:
+        self._keys = keys
+        self.seal.use(keys.signing_last())

@@ -1,0 +1,288 @@
+"""Keys and values of the ``$sys.subscriptions`` topic, which stores subscriptions and groups.
+
+Once the ``u`` marker is written, every key except ``k``, ``u`` and ``v`` is prefixed with ``/`` and
+its slot (u16). The next byte identifies the record type. Keys differ in length from those of the
+other system topics.
+
+| key | value |
+|---|---|
+| ``s``, subscription u64 | JSON: name, configuration and paused flag |
+| ``g``, XXH3-64 of the group name | JSON: the consumer group |
+| ``c``, same hash | JSON: partition counts of the group's topics |
+| ``o``, XXH3-128 of group, topic and partition | JSON: the committed offset |
+| ``i``, same hash | topic id u64, and the commit time of the ``o`` record i64 |
+| ``d``, same hash | JSON: that commit time, and the metadata of a Kafka commit |
+| ``x``, same hash | leader epoch i32 of a Kafka commit, and that commit time i64 |
+| ``n``, same hash | replaces the ``o`` record while the offset is negative |
+| ``e``, slot u16, 13 bytes of the group name's XXH3-128, chunk u8 | Kafka members; see ``memberships`` |
+| ``p``, subscription u64, topic u64, partition u16 | progress, encoded by native code |
+| ``q``, same fields | revision u32, then the progress of a sharded subscription |
+| ``l``, same fields | lease expiry times, encoded by native code |
+| ``t``, 0 u64, topic u64, partition u16 | the log start offset, encoded by native code |
+| ``m``, 0 u16 | marker: unprefixed records have been copied into this slot |
+| ``k``, 0 u16 | ack signing keys; see ``ack_keys`` |
+| ``u``, 0 u16 | marker: later records are stored in their own slots |
+| ``v``, 0 u16 | marker: subscriptions are sharded from here on |
+"""
+
+import struct
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple, Protocol
+
+import orjson
+
+from sprawl._native import slot_of
+from sprawl.delivery.state.ack_keys import AckKeys
+from sprawl.delivery.state.config import SubscriptionConfig, read_config
+from sprawl.errors import InvalidRequest, LogDamaged
+from sprawl.limits import TOPIC_STATE_BYTES_MAX
+from sprawl.model import COORDINATOR_SLOT, SHARDED_MARKER_KEY, SLOTTED_MARKER_KEY
+
+ACK_KEYS_KEY: Final = b"k\0\0"
+"""Key of the cluster-wide record that stores the ack signing keys."""
+
+_IN_SLOT: Final = struct.Struct(">cH")
+_CONFIG: Final = struct.Struct(">cQ")
+_PROGRESS: Final = struct.Struct(">cQQH")
+_REVISION: Final = struct.Struct("<I")
+_VERSION: Final = 1
+# Sharded subscriptions have their own version, because an older reader would miss their progress.
+_VERSION_IN_PARTS: Final = 2
+
+Partition = tuple[int, int]
+"""Topic id and partition number."""
+
+SlotRecords = dict[bytes, bytes]
+"""Record values by key, without the slot prefix."""
+
+
+class Appending(Protocol):
+    """The engine method that appends subscription records."""
+
+    def record_subscriptions(
+        self, slot: int, records: Sequence[tuple[bytes, bytes | None]], now_ns: int
+    ) -> int:
+        """Append ``$sys.subscriptions`` records to a slot. A value of None is a tombstone."""
+
+
+class Records:
+    """Appends to ``$sys.subscriptions``. Writes are discarded without a disk tier."""
+
+    def __init__(self, engine: Appending, *, has_disk: bool, now_ns: Callable[[], int]) -> None:
+        self._engine = engine
+        self.has_disk: Final = has_disk
+        self.in_slots = False
+        """Whether records are stored in their own slots, instead of unprefixed in slot 0."""
+        self.is_sharded = False
+        """Whether subscriptions are sharded once the log is replicated."""
+        self._now_ns = now_ns
+
+    def write(self, slot: int, key: bytes, value: bytes | None) -> None:
+        """Append one record to a slot. A value of None is a tombstone."""
+        self.write_all(slot, [(key, value)])
+
+    def write_all(self, slot: int, records: Sequence[tuple[bytes, bytes | None]]) -> None:
+        """Append records to a slot in order. A few small records are written atomically."""
+        if self.in_slots:
+            head = key_in_slot(slot)
+            self._append(slot, [(head + key, value) for key, value in records])
+        else:
+            self._append(COORDINATOR_SLOT, records)
+
+    def write_slotted_marker(self) -> None:
+        """Append the marker that moves subscriptions from slot 0 to their own slots.
+
+        Only the coordinator may call this. It takes effect once committed.
+        """
+        self._append(COORDINATOR_SLOT, [(SLOTTED_MARKER_KEY, b"\1")])
+
+    def write_sharded_marker(self) -> None:
+        """Append the marker that moves subscription progress to the partitions' leaders.
+
+        Only the coordinator may call this. It takes effect once committed.
+        """
+        self._append(COORDINATOR_SLOT, [(SHARDED_MARKER_KEY, b"\1")])
+
+    def write_keys(self, keys: AckKeys) -> None:
+        """Append the ack signing keys. Coordinator only."""
+        self._append(COORDINATOR_SLOT, [(ACK_KEYS_KEY, keys.encode())])
+
+    def _append(self, slot: int, records: Sequence[tuple[bytes, bytes | None]]) -> None:
+        if self.has_disk:
+            self._engine.record_subscriptions(slot, records, self._now_ns())
+
+
+class Positioned(NamedTuple):
+    """When a start position or seek last moved a subscription. Later messages were not skipped.
+
+    ``skipped_all`` means that it has received no earlier message.
+    """
+
+    at_ns: int
+    skipped_all: bool = False
+
+
+@dataclass(slots=True)
+class Stored:
+    """A subscription decoded from the log.
+
+    ``revision`` is its configuration version if partition leaders track its progress, else 0.
+    ``progress`` and ``leases`` are keyed by topic id and partition.
+    """
+
+    name: str
+    config: SubscriptionConfig
+    is_paused: bool
+    revision: int = 0
+    positioned: Positioned | None = None
+    creator: str = ""
+    former_dead_letters: tuple[str, ...] = ()
+    progress: dict[tuple[int, int], bytes] = field(default_factory=dict)
+    leases: dict[tuple[int, int], bytes] = field(default_factory=dict)
+
+
+def slot_of_subscription(name: str) -> int:
+    """Return a subscription's owner slot, which is that of partition 0 of a topic with its name."""
+    return slot_of(name, 0)
+
+
+def key_in_slot(slot: int) -> bytes:
+    """Return the key prefix of a slot's records."""
+    return _IN_SLOT.pack(b"/", slot)
+
+
+def split_key(key: bytes) -> tuple[int | None, bytes]:
+    """Split a log key into its slot (None if unprefixed) and the remaining key."""
+    if key[:1] != b"/":
+        return None, key
+    return _IN_SLOT.unpack_from(key)[1], key[_IN_SLOT.size :]
+
+
+def by_slot(found: Mapping[bytes, bytes | None]) -> tuple[dict[int, SlotRecords], SlotRecords]:
+    """Split subscription records into those with a slot prefix, by slot, and those without.
+
+    Prefixes are stripped and tombstones are dropped.
+    """
+    own: dict[int, SlotRecords] = {}
+    unslotted: SlotRecords = {}
+    for whole_key, value in found.items():
+        if value is not None:
+            slot, key = split_key(whole_key)
+            (unslotted if slot is None else own.setdefault(slot, {}))[key] = value
+    return own, unslotted
+
+
+def config_record(
+    subscription_id: int,
+    name: str,
+    config: SubscriptionConfig,
+    *,
+    is_paused: bool,
+    revision: int = 0,
+    positioned: Positioned | None = None,
+    creator: str = "",
+    former_dead_letters: Sequence[str] = (),
+) -> tuple[bytes, bytes]:
+    """Encode a subscription's configuration record. Raises InvalidRequest if it is too large.
+
+    Returns its key and value. ``revision`` is the configuration version if sharded, else 0.
+    """
+    members = {
+        "version": _VERSION,
+        "name": name,
+        "paused": is_paused,
+        "config": config.document(),
+    }
+    if revision:
+        members |= {"version": _VERSION_IN_PARTS, "revision": revision}
+    if creator:
+        members["creator"] = creator
+    if former_dead_letters:
+        members["former_dead_letters"] = former_dead_letters
+    value = orjson.dumps(members)
+    if len(value) > TOPIC_STATE_BYTES_MAX:
+        raise InvalidRequest(
+            f"the configuration takes {len(value)} bytes, but the limit is {TOPIC_STATE_BYTES_MAX}; "
+            "use a pattern instead of listing many topics",
+            code="invalid_member",
+        )
+    if positioned is not None:
+        # Only explanations need it, so it must not make a valid configuration too large.
+        longer = orjson.dumps(members | {"positioned": list(positioned)})
+        value = longer if len(longer) <= TOPIC_STATE_BYTES_MAX else value
+    return config_key(subscription_id), value
+
+
+def config_key(subscription_id: int) -> bytes:
+    """Return the key of a subscription's configuration record."""
+    return _CONFIG.pack(b"s", subscription_id)
+
+
+def is_config(key: bytes) -> bool:
+    """Return True if ``key`` belongs to a configuration record."""
+    return key[:1] == b"s"
+
+
+def config_number(key: bytes) -> int:
+    """Return the subscription id in a configuration key."""
+    number: int = _CONFIG.unpack(key)[1]
+    return number
+
+
+def progress_place(key: bytes) -> tuple[int, int, int] | None:
+    """Parse an unsharded progress key into (subscription, topic id, partition), or return None."""
+    if key[:1] != b"p":
+        return None
+    _, subscription_id, topic_id, partition = _PROGRESS.unpack(key)
+    return subscription_id, topic_id, partition
+
+
+def progress_of(key: bytes, value: bytes) -> tuple[int, Partition, int, bytes] | None:
+    """Parse a progress record into (subscription, partition, revision, progress), or None."""
+    if key[:1] not in {b"p", b"q"}:
+        return None
+    kind, subscription_id, topic_id, partition = _PROGRESS.unpack(key)
+    if kind == b"p":
+        return subscription_id, (topic_id, partition), 0, value
+    (revision,) = _REVISION.unpack_from(value)
+    return subscription_id, (topic_id, partition), revision, value[_REVISION.size :]
+
+
+def progress_keys(subscription_id: int, partition: Partition) -> list[bytes]:
+    """Return a partition's keys for unsharded progress, sharded progress and leases."""
+    return [_PROGRESS.pack(kind, subscription_id, *partition) for kind in (b"p", b"q", b"l")]
+
+
+def progress_prefixes(subscription_id: int) -> list[bytes]:
+    """Return the key prefixes of all of a subscription's progress and lease records."""
+    return [_CONFIG.pack(kind, subscription_id) for kind in (b"p", b"q", b"l")]
+
+
+def read_records(records: Mapping[bytes, bytes]) -> dict[int, Stored]:
+    """Decode subscriptions and their unsharded progress, by id. Raises LogDamaged."""
+    stored = {
+        config_number(key): stored_of(value) for key, value in records.items() if is_config(key)
+    }
+    for key, value in records.items():
+        if key[:1] in {b"p", b"l"}:
+            kind, subscription_id, topic_id, partition = _PROGRESS.unpack(key)
+            # Skip progress left behind by a deleted subscription.
+            if (of := stored.get(subscription_id)) is not None:
+                (of.progress if kind == b"p" else of.leases)[topic_id, partition] = value
+    return stored
+
+
+def stored_of(value: bytes) -> Stored:
+    """Decode a configuration record. Raises LogDamaged for an unsupported version."""
+    record = orjson.loads(value)
+    if record["version"] not in {_VERSION, _VERSION_IN_PARTS}:
+        raise LogDamaged(
+            f"subscription record has unsupported version {record['version']}, this node reads {_VERSION} and {_VERSION_IN_PARTS}"
+        )
+    name = record["name"]
+    config = read_config(name, record["config"])
+    positioned = Positioned(*record["positioned"]) if "positioned" in record else None
+    revision, creator = record.get("revision", 0), record.get("creator", "")
+    former = tuple(record.get("former_dead_letters", ()))
+    return Stored(name, config, record["paused"], revision, positioned, creator, former)

@@ -1,0 +1,146 @@
+"""Apply acks, nacks, lease extensions and terminations, and schedule their progress writes."""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from itertools import islice
+from typing import Final, cast
+
+from sprawl.clock import SECOND_NS
+from sprawl.delivery.rpc.messages import Acknowledge, Verb
+from sprawl.delivery.subscriptions.ack_id import place_of
+from sprawl.delivery.subscriptions.live import (
+    LiveSubscription,
+    PullOptions,
+)
+from sprawl.delivery.subscriptions.progress_writer import ProgressWriter
+from sprawl.delivery.subscriptions.remote_shards import ELSEWHERE, RemoteShards, remote_shards_of
+from sprawl.delivery.subscriptions.table import SubscriptionTable
+from sprawl.limits import (
+    REASON_LENGTH_MAX,
+)
+
+# Maximum number of failure reasons remembered per subscription.
+_REASONS_MAX: Final = 10_000
+
+
+class AckHandler:
+    """Applies acks and nacks locally, and forwards the rest to their partitions' leaders."""
+
+    def __init__(
+        self,
+        table: SubscriptionTable,
+        writer: ProgressWriter,
+        has_disk: bool,
+        now_ns: Callable[[], int],
+    ) -> None:
+        self._table: Final = table
+        self._writer: Final = writer
+        self._has_disk: Final = has_disk
+        self._now_ns: Final = now_ns
+
+    async def apply(
+        self,
+        name: str,
+        verb: Verb,
+        ack_ids: Sequence[str],
+        seconds: float | None = None,
+        reason: str = "",
+    ) -> list[str]:
+        """Ack, nack, defer, extend or terminate leased messages of the subscription ``name``.
+
+        ``seconds`` is the redelivery delay or the new lease duration. The last ``reason`` is
+        recorded in a message's dead letter. Returns ``ok`` or a rejection reason for each id. The
+        change is then in the log; the caller must still wait for it to become durable.
+        """
+        outcome, written = self.apply_nowait(name, verb, ack_ids, seconds, reason)
+        if written is not None:
+            await asyncio.shield(written)
+        return outcome
+
+    def apply_nowait(
+        self,
+        name: str,
+        verb: Verb,
+        ack_ids: Sequence[str],
+        seconds: float | None = None,
+        reason: str = "",
+    ) -> "tuple[list[str], asyncio.Future[None] | None]":
+        """Like ``apply``, but return at once with the results and the pending write, if any.
+
+        The future is shared, so await it through ``asyncio.shield``. Results for remote partitions
+        are filled in when it completes, and it may raise Unavailable or Timeout.
+        """
+        live = self._table.get(name)
+        reason = reason[:REASON_LENGTH_MAX]
+        outcome, written = self.apply_local(live, verb, ack_ids, seconds, reason)
+        if live.shards is None or ELSEWHERE not in outcome:
+            return outcome, written
+        action = Acknowledge(verb, list(ack_ids), seconds, reason)
+        return outcome, cast("RemoteShards", live.shards).forward_acks(action, outcome, written)
+
+    def apply_local(
+        self,
+        live: LiveSubscription,
+        verb: Verb,
+        ack_ids: Sequence[str],
+        seconds: float | None,
+        reason: str,
+    ) -> "tuple[list[str], asyncio.Future[None] | None]":
+        """Like ``apply_nowait``, but only for the partitions that this node serves.
+
+        Returns a result per id, ``elsewhere`` for other partitions, and any pending progress write.
+        """
+        live.touched_ns = self._now_ns()
+        live.mark_busy()
+        ns = None if seconds is None else int(seconds * SECOND_NS)
+        live.expire()
+        outcome = live.native.acknowledge(verb, ack_ids, ns, self._now_ns())
+        if reason or live.reasons:
+            judged = zip(ack_ids, outcome, strict=True)
+            places = [place_of(ack_id) for ack_id, result in judged if result == "ok"]
+            if verb == "ack":
+                for place in places:
+                    live.reasons.pop(place, None)
+            elif reason:
+                live.reasons.update(dict.fromkeys(places, reason))
+                for place in tuple(islice(live.reasons, max(0, len(live.reasons) - _REASONS_MAX))):
+                    # Evict the oldest. At worst, its dead letter has no reason.
+                    del live.reasons[place]
+        # Wake consumers even if all ids were rejected, because leases may have expired.
+        live.settled()
+        has_settled = verb != "extend" and "ok" in outcome
+        return outcome, self._writer.write_soon(live) if has_settled else None
+
+    def ack(
+        self, live: LiveSubscription, body: bytes
+    ) -> "tuple[bytes, asyncio.Future[None] | None] | None":
+        """Apply a plain ack request body natively. Returns the response body and any pending write.
+
+        Returns None, with nothing acknowledged, if the request needs the general path.
+        """
+        if live.reasons or live.native.has_remote:
+            return None
+        now_ns = live.touched_ns = self._now_ns()
+        live.mark_busy()
+        live.expire()
+        acked = live.native.ack(body, now_ns)
+        if acked is None:
+            return None
+        response, has_settled, has_freed = acked
+        live.settled(has_freed=has_freed)
+        # Retention holds advance on writes, even without a disk tier.
+        is_written = self._has_disk or live.config.hold_retention
+        return response, self._writer.write_soon(live) if has_settled and is_written else None
+
+    def sent(self, live: LiveSubscription, options: PullOptions) -> None:
+        """Acknowledge a consumer's messages after sending them, if the ack mode is ``auto``."""
+        if live.config.ack == "auto":
+            self.settle_sent(live, options.consumer)
+            if (shards := remote_shards_of(live)) is not None:
+                shards.sent(options.consumer)
+
+    def settle_sent(self, live: LiveSubscription, consumer: int) -> None:
+        """Acknowledge all of a consumer's messages in the local partitions."""
+        live.native.ack_all(consumer)
+        live.settled()
+        self._writer.write_soon(live)

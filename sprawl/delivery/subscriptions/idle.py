@@ -1,0 +1,83 @@
+"""Find the subscriptions that have been unused for their ``idle_expiry_s``.
+
+A subscription is in use while a consumer is connected, waits for messages or holds a lease on any
+node. Downtime and clock jumps do not count as idle time.
+"""
+
+from collections import OrderedDict
+from dataclasses import dataclass
+from itertools import islice
+from typing import Final
+
+from sprawl._native import Engine
+from sprawl.clock import SECOND_NS
+from sprawl.delivery.subscriptions.live import LiveSubscription
+
+
+@dataclass(slots=True)
+class _LeaseCheck:
+    """Until when a subscription is known to be in use (``until_ns``), or 0 if it has no lease.
+
+    Valid while its last consumer request is the one at ``touched_ns``. ``is_pending`` means that
+    other partition leaders have yet to respond.
+    """
+
+    touched_ns: int
+    until_ns: int
+    is_pending: bool = False
+
+    def finish(self, remote_until_ns: int) -> None:
+        self.until_ns = max(self.until_ns, remote_until_ns)
+        self.is_pending = False
+
+
+class IdleExpiry:
+    """Checks the subscriptions that have an ``idle_expiry_s`` in round-robin order."""
+
+    def __init__(self, engine: Engine) -> None:
+        self._engine: Final = engine
+        self._checks: Final[OrderedDict[LiveSubscription, _LeaseCheck | None]] = OrderedDict()
+
+    def add(self, live: LiveSubscription) -> None:
+        """Start checking a subscription."""
+        self._checks[live] = None
+
+    def discard(self, live: LiveSubscription) -> None:
+        """Stop checking a subscription."""
+        self._checks.pop(live, None)
+
+    def expired(self, now_ns: int, count_max: int) -> list[LiveSubscription]:
+        """Check the next ``count_max`` subscriptions and return those that should be deleted."""
+        batch = tuple(islice(self._checks, count_max))
+        for live in batch:
+            self._checks.move_to_end(live)
+        return [live for live in batch if self._is_expired(live, now_ns)]
+
+    def _is_expired(self, live: LiveSubscription, now_ns: int) -> bool:
+        if live.consumers_count or live.connections:
+            # The idle period starts when the consumer leaves.
+            self._checks[live] = _LeaseCheck(live.touched_ns, now_ns)
+            return False
+        if not self._has_elapsed(live, live.touched_ns, now_ns):
+            return False
+        check = self._checks[live]
+        if (
+            check is None
+            or check.touched_ns != live.touched_ns
+            or (check.until_ns and self._has_elapsed(live, check.until_ns, now_ns))
+        ):
+            check = self._checks[live] = _check_leases(live, now_ns)
+        return not check.is_pending and not check.until_ns
+
+    def _has_elapsed(self, live: LiveSubscription, since_ns: int, now_ns: int) -> bool:
+        end_ns = since_ns + int(live.config.idle_expiry_s * SECOND_NS)
+        return end_ns <= now_ns and self._engine.kept_until(since_ns, end_ns) <= now_ns
+
+
+def _check_leases(live: LiveSubscription, now_ns: int) -> _LeaseCheck:
+    until_ns = live.native.leased_until_ns
+    check = _LeaseCheck(live.touched_ns, until_ns if until_ns > now_ns else 0)
+    if live.shards is not None and live.native.has_remote:
+        check.is_pending = True
+        live.shards.check_leases(check.finish)
+    return check

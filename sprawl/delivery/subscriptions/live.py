@@ -1,0 +1,736 @@
+"""A loaded subscription and the consumers waiting on it.
+
+Waiting consumers are served in FIFO order. Nothing is delivered to a consumer that has stopped
+waiting. At most one disk read is in progress per subscription.
+"""
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final, NamedTuple, Never, Protocol
+
+from sprawl._native import AckSeal, Engine, Subscription, topic_id_text, write_progress
+from sprawl.delivery.rpc.messages import Form
+from sprawl.delivery.state.config import SubscriptionConfig
+from sprawl.delivery.state.records import Positioned, config_record, slot_of_subscription
+from sprawl.delivery.subscriptions.ack_id import Place
+from sprawl.delivery.subscriptions.topic_watch import TopicWatch
+from sprawl.errors import NotFound, SprawlError, Unavailable
+from sprawl.limits import DISK_READ_S_MAX
+from sprawl.model import Slots
+from sprawl.predictor.loss import Loss
+
+NEVER_NS: Final = (1 << 63) - 1
+"""A deadline that never arrives."""
+
+STALLED: Final = (
+    "consumer disconnected: it stalled and its lease expired while the subscription was full"
+)
+"""The reason sent to a consumer that ``on_full: disconnect`` disconnects."""
+
+
+class Watcher(Protocol):
+    """Notifies readers of new records and performs their disk reads."""
+
+    def watch(self, reader: object, callback: Callable[[], None]) -> None:
+        """Call ``callback`` once per tick in which the reader has new data."""
+
+    def park(self, reader: object) -> None:
+        """Suspend the reader's callbacks until ``unpark``. Does nothing if it is not watched."""
+
+    def unpark(self, reader: object) -> None:
+        """Resume the reader's callbacks."""
+
+    def unwatch(self, reader: object) -> None:
+        """Stop watching the reader."""
+
+    def fetch(self, reader: object, callback: Callable[[bool], None]) -> bool:
+        """Start the disk read that the reader needs, and pass its success to ``callback``.
+
+        Returns False if no read is needed.
+        """
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PullOptions:
+    """A consumer's pull parameters. For a stream, the limits apply to all unacked messages."""
+
+    consumer: int
+    form: Form = "json"
+    messages_max: int
+    bytes_max: int
+    lease_ns: int
+    is_stream: bool = False
+
+
+class PulledBatch(NamedTuple):
+    """Encoded messages, their count, and any unreadable offset ranges skipped before them."""
+
+    data: bytes
+    messages: int
+    gaps: tuple[dict[str, object], ...] = ()
+
+
+class Outlet(Protocol):
+    """Writes messages to a consumer's connection without waking its task."""
+
+    @property
+    def is_open(self) -> bool:
+        """Whether the connection can accept messages now."""
+
+    def deliver(self, batch: PulledBatch) -> None:
+        """Write messages to the consumer. Called only while ``is_open``."""
+
+
+class Waiter(Protocol):
+    """A consumer in a subscription's wait queue.
+
+    When the subscription dequeues it, it gets exactly one result or exception. It must resume in a
+    later event loop iteration.
+    """
+
+    @property
+    def ask(self) -> PullOptions:
+        """The consumer's pull parameters."""
+
+    @property
+    def outlet(self) -> Outlet | None:
+        """Where to write messages directly, or None if the consumer must be woken."""
+
+    def set_result(self, has_turn: bool, /) -> None:
+        """End the wait: True if the consumer should call ``pull``, False if draining."""
+
+    def set_exception(self, error: SprawlError, /) -> None:
+        """Fail the wait with an error that ``pull`` would raise."""
+
+
+class ShardClient(Protocol):
+    """A subscription's access to its shards: its state on the other partition leaders.
+
+    Implemented by ``remote_shards.RemoteShards``.
+    """
+
+    @property
+    def may_have(self) -> bool:
+        """Whether another partition leader may have deliverable messages."""
+
+    @property
+    def due_ns(self) -> int:
+        """When ``expire`` should next run."""
+
+    def expire(self, now_ns: int) -> None:
+        """Handle remote leases and retry delays that have ended by ``now_ns``."""
+
+    def invalidate(self, slots: Slots) -> None:
+        """Discard cached delivery state for slots whose leader has changed."""
+
+    def check_leases(self, done: Callable[[int], None]) -> None:
+        """Pass the end of the last lease at the other leaders to ``done``, once they respond."""
+
+    def coordinate(self) -> None:
+        """Apply cross-partition constraints, such as key order, locally before a pull."""
+
+    def in_flight(self, consumer: int) -> tuple[int, int]:
+        """Return a consumer's unacked messages and bytes at the other partition leaders."""
+
+    async def take(self, options: PullOptions, *, poll_all: bool) -> PulledBatch | None:
+        """Lease available messages from local and remote partitions, or return None.
+
+        ``poll_all`` also queries the leaders that are not known to have messages.
+        """
+
+
+class _WaitingTask(asyncio.Future[bool]):
+    """A ``Waiter`` that a task can await."""
+
+    def __init__(self, options: PullOptions, outlet: Outlet | None) -> None:
+        super().__init__()
+        self.ask: Final = options
+        self.outlet: Final = outlet
+
+
+def new_native(
+    engine: Engine,
+    ack_seal: AckSeal,
+    number: int,
+    slot: int | None,
+    config: SubscriptionConfig,
+    revision: int = 0,
+    redrive_topic: str | None = None,
+) -> Subscription:
+    """Create the Rust state machine for the subscription with id ``number``, with no progress.
+
+    It stores its records in ``slot``, or unprefixed in slot 0 if None. ``ack_seal`` signs its ack
+    ids. A nonzero configuration ``revision`` creates one partition leader's part of the
+    subscription (a shard), which serves no partitions yet.
+    """
+    return Subscription(
+        engine,
+        number,
+        config.topics,
+        slot=slot,
+        consumers_settle=config.consumers_settle,
+        dead_letter=config.dead_letter,
+        ack_seal=ack_seal,
+        in_flight_max=config.max_in_flight,
+        by_key=config.order == "key",
+        retry_ns=config.retry_ns,
+        attempts_max=config.max_attempts,
+        drops_oldest=config.on_full == "drop_oldest",
+        headers=config.headers,
+        revision=revision,
+        redrive_topic=redrive_topic,
+    )
+
+
+class LiveSubscription:
+    """A subscription that is loaded on this node. ``number`` is its id.
+
+    On the subscription's owner it serves consumers. On any other node it is a shard, which tracks
+    only the partitions that the node leads.
+    """
+
+    def __init__(
+        self,
+        number: int,
+        name: str,
+        config: SubscriptionConfig,
+        native: Subscription,
+        busy: "set[LiveSubscription]",
+        counters: dict[str, int],
+        now_ns: Callable[[], int],
+        revision: int = 0,
+    ) -> None:
+        """Wrap ``native``, the subscription's Rust state machine.
+
+        The subscription adds itself to the scheduler's ``busy`` set when used, and updates the
+        node's metric ``counters``. ``revision`` is its configuration version if sharded, else 0.
+        """
+        self.number: Final = number
+        self.name: Final = name
+        self.slot: Final = slot_of_subscription(name)
+        self.config: Final = config
+        self.native = native
+        self.revision = revision
+        """Nonzero if sharded. ``native`` then serves only the slots in ``scope``."""
+        self.scope: Slots = 0
+        self.shards: ShardClient | None = None
+        # On a shard: stalled consumers not yet reported to the owner.
+        self.stalled: Final[set[int]] = set()
+        self._busy = busy
+        self._counters = counters
+        self._now_ns = now_ns
+        self._watcher: Watcher | None = None
+        self._watched: Subscription | TopicWatch = native
+        self._waiting: deque[Waiter] = deque()
+        # Consumers at their in-flight limit, waiting for acks instead of new messages.
+        self._awaiting_credit: dict[_WaitingTask, None] = {}
+        # The last failure reason for each message. Not persisted.
+        self.reasons: Final[dict[Place, str]] = {}
+        # When each kind of dead-letter problem may be logged again.
+        self.muted_until_ns: Final[dict[str, int]] = {}
+        # Parsed pull requests and wait times, cached by body. Consumers that ack explicitly can
+        # share a consumer id.
+        self.asked: Final[dict[bytes, tuple[PullOptions, float]]] = {}
+        self.is_paused = False
+        self.positioned: Positioned | None = None
+        # The name of the principal that created it. Empty if authentication was off.
+        self.creator = ""
+        # The dead-letter topics of earlier configurations, oldest first.
+        self.former_dead_letters: tuple[str, ...] = ()
+        self._is_fetching = False
+        self._is_drained = False
+        # The last pull found nothing and nothing has arrived since. Stays False at the in-flight
+        # limit, so that every blocked pull is counted.
+        self._is_empty = False
+        # New-record notifications are suspended because no consumer is waiting.
+        self._is_parked = False
+        self._blocked = 0
+        self._persisted_lost = 0
+        self._read_ended: asyncio.Future[None] | None = None
+        # Close callbacks of streaming and WebSocket consumers, by consumer id.
+        self.connections: Final[dict[int, Callable[[], object]]] = {}
+        # Number of consumers disconnected for stalling.
+        self.disconnected = 0
+        # The in-flight count last added to the node's gauge.
+        self.in_flight_count = 0
+        # The predicted next message loss if consumers make no progress.
+        self.loss: Loss | None = None
+        # Time of the last pull or acknowledgement.
+        self.touched_ns = now_ns()
+        self._ended: Callable[[], SprawlError] | None = None
+        self._over = asyncio.Event()
+
+    @property
+    def consumers_count(self) -> int:
+        """The number of waiting consumers."""
+        return len(self._waiting) + len(self._awaiting_credit)
+
+    @property
+    def is_open(self) -> bool:
+        """Whether the subscription can deliver: it is neither paused nor closed."""
+        return self._ended is None and not self.is_paused
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether this instance was deleted, replaced or moved to another node."""
+        return self._ended is not None
+
+    @property
+    def dead_letter_topics(self) -> tuple[str, ...]:
+        """The topics that may have the subscription's dead letters. The current one is last."""
+        return (*self.former_dead_letters, self.config.dead_letter)
+
+    @property
+    def is_exhausted(self) -> bool:
+        """Whether the last pull returned everything available on this node."""
+        return not (self.native.more or self._is_fetching or self.native.want is not None)
+
+    @property
+    def due_ns(self) -> int:
+        """When ``expire`` should next run."""
+        due_ns = self.native.due_ns
+        return due_ns if self.shards is None else min(due_ns, self.shards.due_ns)
+
+    def config_record(self, revision: int = 0) -> tuple[bytes, bytes]:
+        """Return the key and value of the subscription's configuration record.
+
+        A nonzero ``revision`` overrides the current configuration version.
+        """
+        return config_record(
+            self.number,
+            self.name,
+            self.config,
+            is_paused=self.is_paused,
+            revision=revision or self.revision,
+            positioned=self.positioned,
+            creator=self.creator,
+            former_dead_letters=self.former_dead_letters,
+        )
+
+    def now_ns(self) -> int:
+        """Return the node time."""
+        return self._now_ns()
+
+    def mark_busy(self) -> None:
+        """Schedule the subscription for maintenance in the next tick."""
+        self._busy.add(self)
+
+    def use(self, native: Subscription, revision: int) -> None:
+        """Switch to the Rust state machine of a new ``revision``, keeping consumers connected."""
+        assert self._watcher is not None, "attach() must be called first"
+        self.native, self.revision, self.scope = native, revision, 0
+        self.attach(self._watcher)
+        self.settled()
+
+    def attach(self, watcher: Watcher) -> None:
+        """Register with the watcher for new topics and, if it can have consumers, new records."""
+        if self._watcher is not None:
+            self._watcher.unwatch(self._watched)
+        self._watcher = watcher
+        self._is_parked = False
+        is_shard = self.revision and self.shards is None
+        self._watched = TopicWatch(self.native) if is_shard else self.native
+        watcher.watch(self._watched, self.wake)
+
+    def take(self, options: PullOptions) -> PulledBatch | None:
+        """Lease local messages without waiting. Returns None if empty, paused or out of credit."""
+        now_ns = self.touched_ns = self._now_ns()
+        if self.is_paused or self._ended is not None:
+            return None
+        if self.native.due_ns <= now_ns:
+            # The native pull would expire leases too, but without reporting stalled consumers.
+            self.expire()
+        messages_max, bytes_max = self.credit(options)
+        if messages_max <= 0 or bytes_max <= 0:
+            return None
+        self._busy.add(self)
+        if self.shards is not None:
+            self.shards.coordinate()
+        data = self.native.pull(
+            options.form, messages_max, bytes_max, options.lease_ns, options.consumer, now_ns
+        )
+        if data is None:
+            return None
+        gaps = self.native.take_gaps()
+        batch = PulledBatch(
+            data, self.native.messages, tuple(_gap(*gap) for gap in gaps) if gaps else ()
+        )
+        if self.config.ack == "none":
+            self.native.ack_all(options.consumer)
+        return batch
+
+    async def pull(
+        self,
+        options: PullOptions,
+        wait_s: float,
+        outlet: Outlet | None = None,
+        *,
+        is_shard: bool = False,
+    ) -> PulledBatch | None:
+        """Lease messages, waiting up to ``wait_s`` for some. Returns None if none arrive.
+
+        While waiting, messages go directly to ``outlet`` as long as it accepts them all, and the
+        wait ends if it closes. ``is_shard`` restricts the pull to local partitions. Disk reads are
+        awaited regardless of ``wait_s``.
+
+        Raises Unavailable if a read fails or the subscription moves, and NotFound if it is deleted.
+        """
+        assert self._watcher is not None, "attach() must be called first"
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + wait_s
+        poll_all = wait_s <= 0
+        while True:
+            batch = None
+            if (
+                not is_shard
+                and (shards := self._shards_to_poll(options, poll_all=poll_all)) is not None
+            ):
+                batch, poll_all = (
+                    await self._take_from_shards(shards, options, poll_all=poll_all),
+                    False,
+                )
+            if self._ended is not None:
+                if batch is not None:
+                    return batch
+                raise self._ended()
+            batch = batch or self.take(options)
+            if batch is not None:
+                # Start the disk read now, so that new messages cannot starve older ones.
+                self._read_ahead()
+                # There may be more for the next waiter.
+                self.wake()
+                return batch
+            if min(self.credit(options)) <= 0:
+                if not await self._wait(deadline, _WaitingTask(options, None), for_credit=True):
+                    return None
+                continue
+            if self.is_paused:
+                if not await self._wait(deadline, _WaitingTask(options, None)):
+                    return None
+                continue
+            if self.native.more:
+                # The scan budget was spent on skipped records. Yield before continuing.
+                try:
+                    await asyncio.sleep(0)
+                except asyncio.CancelledError:
+                    # Let the next waiter continue the scan.
+                    self.wake()
+                    raise
+                continue
+            self._read_ahead()
+            if (
+                not is_shard
+                and loop.time() < deadline
+                and self._shards_to_poll(options) is not None
+            ):
+                # More remote data arrived during the requests.
+                continue
+            if not self._is_fetching and wait_s <= 0:
+                # Other waiters may also have been waiting only for the disk read.
+                self.wake()
+                return None
+            until = loop.time() + DISK_READ_S_MAX if self._is_fetching else deadline
+            if not await self._wait(until, _WaitingTask(options, outlet)):
+                return None
+            if outlet is not None and not outlet.is_open:
+                self.wake()
+                return None
+
+    def _shards_to_poll(
+        self, options: PullOptions, *, poll_all: bool = False
+    ) -> ShardClient | None:
+        """Return the client for the other partition leaders if this pull should query them.
+
+        With ``poll_all``, it should even if none is known to have messages.
+        """
+        shards = self.shards
+        if shards is None or not self.native.has_remote or not (poll_all or shards.may_have):
+            return None
+        return (
+            shards
+            if self.is_open and not self._is_drained and min(self.credit(options)) > 0
+            else None
+        )
+
+    async def _take_from_shards(
+        self, shards: ShardClient, options: PullOptions, *, poll_all: bool
+    ) -> PulledBatch | None:
+        self.touched_ns = self._now_ns()
+        try:
+            return await shards.take(options, poll_all=poll_all)
+        except (asyncio.CancelledError, SprawlError):
+            # Let the next waiter try.
+            self.wake()
+            raise
+
+    def offer(self, waiter: Waiter, *, waits: bool = False) -> None:
+        """Deliver available messages to the waiter's outlet, or queue it until some arrive.
+
+        If ``waits`` is set, messages published in this tick may be delivered only at its end.
+        """
+        if self._ended is not None:
+            waiter.set_exception(self._ended())
+            return
+        now_ns = self._now_ns()
+        if waits and self._is_empty and self.native.due_ns > now_ns and not self._is_drained:
+            self.touched_ns = now_ns
+            self._enqueue(waiter)
+            return
+        outlet = waiter.outlet
+        assert outlet is not None, "a waiter without an outlet must use pull()"
+        poll_all = not waits and self.shards is not None and self.native.has_remote
+        if self._is_drained or poll_all or not self._serve(waiter, outlet, is_first=False):
+            waiter.set_result(not self._is_drained)
+
+    def leave(self, waiter: Waiter) -> None:
+        """Remove a waiter from the queue."""
+        self._waiting.remove(waiter)
+
+    def wake(self) -> None:
+        """Signal that messages may be available, serving the longest-waiting consumer first."""
+        self._is_empty = False
+        if self._waiting:
+            waiter = self._waiting.popleft()
+            outlet = waiter.outlet
+            if (
+                outlet is None
+                or not outlet.is_open
+                or not self._serve(waiter, outlet, is_first=True)
+            ):
+                waiter.set_result(True)
+        elif not self._is_parked and self._watcher is not None:
+            self._is_parked = True
+            self._watcher.park(self._watched)
+
+    def _enqueue(self, waiter: Waiter, *, is_first: bool = False) -> None:
+        """Add a waiter to the queue and resume new-record notifications."""
+        (self._waiting.appendleft if is_first else self._waiting.append)(waiter)
+        if self._is_parked:
+            assert self._watcher is not None, "parking requires a watcher"
+            self._is_parked = False
+            self._watcher.unpark(self._watched)
+
+    def _serve(self, waiter: Waiter, outlet: Outlet, *, is_first: bool) -> bool:
+        """Write available messages to a consumer's connection, and queue it for more.
+
+        Returns False, without queueing, if the consumer must call ``pull``. ``is_first`` keeps it
+        at the front of the queue if it received nothing.
+        """
+        if self.shards is not None and self._shards_to_poll(waiter.ask) is not None:
+            return False
+        batch = self.take(waiter.ask)
+        is_all = self.is_exhausted
+        if batch is None:
+            if not is_all or self.is_paused or min(self.credit(waiter.ask)) <= 0:
+                return False
+            # Other waiters would find nothing either.
+            blocked, self._blocked = self._blocked, self.native.blocked
+            self._is_empty = blocked == self._blocked
+            self._enqueue(waiter, is_first=is_first)
+            return True
+        outlet.deliver(batch)
+        if not is_all:
+            # Start the disk read now, so that new messages cannot starve older ones.
+            self._read_ahead()
+            asyncio.get_running_loop().call_soon(self.wake)
+        if not is_all or not outlet.is_open or min(self.credit(waiter.ask)) <= 0:
+            return False
+        self._enqueue(waiter)
+        return True
+
+    def expire(self) -> None:
+        """Expire overdue leases, and disconnect stalled consumers if ``on_full`` says so."""
+        now_ns = self._now_ns()
+        if self.shards is not None:
+            self.shards.expire(now_ns)
+        if self.native.due_ns > now_ns:
+            return
+        is_ready = self.native.expire(now_ns)
+        if self.config.on_full == "disconnect":
+            stalled = self.native.take_stalled()
+            if self.revision and self.shards is None:
+                self.stalled.update(stalled)
+            self.disconnect(stalled)
+        # Credit is also freed by messages that became dead instead of ready.
+        self._wake_with_credit()
+        if is_ready:
+            self.wake()
+
+    def disconnect(self, stalled: Iterable[int]) -> None:
+        """Close the connections of the given stalled consumers."""
+        for consumer in self.connections.keys() & stalled:
+            self.connections.pop(consumer)()
+            self.disconnected += 1
+            self._counters["subscription_disconnects"] += 1
+
+    def settled(self, *, has_freed: bool = True) -> None:
+        """Wake consumers that are below their in-flight limit again because leases ended.
+
+        Pass ``has_freed=False`` if no other message can have become deliverable.
+        """
+        if self._awaiting_credit:
+            self._wake_with_credit()
+        if has_freed:
+            self.wake()
+
+    def drain(self) -> None:
+        """End all current and future waits with an empty result, for shutdown."""
+        self._is_drained = True
+        for waiter in (*self._waiting, *self._awaiting_credit):
+            waiter.set_result(False)
+        self._waiting.clear()
+        self._awaiting_credit.clear()
+
+    def delete(self) -> None:
+        """Close a deleted subscription, failing its waiters with NotFound."""
+        gone = f"subscription {self.name[:64]!r} was deleted"
+        self._end(lambda: NotFound(gone, code="subscription_not_found"))
+
+    def move(self) -> None:
+        """Close a subscription that moved to another node, telling its waiters to retry."""
+        self._end(not_leader_error)
+
+    def replace(self) -> None:
+        """Close a subscription that was reconfigured, telling its waiters to retry."""
+        self._end(lambda: changed_error(self.name))
+
+    def credit(self, options: PullOptions) -> tuple[int, int]:
+        """Return how many messages and bytes the consumer may receive now."""
+        if not options.is_stream:
+            return options.messages_max, options.bytes_max
+        messages, size = self.native.credit(
+            options.consumer, options.messages_max, options.bytes_max
+        )
+        if self.shards is None:
+            return messages, size
+        remote_messages, remote_bytes = self.shards.in_flight(options.consumer)
+        return messages - remote_messages, size - remote_bytes
+
+    async def over(self) -> Never:
+        """Wait until the subscription closes, then raise NotFound if deleted, else Unavailable."""
+        await self._over.wait()
+        assert self._ended is not None, "the error is set before the event"
+        raise self._ended()
+
+    def _end(self, error: Callable[[], SprawlError]) -> None:
+        self._ended = error
+        self._over.set()
+        self._fail_waiters(error)
+        assert self._watcher is not None, "attach() must be called first"
+        self._watcher.unwatch(self._watched)
+
+    def _wake_with_credit(self) -> None:
+        for waiter in [
+            waiter for waiter in self._awaiting_credit if min(self.credit(waiter.ask)) > 0
+        ]:
+            del self._awaiting_credit[waiter]
+            waiter.set_result(True)
+
+    async def _wait(self, until: float, waiter: _WaitingTask, *, for_credit: bool = False) -> bool:
+        """Queue a consumer until it is woken. Returns False on timeout or when draining.
+
+        ``until`` is in event loop time. With ``for_credit``, it waits to fall below its in-flight
+        limit instead of waiting for messages.
+        """
+        if self._is_drained:
+            return False
+        if for_credit:
+            self._awaiting_credit[waiter] = None
+        else:
+            self._enqueue(waiter)
+        try:
+            async with asyncio.timeout_at(until):
+                return await asyncio.shield(waiter)
+        except TimeoutError:
+            return waiter.done() and waiter.result()
+        except asyncio.CancelledError:
+            if waiter.done() and not waiter.exception():
+                # Pass the unused wakeup on to the next waiter.
+                self.wake()
+            raise
+        finally:
+            if not waiter.done():
+                if for_credit:
+                    del self._awaiting_credit[waiter]
+                else:
+                    self._waiting.remove(waiter)
+                waiter.cancel()
+
+    async def reconcile(self, first: int, end: int, until: float) -> None:
+        """Count the removed messages of the partitions with indexes from ``first`` up to ``end``.
+
+        Leases nothing. Stops scanning and waiting for disk reads at ``until``, in event loop time.
+        """
+        loop = asyncio.get_running_loop()
+        while self._ended is None:
+            is_changed, has_more = self.native.reconcile(first, end, self._now_ns())
+            if is_changed:
+                self.mark_busy()
+                self.settled()
+            self._read_ahead()
+            if not (has_more or self._is_fetching) or loop.time() >= until:
+                return
+            if self._is_fetching:
+                self._read_ended = self._read_ended or loop.create_future()
+                await asyncio.wait([self._read_ended], timeout=until - loop.time())
+            else:
+                await asyncio.sleep(0)
+
+    def persist_losses(self) -> None:
+        """Write the progress if ``lost`` has grown, so that a crash does not take the count back."""
+        if self._ended is None and (lost := self.native.lost) != self._persisted_lost:
+            self._persisted_lost = lost
+            # The count can still be reported while the log rejects writes.
+            with suppress(SprawlError):
+                write_progress([self.native], True, self._now_ns())
+
+    def _read_ahead(self) -> None:
+        """Start the disk read requested by the last pull, if any."""
+        assert self._watcher is not None, "attach() must be called first"
+        if not self._is_fetching:
+            self._is_fetching = self._watcher.fetch(self.native, self._fetched)
+
+    def _fetched(self, is_fed: bool) -> None:
+        self._is_fetching = False
+        if self._read_ended is not None:
+            self._read_ended.set_result(None)
+            self._read_ended = None
+        if self._ended is not None:
+            # Open records now belong to the subscription's replacement.
+            return
+        if is_fed:
+            # If the requester has left, maintenance releases the page.
+            self.touched_ns = self._now_ns()
+            self._busy.add(self)
+            self.wake()
+        else:
+            self._fail_waiters(
+                lambda: Unavailable("cannot read from disk or cloud storage", retry_after_s=1)
+            )
+
+    def _fail_waiters(self, error: Callable[[], SprawlError]) -> None:
+        for waiter in (*self._waiting, *self._awaiting_credit):
+            waiter.set_exception(error())
+        self._waiting.clear()
+        self._awaiting_credit.clear()
+
+
+def not_leader_error() -> Unavailable:
+    """Build the retryable error for a subscription whose slot this node does not serve."""
+    detail = "the leader for this subscription or group is changing; retry the request"
+    return Unavailable(detail, code="no_leader", retry_after_s=1)
+
+
+def changed_error(name: str) -> Unavailable:
+    """Build the retryable error for a request that a reconfiguration interrupted."""
+    return Unavailable(
+        f"subscription {name[:64]!r} has changed; retry the request", retry_after_s=1
+    )
+
+
+def _gap(topic_id: int, partition: int, start: int, end: int, reason: str) -> dict[str, object]:
+    place = {"topic_id": topic_id_text(topic_id), "partition": partition}
+    return {**place, "from": start, "to": end, "reason": reason}

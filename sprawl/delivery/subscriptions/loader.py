@@ -1,0 +1,219 @@
+"""Load and unload subscriptions and shards. ``ownership`` and ``local_shards`` decide when."""
+
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from typing import Final
+
+from sprawl._native import SlotSet, write_progress
+from sprawl.clock import SECOND_NS
+from sprawl.delivery.registry import SubscriptionInfo
+from sprawl.delivery.state.inactive_shards import InactiveShards, SavedProgress, progress_in_slot
+from sprawl.delivery.state.records import (
+    Partition,
+    Records,
+    Stored,
+    config_key,
+    read_records,
+)
+from sprawl.delivery.subscriptions.factory import SubscriptionFactory
+from sprawl.delivery.subscriptions.live import LiveSubscription
+from sprawl.delivery.subscriptions.metrics import DeliveryMetrics
+from sprawl.delivery.subscriptions.progress_writer import ProgressWriter
+from sprawl.delivery.subscriptions.scheduler import Scheduler
+from sprawl.delivery.subscriptions.table import SubscriptionTable
+from sprawl.model import Slots, slot_bits, slots_of
+
+# How long after a graceful restart the node may still be loading leases from before it.
+_RESTART_NS: Final = 60 * SECOND_NS
+# The time that such a lease has left at least, unless the subscription's leases are shorter.
+_RECONNECT_S: Final = 15
+
+
+class SubscriptionLoader:
+    """Loads and unloads subscriptions as this node gains and loses slots."""
+
+    def __init__(
+        self,
+        table: SubscriptionTable,
+        factory: SubscriptionFactory,
+        writer: ProgressWriter,
+        scheduler: Scheduler,
+        metrics: DeliveryMetrics,
+        records: Records,
+        now_ns: Callable[[], int],
+        *,
+        is_graceful_restart: bool = False,
+    ) -> None:
+        self._table: Final = table
+        self._factory: Final = factory
+        self._writer: Final = writer
+        self._scheduler: Final = scheduler
+        self._metrics: Final = metrics
+        self._records: Final = records
+        self._now_ns: Final = now_ns
+        self._restart_ends_ns: Final = now_ns() + _RESTART_NS if is_graceful_restart else 0
+        self.inactive: Final = InactiveShards()
+
+    @property
+    def can_shard(self) -> bool:
+        """Whether subscription progress should be tracked by each partition's leader."""
+        return (
+            self._table.new_shard_client is not None
+            and self._records.in_slots
+            and self._records.is_sharded
+        )
+
+    def take_over(
+        self, slots: Iterable[int], found: Mapping[bytes, bytes], *, keeps_leases: bool = False
+    ) -> list[str]:
+        """Start serving ``slots`` from the records ``found``, and return the subscription names.
+
+        ``keeps_leases`` preserves the leases of consumers that ack explicitly. A pattern that
+        matches many topics takes milliseconds to load. Raises LogDamaged.
+        """
+        stored = sorted(read_records(found).items(), key=lambda item: item[1].name)
+        for number, of in stored:
+            shard = self._table.find(number)
+            if shard is not None and shard.revision != of.revision:
+                self.stop_shard(shard)
+            live = self._table.find(number) or self._restore(number, of, keeps_leases=keeps_leases)
+            live.is_paused, live.touched_ns = of.is_paused, self._now_ns()
+            live.positioned, live.creator = of.positioned, of.creator
+            live.former_dead_letters = of.former_dead_letters
+            self._table.own(live)
+        self._table.add_slots(slots)
+        if stored:
+            self._scheduler.await_topics()
+        return [of.name for _, of in stored]
+
+    def _restore(self, number: int, of: Stored, *, keeps_leases: bool) -> LiveSubscription:
+        live = self._factory.create(number, of.name, of.config, of.revision)
+        inherits = keeps_leases and of.config.consumers_settle
+        for place, state in () if of.revision else of.progress.items():
+            if inherits:
+                live.native.inherit(*place, state, of.leases.get(place, b""))
+            else:
+                live.native.restore(*place, state)
+        self._prolong_leases(live)
+        self._table.add(live)
+        return live
+
+    def _prolong_leases(self, live: LiveSubscription) -> None:
+        """Give consumers time to reconnect, because they could not extend leases in a restart."""
+        if (now_ns := self._now_ns()) < self._restart_ends_ns:
+            grace_s = min(live.config.lease_s, _RECONNECT_S)
+            live.native.prolong_leases(now_ns + int(grace_s * SECOND_NS))
+
+    def load_inactive(self, slot: int, found: Mapping[bytes, bytes]) -> None:
+        """Keep a slot's progress records for subscriptions that are owned by other slots."""
+        self.inactive.put(
+            one for one in progress_in_slot(slot, found) if config_key(one.number) not in found
+        )
+
+    def give_up(self, slots: Collection[int]) -> list[str]:
+        """Stop serving ``slots`` and return the names of the subscriptions they own.
+
+        In-flight state is persisted for the next leader, and consumers are told to retry.
+        """
+        # Append this tick's acks while the log still accepts them.
+        self._writer.flush()
+        self._table.remove_slots(slots)
+        gone = slots_of(slots)
+        # Removing names in reverse order keeps deletions from the sorted list cheap.
+        owned = [
+            live
+            for name in reversed(self._table.names)
+            if (live := self._table.by_name[name]).slot in slots
+        ]
+        shards = [live for live in self._table.loaded if live.scope & gone]
+        self._writer.write_all(dict.fromkeys((*owned, *shards)))
+        scopes: dict[Slots, SlotSet] = {}
+        for live in shards:
+            scope = live.scope & ~gone
+            if scope not in scopes:
+                scopes[scope] = SlotSet(slot_bits(scope))
+            self.serve(live, scope, scopes[scope], ())
+        for live in owned:
+            self._disown(live)
+        for live in shards:
+            if self._table.find(live.number) is live and not (
+                live.scope or self._table.is_owner(live)
+            ):
+                self.stop_shard(live)
+        self.inactive.give_up(slots)
+        return [live.name for live in owned]
+
+    def _disown(self, live: LiveSubscription) -> None:
+        """Give up ownership of a subscription, but keep tracking its local partitions.
+
+        Its waiting consumers are told to retry.
+        """
+        self._table.remove(live)
+        live.move()
+        if live.native.partitions_count and live.scope:
+            shard = self._factory.wrap(
+                live.number, live.name, live.config, live.native, live.revision
+            )
+            shard.scope = live.scope
+            shard.reasons.update(live.reasons)
+            self._table.add(shard)
+
+    def create_shard(self, number: int, listed: SubscriptionInfo) -> LiveSubscription:
+        """Load subscription ``number``, owned by another node, to track its local partitions.
+
+        ``listed`` is its committed configuration. It has no partitions until ``serve`` is called.
+        """
+        live = self._factory.create(number, listed.name, listed.config, listed.revision)
+        self._table.add(live)
+        return live
+
+    def serve(
+        self,
+        live: LiveSubscription,
+        slots: Slots,
+        scope: SlotSet,
+        states: Sequence[tuple[Partition, bytes, bytes | None]],
+    ) -> None:
+        """Set the slots whose partitions a subscription delivers from on this node.
+
+        ``slots`` and ``scope`` are the same set in Python and native form. Newly served partitions
+        resume from the (partition, progress, leases) entries in ``states``.
+        """
+        count = live.native.partitions_count
+        live.native.serve(scope, states)
+        live.scope = slots
+        if states:
+            self._prolong_leases(live)
+        if live.native.has_pending_progress:
+            self._scheduler.await_topics()
+        if live.native.partitions_count != count or live.native.has_pending_progress:
+            live.mark_busy()
+            live.settled()
+
+    def stop_shard(self, live: LiveSubscription) -> None:
+        """Unload this node's part of a subscription, saving its progress so that it can resume."""
+        self.save_shard(live)
+        self._table.remove(live)
+        live.move()
+
+    def save_shard(self, live: LiveSubscription) -> None:
+        """Persist a subscription's local progress, and keep a copy in ``inactive`` to resume."""
+        self._writer.write_all([live])
+        self.inactive.put(
+            SavedProgress(live.number, slot, partition, live.revision, progress, leases)
+            for slot, partition, progress, leases in live.native.snapshot()
+        )
+
+    def shard(self, live: LiveSubscription) -> None:
+        """Move a subscription's progress tracking to its partitions' leaders, once committed.
+
+        Raises SprawlError if the log rejects the records.
+        """
+        write_progress([live.native], True, self._now_ns())
+        self._records.write(live.slot, *live.config_record(revision=1))
+        self._metrics.retire(live)
+        live.in_flight_count = 0
+        live.native.release_hold()
+        live.use(self._factory.create_native(live.number, live.name, live.slot, live.config, 1), 1)
+        if live.config.hold_retention:
+            live.native.hold()
+        self._table.connect_shards(live)

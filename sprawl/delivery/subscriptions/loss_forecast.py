@@ -1,0 +1,190 @@
+"""Predict when retention or memory eviction will delete a subscription's unsettled messages.
+
+Predictions are stored in ``LiveSubscription.loss``. Each step checks a bounded number of
+partitions. A warning is logged once per subscription, and again only after it has recovered.
+"""
+
+import logging
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Any, Final, NamedTuple, cast
+
+from sprawl._native import Engine, PartitionStats
+from sprawl.clock import SECOND_NS
+from sprawl.delivery.subscriptions.live import LiveSubscription
+from sprawl.limits import (
+    LOSS_CHECK_COST,
+    LOSS_CHECKS_MAX,
+    LOSS_CONFIG_S,
+    LOSS_LAG_S,
+    LOSS_LISTED_MAX,
+)
+from sprawl.predictor.loss import (
+    Loss,
+    PositionHistory,
+    RateEstimator,
+    average_rate,
+    lost_by_age,
+    lost_by_size,
+)
+
+# Work budget for each of the ten steps per second, and partitions inspected per batch.
+_LOOKS_MAX: Final = LOSS_CHECKS_MAX // 10
+_AT_ONCE: Final = _LOOKS_MAX // LOSS_CHECK_COST
+
+_log: Final = logging.getLogger("sprawl.delivery")
+
+
+class _Limits(NamedTuple):
+    """A topic's retention limits per partition; 0 means unlimited."""
+
+    count_max: int
+    bytes_max: int
+    discards_old: bool
+
+
+class _Memory(NamedTuple):
+    """The end position, capacity and growth rate of the log on a node without a disk tier."""
+
+    end_lsn: int
+    bytes_max: int
+    per_s: float
+
+
+class LossMonitor:
+    """Incrementally predicts message loss for all subscriptions on a node."""
+
+    def __init__(self, engine: Engine, *, has_disk: bool, now_ns: Callable[[], int]) -> None:
+        self._engine = engine
+        self._has_disk = has_disk
+        self._now_ns = now_ns
+        self._near: dict[str, Loss] = {}
+        # Cached retention limits of topics with lagging subscriptions.
+        self._limits: dict[str, _Limits] = {}
+        self._limits_ns = now_ns()
+        # Publish rates of lagging partitions, by topic id and partition.
+        self._paces: dict[tuple[int, int], RateEstimator] = {}
+        self._marks = PositionHistory()
+        self._log_pace = RateEstimator(0, now_ns(), 0.0)
+        self._round: Iterator[None] = iter(())
+        self._round_ns = 0
+
+    @property
+    def near_count(self) -> int:
+        """The number of subscriptions that are close to losing messages."""
+        return len(self._near)
+
+    def times_s(self) -> Mapping[str, float]:
+        """Return the seconds until loss for at-risk subscriptions by name, soonest first."""
+        now_ns = self._now_ns()
+        nearest = sorted(self._near.items(), key=lambda item: item[1].at_ns)[:LOSS_LISTED_MAX]
+        return {name: max(loss.at_ns - now_ns, 0) / SECOND_NS for name, loss in nearest}
+
+    def look(self, subscriptions: Iterable[LiveSubscription]) -> None:
+        """Update the message loss predictions for a bounded number of partitions.
+
+        Each call continues a pass over all subscriptions. A pass starts at most once per second.
+        """
+        for _ in self._round:
+            return
+        now_ns = self._now_ns()
+        if now_ns - self._round_ns >= SECOND_NS:
+            self._round_ns = now_ns
+            self._round = self._run_round(tuple(subscriptions))
+            next(self._round, None)
+
+    def _run_round(self, subscriptions: tuple[LiveSubscription, ...]) -> Iterator[None]:
+        before, self._paces = self._paces, {}
+        if not 0 <= self._now_ns() - self._limits_ns < LOSS_CONFIG_S * SECOND_NS:
+            self._limits, self._limits_ns = {}, self._now_ns()
+        near: dict[str, Loss] = {}
+        memory = None if self._has_disk else self._measure_memory()
+        cost = 0
+        for live in subscriptions:
+            found: list[Loss] = []
+            partitions_count = live.native.partitions_count
+            # A subscription without partitions also uses up budget.
+            for first in range(0, max(partitions_count, 1), _AT_ONCE):
+                count = min(_AT_ONCE, partitions_count - first)
+                cost += max(count, 1)
+                if live.native.backlog(first, count):
+                    cost += count * LOSS_CHECK_COST
+                    for one in live.native.partition_stats(first, count):
+                        found += filter(None, self._losses(live, one, before, memory))
+                if cost >= _LOOKS_MAX:
+                    cost = 0
+                    yield
+            live.loss = min(found, default=None)
+            if live.loss is not None and self._is_near(live, live.loss):
+                near[live.name] = live.loss
+        self._near = near
+
+    def _is_near(self, live: LiveSubscription, loss: Loss) -> bool:
+        now_ns, was_near = self._now_ns(), live.name in self._near
+        is_near = loss.is_near(now_ns, was_near=was_near)
+        if is_near and not was_near:
+            left_s = max(loss.at_ns - now_ns, 0) // SECOND_NS
+            _log.warning(
+                "subscription %s is behind: in %d s it will start losing messages to the %s limit",
+                live.name,
+                left_s,
+                loss.cause,
+                extra={"time_to_loss_s": left_s, "cause": loss.cause},
+            )
+        return is_near
+
+    def _losses(
+        self,
+        live: LiveSubscription,
+        one: PartitionStats,
+        before: Mapping[tuple[int, int], RateEstimator],
+        memory: _Memory | None,
+    ) -> Iterator[Loss | None]:
+        """Yield a prediction for each limit that threatens a lagging partition's oldest message.
+
+        ``before`` has the publish rates from the previous pass, by (topic id, partition).
+        ``memory`` is None on a node with a disk tier.
+        """
+        now_ns, since_ns = self._now_ns(), one.oldest_ns
+        if since_ns is None or now_ns - since_ns < LOSS_LAG_S * SECOND_NS:
+            return
+        if one.until_ns is not None:
+            yield lost_by_age(since_ns, one.until_ns, now_ns)
+        limits = self._limits_of(one.topic)
+        count = one.behind
+        if not live.config.hold_retention and (limits.count_max or limits.bytes_max):
+            place = (one.topic_id, one.partition)
+            mean_per_s = average_rate(count, since_ns, now_ns)
+            known = before.get(place) or RateEstimator(one.end, now_ns, mean_per_s)
+            pace = self._paces.setdefault(place, known)
+            pace.update(one.end, now_ns)
+            per_s = max(pace.per_s, mean_per_s)
+            # Compression can bring the mean message size below one byte.
+            size = max(one.bytes / max(one.backlog, 1), 1.0)
+            if limits.count_max:
+                yield lost_by_size(count, limits.count_max, per_s, "count", now_ns)
+            if limits.bytes_max:
+                behind, per_s = int(count * size), per_s * size
+                yield lost_by_size(behind, limits.bytes_max, per_s, "bytes", now_ns, unit=size)
+        if memory is not None and limits.discards_old:
+            behind = memory.end_lsn - self._marks.lsn(since_ns)
+            per_s = max(memory.per_s, average_rate(behind, since_ns, now_ns))
+            yield lost_by_size(behind, memory.bytes_max, per_s, "memory", now_ns)
+
+    def _limits_of(self, topic: str) -> _Limits:
+        limits = self._limits.get(topic)
+        if limits is None:
+            info = self._engine.topic_get(topic)
+            assert info is not None, "stats exclude deleted topics"
+            config = cast("dict[str, Any]", info["config"])
+            retention = config["retention"]
+            is_old = config["discard"] == "old"
+            limits = self._limits[topic] = _Limits(retention["count"], retention["bytes"], is_old)
+        return limits
+
+    def _measure_memory(self) -> _Memory:
+        gauges, now_ns = self._engine.stats()["gauges"], self._now_ns()
+        end_lsn = gauges["head_lsn"]
+        self._marks.add(end_lsn, now_ns)
+        self._log_pace.update(end_lsn, now_ns)
+        room = max(gauges["memory_bytes_max"] - gauges["memory_bytes"], 0)
+        return _Memory(end_lsn, gauges["log_bytes"] + room, self._log_pace.per_s)

@@ -1,0 +1,479 @@
+"""Create, list, reconfigure and delete subscriptions, and wire up the delivery components.
+
+A change takes effect when its record is appended. Callers must wait for the log to be durable
+before they respond.
+"""
+
+import logging
+import secrets
+from bisect import bisect_left
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from heapq import merge
+from itertools import islice, takewhile
+from operator import attrgetter
+from typing import Final, Literal, Protocol
+
+from sprawl._native import Engine as NativeEngine
+from sprawl._native import Subscription, write_progress
+from sprawl.clock import SECOND_NS
+from sprawl.delivery.registry import Registry, SubscriptionInfo
+from sprawl.delivery.rpc.messages import CursorEntry, Form, Inspect, MessageState, RejectedLetter
+from sprawl.delivery.rpc.stats import SubscriptionStats, collect_stats
+from sprawl.delivery.state.config import SubscriptionConfig
+from sprawl.delivery.state.keyring import Keyring
+from sprawl.delivery.state.records import (
+    ACK_KEYS_KEY,
+    Positioned,
+    Records,
+    config_key,
+    slot_of_subscription,
+)
+from sprawl.delivery.state.redrive_topics import redrive_topics
+from sprawl.delivery.subscriptions.acks import AckHandler
+from sprawl.delivery.subscriptions.factory import SubscriptionFactory
+from sprawl.delivery.subscriptions.idle import IdleExpiry
+from sprawl.delivery.subscriptions.live import LiveSubscription, PullOptions, not_leader_error
+from sprawl.delivery.subscriptions.loader import SubscriptionLoader
+from sprawl.delivery.subscriptions.loss_forecast import LossMonitor
+from sprawl.delivery.subscriptions.metrics import TICKS_PER_S, DeliveryMetrics
+from sprawl.delivery.subscriptions.positions import (
+    Offsets,
+    PositionResolver,
+    Positions,
+    seek_locally,
+)
+from sprawl.delivery.subscriptions.progress_writer import ProgressWriter
+from sprawl.delivery.subscriptions.remote_shards import remote_shards_of
+from sprawl.delivery.subscriptions.scheduler import Scheduler
+from sprawl.delivery.subscriptions.table import SubscriptionTable
+from sprawl.errors import (
+    Conflict,
+    RateLimited,
+)
+from sprawl.limits import (
+    FORMER_DEAD_LETTER_TOPICS_MAX,
+    IDLE_CHECKS_MAX,
+    SLOTS_COUNT,
+    SUBSCRIPTIONS_MAX,
+)
+
+_CONSUMERS_MAX: Final = (1 << 32) - 1
+
+_log: Final = logging.getLogger("sprawl.delivery")
+
+
+class Edge(Protocol):
+    """The server operations needed to handle subscription requests from other nodes."""
+
+    async def settled(self) -> None:
+        """Wait until all changes so far are committed. Raises Timeout."""
+
+    async def flush_dead_letters(self, live: LiveSubscription) -> list[RejectedLetter]:
+        """Store pending dead letters and return the rejected ones. Raises Unavailable or Timeout."""
+
+    async def inspect_message(self, live: LiveSubscription, request: Inspect) -> MessageState:
+        """Return the state of a message in a local partition. Raises Unavailable."""
+
+    async def rewind_cursor(self, entries: Sequence[CursorEntry]) -> list[CursorEntry]:
+        """Return the diverged entries of local partitions, rewound. Raises Unavailable."""
+
+
+class Subscriptions:
+    """The entry point to this node's subscriptions. Call ``table.attach`` before serving."""
+
+    def __init__(
+        self,
+        engine: NativeEngine,
+        found: Mapping[bytes, bytes],
+        records: Records,
+        *,
+        now_ns: Callable[[], int],
+        slots: Iterable[int] = range(SLOTS_COUNT),
+        is_graceful_restart: bool = False,
+    ) -> None:
+        """Serve ``slots`` from the records ``found`` at startup. Raises LogDamaged.
+
+        The leases in those records stay valid if ``is_graceful_restart`` is set.
+        """
+        self._engine: Final = engine
+        self._records: Final = records
+        self._idle: Final = IdleExpiry(engine)
+        self.now_ns: Final = now_ns
+        self.edge: Edge | None = None
+        """Set by the server before the node starts serving."""
+        self.registry: Final = Registry()
+        self.metrics: Final = DeliveryMetrics(records, now_ns)
+        self.scheduler: Final = Scheduler(engine, self.metrics, now_ns)
+        self.table: Final = SubscriptionTable(self.scheduler, self.metrics, self._idle)
+        self.writer: Final = ProgressWriter(self.table.find, now_ns)
+        self.acks: Final = AckHandler(self.table, self.writer, records.has_disk, now_ns)
+        self.losses: Final = LossMonitor(engine, has_disk=records.has_disk, now_ns=now_ns)
+        # Shards track consumers by id. A random start avoids the ids of a previous owner.
+        self._consumers = secrets.randbits(31)
+        self.keyring: Final = Keyring(found.get(ACK_KEYS_KEY), records, self.table.slots, now_ns)
+        self.factory: Final = SubscriptionFactory(
+            engine, records, self.keyring.seal, self.scheduler.busy, self.metrics.counters, now_ns
+        )
+        self.loader: Final = SubscriptionLoader(
+            self.table,
+            self.factory,
+            self.writer,
+            self.scheduler,
+            self.metrics,
+            records,
+            now_ns,
+            is_graceful_restart=is_graceful_restart,
+        )
+        self.positions: Final = PositionResolver(engine, self.table, self.factory, now_ns)
+        self._background: Final = self._background_jobs()
+        self.loader.take_over(slots, found, keeps_leases=is_graceful_restart)
+
+    def __contains__(self, name: str) -> bool:
+        return name in self.table.by_name
+
+    def __len__(self) -> int:
+        return len(self.table.by_name)
+
+    def __iter__(self) -> Iterator[LiveSubscription]:
+        return iter(self.table.by_name.values())
+
+    async def stats(self, live: LiveSubscription) -> SubscriptionStats:
+        """Collect a subscription's statistics from the leaders of all of its partitions."""
+        shards = remote_shards_of(live)
+        return await (collect_stats(live) if shards is None else shards.stats())
+
+    async def flush_remote_dead_letters(self, live: LiveSubscription) -> list[RejectedLetter]:
+        """Make the other partition leaders publish a subscription's pending dead letters.
+
+        Returns the rejected ones. Raises Unavailable if a leader is unreachable, and Timeout if the
+        outcome is unknown.
+        """
+        shards = remote_shards_of(live)
+        return [] if shards is None else await shards.flush_dead_letters()
+
+    def count(self, topic: str) -> int:
+        """Count the subscriptions in the cluster that list exactly this topic."""
+        return self.table.topic_counts[topic] + self.registry.count(topic, self.table.slots)
+
+    def page(
+        self,
+        prefix: str,
+        limit: int,
+        token: str,
+        is_listed: Callable[[SubscriptionInfo], bool] | None = None,
+    ) -> tuple[list[SubscriptionInfo], str | None]:
+        """List the cluster's subscriptions with ``prefix`` in name order, starting after ``token``.
+
+        Returns up to ``limit`` entries and the next token, which is None on the last page.
+        ``is_listed`` selects the subscriptions to include.
+        """
+        first = max(prefix, f"{token}\0")
+        at = bisect_left(self.table.names, first)
+        own = (self.table.by_name[name] for name in islice(self.table.names, at, None))
+        both = merge(
+            (SubscriptionInfo(live.name, live.config, live.slot) for live in own),
+            self.registry.listed(first, self.table.slots),
+            key=attrgetter("name"),
+        )
+        matching = takewhile(lambda one: one.name.startswith(prefix), both)
+        found = list(islice(filter(is_listed, matching), limit + 1))
+        return found[:limit], found[limit - 1].name if len(found) > limit else None
+
+    def serves(self, name: str) -> bool:
+        """Return True if this node serves the slot that ``name`` hashes to."""
+        return slot_of_subscription(name) in self.table.slots
+
+    def check_here(self, name: str) -> None:
+        """Raise Unavailable unless this node still serves the slot of ``name``."""
+        if not self.serves(name):
+            raise not_leader_error()
+
+    def applies_start(self, name: str, config: SubscriptionConfig, *, replaces: bool) -> bool:
+        """Return True if ``put`` would add topics, which begin at ``config.start``."""
+        known = self.table.by_name.get(name)
+        if known is None:
+            return True
+        # Patterns may now match the previous dead-letter topic, so that counts as a new topic.
+        return replaces and (
+            config.dead_letter != known.config.dead_letter
+            or bool(set(config.topics) - set(known.config.topics))
+        )
+
+    def put(
+        self,
+        name: str,
+        config: SubscriptionConfig,
+        *,
+        replaces: bool = False,
+        offsets: Offsets = (),
+        positions: Positions | None = None,
+        creator: str = "",
+    ) -> Literal["created", "replaced", "same"]:
+        """Create a subscription, or reconfigure it if ``replaces`` is set. Idempotent.
+
+        A replacement keeps its progress, leases and ``creator``. New topics start at ``offsets``
+        if listed there, and otherwise at ``config.start``.
+        ``positions`` is the result of resolving both, which remote partitions require.
+
+        Raises Conflict for a different existing configuration, RateLimited at the subscription
+        limit, InvalidRequest for a configuration that cannot be stored, and Unavailable if the slot
+        is remote. Nothing is changed in those cases.
+        """
+        self.check_here(name)
+        known = self.table.by_name.get(name)
+        if known is not None and known.config == config:
+            return "same"
+        if known is not None and not replaces:
+            raise Conflict(
+                f"subscription {name[:64]!r} exists with other {_differing(known.config, config)}; "
+                "?replace=true changes it",
+                code="subscription_conflict",
+            )
+        if known is None and max(len(self), len(self.registry)) >= SUBSCRIPTIONS_MAX:
+            raise RateLimited(f"{SUBSCRIPTIONS_MAX} subscriptions exist; delete one first")
+        live = self.factory.create(
+            secrets.randbits(64) if known is None else known.number, name, config
+        )
+        live.creator = creator if known is None else known.creator
+        has_new = self.applies_start(name, config, replaces=replaces)
+        if has_new:
+            if positions is None:
+                seek_locally(live.native, config.start, self.now_ns())
+                live.native.seek_in([one for one in offsets if live.native.reads(*one[:2])])
+            else:
+                live.native.seek_to([position for _, position in positions])
+            if known is not None:
+                # An added topic may have been read before, so its seek count must not restart.
+                live.native.set_seeks(secrets.randbits(24))
+            live.positioned = _positioned(
+                config.start, self.now_ns(), is_new=known is None and not offsets
+            )
+        if known is not None:
+            live.is_paused = known.is_paused
+            live.positioned = live.positioned or known.positioned
+            live.former_dead_letters = self._former_dead_letters(known, config.dead_letter)
+        is_in_parts = self.loader.can_shard if known is None else known.revision > 0
+        if is_in_parts:
+            live = self._write_sharded(live, known, has_new=has_new)
+        else:
+            self._write_unsharded(live, known, has_new=has_new)
+        if known is not None:
+            live.reasons.update(known.reasons)
+            live.disconnected = known.disconnected
+            known.replace()
+            self.table.remove(known)
+        self.table.add(live)
+        self.table.own(live)
+        return "created" if known is None else "replaced"
+
+    def _former_dead_letters(self, known: LiveSubscription, current: str) -> tuple[str, ...]:
+        """Return the dead-letter topics to remember. At the limit, missing ones go first."""
+        topics = [topic for topic in known.dead_letter_topics if topic != current]
+        if len(topics) > FORMER_DEAD_LETTER_TOPICS_MAX:
+            missing = (topic for topic in topics if self._engine.topic_get(topic) is None)
+            topics.remove(next(missing, topics[0]))
+        return tuple(topics)
+
+    def pause(self, name: str, *, is_paused: bool) -> None:
+        """Pause or resume delivery. Existing leases are unaffected. Raises NotFound."""
+        live = self.table.get(name)
+        live.is_paused = is_paused
+        self._records.write(live.slot, *live.config_record())
+        live.settled()
+
+    def seek(
+        self, name: str, start: str | Offsets, positions: Positions | None = None
+    ) -> "Awaitable[None] | None":
+        """Move a subscription to a read's ``from`` position or to explicit offsets.
+
+        A cursor or an offset list affects only the partitions it names. Their outstanding ack ids
+        become stale. Raises NotFound or InvalidRequest without changing anything.
+
+        Remote partitions require ``positions``, the result of resolving ``start``. If there are
+        any, returns an awaitable that performs the seek and may raise Unavailable or Timeout.
+        """
+        live = self.table.get(name)
+        if (shards := remote_shards_of(live)) is not None:
+            if positions is None:
+                # This node leads the partitions, but its shard has not loaded them yet.
+                whole = self.factory.create(live.number, name, live.config).native
+                seek_locally(whole, start, self.now_ns())
+                positions = whole.seek_positions()
+            self._record_seek(live, start)
+            return shards.seek(positions)
+        seek_locally(live.native, start, self.now_ns())
+        self._record_seek(live, start)
+        write_progress([live.native], False, self.now_ns())
+        live.mark_busy()
+        live.settled()
+        return None
+
+    def _record_seek(self, live: LiveSubscription, start: str | Offsets) -> None:
+        live.positioned = Positioned(0 if start == "earliest" else self.now_ns())
+        self._records.write(live.slot, *live.config_record())
+
+    def delete(self, name: str) -> None:
+        """Delete a subscription and drop its leases. Raises NotFound."""
+        live = self.table.get(name)
+        if live.revision:
+            # Its progress is in other slots and must stay until the deletion is committed.
+            self.loader.save_shard(live)
+        self.table.remove(live)
+        live.delete()
+        # Delete the configuration first, so that a crash cannot leave it without its progress.
+        self._records.write(live.slot, config_key(live.number), None)
+        if not live.revision:
+            live.native.forget(self.now_ns())
+        for topic in redrive_topics(live.slot, live.number):
+            if self._engine.topic_get(topic) is not None:
+                self._engine.topic_delete(topic, self.now_ns())
+
+    def ask(
+        self,
+        name: str,
+        form: Form,
+        *,
+        messages_max: int,
+        bytes_max: int,
+        lease_s: float | None = None,
+        is_stream: bool = False,
+        is_push: bool = False,
+    ) -> tuple[LiveSubscription, PullOptions]:
+        """Look up a subscription and build the pull request for a new consumer.
+
+        ``lease_s`` defaults to the subscription's setting. Raises NotFound, or Conflict for a push
+        subscription unless ``is_push`` is set.
+        """
+        live = self.table.get(name)
+        if live.config.push is not None and not is_push:
+            raise Conflict(
+                f"subscription {name[:64]!r} is pushed to its endpoint and cannot be pulled",
+                code="subscription_conflict",
+            )
+        lease_ns = int((live.config.lease_s if lease_s is None else lease_s) * SECOND_NS)
+        return live, PullOptions(
+            consumer=self.new_consumer(),
+            form=form,
+            messages_max=messages_max,
+            bytes_max=bytes_max,
+            lease_ns=lease_ns,
+            is_stream=is_stream,
+        )
+
+    def new_consumer(self) -> int:
+        """Allocate an unused consumer id."""
+        self._consumers = self._consumers % _CONSUMERS_MAX + 1
+        return self._consumers
+
+    def gauges(self) -> dict[str, int]:
+        """Return the subscription gauges as of the last maintenance pass."""
+        return {
+            "subscriptions": len(self),
+            "subscription_backlog": self.metrics.backlog,
+            "subscription_in_flight": self.metrics.in_flight,
+            "subscriptions_near_loss": self.losses.near_count,
+        }
+
+    def tick(self) -> bool:
+        """Run a bounded amount of maintenance. Call ten times a second.
+
+        Returns True if it should be called again after yielding to the event loop.
+        """
+        return self.scheduler.tick(self.table.find) or next(self._background)
+
+    def _write_unsharded(
+        self, live: LiveSubscription, known: LiveSubscription | None, *, has_new: bool
+    ) -> None:
+        """Persist a subscription whose owner tracks the progress of all partitions.
+
+        ``known`` is the instance that it replaces, if any, whose progress carries over. ``has_new``
+        means that topics are added.
+        """
+        if known is not None:
+            self._carry_over(live, known, has_new=has_new)
+        self.keyring.renew_keys()
+        record = live.config_record()
+        if known is not None:
+            # The replacement treats this tick's acks as persisted, so write them now.
+            write_progress([known.native], True, self.now_ns())
+        write_progress([live.native], True, self.now_ns())
+        # Write the configuration last, so that a crash cannot leave it without its progress.
+        self._records.write(live.slot, *record)
+        if live.config.hold_retention:
+            # Replicas ignored the progress that preceded the configuration.
+            live.native.mark_all_dirty()
+            write_progress([live.native], True, self.now_ns())
+
+    def _carry_over(
+        self, live: LiveSubscription, known: LiveSubscription, *, has_new: bool
+    ) -> None:
+        """Give an unsharded subscription the progress and leases of the one that it replaces."""
+        # Include topics created in this tick, which ``known`` has not adopted yet.
+        heard_of = self._fresh(known).states() if has_new else ()
+        leases = {}
+        if known.config.consumers_settle and live.config.consumers_settle:
+            leases = {partition: ends for _, partition, _, ends in known.native.snapshot()}
+        for topic_id, partition, progress in (*heard_of, *known.native.states()):
+            if (ends := leases.get((topic_id, partition))) is None:
+                live.native.restore(topic_id, partition, progress)
+            else:
+                live.native.inherit(topic_id, partition, progress, ends)
+
+    def _write_sharded(
+        self, starts: LiveSubscription, known: LiveSubscription | None, *, has_new: bool
+    ) -> LiveSubscription:
+        """Persist and return the next revision of a subscription tracked by partition leaders.
+
+        ``starts`` has the new configuration and its start positions, which are written first if
+        topics are added (``has_new``). ``known`` is the instance being replaced, if any.
+        """
+        revision = 1 if known is None else known.revision + 1
+        live = self.factory.create(starts.number, starts.name, starts.config, revision)
+        live.is_paused, live.positioned = starts.is_paused, starts.positioned
+        live.creator, live.former_dead_letters = starts.creator, starts.former_dead_letters
+        self.keyring.renew_keys()
+        record = live.config_record()
+        if has_new:
+            besides = None if known is None else self._fresh(known)
+            starts.native.write_starts(revision, besides, self.now_ns())
+        self._records.write(live.slot, *record)
+        if known is not None:
+            self.loader.save_shard(known)
+        return live
+
+    def _fresh(self, live: LiveSubscription) -> Subscription:
+        """Create a native subscription over all of ``live``'s partitions, with no progress."""
+        return self.factory.create(live.number, live.name, live.config).native
+
+    def _background_jobs(self) -> Iterator[bool]:
+        """Run one background job per step. Yields True if another follows in the same tick."""
+        backlogs = self.metrics.sum_backlogs(self.table.loaded)
+        while True:
+            if self.table.by_name or self.registry:
+                self.keyring.renew_keys()
+            self._end_idle(self.now_ns())
+            yield True
+            next(backlogs)
+            yield True
+            self.losses.look(self.table.loaded)
+            yield False
+
+    def _end_idle(self, now_ns: int) -> None:
+        for live in self._idle.expired(now_ns, IDLE_CHECKS_MAX // TICKS_PER_S):
+            idle_s = live.config.idle_expiry_s
+            _log.info("subscription %s was idle for %g s: deleted", live.name, idle_s)
+            self.delete(live.name)
+
+
+def _positioned(start: str, now_ns: int, *, is_new: bool) -> Positioned:
+    """Describe which messages a subscription skips in topics that it starts to read."""
+    if is_new and start == "earliest":
+        return Positioned(0)
+    return Positioned(now_ns, skipped_all=is_new and start == "latest")
+
+
+def _differing(known: SubscriptionConfig, other: SubscriptionConfig) -> str:
+    """Return the comma-separated names of the fields that differ."""
+    before, after = known.document(), other.document()
+    names = dict.fromkeys((*before, *after))
+    return ", ".join(name for name in names if before.get(name) != after.get(name))

@@ -1,0 +1,129 @@
+"""Collect subscription counters and gauges, node-wide and per subscription."""
+
+from collections import Counter
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from typing import Final
+
+from sprawl.clock import SECOND_NS
+from sprawl.delivery.state.records import (
+    Records,
+)
+from sprawl.delivery.subscriptions.live import LiveSubscription
+from sprawl.delivery.subscriptions.remote_shards import remote_shards_of
+from sprawl.delivery.subscriptions.series import Backlog, SubscriptionSeries
+from sprawl.limits import (
+    PULL_PARTITIONS_MAX,
+)
+from sprawl.metrics.labeled import SubscriptionValues
+from sprawl.model import COORDINATOR_SLOT
+
+_COUNTED: Final = (
+    "subscription_deliveries",
+    "subscription_acks",
+    "subscription_nacks",
+    "subscription_expired_leases",
+    "subscription_dead_letters",
+    "subscription_lost_messages",
+    "subscription_dropped_messages",
+    "subscription_blocked_pulls",
+)
+TICKS_PER_S: Final = 10
+"""How often subscription maintenance runs."""
+
+# Number of partitions whose backlog is summed per tick.
+_BACKLOGS_MAX: Final = PULL_PARTITIONS_MAX // TICKS_PER_S
+# The share of that budget that one request to a shard uses.
+_REQUEST_COST: Final = 20
+
+
+class DeliveryMetrics:
+    """Aggregates the counters of all subscriptions on a node."""
+
+    def __init__(self, records: Records, now_ns: Callable[[], int]) -> None:
+        self._records: Final = records
+        self._now_ns: Final = now_ns
+        self.counters: Final = dict.fromkeys((*_COUNTED, "subscription_disconnects"), 0)
+        """Totals since startup, by metric name."""
+        self.in_flight = 0
+        self.backlog = 0
+        self._delivered: Counter[int] = Counter()
+        self._series: Final = SubscriptionSeries()
+        self._is_scraped = False
+
+    def collect(self, live: LiveSubscription) -> None:
+        """Add a subscription's activity since the last call to the node-wide metrics."""
+        in_flight = live.native.in_flight_count
+        self.in_flight += in_flight - live.in_flight_count
+        live.in_flight_count = in_flight
+        *counts, redelivered = live.native.take_counts()
+        if any(counts):
+            self._count_delivered(live, counts[0])
+            for name, count in zip(_COUNTED, counts, strict=True):
+                self.counters[name] += count
+            delivered, acked, _, _, dead_lettered, *_ = counts
+            series = self._series.of(live.name, live.config.topics)
+            series.delivered += delivered
+            series.acked += acked
+            series.redelivered += redelivered
+            series.dead_lettered += dead_lettered
+
+    def retire(self, live: LiveSubscription) -> None:
+        """Collect a subscription's final counts and remove it from the in-flight gauge."""
+        self.collect(live)
+        self.in_flight -= live.in_flight_count
+
+    def take_delivered(self) -> Mapping[int, int]:
+        """Return and reset the number of delivered messages per slot."""
+        delivered, self._delivered = self._delivered, Counter()
+        return delivered
+
+    def sum_backlogs(self, loaded: Collection[LiveSubscription]) -> Iterator[None]:
+        """Measure all backlogs once a second, in steps of bounded cost."""
+        while True:
+            began_ns = self._now_ns()
+            total, spent = 0, 0
+            for live in tuple(loaded):
+                # A hold keeps whole partitions until their shards have written their progress.
+                is_needed = self._is_scraped or live.config.hold_retention
+                if is_needed and (shards := remote_shards_of(live)) is not None:
+                    spent += _REQUEST_COST * shards.start_idle()
+                backlog, first = Backlog(in_flight=live.native.in_flight_count), 0
+                is_done = False
+                while not is_done:
+                    messages, due_ns, end, cost = live.native.measure_lag(first, _BACKLOGS_MAX)
+                    if live.native.settle_removed(first, end):
+                        live.mark_busy()
+                        live.settled()
+                    first = end
+                    backlog.add(Backlog(messages, 0, due_ns))
+                    is_done = cost < _BACKLOGS_MAX
+                    spent += 1 + cost
+                    if spent >= _BACKLOGS_MAX:
+                        spent = 0
+                        yield
+                total += backlog.messages
+                self._series.measure(live.name, live.config.topics, backlog)
+            self.backlog = total
+            self._series.finish_pass(self._now_ns())
+            yield
+            while self._now_ns() - began_ns < SECOND_NS:
+                yield
+
+    def scrape(
+        self, is_visible: Callable[[str, Sequence[str]], bool]
+    ) -> dict[str, SubscriptionValues]:
+        """Return the values of the subscriptions whose name and topics ``is_visible`` accepts.
+
+        A shard normally starts with its first request. From the first scrape on, this node also
+        starts the shards of its subscriptions that have no consumer, so that they report a backlog.
+        """
+        self._is_scraped = True
+        return self._series.values(self._now_ns(), is_visible)
+
+    def _count_delivered(self, live: LiveSubscription, count: int) -> None:
+        """Attribute deliveries evenly to the slots that served them, for load balancing."""
+        own = live.slot if self._records.in_slots else COORDINATOR_SLOT
+        slots = (live.native.slots if live.revision and count else None) or [own]
+        each, rest = divmod(count, len(slots))
+        for at, slot in enumerate(slots if each else slots[:rest]):
+            self._delivered[slot] += each + (at < rest)

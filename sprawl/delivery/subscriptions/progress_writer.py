@@ -1,0 +1,80 @@
+"""Batch progress writes: one record per changed partition per event loop iteration."""
+
+import asyncio
+import logging
+from collections.abc import Callable, Collection, Iterable
+from typing import Final
+
+from sprawl._native import write_progress
+from sprawl.delivery.subscriptions.live import (
+    LiveSubscription,
+)
+from sprawl.errors import (
+    SprawlError,
+)
+
+_log: Final = logging.getLogger("sprawl.delivery")
+
+
+class ProgressWriter:
+    """Appends subscription progress to the log. ``find`` looks up a loaded subscription by id."""
+
+    def __init__(
+        self, find: Callable[[int], LiveSubscription | None], now_ns: Callable[[], int]
+    ) -> None:
+        self._find: Final = find
+        self._now_ns: Final = now_ns
+        self._settled: set[LiveSubscription] = set()
+        self._writing: asyncio.Future[None] | None = None
+
+    def write_soon(self, live: LiveSubscription) -> "asyncio.Future[None]":
+        """Schedule a progress write.
+
+        Returns a future shared by all writes in this loop iteration.
+        """
+        self._settled.add(live)
+        if self._writing is None:
+            loop = asyncio.get_running_loop()
+            self._writing = loop.create_future()
+            loop.call_soon(self.flush)
+        return self._writing
+
+    async def written(self, live: LiveSubscription) -> None:
+        """Wait until a subscription's acks so far are appended to the log, but not yet durable."""
+        await asyncio.shield(self.write_soon(live))
+
+    def flush(self) -> None:
+        """Append the scheduled progress now, and pass the result to its waiters."""
+        settled, self._settled = self._settled, set()
+        written, self._writing = self._writing, None
+        if written is None:
+            return
+        # Skip subscriptions that were deleted, or replaced and therefore already written.
+        there = [live.native for live in settled if self._find(live.number) is live]
+        try:
+            write_progress(there, False, self._now_ns())
+        except SprawlError as error:
+            written.set_exception(error)
+            # Mark the exception as retrieved in case there is no waiter.
+            written.exception()
+        else:
+            written.set_result(None)
+
+    def save_leases(self, lives: Collection[LiveSubscription]) -> None:
+        """Append all unwritten progress and the end of every lease, before the node stops."""
+        self.write_all(lives)
+        try:
+            for live in lives:
+                live.native.save_leases(self._now_ns())
+        except SprawlError as error:
+            _log.warning("Could not persist leases; some may end late: %s", error)
+
+    def write_all(self, lives: Iterable[LiveSubscription]) -> None:
+        """Append all unwritten progress for the next leader. A failure is only logged."""
+        try:
+            write_progress([live.native for live in lives], True, self._now_ns())
+        except SprawlError as error:
+            _log.warning(
+                "Could not persist subscription progress; recent messages may be redelivered: %s",
+                error,
+            )

@@ -1,0 +1,549 @@
+"""The owner's client for a subscription's shards on other partition leaders.
+
+Invariants:
+
+- A slot that may have messages stays marked until its shard reports that it has no more.
+- A request that may have taken effect is never retried.
+- A failing shard delays the others by at most one request timeout.
+"""
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from typing import Final, cast
+
+from sprawl.clock import SECOND_NS
+from sprawl.delivery.rpc.coordination import ROUNDS_TO_RELEASE, Coordination
+from sprawl.delivery.rpc.messages import (
+    Acknowledge,
+    Address,
+    Directive,
+    FlushDeadLetters,
+    GetStats,
+    Inspect,
+    MessageState,
+    Poll,
+    Position,
+    Pull,
+    RejectedLetter,
+    Request,
+    Response,
+    Seek,
+    Sent,
+)
+from sprawl.delivery.rpc.router import (
+    ShardRouter,
+    at_all_leaders,
+    read_chunks,
+    unknown_outcome_error,
+    unreachable_error,
+)
+from sprawl.delivery.rpc.stats import SubscriptionStats
+from sprawl.delivery.subscriptions.live import (
+    NEVER_NS,
+    LiveSubscription,
+    PulledBatch,
+    PullOptions,
+    not_leader_error,
+)
+from sprawl.errors import SprawlError, Timeout, Unavailable
+from sprawl.limits import (
+    DISK_READ_S_MAX,
+    OFFSET_WAIT_S,
+    PULL_MESSAGES_MAX,
+    SHARD_LEADER_WAIT_S,
+    SHARD_POLL_S,
+    SHARD_POSITIONS_MAX,
+    SHARD_RETRY_S,
+)
+from sprawl.model import Slots, slot_bits, slots_of
+
+ELSEWHERE: Final = "elsewhere"
+"""Internal ack result for a partition that another node serves. Consumers never see it."""
+
+_RETRY_NS: Final = int(SHARD_RETRY_S * SECOND_NS)
+_POLL_NS: Final = int(SHARD_POLL_S * SECOND_NS)
+_BYTES_MAX: Final = 2**32 - 1
+
+
+class RemoteShards:
+    """Fans an owned subscription's pulls, acks and seeks out to its partitions' leaders.
+
+    Each leader runs a shard, which tracks the subscription's progress in its own partitions.
+    """
+
+    def __init__(
+        self, live: LiveSubscription, router: ShardRouter, now_ns: Callable[[], int]
+    ) -> None:
+        self._live: Final = live
+        self._router: Final = router
+        self._now_ns: Final = now_ns
+        # Slots that may have messages. Start with all: a previous owner object on this node may
+        # have consumed the update notifications.
+        self._marked: Slots = self._remote_slots
+        # By node: the next poll time with its slots, and the in-flight counts per consumer.
+        self._due: Final[dict[str | None, tuple[int, Slots]]] = {}
+        self._in_flight: Final[dict[str | None, dict[int, tuple[int, int]]]] = {}
+        # With `ack: auto`, each remote pull uses a fresh consumer id, so that acking it cannot also
+        # ack a lost response. Maps node and that id to the real consumer until the data is sent.
+        self._unsent: Final[dict[str | None, dict[int, int]]] = {}
+        self._turn = 0
+        # Slots whose current leader ``start_idle`` has contacted.
+        self._started: Slots = 0
+        self._coordination: Final = Coordination(live.native, router.node_id, now_ns)
+
+    @property
+    def may_have(self) -> bool:
+        """Whether another partition leader may have deliverable messages."""
+        if news := self._live.native.take_remote_updates():
+            self._marked |= int.from_bytes(news, "little")
+        return bool(self._marked and self._marked & self._remote_slots)
+
+    @property
+    def due_ns(self) -> int:
+        """When ``expire`` should next run."""
+        return min((due_ns for due_ns, _ in self._due.values()), default=NEVER_NS)
+
+    @property
+    def _remote_slots(self) -> Slots:
+        return int.from_bytes(self._live.native.remote_slots, "little")
+
+    def coordinate(self) -> None:
+        """Apply cross-partition constraints, such as key order, locally before a pull."""
+        self._coordination.update_local()
+
+    def in_flight(self, consumer: int) -> tuple[int, int]:
+        """Return a consumer's unacked messages and bytes at the other partition leaders."""
+        if not self._in_flight:
+            return 0, 0
+        found = [shares[consumer] for shares in self._in_flight.values() if consumer in shares]
+        return sum(messages for messages, _ in found), sum(size for _, size in found)
+
+    def expire(self, now_ns: int) -> None:
+        """Include leaders whose lease or retry deadline has passed in the next pull.
+
+        Also refreshes their in-flight counts in the background.
+        """
+        live = self._live
+        due = [node_id for node_id, (at_ns, _) in self._due.items() if at_ns <= now_ns]
+        for node_id in due:
+            _, slots = self._due.pop(node_id)
+            if live.connections and live.config.on_full == "disconnect":
+                self._router.spawn(self._mark_without_stalled(node_id, slots))
+                continue
+            self._marked |= slots
+            if node_id in self._in_flight:
+                self._router.spawn(self._notify(node_id, Poll()))
+        # What one leader withholds can be released by an ack or a timeout at another.
+        unpolled = self._remote_slots & ~self._marked if self._coordination.is_active else 0
+        self._marked |= unpolled
+        if due or unpolled:
+            # Wake last, because the woken consumer may re-enter this method.
+            live.wake()
+
+    def invalidate(self, slots: Slots) -> None:
+        """Poll slots again after a leader change, which may undo uncommitted acks."""
+        self._started &= ~slots
+        if slots & (self._remote_slots | slots_of(self._live.native.slots)):
+            self._coordination.invalidate()
+        if moved := slots & self._remote_slots:
+            self._marked |= moved
+            self._live.wake()
+
+    def start_idle(self) -> int:
+        """Make each partition leader load its shard. Return the number of requests sent."""
+        pending = self._remote_slots & ~self._started
+        if not pending:
+            return 0
+        leaders = self._router.leaders(pending)
+        for node_id, slots in leaders.items():
+            self._started |= slots
+            self._router.spawn(self._start(node_id, slots))
+        return len(leaders)
+
+    async def _start(self, node_id: str | None, slots: Slots) -> None:
+        try:
+            await self._request(node_id, slots, Poll())
+        except SprawlError:
+            self._started &= ~slots
+
+    async def _mark_without_stalled(self, node_id: str | None, slots: Slots) -> None:
+        """Disconnect the consumers stalled at a leader, then include ``slots`` in the next pull.
+
+        This order keeps a stalled consumer from wasting another delivery attempt.
+        """
+        await self._notify(node_id, Poll())
+        self._marked |= slots
+        self._live.wake()
+
+    # Pulls
+
+    async def take(self, options: PullOptions, *, poll_all: bool) -> PulledBatch | None:
+        """Lease messages locally and from the leaders that may have some, or return None.
+
+        ``poll_all`` queries every leader. Waits for disk reads. If there are no messages, raises
+        Unavailable when a read failed, or when ``poll_all`` is set and a leader is unreachable.
+        """
+        loop = asyncio.get_running_loop()
+        began_s = loop.time()
+        rounds = 0
+        while True:
+            rounds += 1
+            if self._coordination.is_active:
+                self._marked |= self._remote_slots
+            batch, is_reading, failure = await self._round(options, poll_all=poll_all)
+            waited_s = loop.time() - began_s
+            if batch is not None or not self._live.is_open:
+                return batch
+            if is_reading and waited_s < DISK_READ_S_MAX:
+                continue
+            if failure is not None and failure.code == Unavailable.default_code:
+                raise failure
+            if failure is None and rounds < ROUNDS_TO_RELEASE and self._coordination.is_active:
+                continue
+            if failure is None or not poll_all:
+                return None
+            if waited_s >= OFFSET_WAIT_S:
+                raise unreachable_error(failure)
+            await asyncio.sleep(SHARD_RETRY_S)
+
+    async def _round(
+        self, options: PullOptions, *, poll_all: bool
+    ) -> tuple[PulledBatch | None, bool, SprawlError | None]:
+        """Pull once from each leader that may have messages, rotating which one goes first.
+
+        With ``poll_all``, the other leaders follow while there is credit left.
+        Returns the messages, whether a leader is still reading, and the last failure.
+        """
+        live = self._live
+        marked = self._marked if self.may_have else 0
+        leaders = self._router.leaders(self._remote_slots).items()
+        self._coordination.retain({node_id for node_id, _ in leaders})
+        order: deque[tuple[str | None, Slots]] = deque(one for one in leaders if one[1] & marked)
+        # The entry with no slots stands for the local partitions.
+        order.appendleft((None, 0))
+        self._turn += 1
+        order.rotate(self._turn)
+        if poll_all:
+            order.extend(one for one in leaders if not one[1] & marked)
+        taken: list[PulledBatch] = []
+        is_reading, failure = False, None
+        credit = live.credit(options)
+        for node_id, slots in order:
+            left = _remaining(options, credit, taken)
+            if not live.is_open or min(left.messages_max, left.bytes_max) <= 0:
+                break
+            if not slots:
+                taken += filter(None, [live.take(left)])
+                continue
+            try:
+                response = await self._take_at(node_id, slots, left, is_stream=options.is_stream)
+            except SprawlError as error:
+                failure = error
+                continue
+            if response.data:
+                taken.append(PulledBatch(response.data, response.messages, response.gaps))
+            is_reading = is_reading or response.has_more
+        return _joined(taken, options), is_reading, failure
+
+    async def _take_at(
+        self, node_id: str | None, slots: Slots, options: PullOptions, *, is_stream: bool
+    ) -> Response:
+        is_auto = self._live.config.ack == "auto" and node_id != self._router.node_id
+        request = Pull(
+            self._router.new_consumer() if is_auto else options.consumer,
+            options.form,
+            min(options.messages_max, PULL_MESSAGES_MAX),
+            min(options.bytes_max, _BYTES_MAX),
+            options.lease_ns,
+        )
+        # Unmark while the request is in flight. The response says whether there is more.
+        self._marked &= ~slots
+        try:
+            response = await self._request(
+                node_id, slots, request, wants_in_flight=is_stream or is_auto
+            )
+            if response.rest:
+                await read_chunks(self._router, node_id, response)
+            if request.consumer in response.stalled:
+                # Let the disconnect take effect before the consumer pulls again.
+                await asyncio.sleep(0)
+        except asyncio.CancelledError:
+            self._marked |= slots
+            raise
+        if is_auto and response.data:
+            self._unsent.setdefault(node_id, {})[request.consumer] = options.consumer
+        return response
+
+    def sent(self, consumer: int) -> None:
+        """Tell the other partition leaders to auto-ack the messages sent to a consumer.
+
+        If that fails, they are redelivered.
+        """
+        for node_id, unsent in self._unsent.items():
+            for number in [number for number, who in unsent.items() if who == consumer]:
+                del unsent[number]
+                self._router.spawn(self._notify(node_id, Sent(number)))
+
+    # Acks, seeks and stats
+
+    def forward_acks(
+        self, action: Acknowledge, outcome: list[str], written: "asyncio.Future[None] | None"
+    ) -> "asyncio.Future[None]":
+        """Forward the acks of remote partitions to their leaders.
+
+        ``outcome`` has one result per ack id; its ``elsewhere`` entries are replaced in place. The
+        returned future completes once the leaders have committed and the local write ``written`` is
+        done. It fails with Unavailable if nothing took effect, and otherwise with Timeout.
+        """
+        done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        # Resolve slots now: some may become local before the task starts.
+        slots = self._slots_of(action, [at for at, one in enumerate(outcome) if one == ELSEWHERE])
+
+        async def forward() -> None:
+            try:
+                await self._forward(action, outcome, slots)
+                if written is not None:
+                    await asyncio.shield(written)
+            except SprawlError as error:
+                done.set_exception(error)
+                # Mark the exception as retrieved in case there is no waiter.
+                done.exception()
+            else:
+                done.set_result(None)
+
+        self._router.spawn(forward())
+        return done
+
+    async def _forward(
+        self, action: Acknowledge, outcome: list[str], slots: dict[int, int | None]
+    ) -> None:
+        loop = asyncio.get_running_loop()
+        known_s = loop.time() + OFFSET_WAIT_S
+        # A shard may have delivered from a topic that has not been replicated here yet.
+        while unknown := [at for at, slot in slots.items() if slot is None]:
+            await asyncio.sleep(SHARD_RETRY_S)
+            slots |= self._slots_of(action, unknown)
+            if loop.time() >= known_s:
+                # The partitions may have turned out to be local, so try the owner's shard.
+                slots |= {at: self._live.slot for at in unknown if slots[at] is None}
+
+        async def forward_to(node_id: str | None, led: Slots) -> None:
+            places = [at for at, slot in slots.items() if slot is not None and led >> slot & 1]
+            some = Acknowledge(
+                action.verb,
+                [action.ack_ids[at] for at in places],
+                action.seconds,
+                action.reason,
+            )
+            response = await self._request(node_id, led, some)
+            for at, result in zip(places, response.outcome, strict=False):
+                outcome[at] = result
+
+        wanted = slots_of(slot for slot in slots.values() if slot is not None)
+        try:
+            await at_all_leaders(self._router, wanted, forward_to, SHARD_LEADER_WAIT_S)
+        except Unavailable as error:
+            if "ok" in outcome:
+                raise unknown_outcome_error(error) from error
+            raise
+        # No shard knows the remaining ids, so their topics were purged.
+        outcome[:] = ["stale" if result == ELSEWHERE else result for result in outcome]
+
+    def _slots_of(self, action: Acknowledge, places: Sequence[int]) -> dict[int, int | None]:
+        """Map the given ack id indexes to their remote slots, or to None if unknown."""
+        found = self._live.native.slots_of([action.ack_ids[at] for at in places])
+        return dict(zip(places, found, strict=True))
+
+    async def flush_dead_letters(self) -> list[RejectedLetter]:
+        """Make the other partition leaders publish their pending dead letters.
+
+        Returns the rejected ones. Raises Unavailable if a leader is unreachable, and Timeout if the
+        outcome is unknown.
+        """
+        responses = await self._collect(self._remote_slots, FlushDeadLetters())
+        return [letter for response in responses for letter in response.rejected]
+
+    async def inspect(self, slot: int, request: Inspect) -> MessageState:
+        """Return a message's state from the leader of its slot. Raises Unavailable or Timeout."""
+        (response,) = await self._collect(slots_of([slot]), request)
+        return response.inspected or MessageState("missing")
+
+    async def seek(self, sought: Sequence[tuple[int, Position]]) -> None:
+        """Seek to each (slot, position) on that slot's leader, and wait for the commit.
+
+        Raises Unavailable if nothing took effect, and Timeout if the result is partial or unknown.
+        """
+        is_begun = False
+
+        async def seek_at(node_id: str | None, led: Slots) -> None:
+            nonlocal is_begun
+            positions = [position for slot, position in sought if led >> slot & 1]
+            for first in range(0, len(positions), SHARD_POSITIONS_MAX):
+                await self._request(
+                    node_id, led, Seek(positions[first : first + SHARD_POSITIONS_MAX])
+                )
+                is_begun = True
+
+        try:
+            with self._coordination.seeking():
+                await at_all_leaders(
+                    self._router,
+                    slots_of({slot for slot, _ in sought}),
+                    seek_at,
+                    SHARD_LEADER_WAIT_S,
+                )
+        except Unavailable as error:
+            if is_begun:
+                raise unknown_outcome_error(error) from error
+            raise
+
+    async def stats(self) -> SubscriptionStats:
+        """Sum the subscription's statistics over the partition leaders that respond in time."""
+        found = SubscriptionStats(partitions_count=0)
+        # A response covers all of a node's slots, so a retry must replace the earlier one.
+        by_node: dict[str | None, SubscriptionStats] = {}
+
+        async def stats_at(node_id: str | None, led: Slots) -> None:
+            if (stats := (await self._request(node_id, led, GetStats())).standings) is not None:
+                by_node[node_id] = stats
+
+        try:
+            slots = self._remote_slots | slots_of(self._live.native.slots)
+            await at_all_leaders(self._router, slots, stats_at, OFFSET_WAIT_S)
+        except (Unavailable, Timeout):
+            found.is_whole = False
+        for stats in by_node.values():
+            found.join(stats)
+        return found
+
+    def check_leases(self, done: Callable[[int], None]) -> None:
+        """Ask the other leaders when their last lease ends, and pass that time to ``done``.
+
+        The time is 0 if there is no lease, and at least now if a leader is unreachable.
+        """
+        ends = [0]
+
+        async def check_at(node_id: str | None, led: Slots) -> None:
+            response = await self._request(node_id, led, GetStats())
+            if response.leased_for_ns:
+                ends.append(self._now_ns() + response.leased_for_ns)
+
+        async def check() -> None:
+            try:
+                await at_all_leaders(self._router, self._remote_slots, check_at, OFFSET_WAIT_S)
+            except (Unavailable, Timeout):
+                ends.append(self._now_ns())
+            done(max(ends))
+
+        self._router.spawn(check())
+
+    # Requests
+
+    async def _collect(self, slots: Slots, request: Request) -> list[Response]:
+        """Send one request to each leader of ``slots``, and return their responses."""
+        responses = []
+
+        async def request_at(node_id: str | None, led: Slots) -> None:
+            responses.append(await self._request(node_id, led, request))
+
+        await at_all_leaders(self._router, slots, request_at, SHARD_LEADER_WAIT_S)
+        return responses
+
+    async def _notify(self, node_id: str | None, request: Request) -> None:
+        """Send a best-effort request to a node. On failure, drop its cached consumer state."""
+        slots = self._router.leaders(self._remote_slots).get(node_id, 0)
+        try:
+            if not slots:
+                raise not_leader_error()  # handled like a rejection by the node
+            await self._request(node_id, slots, request)
+        except SprawlError:
+            # The next leader will not know which consumer holds which lease.
+            self._unsent.pop(node_id, None)
+            if self._in_flight.pop(node_id, None):
+                self._live.settled()
+
+    async def _request(
+        self, node_id: str | None, slots: Slots, request: Request, *, wants_in_flight: bool = False
+    ) -> Response:
+        """Send a request to the leader of ``slots``, and cache the status in its response.
+
+        ``wants_in_flight`` also requests each consumer's unacked message and byte counts.
+        """
+        coordination = self._coordination
+        directive = coordination.directive(node_id) if isinstance(request, Pull) else None
+        generation = coordination.generation
+        address = self._address(
+            slots, directive, wants_in_flight=wants_in_flight or node_id in self._in_flight
+        )
+        # The response describes all slots that the node serves.
+        led = slots | self._router.leaders(self._remote_slots).get(node_id, 0)
+        try:
+            response = await self._router.request(node_id, address, request)
+        except (SprawlError, asyncio.CancelledError):
+            self._note_due(node_id, _RETRY_NS, led)
+            raise
+        if directive is not None:
+            coordination.observe(node_id, response.withheld, generation)
+        unsent = self._unsent.get(node_id, {})
+        stalled = [unsent.get(number, number) for number in response.stalled]
+        if address.wants_in_flight:
+            self._note_in_flight(node_id, response.shares)
+        if response.due_in_ns is not None:
+            # Poll before the deadline: a new leader may redeliver these messages immediately.
+            self._note_due(node_id, min(response.due_in_ns, _POLL_NS), led)
+        if response.has_more:
+            self._marked |= led
+        self._live.disconnect(stalled)
+        # A pull continues by itself and wakes the next waiter when it is done.
+        self._live.settled(has_freed=response.has_more and not isinstance(request, Pull))
+        return response
+
+    def _note_in_flight(self, node_id: str | None, shares: Sequence[tuple[int, int, int]]) -> None:
+        if shares:
+            self._in_flight[node_id] = {
+                consumer: (messages, size) for consumer, messages, size in shares
+            }
+        else:
+            self._in_flight.pop(node_id, None)
+        if unsent := self._unsent.get(node_id):
+            for number in unsent.keys() - self._in_flight.get(node_id, {}).keys():
+                del unsent[number]
+
+    def _note_due(self, node_id: str | None, in_ns: int, slots: Slots) -> None:
+        at_ns = self._now_ns() + in_ns
+        before_ns, before = self._due.get(node_id, (at_ns, 0))
+        self._due[node_id] = min(at_ns, before_ns), slots | before
+        self._live.mark_busy()
+
+    def _address(
+        self, slots: Slots, directive: Directive | None = None, *, wants_in_flight: bool = False
+    ) -> Address:
+        bits = slot_bits(slots).rstrip(b"\0")
+        return Address(self._live.number, self._live.revision, bits, wants_in_flight, directive)
+
+
+def remote_shards_of(live: LiveSubscription) -> RemoteShards | None:
+    """Return a subscription's client for other partition leaders, or None if all are local."""
+    return cast("RemoteShards | None", live.shards if live.native.has_remote else None)
+
+
+def _remaining(
+    options: PullOptions, credit: tuple[int, int], taken: Sequence[PulledBatch]
+) -> PullOptions:
+    """Return pull options limited to ``credit`` (messages, bytes) minus the batches ``taken``."""
+    return replace(
+        options,
+        messages_max=credit[0] - sum(batch.messages for batch in taken),
+        bytes_max=credit[1] - sum(len(batch.data) for batch in taken),
+        is_stream=False,
+    )
+
+
+def _joined(taken: Sequence[PulledBatch], options: PullOptions) -> PulledBatch | None:
+    if len(taken) < 2:
+        return taken[0] if taken else None
+    data = (b"," if options.form == "json" else b"").join(batch.data for batch in taken)
+    gaps = tuple(gap for batch in taken for gap in batch.gaps)
+    return PulledBatch(data, sum(batch.messages for batch in taken), gaps)

@@ -1,0 +1,137 @@
+"""Periodic maintenance of subscriptions. Unused subscriptions cost nothing per tick."""
+
+from collections.abc import Callable
+from heapq import heappop, heappush
+from itertools import islice
+from typing import Final
+
+from sprawl._native import Engine as NativeEngine
+from sprawl._native import write_progress
+from sprawl.clock import SECOND_NS
+from sprawl.delivery.subscriptions.live import NEVER_NS, LiveSubscription
+from sprawl.delivery.subscriptions.metrics import DeliveryMetrics
+from sprawl.limits import (
+    PAGE_KEPT_S,
+    UNKNOWN_TOPIC_GRACE_S,
+)
+
+# Number of subscriptions maintained per call before yielding to the event loop.
+_STEP_MAX: Final = 32
+
+
+class Scheduler:
+    """Tracks which subscriptions need attention and when."""
+
+    def __init__(
+        self, engine: NativeEngine, metrics: DeliveryMetrics, now_ns: Callable[[], int]
+    ) -> None:
+        self._engine: Final = engine
+        self._metrics: Final = metrics
+        self._now_ns: Final = now_ns
+        self.active: Final[dict[LiveSubscription, int]] = {}
+        """Subscriptions in use or with dead letters, ordered by their last maintenance time."""
+        self.busy: Final[set[LiveSubscription]] = set()
+        """Subscriptions to visit in the next tick. They add themselves when used."""
+        # Lease and retry deadlines with subscription ids, as a heap and as a set.
+        self._due: Final[list[tuple[int, int]]] = []
+        self._awaited: Final[set[tuple[int, int]]] = set()
+        # When to discard restored progress for topics that are still unknown.
+        self._topics_deadline_ns = NEVER_NS
+
+    def activate(self, live: LiveSubscription) -> None:
+        """Start maintaining a newly loaded subscription if it already has pending work."""
+        has_work = (
+            live.native.has_pending_progress
+            or live.native.due_ns != NEVER_NS
+            or live.native.dead(1)
+        )
+        if live.config.hold_retention or has_work:
+            self.active.setdefault(live, 0)
+            self.busy.add(live)
+
+    def deactivate(self, live: LiveSubscription) -> None:
+        """Stop maintaining a subscription until it is used again."""
+        self.active.pop(live, None)
+        self.busy.discard(live)
+
+    def await_topics(self) -> None:
+        """Keep restored progress for unknown topics until they have had time to replicate."""
+        self._topics_deadline_ns = self._now_ns() + UNKNOWN_TOPIC_GRACE_S * SECOND_NS
+
+    def tick(self, find: Callable[[int], LiveSubscription | None]) -> bool:
+        """Expire leases and advance retention holds.
+
+        Each active subscription is also visited once a second, to persist its progress.
+        ``find`` looks up the current instance by id. Returns True if work remains.
+        """
+        now_ns = self._now_ns()
+        self._take_due(find, now_ns)
+        used = tuple(self.busy)
+        self.busy.clear()
+        for live in used:
+            if find(live.number) is not live:
+                # A remote response arrived after the subscription was unloaded.
+                continue
+            self.active.setdefault(live, 0)
+            live.expire()
+            self._schedule_deadline(live)
+            self._advance_hold(live)
+        if now_ns >= self._topics_deadline_ns and self._engine.has_all_metadata:
+            self._topics_deadline_ns = NEVER_NS
+            for live in self.active:
+                live.native.drop_pending_progress()
+        visited = self._next_batch(now_ns)
+        if visited:
+            write_progress([live.native for live in visited], True, now_ns)
+            for live in visited:
+                self._maintain(live, now_ns)
+        return len(visited) == _STEP_MAX or bool(self._due and self._due[0][0] <= now_ns)
+
+    def _take_due(self, find: Callable[[int], LiveSubscription | None], now_ns: int) -> None:
+        """Mark one overdue subscription as busy. Expiring many at once would block the loop."""
+        if self._due and self._due[0][0] <= now_ns:
+            due = heappop(self._due)
+            self._awaited.remove(due)
+            live = find(due[1])
+            if live is not None:
+                self.busy.add(live)
+
+    def _schedule_deadline(self, live: LiveSubscription) -> None:
+        """Schedule a visit at the subscription's next lease or retry deadline."""
+        due = live.due_ns, live.number
+        if due[0] != NEVER_NS and due not in self._awaited:
+            self._awaited.add(due)
+            heappush(self._due, due)
+
+    def _advance_hold(self, live: LiveSubscription) -> None:
+        """Advance the retention hold, continuing in the next tick if it has not caught up."""
+        if live.config.hold_retention and live.native.advance_hold():
+            self.busy.add(live)
+
+    def _next_batch(self, now_ns: int) -> list[LiveSubscription]:
+        """Return the next batch of subscriptions that have not been maintained for a second."""
+        visited = [
+            live
+            for live, visited_ns in islice(self.active.items(), _STEP_MAX)
+            if now_ns - visited_ns >= SECOND_NS
+        ]
+        for live in visited:
+            # Move to the end.
+            del self.active[live]
+            self.active[live] = now_ns
+        return visited
+
+    def _maintain(self, live: LiveSubscription, now_ns: int) -> None:
+        """Collect a subscription's metrics. If unused, free its read buffer and deactivate it."""
+        self._metrics.collect(live)
+        self._advance_hold(live)
+        native, unused_ns = live.native, now_ns - live.touched_ns
+        if unused_ns >= PAGE_KEPT_S * SECOND_NS:
+            native.release_page()
+        is_unused = unused_ns >= SECOND_NS and live not in self.busy
+        if is_unused and not (native.has_page or native.has_pending_progress or native.dead(1)):
+            if native.due_ns == NEVER_NS and not native.has_suspects:
+                # Any remaining reasons belong to messages removed by a seek or by retention.
+                live.reasons.clear()
+            self._schedule_deadline(live)
+            self.deactivate(live)

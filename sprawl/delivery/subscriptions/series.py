@@ -1,0 +1,114 @@
+"""Metric values per subscription, for a bounded number of subscriptions.
+
+Every subscription is counted in exactly one series: its own or the shared one. Counts never move
+between series, so their rates add up to the rate of the node.
+"""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+from sprawl.clock import SECOND_NS
+from sprawl.delivery.subscriptions.live import NEVER_NS
+from sprawl.limits import SUBSCRIPTION_SERIES_AGE_S, SUBSCRIPTION_SERIES_MAX
+from sprawl.metrics.labeled import OTHER, SubscriptionValues
+
+
+@dataclass(slots=True)
+class Backlog:
+    """Unacknowledged messages, and the earliest time from which one of them is deliverable."""
+
+    messages: int = 0
+    in_flight: int = 0
+    due_ns: int = NEVER_NS
+
+    def add(self, other: "Backlog") -> None:
+        """Merge in the backlog of other partitions."""
+        self.messages += other.messages
+        self.in_flight += other.in_flight
+        self.due_ns = min(self.due_ns, other.due_ns)
+
+
+@dataclass(slots=True)
+class Series:
+    """The counters of one label value, and its backlog as of the last complete pass."""
+
+    topics: Sequence[str] = ()
+    delivered: int = 0
+    acked: int = 0
+    redelivered: int = 0
+    dead_lettered: int = 0
+    backlog: Backlog = field(default_factory=Backlog)
+
+    def values(self, now_ns: int) -> SubscriptionValues:
+        """Return the values to export."""
+        return SubscriptionValues(
+            backlog=self.backlog.messages,
+            in_flight=self.backlog.in_flight,
+            oldest_age_s=round(max(0, now_ns - self.backlog.due_ns) / SECOND_NS, 3),
+            delivered=self.delivered,
+            acked=self.acked,
+            redelivered=self.redelivered,
+            dead_lettered=self.dead_lettered,
+        )
+
+
+class SubscriptionSeries:
+    """Assigns series to subscriptions in arrival order, and later to those that fall behind."""
+
+    def __init__(self) -> None:
+        self._named: dict[str, Series] = {}
+        self._other: Final = Series()
+        # The results of the pass in progress, and its oldest backlog without a series.
+        self._measured: dict[str, Backlog] = {}
+        self._oldest: tuple[int, str] = (NEVER_NS, "")
+        # The subscription that gets a series during this pass.
+        self._promoted = ""
+
+    def of(self, name: str, topics: Sequence[str]) -> Series:
+        """Return the series in which a subscription is counted."""
+        if (series := self._named.get(name)) is None:
+            is_reserved = self._promoted not in ("", name)
+            if len(self._named) + is_reserved >= SUBSCRIPTION_SERIES_MAX:
+                return self._other
+            series = self._named[name] = Series()
+            self._measured[name] = Backlog()
+        series.topics = topics
+        return series
+
+    def measure(self, name: str, topics: Sequence[str], backlog: Backlog) -> None:
+        """Add a subscription's backlog to the pass in progress."""
+        if self.of(name, topics) is self._other:
+            self._oldest = min(self._oldest, (backlog.due_ns, name))
+            name = OTHER
+        self._measured.setdefault(name, Backlog()).add(backlog)
+
+    def finish_pass(self, now_ns: int) -> None:
+        """Publish the measured backlogs, and drop the series of subscriptions that were not seen."""
+        measured, self._measured = self._measured, {}
+        self._other.backlog = measured.pop(OTHER, Backlog())
+        self._named = {name: self._named[name] for name in measured}
+        for name, backlog in measured.items():
+            self._named[name].backlog = backlog
+        self._promote_oldest(now_ns - SUBSCRIPTION_SERIES_AGE_S * SECOND_NS)
+
+    def _promote_oldest(self, overdue_ns: int) -> None:
+        """Free a series for an overdue subscription, at the cost of one that is not overdue."""
+        (due_ns, name), self._oldest, self._promoted = self._oldest, (NEVER_NS, ""), ""
+        if due_ns > overdue_ns:
+            return
+        if len(self._named) >= SUBSCRIPTION_SERIES_MAX:
+            evicted, series = min(
+                self._named.items(), key=lambda item: (-item[1].backlog.due_ns, item[1].delivered)
+            )
+            if series.backlog.due_ns <= overdue_ns:
+                return
+            self._other.backlog.add(self._named.pop(evicted).backlog)
+        self._promoted = name
+
+    def values(
+        self, now_ns: int, is_visible: Callable[[str, Sequence[str]], bool]
+    ) -> dict[str, SubscriptionValues]:
+        """Return the shared series, and each one whose name and topics ``is_visible`` accepts."""
+        named = (item for item in self._named.items() if is_visible(item[0], item[1].topics))
+        return {name: series.values(now_ns) for name, series in (*named, (OTHER, self._other))}

@@ -1,0 +1,151 @@
+"""The index of the subscriptions and shards that are loaded on this node."""
+
+from bisect import bisect_left, insort
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable
+from typing import Final
+
+from sprawl.delivery.state.records import (
+    slot_of_subscription,
+)
+from sprawl.delivery.subscriptions.idle import IdleExpiry
+from sprawl.delivery.subscriptions.live import LiveSubscription, Watcher, not_leader_error
+from sprawl.delivery.subscriptions.metrics import DeliveryMetrics
+from sprawl.delivery.subscriptions.remote_shards import RemoteShards
+from sprawl.delivery.subscriptions.scheduler import Scheduler
+from sprawl.errors import (
+    NotFound,
+)
+from sprawl.model import Slots, slots_of
+
+
+class SubscriptionTable:
+    """Looks subscriptions up by id or name, and registers them for maintenance while loaded."""
+
+    def __init__(self, scheduler: Scheduler, metrics: DeliveryMetrics, idle: IdleExpiry) -> None:
+        self._scheduler: Final = scheduler
+        self._metrics: Final = metrics
+        self._idle: Final = idle
+        self.slots: Final[set[int]] = set()
+        """The slots that this node serves."""
+        self.by_name: Final[dict[str, LiveSubscription]] = {}
+        """The subscriptions that this node owns."""
+        self.names: Final[list[str]] = []
+        """Their names in sorted order."""
+        self.topic_counts: Final[Counter[str]] = Counter()
+        """The number of owned subscriptions that list each topic or pattern."""
+        self.unsharded: Final[dict[LiveSubscription, None]] = {}
+        """Owned subscriptions that are not sharded."""
+        self.new_shard_client: Callable[[LiveSubscription], RemoteShards] | None = None
+        """Creates a shard client. Set once the node can run sharded subscriptions."""
+        self.on_owned: Callable[[LiveSubscription], None] = lambda _: None
+        """Called when this node becomes the owner of a subscription, or replaces it."""
+        self.holding_count = 0
+        """The number of loaded subscriptions that hold retention."""
+        self.is_draining = False
+        self._by_number: Final[dict[int, LiveSubscription]] = {}
+        self._served: Slots | None = None
+        self._watcher: Watcher | None = None
+
+    @property
+    def served(self) -> Slots:
+        """The served slots as a bitset."""
+        if self._served is None:
+            self._served = slots_of(self.slots)
+        return self._served
+
+    @property
+    def loaded(self) -> Collection[LiveSubscription]:
+        """All loaded subscriptions, including the local parts of those that other nodes own."""
+        return self._by_number.values()
+
+    def add_slots(self, slots: Iterable[int]) -> None:
+        """Mark slots as served."""
+        self.slots.update(slots)
+        self._served = None
+
+    def remove_slots(self, slots: Iterable[int]) -> None:
+        """Mark slots as no longer served."""
+        self.slots.difference_update(slots)
+        self._served = None
+
+    def get(self, name: str) -> LiveSubscription:
+        """Return a subscription by name. Raises NotFound, or Unavailable if its slot is remote."""
+        live = self.by_name.get(name)
+        if live is None:
+            if slot_of_subscription(name) not in self.slots:
+                raise not_leader_error()
+            raise NotFound(
+                f"subscription {name[:64]!r} does not exist", code="subscription_not_found"
+            )
+        return live
+
+    def find(self, number: int) -> LiveSubscription | None:
+        """Return the loaded subscription with this id, whichever node owns it, or None."""
+        return self._by_number.get(number)
+
+    def is_owner(self, live: LiveSubscription) -> bool:
+        """Return True if this node owns the subscription and ``live`` is its current instance."""
+        return self.by_name.get(live.name) is live
+
+    def add(self, live: LiveSubscription) -> None:
+        """Index a subscription by id and start maintaining it. ``own`` also indexes its name."""
+        self._by_number[live.number] = live
+        if live.config.hold_retention:
+            self.holding_count += 1
+            live.native.hold()
+        self._scheduler.activate(live)
+        if self._watcher is not None:
+            live.attach(self._watcher)
+        if self.is_draining:
+            live.drain()
+
+    def own(self, live: LiveSubscription) -> None:
+        """Register an added subscription under its name, making this node its owner."""
+        self.by_name[live.name] = live
+        insort(self.names, live.name)
+        self.topic_counts.update(live.config.topics)
+        if live.config.idle_expiry_s:
+            self._idle.add(live)
+        self.connect_shards(live)
+        self.on_owned(live)
+
+    def connect_shards(self, live: LiveSubscription) -> None:
+        """Connect an owned subscription to its partitions' leaders, or list it as unsharded."""
+        if live.revision:
+            assert self.new_shard_client is not None, "sharding requires cluster links"
+            live.shards = self.new_shard_client(live)
+            if self._watcher is not None:
+                live.attach(self._watcher)
+            self.unsharded.pop(live, None)
+        else:
+            self.unsharded[live] = None
+
+    def remove(self, live: LiveSubscription) -> None:
+        """Unload a subscription, whichever node owns it, and release its retention hold."""
+        self.holding_count -= live.config.hold_retention
+        live.native.release_hold()
+        del self._by_number[live.number]
+        if self.is_owner(live):
+            del self.by_name[live.name]
+            del self.names[bisect_left(self.names, live.name)]
+            for topic in live.config.topics:
+                self.topic_counts[topic] -= 1
+                if not self.topic_counts[topic]:
+                    del self.topic_counts[topic]
+        self._metrics.retire(live)
+        self._scheduler.deactivate(live)
+        self._idle.discard(live)
+        self.unsharded.pop(live, None)
+
+    def attach(self, watcher: Watcher) -> None:
+        """Register all current and future subscriptions for new-record notifications."""
+        self._watcher = watcher
+        for live in self.loaded:
+            live.attach(watcher)
+
+    def drain(self) -> None:
+        """End all current and future waiting pulls with an empty result, for shutdown."""
+        self.is_draining = True
+        for live in self.loaded:
+            live.drain()

@@ -1,0 +1,4 @@
+"""Decide who may send a request: authentication, permissions and origins.
+
+Start with ``authentication``.
+"""

@@ -1,0 +1,229 @@
+"""Authenticate HTTP connections, and respond to the requests that the engine denies.
+
+Only the node that holds the client's socket authenticates it and applies its quotas. The principal
+reaches other nodes in the record that opens a forwarding stream, which a client cannot write to.
+"""
+
+import asyncio
+from collections.abc import Callable
+from functools import lru_cache, partial
+from math import ceil
+from typing import Final
+from urllib.parse import unquote
+
+import msgspec
+
+from sprawl._hot.protocol import Protocol
+from sprawl._native import Connection, QuotaUsage, Request
+from sprawl.clock import SECOND_NS
+from sprawl.edge.request.problems import ErrorFormat, error_response, request_ids
+from sprawl.edge.transport.loopback import NO_CLIENT
+from sprawl.edge.transport.response_headers import DateCache, head
+from sprawl.edge.transport.websocket import WebSocket
+from sprawl.errors import NotAllowed, RateLimited, SprawlError
+from sprawl.limits import LOGIN_CACHE_MAX, REVOCATION_GRACE_S
+from sprawl.security import audit
+from sprawl.security.logins import Attempt, Credential
+from sprawl.security.principal import Authenticator, Principal
+from sprawl.security.rights import ANONYMOUS, NODE, forbidden
+from sprawl.security.sessions import Sessions, grant_for
+
+_POLICY_VIOLATION: Final = 1008
+_REVOKED: Final = "the credential was revoked, changed or has expired"
+_MISSING: Final = "this node requires a credential; send the header Authorization: Bearer TOKEN"
+_DECODER: Final = msgspec.json.Decoder(Principal)
+
+
+class Gate:
+    """Creates the guards of a node's connections. ``authenticator`` is None if authentication is off."""
+
+    def __init__(
+        self, authenticator: Authenticator | None, node_id: str, now_ns: Callable[[], int]
+    ) -> None:
+        self.sessions: Final = None if authenticator is None else Sessions(authenticator)
+        self.loop: Final = asyncio.get_running_loop()
+        self.now_ns: Final = now_ns
+        self._ids: Final = request_ids(node_id)
+        self._dates: Final = DateCache()
+
+    def new_guard(
+        self, protocol: Protocol, native: Connection, transport: asyncio.BaseTransport
+    ) -> "ConnectionGuard | None":
+        """Return the guard of a new connection, or None if its requests are not restricted."""
+        # A forwarded principal is enforced even if this node has authentication off.
+        identity = transport.get_extra_info("identity") if protocol.is_forwarded else None
+        if self.sessions is None and not identity:
+            return None
+        guard = ConnectionGuard(self, protocol, native, transport.get_extra_info("client_name"))
+        if identity:
+            guard.trust(_DECODER.decode(identity))
+        elif protocol.is_forwarded and protocol.peer == NO_CLIENT:
+            guard.trust(NODE)
+        return guard
+
+    def encode_error(self, error: SprawlError, request: Request | None) -> bytes:
+        """Build an error response. Without a ``request``, it announces that the connection closes."""
+        path = "" if request is None else request.path[:1024]
+        form: ErrorFormat = "problem" if request is None or path.startswith("/v1") else "legacy"
+        response = error_response(error, form, instance=path, request_id=next(self._ids))
+        headers = [(name.title(), value) for name, value in response.raw_headers]
+        headers.append(
+            (b"Connection", b"keep-alive" if request and request.keep_alive else b"close")
+        )
+        body = b"" if request and request.method == "HEAD" else bytes(response.body)
+        return head(response.status_code, headers, self._dates.at(self.now_ns())) + body
+
+
+class ConnectionGuard:
+    """The caller of one connection. Implements ``sprawl.edge.transport.interfaces.Guard``."""
+
+    def __init__(
+        self, gate: Gate, protocol: Protocol, native: Connection, certificate_name: str | None
+    ) -> None:
+        self._gate: Final = gate
+        self._protocol: Final = protocol
+        self._native: Final = native
+        self._certificate_name: Final = certificate_name
+        self._is_resuming = False
+        self._revocation: asyncio.TimerHandle | None = None
+        self._throttle: asyncio.TimerHandle | None = None
+        self.principal = ANONYMOUS
+        self.error: SprawlError | None = None
+        self.on_accepted: Callable[[Principal], None] | None = None
+        native.require_login()
+
+    @property
+    def identity(self) -> str:
+        """The principal, encoded for a forwarding stream."""
+        return _encode(self.principal)
+
+    def trust(self, principal: Principal) -> None:
+        """Use a principal that a cluster member vouches for, for all requests."""
+        self.principal = principal
+        self._native.accept_login(grant_for(principal, QuotaUsage()), True)
+
+    def authenticate(self, is_ticket: bool, value: bytes) -> None:
+        """Authenticate the ticket or ``Authorization`` header of the next request, then resume."""
+        assert self._gate.sessions is not None, "a forwarded principal is never replaced"
+        self.close()
+        self.principal = ANONYMOUS
+        credential = self._credential(is_ticket, value.decode("latin-1"))
+        if credential is None:
+            self._reject_login(NotAllowed(_MISSING, code="unauthenticated"))
+        else:
+            done = partial(self._on_login, credential)
+            attempt = Attempt(credential, done, lambda: self._protocol.is_closing)
+            self._gate.sessions.logins.submit(self._protocol.peer[0], attempt)
+
+    def deny(self, request: Request, reason: str, topic: str, wait_ns: int, closes: bool) -> None:
+        """Respond to a request that the engine has denied, then resume or close."""
+        error = self._denial_error(reason, topic, wait_ns)
+        self.record_denial(request.method, request.path, error)
+        self._protocol.write(self._gate.encode_error(error, request))
+        if closes:
+            self._protocol.finish(True)
+        else:
+            self._resume()
+
+    def record_denial(self, method: str, path: str, error: SprawlError) -> None:
+        """Write a denial to the audit log."""
+        audit.record_denial(
+            user=self.principal.name or None,
+            address=self._protocol.peer[0],
+            method=method,
+            path=path,
+            status=error.status,
+            reason=error.detail,
+        )
+
+    def meter(self, size: int) -> None:
+        """Charge input to the publish quota, and pause a stream that exceeds it."""
+        if wait_ns := self._native.charge_upload(size, self._gate.now_ns()):
+            if self._throttle is not None:
+                self._throttle.cancel()
+            pause = self._protocol.set_throttled
+            pause(True)
+            self._throttle = self._gate.loop.call_later(wait_ns / SECOND_NS, pause, False)
+
+    def revoke(self) -> None:
+        """Authenticate the next request again, and end the current one unless it completes soon."""
+        self._native.require_login()
+        self._revocation = self._gate.loop.call_later(REVOCATION_GRACE_S, self._end_request)
+
+    def close(self) -> None:
+        """End the session of the current credential."""
+        if self._gate.sessions is not None:
+            self._gate.sessions.close(self)
+        if self._revocation is not None:
+            self._revocation.cancel()
+
+    def _credential(self, is_ticket: bool, value: str) -> Credential | None:
+        if is_ticket:
+            return Credential("ticket", unquote(value))
+        if not value and self._certificate_name:
+            return Credential("certificate", self._certificate_name)
+        scheme, _, token = value.partition(" ")
+        return Credential("token", token.strip()) if token and scheme.lower() == "bearer" else None
+
+    def _on_login(self, credential: Credential, result: Principal | SprawlError) -> None:
+        assert self._gate.sessions is not None
+        if isinstance(result, SprawlError):
+            self._reject_login(result)
+            return
+        self.principal, self.error = result, None
+        if self.on_accepted is not None:
+            self.on_accepted(result)
+        try:
+            grant = self._gate.sessions.open(self, credential, result)
+        except RateLimited as error:
+            self._reject_login(error, closes=True)
+            return
+        self._native.accept_login(grant, False)
+        self._protocol.is_metered = result.quotas.publish_bytes_per_s > 0
+        self._resume()
+
+    def _reject_login(self, error: SprawlError, *, closes: bool = False) -> None:
+        self.error = error
+        self._native.reject_login(closes)
+        self._resume()
+
+    def _resume(self) -> None:
+        # Resuming parses the next pipelined request, which may lead back here without limit.
+        if self._is_resuming:
+            self._gate.loop.call_soon(self._resume)
+            return
+        self._is_resuming = True
+        try:
+            self._protocol.finish(False)
+        finally:
+            self._is_resuming = False
+
+    def _denial_error(self, reason: str, topic: str, wait_ns: int) -> SprawlError:
+        principal = self.principal
+        if reason == "credential":
+            return self.error or NotAllowed(_REVOKED, code="unauthenticated")
+        if reason == "publish":
+            return forbidden(principal, f"publish to {topic[:256]!r}" if topic else "publish")
+        if reason == "read":
+            return forbidden(principal, f"read {topic[:256]!r}")
+        quota = f"{principal.quotas.requests_per_s} requests"
+        if reason == "publish_rate":
+            quota = f"{principal.quotas.publish_bytes_per_s} published bytes"
+        return RateLimited(
+            f"{principal.name!r} has exceeded its quota of {quota} per second",
+            retry_after_s=ceil(wait_ns / SECOND_NS),
+        )
+
+    def _end_request(self) -> None:
+        if self._native.is_between_requests:
+            return
+        error = NotAllowed(_REVOKED, code="unauthenticated")
+        self.record_denial("-", "-", error)
+        if isinstance(socket := self._protocol.handler, WebSocket):
+            socket.close(_POLICY_VIOLATION, _REVOKED)
+        self._protocol.terminate(self._gate.encode_error(error, None))
+
+
+@lru_cache(maxsize=LOGIN_CACHE_MAX)
+def _encode(principal: Principal) -> str:
+    return msgspec.json.encode(principal).decode()

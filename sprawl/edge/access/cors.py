@@ -1,0 +1,104 @@
+"""Let pages of the configured origins use the API (the Fetch standard's CORS protocol).
+
+Cookies and other ambient credentials are never allowed. A page sends a bearer token or a ticket.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, Final, cast
+
+from starlette.datastructures import Headers
+from starlette.responses import Response
+from starlette.types import ASGIApp, Receive, Scope, Send
+
+from sprawl._native import CorsFilter
+from sprawl.edge.access.origin import is_allowed_origin
+from sprawl.edge.request.problems import error_response
+from sprawl.errors import error_for
+
+_PREFLIGHT_HEADERS: Final = {
+    "Access-Control-Allow-Methods": "GET, HEAD, POST, PUT, PATCH, DELETE",
+    # The wildcard does not cover Authorization.
+    "Access-Control-Allow-Headers": "Authorization, *",
+    "Access-Control-Max-Age": "600",
+}
+
+
+def with_preflights(app: ASGIApp, origins: Sequence[str]) -> ASGIApp:
+    """Respond to preflight requests, identically for all paths, and pass the rest to ``app``."""
+
+    async def respond(scope: Scope, receive: Receive, send: Send) -> None:
+        handler = app
+        if scope["method"] == "OPTIONS":
+            headers = Headers(scope=scope)
+            if "origin" in headers and "access-control-request-method" in headers:
+                handler = _preflight_response(headers["origin"], origins, scope["path"])
+        await handler(scope, receive, send)
+
+    return respond if origins else app
+
+
+def _preflight_response(origin: str, origins: Sequence[str], path: str) -> Response:
+    if is_allowed_origin(origin, origins):
+        return Response(status_code=204, headers=_PREFLIGHT_HEADERS)
+    error = error_for("foreign_origin", f"origin {origin[:256]!r} is not listed in -corsOrigins")
+    return error_response(error, "problem", instance=path[:1024], request_id="")
+
+
+class CorsConnection(asyncio.Protocol):
+    """Adds CORS headers to responses. It is the socket's protocol and the server's transport."""
+
+    def __init__(self, factory: Callable[[], asyncio.Protocol], origins: Sequence[str]) -> None:
+        # A placeholder, because the loop looks up optional methods before it connects.
+        self._transport = asyncio.Transport()
+        self._protocol = factory()
+        self._filter: Final = CorsFilter(origins)
+        self._has_sent_eof = False
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Start the HTTP protocol."""
+        self._transport = cast("asyncio.Transport", transport)
+        self._protocol.connection_made(cast("asyncio.Transport", self))
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """Notify the HTTP protocol and break the reference cycle with it."""
+        protocol, self._protocol = self._protocol, asyncio.Protocol()
+        protocol.connection_lost(exc)
+
+    def data_received(self, data: bytes) -> None:
+        """Record each request's origin, then serve the requests."""
+        if not self._has_sent_eof:
+            self._filter.observe(data)
+        self._protocol.data_received(data)
+
+    def eof_received(self) -> bool | None:
+        """Forward a half-close."""
+        return self._protocol.eof_received()
+
+    def pause_writing(self) -> None:
+        """Forward backpressure."""
+        self._protocol.pause_writing()
+
+    def resume_writing(self) -> None:
+        """Forward the end of backpressure."""
+        self._protocol.resume_writing()
+
+    def set_protocol(self, protocol: asyncio.Protocol) -> None:
+        """Replace the HTTP protocol."""
+        self._protocol = protocol
+
+    def write(self, data: bytes) -> None:
+        """Send response bytes."""
+        self._transport.write(self._filter.rewrite(bytes(data)))
+
+    def writelines(self, parts: Iterable[bytes]) -> None:
+        """Send several buffers."""
+        self.write(b"".join(parts))
+
+    def write_eof(self) -> None:
+        """End the output. Further requests get no response, so their origins are not recorded."""
+        self._has_sent_eof = True
+        self._transport.write_eof()
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._transport, name)

@@ -1,0 +1,66 @@
+"""Check the permission that an endpoint declares against the caller and the request's path.
+
+A handler checks the names that only the body or stored data reveals, and filters its lists.
+"""
+
+from collections.abc import Mapping
+from typing import Final, Literal
+
+from sprawl.broker import subscription_access
+from sprawl.delivery.subscriptions.manager import Subscriptions
+from sprawl.security import rights
+from sprawl.security.principal import Principal
+
+Permission = Literal[
+    "public",
+    "authenticated",
+    "monitor",
+    "admin",
+    "describe",
+    "publish",
+    "read",
+    "consume",
+    "manage",
+    "own",
+]
+"""The permission that a route requires. docs/access-control.md defines the values.
+
+``describe``, ``publish`` and ``read`` apply to the path's ``{topic}``. ``describe``, ``consume``,
+``manage`` and ``own`` apply to the subscription in its ``{name}``. Without such a parameter, the
+caller needs the right for at least one topic.
+"""
+
+_TOPIC_RULES: Final = {
+    "describe": rights.may_describe,
+    "publish": rights.may_publish,
+    "read": rights.may_read,
+}
+_SUBSCRIPTION_RULES: Final = {
+    "describe": subscription_access.require_describe,
+    "consume": subscription_access.require_consume,
+    "manage": subscription_access.require_manage,
+    "own": subscription_access.require_own,
+}
+
+
+def authorize(
+    principal: Principal,
+    permission: Permission | None,
+    path: Mapping[str, str],
+    delivery: Subscriptions,
+) -> None:
+    """Raise NotAllowed unless an authenticated caller has ``permission``."""
+    if permission is None:
+        raise rights.forbidden(principal, "use a route that declares no permission")
+    if principal.admin or permission in ("public", "authenticated"):
+        return
+    if "name" in path and permission in _SUBSCRIPTION_RULES:
+        _SUBSCRIPTION_RULES[permission](principal, delivery, path["name"])
+    elif "topic" in path and permission in _TOPIC_RULES:
+        if not _TOPIC_RULES[permission](principal, path["topic"]):
+            raise rights.forbidden(principal, f"{permission} {path['topic'][:256]!r}")
+    else:
+        right = "read" if permission in ("consume", "manage") else permission
+        held = {"monitor": principal.monitor, "publish": principal.publish, "read": principal.read}
+        if not held.get(right):
+            raise rights.forbidden(principal, f"use this route without the {right} right")

@@ -1,0 +1,256 @@
+"""Dispatch the requests that the native edge passes to Python.
+
+They go to the pull fast path, the ASGI application or a WebSocket. A cross-origin or invalid
+WebSocket handshake gets an ordinary HTTP error response.
+"""
+
+import asyncio
+import re
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Final
+from urllib.parse import parse_qs, unquote
+
+from starlette.responses import Response
+
+from sprawl.broker.acks import Acks
+from sprawl.broker.engine import Engine
+from sprawl.broker.pull import Pulls
+from sprawl.broker.subscription_access import require_consume
+from sprawl.delivery.subscriptions.manager import Subscriptions
+from sprawl.edge.access.origin import check_origin
+from sprawl.edge.request.ignored_input import (
+    WARNING_HEADER,
+    encode_warnings,
+    ignored,
+    unused_headers,
+)
+from sprawl.edge.request.problems import error_response, request_ids
+from sprawl.edge.streams.pull_fast_path import PullFastPath
+from sprawl.edge.streams.subscription_socket import SubscriptionSocket
+from sprawl.edge.streams.topic_socket import TopicSocket
+from sprawl.edge.transport.asgi import AsgiHost
+from sprawl.edge.transport.interfaces import ColdRequest, Connection, Spawn, Watcher
+from sprawl.edge.transport.loopback import Connect
+from sprawl.edge.transport.response_headers import DateCache, head
+from sprawl.edge.transport.websocket import InputBudget, WebSocket, WebSocketApplication
+from sprawl.errors import InvalidRequest, NotAllowed, SprawlError, Unavailable
+from sprawl.security.rights import require_read
+
+SUBPROTOCOLS: Final = ("sprawl.json", "sprawl.binary")
+"""Message formats for clients that cannot set ``Accept``. The default is JSON."""
+
+_STREAM: Final = re.compile(r"/v1/topics/([^/]+)/messages")
+_PULL: Final = re.compile(r"/v1/subscriptions/([^/:]+):pull")
+_BINARY_TYPE: Final = "application/x-sprawl-batch"
+_GOING_AWAY: Final = 1001
+
+
+class Dispatcher:
+    """Dispatches one port's Python-handled requests and tracks its open WebSockets."""
+
+    def __init__(
+        self,
+        asgi: AsgiHost,
+        engine: Engine,
+        subscriptions: Subscriptions,
+        pulls: Pulls,
+        acks: Acks,
+        *,
+        spawn: Spawn,
+        node_id: str,
+        now_ns: Callable[[], int],
+        loop: asyncio.AbstractEventLoop,
+        is_health_port: bool = False,
+        cors_origins: tuple[str, ...] = (),
+    ) -> None:
+        self._asgi = asgi
+        self._cors_origins = cors_origins
+        self._is_health_port = is_health_port
+        self._engine = engine
+        self._subscriptions = subscriptions
+        self._pulls = pulls
+        self._acks = acks
+        self._spawn = spawn
+        self._now_ns = now_ns
+        self._loop = loop
+        self._dates = DateCache()
+        self._ids = request_ids(node_id)
+        self._watcher: Watcher | None = None
+        self._connect: Connect | None = None
+        self._sockets: set[WebSocket] = set()
+        self._input_budget = InputBudget()
+        self._is_draining = False
+        self._fast_path = PullFastPath(
+            subscriptions,
+            pulls,
+            acks,
+            spawn=spawn,
+            reject=partial(self._reject, closes=False),
+            fallback=asgi.request,
+            now_ns=now_ns,
+            loop=loop,
+        )
+
+    @property
+    def sockets_count(self) -> int:
+        """Open WebSocket connections."""
+        return len(self._sockets)
+
+    def attach(self, watcher: Watcher, connect: Connect) -> None:
+        """Provide the reader notifications and loopback connections that topic WebSockets need."""
+        self._watcher = watcher
+        self._connect = connect
+
+    def request(self, protocol: Connection, request: ColdRequest) -> None:
+        """Handle a request on the pull fast path if possible, else in the ASGI application."""
+        if self._is_health_port or not self._fast_path.handle(protocol, request):
+            self._asgi.request(protocol, request)
+
+    def disconnected(self, protocol: Connection) -> None:
+        """Cancel the request of a client that has disconnected."""
+        if not self._fast_path.disconnected(protocol):
+            self._asgi.disconnected(protocol)
+
+    def ended(self, protocol: Connection) -> None:
+        """Cancel the pending pull, if any, of a client that has half-closed its connection."""
+        if not self._fast_path.disconnected(protocol):
+            self._asgi.ended(protocol)
+
+    def upgrade(self, protocol: Connection, request: ColdRequest) -> None:
+        """Open a WebSocket on a topic or subscription, or send an error response."""
+        path = request.path.partition("?")[0]
+        topic, subscription = _STREAM.fullmatch(path), _PULL.fullmatch(path)
+        try:
+            if self._is_health_port:
+                self._asgi.request(protocol, request)
+            elif topic is not None:
+                self._open(protocol, request, partial(self._reader, unquote(topic[1]), protocol))
+            elif subscription is not None:
+                name = unquote(subscription[1])
+                if protocol.guard is not None:
+                    require_consume(protocol.guard.principal, self._subscriptions, name)
+                self._open(protocol, request, partial(self._consumer, name))
+            else:
+                self._asgi.request(protocol, request)
+        except SprawlError as error:
+            if protocol.guard is not None and isinstance(error, NotAllowed):
+                protocol.guard.record_denial(request.method, path, error)
+            self._reject(protocol, request, error)
+
+    def keep_alive(self) -> None:
+        """Ping idle WebSocket clients and disconnect unresponsive ones."""
+        for socket in list(self._sockets):
+            socket.keep_alive()
+
+    def drain(self) -> None:
+        """Close all WebSockets and reject new ones."""
+        self._is_draining = True
+        for socket in list(self._sockets):
+            socket.leave(_GOING_AWAY, "the node is stopping")
+
+    def _open(
+        self,
+        protocol: Connection,
+        request: ColdRequest,
+        application: Callable[[ColdRequest, dict[str, str]], WebSocketApplication],
+    ) -> None:
+        if self._is_draining:
+            raise Unavailable("the node is stopping", code="draining", retry_after_s=1)
+        headers = {n.decode("latin-1"): v.decode("latin-1") for n, v in request.headers}
+        check_origin(headers, self._cors_origins)
+        handler = application(request, headers)
+        socket = WebSocket(
+            protocol,
+            handler,
+            subprotocols=SUBPROTOCOLS,
+            on_closed=self._sockets.discard,
+            budget=self._input_budget,
+        )
+        response = socket.handshake(request)
+        if response.status_code != 101:
+            detail = bytes(response.body or b"").decode("utf-8", "replace").strip()
+            raise InvalidRequest(detail, members={"sec_websocket_version": "13"})
+        if isinstance(handler, TopicSocket):
+            response.headers["Sprawl-Cursor"] = handler.cursor
+        if warnings := _handshake_warnings(request, handler):
+            response.headers[WARNING_HEADER] = encode_warnings(warnings)
+        self._sockets.add(socket)
+        socket.open(response)
+
+    def _reader(
+        self,
+        topic: str,
+        protocol: Connection,
+        request: ColdRequest,
+        headers: dict[str, str],
+    ) -> WebSocketApplication:
+        assert self._watcher is not None, "attach is called before the port opens"
+        assert self._connect is not None, "attach is called before the port opens"
+        if protocol.guard is not None:
+            require_read(protocol.guard.principal, topic)
+        is_binary = _wants_binary(headers)
+        reader = self._engine.reader(
+            topic,
+            request.query,
+            "ws-binary" if is_binary else "ws-json",
+            headers.get("last-event-id"),
+            self._now_ns(),
+        )
+        return TopicSocket(
+            self._engine,
+            reader,
+            topic,
+            protocol.peer,
+            guard=protocol.guard,
+            watcher=self._watcher,
+            connect=self._connect,
+            call_soon=self._loop.call_soon,
+            now_ns=self._now_ns,
+        )
+
+    def _consumer(
+        self,
+        subscription: str,
+        request: ColdRequest,  # noqa: ARG002 # limits arrive as credit commands
+        headers: dict[str, str],  # noqa: ARG002
+    ) -> WebSocketApplication:
+        return SubscriptionSocket(self._pulls, self._acks, subscription, spawn=self._spawn)
+
+    def _reject(
+        self, protocol: Connection, request: ColdRequest, error: SprawlError, *, closes: bool = True
+    ) -> None:
+        path = request.path[:1024]
+        response = error_response(error, "problem", instance=path, request_id=next(self._ids))
+        headers = [*_titled(response)]
+        if closes:
+            headers.append((b"Connection", b"close"))
+        if "sec_websocket_version" in error.members:
+            headers.append((b"Sec-WebSocket-Version", b"13"))
+        date = self._dates.at(self._now_ns())
+        protocol.write(head(response.status_code, headers, date) + bytes(response.body))
+        protocol.finish(closes)
+
+
+def _handshake_warnings(request: ColdRequest, handler: WebSocketApplication) -> list[str]:
+    warnings = unused_headers(request.headers)
+    if isinstance(handler, SubscriptionSocket):
+        query = parse_qs(request.query.decode("latin-1"))
+        warnings += (
+            ignored("query parameter", name, "it does not apply to a WebSocket")
+            for name in ("max", "max_bytes", "lease_s")
+            if name in query
+        )
+    return warnings
+
+
+def _wants_binary(headers: dict[str, str]) -> bool:
+    offered = [name.strip() for name in headers.get("sec-websocket-protocol", "").split(",")]
+    chosen = next((name for name in offered if name in SUBPROTOCOLS), None)
+    if chosen is not None:
+        return chosen == "sprawl.binary"
+    return _BINARY_TYPE in headers.get("accept", "")
+
+
+def _titled(response: Response) -> Iterator[tuple[bytes, bytes]]:
+    return ((name.title(), value) for name, value in response.raw_headers)

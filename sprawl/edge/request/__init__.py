@@ -1,0 +1,4 @@
+"""What handlers share: the request object, input parsing and response formats.
+
+Start with ``call``.
+"""

@@ -1,0 +1,75 @@
+"""Translate pull and ack requests to broker calls, and pull results to JSON.
+
+The HTTP handlers, the pull fast path and the subscription WebSocket share these functions.
+"""
+
+from functools import lru_cache
+
+import orjson
+from msgspec import UNSET
+
+from sprawl.broker.acks import AckCommand
+from sprawl.broker.pull import Consumer, Pulls
+from sprawl.delivery.rpc.messages import Form
+from sprawl.delivery.subscriptions.live import PulledBatch
+from sprawl.edge.schemas.requests import Ack, Extend, Nack, Pull, Term
+from sprawl.errors import InvalidRequest
+
+
+def open_consumer(pulls: Pulls, name: str, request: Pull, form: Form = "json") -> Consumer:
+    """Create a consumer with the limits in ``request``. Any format but ``json`` is a stream."""
+    return pulls.open(
+        name,
+        form,
+        messages_max=request.max,
+        bytes_max=request.max_bytes,
+        lease_s=None if request.lease_s is UNSET else request.lease_s,
+        is_stream=form != "json",
+    )
+
+
+def ack_command(request: Ack, default_lease_s: float, pointer: str = "") -> AckCommand:
+    """Convert an ack, nack, extend or term request to a broker command.
+
+    Raises InvalidRequest if it names no message. ``pointer`` is the JSON pointer of the request
+    within the body, for error messages.
+    """
+    ack_ids = request.ack_ids
+    if ack_ids is UNSET or not ack_ids:
+        raise InvalidRequest(
+            "ack_ids must contain at least one id",
+            code="missing_member",
+            location=f"{pointer}/ack_ids",
+        )
+    if isinstance(request, Nack):
+        delay_s = None if request.delay_s is UNSET else request.delay_s
+        if request.untried:
+            return AckCommand("defer", ack_ids, delay_s or 0, request.reason)
+        return AckCommand("nack", ack_ids, delay_s, request.reason)
+    if isinstance(request, Extend):
+        lease_s = default_lease_s if request.lease_s is UNSET else request.lease_s
+        return AckCommand("extend", ack_ids, lease_s)
+    if isinstance(request, Term):
+        return AckCommand("term", ack_ids, reason=request.reason)
+    return AckCommand("ack", ack_ids)
+
+
+def encode_pull_response(
+    batch: PulledBatch | None, topics: tuple[str, ...], ack_results: bytes = b""
+) -> bytes:
+    """Encode the response to a pull from a subscription to ``topics``.
+
+    ``ack_results`` is empty or ``,"results":[...]``.
+    """
+    if batch is None:
+        return b'{"messages":[]%b}\n' % ack_results
+    gaps = b',"gaps":' + orjson.dumps(batch.gaps) if batch.gaps else b""
+    return b'{"messages":[%b]%b%b%b}\n' % (batch.data, _topic_field(topics), gaps, ack_results)
+
+
+@lru_cache(maxsize=4_096)
+def _topic_field(topics: tuple[str, ...]) -> bytes:
+    """Name a subscription's only topic, which its messages omit and an edit can change."""
+    if len(topics) != 1 or "*" in topics[0] or ">" in topics[0]:
+        return b""
+    return b',"topic":' + orjson.dumps(topics[0])

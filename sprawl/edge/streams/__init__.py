@@ -1,0 +1,4 @@
+"""Long-lived consumer connections that bypass the ASGI application.
+
+Start with ``topic_socket``.
+"""

@@ -1,0 +1,195 @@
+"""Serve plain JSON pull and ack requests without ASGI or a task.
+
+This module only decodes requests and writes responses; the operations are in ``sprawl.broker``.
+An unusual or denied request is passed to the ASGI application before any state changes.
+"""
+
+import asyncio
+from collections.abc import Callable
+from typing import Final
+
+from sprawl.broker.acks import Acks
+from sprawl.broker.pending_pull import PendingPull, PullScheduler
+from sprawl.broker.pull import Pulls
+from sprawl.broker.subscription_access import may_consume
+from sprawl.delivery.subscriptions.live import LiveSubscription, PulledBatch, PullOptions
+from sprawl.delivery.subscriptions.manager import Subscriptions
+from sprawl.edge.request.consumer_requests import encode_pull_response, open_consumer
+from sprawl.edge.request.json_body import decode
+from sprawl.edge.schemas.requests import Pull
+from sprawl.edge.transport.interfaces import ColdRequest, Connection, Spawn
+from sprawl.edge.transport.response_headers import DateCache, encode_json_response
+from sprawl.errors import SprawlError, Unavailable
+from sprawl.limits import KNOWN_PULL_BYTES_MAX, KNOWN_PULLS_MAX
+
+
+class PullFastPath:
+    """Handles the pull and ack requests of one port and tracks pending pulls by connection."""
+
+    def __init__(
+        self,
+        subscriptions: Subscriptions,
+        pulls: Pulls,
+        acks: Acks,
+        *,
+        spawn: Spawn,
+        reject: Callable[[Connection, ColdRequest, SprawlError], None],
+        fallback: Callable[[Connection, ColdRequest], None],
+        now_ns: Callable[[], int],
+        loop: asyncio.AbstractEventLoop,
+    ) -> None:
+        """``reject`` writes an error response. ``fallback`` passes a request to the application."""
+        self._subscriptions = subscriptions
+        self._pulls = pulls
+        self._acks = acks
+        self._fallback = fallback
+        self._now_ns = now_ns
+        self._loop = loop
+        self._scheduler = PullScheduler(pulls, loop, spawn)
+        self._dates = DateCache()
+        self._is_finishing = False
+        self.reject: Final = reject
+        self.waiting: Final[dict[Connection, PendingPull]] = {}
+
+    def handle(self, connection: Connection, request: ColdRequest) -> bool:
+        """Take responsibility for a request. Return False if the application must handle it."""
+        call = request.consumer_call
+        # Finishing a response dispatches the next pipelined request synchronously. Handling that
+        # one here too would recurse without limit.
+        if call is None or self._is_finishing:
+            return False
+        name, verb = call
+        if name not in self._subscriptions:
+            return False
+        guard = connection.guard
+        if guard is not None and not may_consume(guard.principal, self._subscriptions, name):
+            return False
+        if verb == "ack":
+            # Run after the requests that arrived with it, usually the next pull and a publish.
+            self._loop.call_soon(self._loop.call_soon, self._ack, connection, request, name)
+            return True
+        return verb == "pull" and self._pull(connection, request, name)
+
+    def disconnected(self, connection: Connection) -> bool:
+        """Cancel the connection's pending pull and close it. Return False if it has none."""
+        pull = self.waiting.pop(connection, None)
+        if pull is not None:
+            connection.close()
+            pull.cancel()
+        return pull is not None
+
+    def respond(self, connection: Connection, body: bytes) -> None:
+        """Finish the connection's current request with a 200 response and a JSON body."""
+        connection.write(encode_json_response(body, self._dates.at(self._now_ns())))
+        was_finishing, self._is_finishing = self._is_finishing, True
+        try:
+            connection.finish(False)
+        finally:
+            self._is_finishing = was_finishing
+
+    def _ack(self, connection: Connection, request: ColdRequest, name: str) -> None:
+        def done(result: bytes | SprawlError) -> None:
+            if isinstance(result, SprawlError):
+                self.reject(connection, request, result)
+            else:
+                self.respond(connection, result)
+
+        live = self._subscriptions.table.get(name) if name in self._subscriptions else None
+        if live is None or not self._acks.ack_json(live, request.body, done):
+            self._fallback(connection, request)
+
+    def _pull(self, connection: Connection, request: ColdRequest, name: str) -> bool:
+        live = self._subscriptions.table.get(name)
+        if live.config.ack != "explicit":
+            # The other ack modes need work before or after the response is written.
+            return False
+        body, acks = _split_acks(request.body)
+        decoded = live.asked.get(body) or self._decode(live, body)
+        if decoded is None:
+            return False
+        pull = _HttpPull(self, connection, request, self._scheduler, live, *decoded)
+        if not acks:
+            if pull.start():
+                self.waiting[connection] = pull
+            return True
+        # The client may disconnect before its acks are durable.
+        self.waiting[connection] = pull
+        if self._acks.ack_json(live, acks, pull.on_acked):
+            return True
+        del self.waiting[connection]
+        return False
+
+    def _decode(self, live: LiveSubscription, body: bytes) -> tuple[PullOptions, float] | None:
+        """Decode and cache a pull's limits and wait time.
+
+        Returns None if the request is invalid or has ack ids; the ASGI application then handles it.
+        """
+        try:
+            request = decode(body, Pull)
+            _, ask = open_consumer(self._pulls, live.name, request)
+        except SprawlError:
+            return None
+        if request.ack_ids:
+            # _split_acks missed them, for example because the field name contains an escape.
+            return None
+        decoded = ask, request.wait_s
+        if len(body) <= KNOWN_PULL_BYTES_MAX:
+            if len(live.asked) >= KNOWN_PULLS_MAX:
+                live.asked.clear()
+            live.asked[body] = decoded
+        return decoded
+
+
+def _split_acks(body: bytes) -> tuple[bytes, bytes]:
+    """Split a pull body into a cacheable body without ack ids and an ack body (empty if none).
+
+    The split is textual and unchecked. Both parts are validated when they are decoded.
+    """
+    at = body.find(b'"ack_ids"')
+    if at < 0:
+        return body, b""
+    start, end = body.find(b"[", at) + 1, body.find(b"]", at)
+    return body[:start] + body[end:], b'{"ack_ids":[%b]}' % body[start:end]
+
+
+class _HttpPull(PendingPull):
+    """A pending pull that writes its result to an HTTP connection."""
+
+    __slots__ = ("_ack_results", "_connection", "_path", "_request")
+
+    def __init__(
+        self,
+        path: PullFastPath,
+        connection: Connection,
+        request: ColdRequest,
+        scheduler: PullScheduler,
+        live: LiveSubscription,
+        ask: PullOptions,
+        wait_s: float,
+    ) -> None:
+        PendingPull.__init__(self, scheduler, live, ask, wait_s, connection)
+        self._path = path
+        self._connection = connection
+        self._request = request
+        self._ack_results = b""
+
+    def on_acked(self, result: bytes | SprawlError) -> None:
+        """Start the pull once its acks are durable, or fail it with their error."""
+        if isinstance(result, SprawlError):
+            self.fail(result)
+        else:
+            self._ack_results = b"," + result[1:-2]
+            self.start(has_acked=True)
+
+    def send(self, batch: PulledBatch | None) -> None:
+        self._path.waiting.pop(self._connection, None)
+        body = encode_pull_response(batch, self._live.config.topics, self._ack_results)
+        self._path.respond(self._connection, body)
+
+    def send_error(self, error: SprawlError) -> None:
+        self._path.waiting.pop(self._connection, None)
+        if isinstance(error, Unavailable) and self._connection.is_forwarded:
+            # Closing makes the forwarding node retry at the subscription's current owner.
+            self._connection.close()
+        else:
+            self._path.reject(self._connection, self._request, error)

@@ -1,0 +1,303 @@
+"""Read from and publish to one topic over a WebSocket.
+
+The client sends ``credit`` and ``publish`` commands. The node sends one message per frame while
+there is credit and the write buffer is not full.
+
+``receipt`` and ``problem`` responses keep the order of their commands, so a receipt that waits for
+a sync delays later responses. The connection is closed if too many bytes are waiting. Publishes for
+other leaders are forwarded in batches, one request at a time.
+"""
+
+import asyncio
+from collections import deque
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+from urllib.parse import quote
+
+import orjson
+
+from sprawl._native import Credit
+from sprawl.broker.engine import Engine, Reader
+from sprawl.client.http import Connection, Request, Response
+from sprawl.edge.request.json_body import parse, unknown_field
+from sprawl.edge.streams.credit import grant
+from sprawl.edge.transport.interfaces import Guard, Watcher
+from sprawl.edge.transport.loopback import Connect
+from sprawl.edge.transport.websocket import WebSocket
+from sprawl.errors import InvalidRequest, NotAllowed, NotAvailable, SprawlError
+from sprawl.limits import PENDING_INPUT_BYTES_MAX, WRITE_BUFFER_BYTES_MAX
+from sprawl.security.rights import require_publish
+
+_PULL_BYTES_MAX: Final = 256 * 1024
+_PULL_MESSAGES_MAX: Final = 1_000
+_LINES: Final = (("Content-Type", "application/x-ndjson"),)
+_SUBSCRIPTION_COMMANDS: Final = frozenset({"ack", "nack", "extend", "term"})
+_OK: Final = 200
+_NORMAL_CLOSURE: Final = 1000
+_INTERNAL_ERROR: Final = 1011
+_TRY_AGAIN_LATER: Final = 1013
+# Approximate memory used by a queued response.
+_RESPONSE_BYTES: Final = 512
+
+
+class TopicSocket:
+    """A flow-controlled reader and a publisher that share one WebSocket."""
+
+    def __init__(
+        self,
+        engine: Engine,
+        reader: Reader,
+        topic: str,
+        peer: tuple[str, int],
+        *,
+        watcher: Watcher,
+        connect: Connect,
+        call_soon: Callable[[Callable[[], None]], object],
+        now_ns: Callable[[], int],
+        guard: Guard | None = None,
+    ) -> None:
+        self._guard = guard
+        self._engine = engine
+        self._reader = reader
+        self._topic = topic
+        self._peer = peer
+        self._watcher = watcher
+        self._connect = connect
+        self._call_soon = call_soon
+        self._now_ns = now_ns
+        self._credit = Credit()
+        # Bytes per message that the proxy strips, and that therefore cost no credit.
+        self._label_bytes = 0
+        self._is_scheduled = False
+        self._is_fetching = False
+        # Responses that wait for durability, each with its commit sequence, and the sequences that
+        # were reached out of order.
+        self._unsynced: deque[tuple[int, bytes]] = deque()
+        self._reached: set[int] = set()
+        self._unsynced_bytes = 0
+        # The number and the start time of the local publishes that wait for each sequence.
+        self._timings: dict[int, tuple[int, int]] = {}
+        # Messages to forward, interleaved with ready responses that must follow their receipts.
+        self._forward_queue: deque[bytes | tuple[str, object]] = deque()
+        self._forward_queue_bytes = 0
+        self._loopback: Connection | None = None
+        self._is_forwarding = False
+        self._socket: WebSocket | None = None
+
+    @property
+    def cursor(self) -> str:
+        """The position of the next message to deliver."""
+        return self._reader.cursor
+
+    @property
+    def socket(self) -> WebSocket:
+        """The underlying WebSocket."""
+        assert self._socket is not None, "opened is called first"
+        return self._socket
+
+    def opened(self, socket: WebSocket) -> None:
+        """Start watching the topic. Delivery begins when the client grants flow-control credit."""
+        self._socket = socket
+        if socket.is_forwarded:
+            self._label_bytes = self._reader.label()
+        self._watcher.watch(self._reader, self._pump)
+
+    def text(self, message: bytes) -> None:
+        """Execute a command.
+
+        An invalid one gets an error response and the connection stays open.
+        """
+        try:
+            self._execute(message)
+        except SprawlError as error:
+            if self._guard is not None and isinstance(error, NotAllowed):
+                self._guard.record_denial("GET", f"/v1/topics/{self._topic}/messages", error)
+            self._respond("problem", error.problem)
+
+    def binary(self, message: bytes) -> None:
+        """Reject a binary message. Commands must be text."""
+        error = InvalidRequest(
+            f"binary message of {len(message)} bytes; commands are JSON in text messages",
+            code="unsupported_media_type",
+        )
+        self._respond("problem", error.problem)
+
+    def writable(self) -> None:
+        """Resume delivery after the write buffer has drained."""
+        self._pump()
+
+    def ended(self) -> None:
+        """Stop watching the topic and discard queued messages and responses."""
+        self._watcher.unwatch(self._reader)
+        self._unsynced.clear()
+        self._forward_queue.clear()
+        if self._loopback is not None:
+            self._loopback.close()
+
+    def _execute(self, message: bytes) -> None:
+        command = parse(message)
+        if not isinstance(command, dict) or len(command) != 1:
+            raise InvalidRequest(
+                "a command must be an object with exactly one field: credit or publish",
+                code="invalid_member",
+            )
+        ((name, value),) = command.items()
+        if name == "credit":
+            grant(self._credit, value)
+            self._pump()
+        elif name == "publish":
+            self._publish(value)
+        elif name in _SUBSCRIPTION_COMMANDS:
+            raise NotAvailable(f"{name} needs a subscription: /v1/subscriptions/NAME:pull")
+        else:
+            raise unknown_field(name[:64], ["credit", "publish"])
+
+    def _publish(self, value: object) -> None:
+        if self._guard is not None:
+            require_publish(self._guard.principal, self._topic)
+        line = orjson.dumps(value)
+        if self._is_forwarding or not self._engine.leads_topic(self._topic):
+            self._forward_queue.append(line)
+            self._forward_queue_bytes += len(line)
+            if self._forward_queue_bytes > PENDING_INPUT_BYTES_MAX:
+                self.socket.set_backpressure(True)
+            self._forward()
+            return
+        now_ns = self._now_ns()
+        reply, mark = self._engine.publish_json(self._topic, line, now_ns, self._peer[0])
+        if mark:
+            count, started_ns = self._timings.get(mark) or (0, now_ns)
+            self._timings[mark] = count + 1, started_ns
+        self._send_result(reply, mark)
+
+    def _send_result(self, reply: bytes, mark: int = 0) -> None:
+        result = orjson.loads(reply)
+        # A problem has a type (RFC 9457), a receipt has none.
+        self._respond_when_synced("problem" if "type" in result else "receipt", result, mark)
+
+    def _forward(self) -> None:
+        """Forward the queued messages to their leaders, unless a request is already in flight."""
+        if self._is_forwarding:
+            return
+        lines: list[bytes] = []
+        while self._forward_queue:
+            entry = self._forward_queue[0]
+            if isinstance(entry, bytes):
+                lines.append(entry)
+            elif lines:
+                break
+            else:
+                self._forward_queue_bytes -= _RESPONSE_BYTES
+                self._respond_when_synced(*entry)
+            self._forward_queue.popleft()
+        if not lines:
+            return
+        self._is_forwarding = True
+        self._forward_queue_bytes -= sum(map(len, lines))
+        if self._loopback is None or not self._loopback.is_open:
+            self._loopback = self._connect(self._peer, self._guard)
+        target = f"/v1/topics/{quote(self._topic, safe='')}/messages"
+        reply = self._loopback.send(Request("POST", target, _LINES, b"\n".join(lines)))
+        reply.add_done_callback(partial(self._on_forwarded, len(lines)))
+
+    def _on_forwarded(self, count: int, reply: "asyncio.Future[Response]") -> None:
+        """Relay the results of ``count`` forwarded messages, then forward the next batch."""
+        self._is_forwarding = False
+        error = reply.exception()
+        if not self.socket.is_open:
+            return
+        results: list[bytes] = []
+        if error is None:
+            response = reply.result()
+            is_accepted = response.status == _OK
+            results = response.body.splitlines() if is_accepted else [response.body] * count
+        if len(results) != count:
+            self.socket.close(_TRY_AGAIN_LATER, "the leader of a partition was lost")
+            return
+        for result in results:
+            self._send_result(result)
+        self._forward()
+        if self._forward_queue_bytes <= PENDING_INPUT_BYTES_MAX:
+            self.socket.set_backpressure(False)
+
+    def _respond(self, kind: str, value: object) -> None:
+        """Send a response after the responses to all earlier commands."""
+        if self._is_forwarding:
+            self._forward_queue.append((kind, value))
+            self._forward_queue_bytes += _RESPONSE_BYTES
+            if self._forward_queue_bytes > PENDING_INPUT_BYTES_MAX:
+                self.socket.set_backpressure(True)
+        else:
+            self._respond_when_synced(kind, value)
+
+    def _respond_when_synced(self, kind: str, value: object, mark: int = 0) -> None:
+        """Send a response, in order, once commit sequence ``mark`` is durable (0: no wait)."""
+        text = orjson.dumps({kind: value}, default=str)
+        newest = self._unsynced[-1][0] if self._unsynced else 0
+        due = mark or newest
+        if due == 0:
+            self.socket.send_text(text)
+            return
+        self._unsynced_bytes += len(text)
+        if self._unsynced_bytes > WRITE_BUFFER_BYTES_MAX:
+            self.socket.close(_TRY_AGAIN_LATER, "too many receipts are waiting for a disk sync")
+            return
+        self._unsynced.append((due, text))
+        if due != newest:
+            self._watcher.when_synced(due, partial(self._synced, due))
+
+    def _synced(self, mark: int, is_durable: bool) -> None:
+        if timing := self._timings.pop(mark, None):
+            self._engine.complete_publishes(*timing, self._now_ns())
+        if not is_durable:
+            self.socket.close(_TRY_AGAIN_LATER, "the leader changed")
+            return
+        self._reached.add(mark)
+        while self._unsynced and self._unsynced[0][0] in self._reached:
+            _, text = self._unsynced.popleft()
+            self._unsynced_bytes -= len(text)
+            self.socket.send_text(text)
+        self._reached.intersection_update(due for due, _ in self._unsynced)
+
+    def _pump(self) -> None:
+        """Send one batch within the client's flow-control credit, and schedule the next."""
+        socket = self.socket
+        messages, size = self._credit.left()
+        if min(messages, size) <= 0:
+            return
+        if socket.is_paused or not socket.is_open or self._is_fetching:
+            return
+        reader = self._reader
+        messages_max = min(_PULL_MESSAGES_MAX, messages)
+        bytes_max = min(_PULL_BYTES_MAX, size)
+        frames = reader.pull(bytes_max, messages_max, self._now_ns())
+        if frames is not None:
+            count = reader.messages
+            self._credit.spend(count, len(frames) - count * self._label_bytes)
+            socket.send_frames(frames)
+        if reader.ended:
+            socket.close(_NORMAL_CLOSURE, "end of stream")
+        elif frames is None and reader.more:
+            # Either every message examined was filtered out, or the next ones are on disk.
+            self._is_fetching = self._watcher.fetch(reader, self._fetched)
+            if not self._is_fetching:
+                self._schedule()
+        elif reader.more:
+            self._schedule()
+
+    def _fetched(self, succeeded: bool) -> None:
+        self._is_fetching = False
+        if succeeded:
+            self._pump()
+        else:
+            self.socket.close(_INTERNAL_ERROR, "the disk cannot be read now")
+
+    def _schedule(self) -> None:
+        if not self._is_scheduled:
+            self._is_scheduled = True
+            self._call_soon(self._run_scheduled)
+
+    def _run_scheduled(self) -> None:
+        self._is_scheduled = False
+        self._pump()

@@ -1,0 +1,4 @@
+"""Connections: TLS, connection limits, ASGI and WebSocket framing.
+
+Start with ``interfaces``.
+"""

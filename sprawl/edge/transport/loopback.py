@@ -1,0 +1,88 @@
+"""In-process HTTP connections from a node to itself.
+
+Their requests are forwarded to the right leader like any client's, and count against the limits of
+the client on whose behalf they are made.
+"""
+
+import asyncio
+from collections.abc import Iterable
+from typing import Any, Final, Protocol
+
+from sprawl.client.address import Address
+from sprawl.client.http import Connection
+from sprawl.cluster.forward.forwarding import Forwarding
+from sprawl.edge.transport.interfaces import Guard, Listener, OpenStream, Stream
+
+
+class Connect(Protocol):
+    """Opens loopback connections."""
+
+    def __call__(self, peer: tuple[str, int], guard: Guard | None = None, /) -> Connection:
+        """Connect on behalf of the client at ``peer``, with the rights that ``guard`` gives it."""
+
+
+NO_CLIENT: Final = ("", 0)
+"""The client address of requests that the node makes on its own behalf, with all rights."""
+
+LOCAL_CLIENT: Final = ("127.0.0.1", 0)
+"""The address with which the node passes the host-only check while authentication is off."""
+
+_HOPS: Final = 1
+
+
+def loopback_connector(listener: Listener, node_id: str) -> Connect:
+    """Return a factory of in-process HTTP connections from this node to itself.
+
+    Their requests are forwarded to the right leader. The factory takes the client's address and
+    port.
+    """
+    address = Address(url=f"node {node_id}", host="localhost", port=80, prefix="", tls=None)
+
+    def connect(peer: tuple[str, int], guard: Guard | None = None) -> Connection:
+        open_stream = listener.open_stream or _without_peers(listener, node_id)
+        connection = Connection(address)
+        transport = _Transport(connection)
+        identity = "" if guard is None else guard.identity
+        transport.stream = open_stream(node_id, *peer, _HOPS, transport, identity)
+        connection.connection_made(transport)
+        return connection
+
+    return connect
+
+
+def _without_peers(listener: Listener, node_id: str) -> OpenStream:
+    """Return a way to open streams on a standalone node, which has no forwarder."""
+    return Forwarding(node_id, lambda _peer, _frame: False, listener.factory).open
+
+
+class _Transport(asyncio.Transport):
+    """Adapts a forwarding stream to the transport interface of the HTTP client."""
+
+    stream: Stream
+
+    def __init__(self, connection: Connection) -> None:
+        super().__init__()
+        self.fed = connection.data_received
+        self.write_paused = connection.pause_writing
+        self.write_resumed = connection.resume_writing
+        self._lost = connection.connection_lost
+
+    # The subset of asyncio.Transport that the client uses.
+
+    def writelines(self, list_of_data: Iterable[Any]) -> None:
+        """Send the buffers in one write."""
+        self.stream.write(b"".join(list_of_data))
+
+    def abort(self) -> None:
+        """Reset the stream."""
+        self.stream.reset()
+
+    # The stream's Sink interface.
+
+    def ended(self, unseen: int) -> None:  # noqa: ARG002 # required by Sink
+        """Report a clean close to the client."""
+        self._lost(None)
+
+    def cut(self, unseen: int) -> None:  # noqa: ARG002
+        """Report a broken stream to the client."""
+        self._lost(None)

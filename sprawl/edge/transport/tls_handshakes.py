@@ -1,0 +1,199 @@
+"""Accept TLS connections, and pass each one to the HTTP protocol after its handshake.
+
+A connection counts against the connection limits from the moment it is accepted. It has no TLS
+state until its first bytes have waited their turn in the handshake queue.
+"""
+
+import asyncio
+import logging
+import ssl
+import time
+from collections import Counter
+from collections.abc import Callable
+from typing import Final, cast
+
+import orjson
+
+from sprawl._hot.tls import TlsConnection
+from sprawl.edge.transport.connection_limits import ConnectionCaps
+from sprawl.edge.transport.handshake_queue import HandshakeQueue
+from sprawl.edge.transport.tls_certificate import ServerCertificate, client_name
+from sprawl.errors import InvalidRequest
+from sprawl.limits import (
+    RESERVE_CONNECTIONS_MAX,
+    RESERVE_TIMEOUT_S,
+    TLS_HANDSHAKE_TIMEOUT_S,
+    TLS_HANDSHAKES_MAX,
+    TLS_HELLO_BYTES_MAX,
+)
+from sprawl.pem import describe
+
+_log: Final = logging.getLogger("sprawl.edge")
+
+_LOG_INTERVAL_S: Final = 10
+_NOT_TLS: Final = InvalidRequest("this port requires TLS; use an https:// URL", code="bad_request")
+_NOT_TLS_BODY: Final = orjson.dumps(_NOT_TLS.problem) + b"\n"
+_NOT_TLS_RESPONSE: Final = (
+    b"HTTP/1.1 400 Bad Request\r\nContent-Type: application/problem+json\r\n"
+    b"Connection: close\r\nContent-Length: %d\r\n\r\n%b" % (len(_NOT_TLS_BODY), _NOT_TLS_BODY)
+)
+
+
+class TlsAcceptor:
+    """The protocol factory of a TLS port, and the state that its handshakes share."""
+
+    def __init__(
+        self,
+        certificate: ServerCertificate,
+        factory: Callable[[], asyncio.Protocol],
+        caps: ConnectionCaps,
+        client_address: Callable[[str, int], str],
+    ) -> None:
+        self.certificate: Final = certificate
+        self.factory: Final = factory
+        self.caps: Final = caps
+        self.client_address: Final = client_address
+        self.loop: Final = asyncio.get_running_loop()
+        self.queue: Final = HandshakeQueue(self.loop)
+        # Handshakes that count against ``caps``, and those above it, which may be liveness probes.
+        self.admitted: Final[set[_Handshake]] = set()
+        self.excess: Final = _BoundedSet(RESERVE_CONNECTIONS_MAX)
+        # Handshakes that have TLS state.
+        self.started: Final = _BoundedSet(TLS_HANDSHAKES_MAX)
+        self._failures_count = 0
+        self._log_at_s = 0.0
+
+    def __call__(self) -> asyncio.Protocol:
+        """Create the protocol of a new connection."""
+        return _Handshake(self)
+
+    def abort(self) -> None:
+        """Close every connection whose handshake is incomplete."""
+        for handshake in (*self.admitted, *self.excess.addresses):
+            handshake.abort()
+
+    def log_failure(self, address: str, reason: str) -> None:
+        """Log a failed handshake, at a limited rate."""
+        self._failures_count += 1
+        if self.loop.time() >= self._log_at_s:
+            self._log_at_s = self.loop.time() + _LOG_INTERVAL_S
+            extra = {"failures_count": self._failures_count}
+            _log.warning("TLS handshake with %s failed: %s", address, reason, extra=extra)
+
+
+class _BoundedSet:
+    """Handshakes in order of arrival. When full, evicts the oldest of the busiest address."""
+
+    def __init__(self, count_max: int) -> None:
+        self._count_max: Final = count_max
+        self.addresses: Final[dict[_Handshake, str]] = {}
+
+    def add(self, handshake: "_Handshake", address: str) -> None:
+        if len(self.addresses) >= self._count_max:
+            [(busiest, _)] = Counter(self.addresses.values()).most_common(1)
+            oldest = next(other for other, source in self.addresses.items() if source == busiest)
+            oldest.abort("too many concurrent handshakes")
+        self.addresses[handshake] = address
+
+    def discard(self, handshake: "_Handshake") -> None:
+        self.addresses.pop(handshake, None)
+
+
+class _Handshake(asyncio.Protocol):
+    """A connection until its handshake is complete."""
+
+    _transport: asyncio.Transport
+    _timer: asyncio.TimerHandle
+
+    def __init__(self, acceptor: TlsAcceptor) -> None:
+        self._acceptor: Final = acceptor
+        self._address = ""
+        self._incoming: Final = ssl.MemoryBIO()
+        self._outgoing: Final = ssl.MemoryBIO()
+        self._session: ssl.SSLObject | None = None
+        self._is_rejected = False
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        acceptor = self._acceptor
+        self._transport = cast("asyncio.Transport", transport)
+        peer = transport.get_extra_info("peername")
+        self._address = acceptor.client_address(peer[0], time.monotonic_ns()) if peer else "unknown"
+        timeout_s: float = TLS_HANDSHAKE_TIMEOUT_S
+        if acceptor.caps.admit(self._address):
+            acceptor.admitted.add(self)
+        else:
+            acceptor.excess.add(self, self._address)
+            timeout_s = RESERVE_TIMEOUT_S
+        self._timer = acceptor.loop.call_later(timeout_s, self.abort, "timed out")
+
+    def data_received(self, data: bytes) -> None:
+        if self._is_rejected:
+            return
+        is_started = self._session is not None
+        if not is_started and data[:1].isalpha():
+            self._reject(_NOT_TLS_RESPONSE, "the client sent plain HTTP")
+        elif not is_started and len(data) > TLS_HELLO_BYTES_MAX:
+            self.abort(f"the ClientHello exceeds {TLS_HELLO_BYTES_MAX} bytes")
+        else:
+            self._incoming.write(data)
+            self._transport.pause_reading()
+            self._acceptor.queue.add(self._address, self._step, is_started=is_started)
+
+    def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002 # required by asyncio
+        self._release()
+
+    def abort(self, reason: str = "") -> None:
+        if reason and not self._is_rejected:
+            self._acceptor.log_failure(self._address, reason)
+        self._release()
+        self._transport.abort()
+
+    def _step(self) -> None:
+        if self._transport.is_closing():
+            return
+        self._transport.resume_reading()
+        if self._session is None:
+            self._acceptor.started.add(self, self._address)
+            context = self._acceptor.certificate.context
+            self._session = context.wrap_bio(self._incoming, self._outgoing, server_side=True)
+        try:
+            self._session.do_handshake()
+        except ssl.SSLWantReadError:
+            self._transport.write(self._outgoing.read())
+        except ssl.SSLError as error:
+            self._reject(self._outgoing.read(), describe(error))
+        else:
+            self._transport.write(self._outgoing.read())
+            self._start_http(self._session)
+
+    def _reject(self, response: bytes, reason: str) -> None:
+        """Send an alert and wait for the client to close, because a reset could discard it."""
+        self._is_rejected = True
+        self._acceptor.log_failure(self._address, reason)
+        self._transport.write(response)
+        if not self._transport.is_closing():
+            self._transport.write_eof()
+
+    def _start_http(self, session: ssl.SSLObject) -> None:
+        if self._transport.is_closing():
+            return
+        protocol = self._acceptor.factory()
+        connection = TlsConnection(
+            self._transport, protocol, session, self._incoming, self._outgoing, client_name(session)
+        )
+        # The HTTP protocol counts the connection again before any other one can take its place.
+        self._release()
+        self._transport.set_protocol(cast("asyncio.Protocol", connection))
+        protocol.connection_made(cast("asyncio.Transport", connection))
+        # The first request may have arrived with the end of the handshake.
+        connection.data_received(b"")
+
+    def _release(self) -> None:
+        acceptor = self._acceptor
+        self._timer.cancel()
+        acceptor.queue.discard(self._address, self._step)
+        acceptor.started.discard(self)
+        acceptor.excess.discard(self)
+        if self in acceptor.admitted:
+            acceptor.admitted.remove(self)
+            acceptor.caps.release(self._address)

@@ -1,0 +1,4 @@
+"""Serve a node's part of a backup. ``sprawl.backup`` has the other side.
+
+Start with ``protocol``.
+"""

@@ -1,0 +1,143 @@
+"""Serve a slot leader's steps of a cluster backup. See ``backup_protocol`` for their order."""
+
+import asyncio
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, nullcontext, suppress
+from functools import partial
+from typing import Final
+
+import msgspec
+
+from sprawl._native import Engine
+from sprawl.errors import Conflict, InvalidRequest, LinkBroken, NotFound, Unavailable
+from sprawl.limits import SNAPSHOT_HOLD_S
+from sprawl.log.backup.export import SlotExport
+from sprawl.log.backup.protocol import BackupRequest, BatchPage, LedSlots, RelayedRequest
+from sprawl.log.index.node_time import time_state
+from sprawl.log.index.windows import IndexCorrupted
+from sprawl.log.tier import DiskTier
+
+# Longest time for which a backup blocks commits to the bucket.
+_PAUSE_S: Final = 30.0
+
+
+class LeaderBackup:
+    """One session at a time. With a cloud tier, the node sets ``pause_commits``."""
+
+    def __init__(self, disk: DiskTier, engine: Engine, now_ns: Callable[[], int]) -> None:
+        self.pause_commits: Callable[[], AbstractAsyncContextManager[None]] = nullcontext
+        self._disk: Final = disk
+        self._engine: Final = engine
+        self._now_ns: Final = now_ns
+        self._clock: Final = asyncio.get_running_loop().time
+        self._lock: Final = asyncio.Lock()
+        self._session = ""
+        self._slots: list[int] = []
+        self._until_s = 0.0
+        self._export: SlotExport | None = None
+        self._pause: asyncio.Task[None] | None = None
+        self._resumed = asyncio.Event()
+
+    @property
+    def is_active(self) -> bool:
+        """Whether a backup needs the log to stay as it is."""
+        return self._clock() < self._until_s
+
+    async def handle(self, body: bytes) -> bytes:
+        """Run an encoded step, and return its encoded response."""
+        try:
+            request = msgspec.msgpack.decode(body, type=RelayedRequest)
+        except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+            raise LinkBroken(f"invalid backup request: {error}") from error
+        return msgspec.msgpack.encode(await self._advance(request))
+
+    async def _advance(self, request: BackupRequest) -> object:
+        """Run one step. Raises Unavailable or NotFound if the backup must start over."""
+        async with self._lock:
+            is_ours = self.is_active and request.session == self._session
+            if request.step != "begin" and not is_ours:
+                raise NotFound("the backup session has expired or does not exist")
+            if self.is_active and not is_ours:
+                raise Conflict(
+                    f"another backup is running; an abandoned one expires after {SNAPSHOT_HOLD_S} s",
+                    code="operation_in_progress",
+                )
+            self._session, self._until_s = request.session, self._clock() + SNAPSHOT_HOLD_S
+            try:
+                if request.step == "begin" or self._export is None:
+                    return await self._begin()
+                return await self._run(request, self._export)
+            except BaseException as error:
+                self._close()
+                if isinstance(error, IndexCorrupted):
+                    await self._disk.index_repair.rebuild(error.window)
+                    raise Unavailable("a corrupt index was rebuilt", retry_after_s=1) from error
+                raise
+
+    async def _begin(self) -> LedSlots:
+        disk, slots = self._disk, self._engine.led_slots()
+        self._resumed.set()
+        self._resumed, paused = asyncio.Event(), AsyncExitStack()
+        await paused.enter_async_context(self.pause_commits())
+        self._pause = asyncio.create_task(_hold(paused, self._resumed), name="backup.pause")
+        await disk.sealer.seal_until_now()
+        self._export = await disk.pool.run(
+            partial(SlotExport, disk.store, disk.windows, self._engine, slots, self._now_ns())
+        )
+        self._slots = slots
+        return LedSlots(slots, time_state(self._now_ns(), self._engine.downtime()))
+
+    async def _run(self, request: BackupRequest, export: SlotExport) -> object:
+        disk, run = self._disk, self._disk.pool.run
+        match request.step:
+            case "seal":
+                await disk.sealer.seal_until_now()
+                if not set(self._engine.led_slots()).issuperset(self._slots):
+                    raise Unavailable("a slot's leader changed", retry_after_s=1)
+                async with disk.windows.rewriting:
+                    return await run(export.freeze)
+            case "keep_alive":
+                if not self._resumed.is_set() and self._pause is not None and self._pause.done():
+                    raise Unavailable("sealing the leaders' logs took too long", retry_after_s=1)
+                self._resumed.set()
+            case "entries" if request.database == "state":
+                async with disk.windows.rewriting:
+                    return await run(export.next_states)
+            case "entries":
+                return await self._next_batches(export)
+            case "end":
+                await run(export.require_slots)
+                self._close()
+            case "abort":
+                self._close()
+            case _:
+                raise InvalidRequest(f"step {request.step} takes no node", code="invalid_member")
+        return None
+
+    async def _next_batches(self, export: SlotExport) -> BatchPage:
+        disk, page = self._disk, BatchPage([], [])
+        async with disk.windows.rewriting:
+            found = await disk.pool.run(export.next_batches)
+        copies: dict[int, bytes] = {}
+        if missing := [batch for batch, data in found if not data]:
+            await disk.pool.run(export.require_slots)
+            fetched = await disk.remote_fetcher.fetch(missing)
+            if fetched.pending:
+                raise Unavailable(f"cannot fetch missing messages: {fetched.why}", retry_after_s=1)
+            copies = dict(fetched.found)
+        for batch, data in found:
+            if entry := data or copies.get(batch.lsn):
+                page.entries.append(entry)
+            else:
+                page.missing.append(batch)
+        return page
+
+    def _close(self) -> None:
+        self._until_s, self._export = 0.0, None
+        self._resumed.set()
+
+
+async def _hold(paused: AsyncExitStack, resumed: asyncio.Event) -> None:
+    async with paused:
+        with suppress(TimeoutError):
+            await asyncio.wait_for(resumed.wait(), _PAUSE_S)

@@ -1,0 +1,79 @@
+"""Define the messages of ``POST /v1/node/backup``: JSON requests and MessagePack responses.
+
+A backup of a single node copies its raw log: ``begin``, ``entries`` of the states, ``seal``,
+``entries`` of the index, the log and the states again, and ``end``. ``abort`` ends a session early.
+
+In a cluster, ``begin`` only names the slot leaders. Each of these steps is then relayed to all of
+them before the next: ``begin``, ``seal``, ``keep_alive`` (repeated), ``entries`` of the states and of
+the log, and ``end``. Commits to the bucket pause from ``begin`` until the first ``keep_alive``.
+
+``list_objects`` and ``read_object`` need no session because cloud objects are immutable.
+"""
+
+from typing import Annotated, Final, Literal
+
+from msgspec import Meta, Struct
+
+from sprawl.log.pruning.state import Batch
+from sprawl.log.store.log_store import Database
+
+BACKUP_PATH: Final = "/v1/node/backup"
+MEDIA_TYPE: Final = "application/vnd.msgpack"
+
+Step = Literal[
+    "begin", "entries", "seal", "keep_alive", "end", "abort", "list_objects", "read_object"
+]
+
+
+class BackupRequest(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    """One step of a backup. The caller chooses the session id.
+
+    ``after`` is the last database key received. ``key`` is the last object listed, or the object to
+    read. ``position`` is a byte offset in that object. ``node`` is the leader to relay the step to.
+    """
+
+    step: Step
+    session: Annotated[str, Meta(max_length=64)] = ""
+    database: Database = "state"
+    after: Annotated[bytes, Meta(max_length=510)] = b""
+    key: Annotated[str, Meta(max_length=256)] = ""
+    position: Annotated[int, Meta(ge=0, le=2**62)] = 0
+    node: Annotated[str, Meta(max_length=255)] = ""
+
+
+class RelayedRequest(BackupRequest, frozen=True, forbid_unknown_fields=False):
+    """A step as a leader receives it from a peer, which may run a later version."""
+
+
+class Origin(Struct, frozen=True):
+    """The node that a backup is taken from."""
+
+    cluster_id: str
+    node_id: str
+    version: str
+
+
+class Started(Struct, frozen=True):
+    """The response to ``begin``. The backup includes all writes committed before ``time_ns``."""
+
+    origin: Origin
+    time_ns: int
+    is_replica: bool
+    has_cloud: bool
+    subscriptions_lsn: int
+    estimated_bytes: int
+    leaders: list[str] = []
+
+
+class LedSlots(Struct, frozen=True):
+    """A leader's response to ``begin``: its slots, and its node time as a state record."""
+
+    slots: list[int]
+    clock: dict[bytes, bytes]
+
+
+class BatchPage(Struct, frozen=True):
+    """A leader's next log entries, and the batches among them that no replica could read."""
+
+    entries: list[bytes]
+    missing: list[Batch]

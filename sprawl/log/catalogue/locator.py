@@ -1,0 +1,57 @@
+"""Map a partition to its slot and to the offset ranges that it has in the cloud tier."""
+
+from collections.abc import Sequence
+from itertools import islice
+from typing import Protocol
+
+from sprawl._native import slot_of
+from sprawl.limits import RETIRE_RANGES_MAX
+from sprawl.log.catalogue.segments import Catalogue, ColdRange
+from sprawl.log.index.retention_queries import ColdSpan
+
+
+class Engine(Protocol):
+    """The engine operation that resolves topic ids."""
+
+    def topics_for_segment(
+        self, ids: Sequence[int]
+    ) -> Sequence[tuple[int, str | None, Sequence[tuple[int, int]]]]:
+        """Return the id, name and TTL history of each topic. A purged topic has no name."""
+
+
+class PartitionLocator:
+    """Looks up partitions by topic id. The cloud lookups block and require a catalogue."""
+
+    def __init__(self, engine: Engine, catalogue: Catalogue | None) -> None:
+        self._engine = engine
+        self._catalogue = catalogue
+
+    def slot(self, topic_id: int, partition: int) -> int | None:
+        """Return the slot of a partition, or None if its topic has been purged."""
+        ((_, name, _),) = self._engine.topics_for_segment([topic_id])
+        return None if name is None else slot_of(name, partition)
+
+    def find_cloud_range(
+        self, topic_id: int, partition: int, offset: int, since_ns: int
+    ) -> ColdRange | None:
+        """Return the partition's first cloud range that ends at or after ``offset``, or None.
+
+        If ``since_ns`` is nonzero, ranges appended entirely before that time are skipped.
+        """
+        assert self._catalogue is not None, "the cloud tier is off"
+        slot = self.slot(topic_id, partition)
+        if slot is None:
+            return None
+        return self._catalogue.find(slot, topic_id, partition, offset, since_ns)
+
+    def cloud_spans(self, topic_id: int, partition: int, offset: int) -> list[ColdSpan]:
+        """Return up to ``RETIRE_RANGES_MAX`` of the partition's cloud spans from ``offset``.
+
+        A span is a group of uploaded records that expire together.
+        """
+        assert self._catalogue is not None, "the cloud tier is off"
+        slot = self.slot(topic_id, partition)
+        if slot is None:
+            return []
+        spans = self._catalogue.spans(slot, topic_id, partition, offset)
+        return list(islice(spans, RETIRE_RANGES_MAX))

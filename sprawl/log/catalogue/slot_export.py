@@ -1,0 +1,69 @@
+"""Export and import one slot's part of the cloud catalogue, for slot snapshots.
+
+Uploads that are still on the local disk are omitted: a snapshot carries their batches and manifest
+records as entries. These functions block, so call them on pool threads.
+"""
+
+from collections.abc import Callable, Iterator, Sequence
+from typing import Final
+
+from sprawl._native import SegmentManifest
+from sprawl.log.catalogue.owner_record import OWNER_KEY, decode_owner
+from sprawl.log.catalogue.segments import (
+    BUILD_KEY,
+    COLD_STATE,
+    MANIFEST_PART_KEY,
+    Catalogue,
+    Record,
+    slot_records,
+    states_of_records,
+)
+from sprawl.log.index.checkpoint import cut_sequence
+from sprawl.log.store.log_store import LogStore
+from sprawl.model import COORDINATOR_SLOT
+
+_WINDOW_END_BYTES: Final = 8
+
+
+def export_cloud_index(store: LogStore, catalogue: Catalogue, slot: int) -> Iterator[Record]:
+    """Yield the pieces of a slot that recovery counts in the cloud tier, then their watermark."""
+    cut_lsn, cut = store.cut_lsn(), cut_sequence(store, slot)
+    cover, exported = catalogue.cover(slot), cut
+    for name, value in store.state_iter(COLD_STATE + slot.to_bytes(2, "big")):
+        piece = value[_WINDOW_END_BYTES:]
+        ((_, _, first, last),) = SegmentManifest(piece).covers
+        if first <= cut or int.from_bytes(value[:_WINDOW_END_BYTES], "little") <= cut_lsn:
+            exported = max(exported, last)
+            yield name.removeprefix(COLD_STATE), piece
+    cover = min(cover, exported)
+    if cover >= 0:
+        yield from slot_records([(slot, 0, 0, cover)], [])[0][1]
+    if slot == COORDINATOR_SLOT:
+        for key in (BUILD_KEY, OWNER_KEY):
+            if (stored := store.state_get(key)) is not None:
+                yield key, stored
+
+
+def cloud_index_states(catalogue: Catalogue, records: Sequence[Record]) -> dict[bytes, bytes]:
+    """Return the state records to store for a page of exported records."""
+    states = states_of_records(records, 0)
+    # Every node also learns the owner record from the coordinator.
+    if decode_owner(states.get(OWNER_KEY)).serial <= catalogue.owner().serial:
+        states.pop(OWNER_KEY, None)
+    return states
+
+
+def load_cloud_index(
+    restore_cold: Callable[[bytes, int], None],
+    catalogue: Catalogue,
+    slot: int,
+    records: Sequence[Record],
+) -> None:
+    """Add a stored page of exported records to the catalogue and the engine's partitions.
+
+    The engine must know the topics and log start offsets, and have none of the slot's batches yet.
+    """
+    catalogue.add(slot, records)
+    for key, piece in records:
+        if len(key) == MANIFEST_PART_KEY.size:
+            restore_cold(piece, 0)

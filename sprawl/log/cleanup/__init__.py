@@ -1,0 +1,4 @@
+"""Apply retention and the disk limit, and reclaim space.
+
+Start with ``maintenance``.
+"""

@@ -1,0 +1,47 @@
+"""Persist the latest node time and the downtime intervals that retention ignores.
+
+An interval is stored before anything with a later timestamp is appended, so a crash never makes
+downtime count towards retention.
+"""
+
+import struct
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+from sprawl.errors import LogDamaged
+from sprawl.log.index.windows import Window
+from sprawl.log.store.log_store import LogStore
+
+TIME_STATE: Final = b"time"
+"""State key: the latest saved node time, followed by the downtime intervals."""
+
+Downtime = tuple[int, int]
+"""A downtime interval ``[start, end)`` that retention ignores, in Unix nanoseconds."""
+
+_VERSION: Final = 1
+_NEWEST: Final = struct.Struct("<B7xq")
+_INTERVAL: Final = struct.Struct("<qq")
+
+
+def time_state(newest_ns: int, downtime: Iterable[Downtime] = ()) -> dict[bytes, bytes]:
+    """Encode node time and all downtime intervals, oldest first, as a state record."""
+    value = _NEWEST.pack(_VERSION, newest_ns)
+    return {TIME_STATE: value + b"".join(_INTERVAL.pack(*interval) for interval in downtime)}
+
+
+def load_time(store: LogStore, windows: Sequence[Window]) -> tuple[int, list[Downtime]]:
+    """Return the latest node time in the log (0 if none) and the stored downtime intervals.
+
+    Raises LogDamaged if the state record is malformed.
+    """
+    newest_ns = max((window.newest_ns for window in windows), default=0)
+    value = store.state_get(TIME_STATE)
+    if value is None:
+        return newest_ns, []
+    rest = len(value) - _NEWEST.size
+    if rest < 0 or rest % _INTERVAL.size or value[0] != _VERSION:
+        raise LogDamaged("state time of the log is malformed, expected version 1")
+    noted_ns: int = _NEWEST.unpack_from(value)[1]
+    downtime: list[Downtime] = list(_INTERVAL.iter_unpack(value[_NEWEST.size :]))
+    # If the node crashed after recording a clock jump but before applying it, apply it now.
+    return max(newest_ns, noted_ns, *(end_ns for _, end_ns in downtime)), downtime

@@ -1,0 +1,113 @@
+"""Find messages in the cloud tier by their publisher-assigned id (idempotency key).
+
+A window's key index is copied into state records before the window is deleted. The records are kept
+while the cloud has data of that age, within a disk budget. These functions block, so call them on
+pool threads.
+
+| state | key | value |
+|---|---|---|
+| ``sent:`` | window u64, last append time i64, index key after the section byte | value of section 6 |
+| ``sent:`` | 2^64 - 1, last append time i64, first and last key hash | the same, from a snapshot |
+"""
+
+import struct
+from collections.abc import Iterable, Iterator
+from itertools import islice
+from typing import Final
+
+from sprawl._native import find_key_entries, key_hash
+from sprawl.limits import DEDUP_VALUES_PUT_MAX, KEY_WINDOWS_COUNT
+from sprawl.log.index.windows import Found, Window, places_of_key
+from sprawl.log.store.log_store import LogStore
+
+PUBLISHER_ID_STATE: Final = b"sent:"
+_WINDOW: Final = struct.Struct(">Qq")
+_BEGIN: Final = struct.Struct(">Q")
+_SECTION: Final = struct.Struct(">QB")
+_KEYS: Final = 6
+_PREFIX_BYTES: Final = len(PUBLISHER_ID_STATE) + _WINDOW.size
+IMPORTED_WINDOW: Final = (1 << 64) - 1
+# The key hashes of the first and the last entry in a value.
+_FIRST_HASH, _LAST_HASH = slice(16, 32), slice(-56, -40)
+_HASH_BYTES: Final = 16
+_END_OF_SEARCH: Final = -1
+
+
+def publisher_id_states(store: LogStore, window: Window) -> Iterator[dict[bytes, bytes]]:
+    """Yield a window's idempotency key index as batches of state records."""
+    prefix = PUBLISHER_ID_STATE + _WINDOW.pack(window.first_lsn, window.newest_ns)
+    values = store.index_iter(_SECTION.pack(window.first_lsn, _KEYS))
+    while some := list(islice(values, DEDUP_VALUES_PUT_MAX)):
+        yield {prefix + key[_SECTION.size :]: value for key, value in some}
+
+
+def saved_publisher_ids(store: LogStore, first: bytes) -> Iterator[tuple[bytes, int, bytes]]:
+    """Yield the state key, last append time and value of each saved index from key ``first``."""
+    for name in store.state_names(PUBLISHER_ID_STATE):
+        if name >= first and (value := store.state_get(name)):
+            yield name, _newest_ns(name), value
+
+
+def imported_publisher_id_states(values: Iterable[tuple[int, bytes]]) -> dict[bytes, bytes]:
+    """Encode a snapshot's (last append time, value) pairs as state records."""
+    return {
+        PUBLISHER_ID_STATE
+        + _WINDOW.pack(IMPORTED_WINDOW, at_ns)
+        + value[_FIRST_HASH]
+        + value[_LAST_HASH]: value
+        for at_ns, value in values
+    }
+
+
+def find_publisher_id(store: LogStore, key: str, below_lsn: int) -> Found | None:
+    """Search the next few uploaded log windows below ``below_lsn`` for an idempotency key.
+
+    Return the matching (topic id, partition, offset) tuples and the next ``below_lsn``, or None if
+    no window is left. Raises LogDamaged.
+    """
+    if below_lsn == _END_OF_SEARCH:
+        return None
+    hashed = key_hash(key)
+    with store.state_view() as states:
+        for _ in range(KEY_WINDOWS_COUNT):
+            newest = states.seek_le(PUBLISHER_ID_STATE + _BEGIN.pack(below_lsn), PUBLISHER_ID_STATE)
+            if newest is None:
+                break
+            prefix = newest[0][:_PREFIX_BYTES]
+            (below_lsn, _) = _WINDOW.unpack(prefix[len(PUBLISHER_ID_STATE) :])
+            if places := places_of_key(states, prefix, hashed):
+                return places[::-1], below_lsn
+        else:
+            return (), below_lsn
+    return _find_imported(store, hashed)
+
+
+def _find_imported(store: LogStore, hashed: bytes) -> Found | None:
+    places: list[tuple[int, int, int]] = []
+    for name in store.state_names(PUBLISHER_ID_STATE + _BEGIN.pack(IMPORTED_WINDOW)):
+        first, last = name[_PREFIX_BYTES:-_HASH_BYTES], name[-_HASH_BYTES:]
+        if first <= hashed <= last and (value := store.state_get(name)):
+            places += find_key_entries(value, hashed)[0]
+    return (places[::-1], _END_OF_SEARCH) if places else None
+
+
+def _newest_ns(name: bytes) -> int:
+    return int(_WINDOW.unpack_from(name, len(PUBLISHER_ID_STATE))[1])
+
+
+def expired_publisher_id_keys(store: LogStore, oldest_ns: int) -> list[bytes]:
+    """Return the state keys of the saved idempotency key indexes older than ``oldest_ns``."""
+    return [name for name in store.state_names(PUBLISHER_ID_STATE) if _newest_ns(name) < oldest_ns]
+
+
+def excess_publisher_id_keys(store: LogStore, bytes_max: int) -> list[bytes]:
+    """Return the oldest state keys to delete so idempotency key indexes fit in ``bytes_max``."""
+    found = sorted(store.state_sizes(PUBLISHER_ID_STATE), key=lambda item: _newest_ns(item[0]))
+    over = sum(len(name) + size for name, size in found) - bytes_max
+    names: list[bytes] = []
+    for name, size in found:
+        if over <= 0:
+            break
+        names.append(name)
+        over -= len(name) + size
+    return names

@@ -1,0 +1,99 @@
+"""Read a slot's entries from disk in sequence order, for a replica that is catching up.
+
+The result has the original bytes and no sequence gaps. Runs on pool threads.
+"""
+
+import struct
+from typing import Final
+
+from sprawl._native import find_sequences
+from sprawl.errors import LogDamaged
+from sprawl.limits import LOG_READ_BYTES_MAX, REPLICA_READ_ENTRIES_MAX
+from sprawl.log.index.windows import IndexCorrupted, Window, Windows
+from sprawl.log.store.entry_parser import is_corrupt
+from sprawl.log.store.log_store import LogStore, Pruned
+
+_SLOTS: Final = 2
+_SECTION: Final = struct.Struct(">QB")
+_PLACE: Final = struct.Struct(">QBHQ")
+_LENGTH: Final = struct.Struct("<I")
+# The record counts in an entry: as appended (little-endian), and as stored (big-endian).
+_ENVELOPE_COUNT: Final = slice(56, 60)
+_BATCH_COUNT: Final = slice(121, 125)
+
+
+class EntryCorrupted(LogDamaged):
+    """The indexed entry at ``lsn`` in ``window`` is corrupt."""
+
+    def __init__(self, window: Window, lsn: int) -> None:
+        super().__init__(f"the log entry at position {lsn} is corrupt", members={"lsn": lsn})
+        self.window: Final = window
+        self.lsn: Final = lsn
+
+
+def read_stream(
+    store: LogStore, windows: Windows, slot: int, first: int, end: int, bytes_max: int
+) -> tuple[bytes, int] | Pruned | None:
+    """Return about ``bytes_max`` of a slot's entries in ``[first, end)``, and the next sequence.
+
+    At least one entry is returned. If entry ``first`` is pruned, return its range instead, and if
+    it was deleted or compacted, None. Raises EntryCorrupted and IndexCorrupted.
+    """
+    parts: list[bytes] = []
+    size, sequence = 0, first
+    for window in windows.all:
+        while sequence < end and size < bytes_max:
+            places = sequence_places(store, window, slot, sequence)
+            if not places:
+                break
+            for found, lsn, _ in places:
+                if found != sequence:
+                    return (b"".join(parts), sequence) if parts else None
+                if sequence >= end or size >= bytes_max:
+                    break
+                envelope = _envelope(store, window, lsn)
+                if not isinstance(envelope, bytes):
+                    return (b"".join(parts), sequence) if parts else envelope
+                parts.append(envelope)
+                size += len(envelope)
+                sequence += 1
+    return (b"".join(parts), sequence) if parts else None
+
+
+def _envelope(store: LogStore, window: Window, lsn: int) -> bytes | Pruned | None:
+    """Read the entry at ``lsn``, or return None if records were removed from it."""
+    (entry,) = store.read_ranges([(lsn, _LENGTH.size)])
+    if isinstance(entry, bytes):
+        (length,) = _LENGTH.unpack(entry)
+        if not 0 < length <= min(window.end_lsn - lsn, LOG_READ_BYTES_MAX):
+            raise EntryCorrupted(window, lsn)
+        # The entry may be pruned or compacted between the two reads.
+        (entry,) = store.read_ranges([(lsn, length)])
+    if is_corrupt(entry):
+        raise EntryCorrupted(window, lsn)
+    if isinstance(entry, bytes):
+        return entry if entry[_ENVELOPE_COUNT] == entry[_BATCH_COUNT][::-1] else None
+    return entry if isinstance(entry, Pruned) else None
+
+
+def sequence_places(
+    store: LogStore, window: Window, slot: int, sequence: int
+) -> list[tuple[int, int, int]]:
+    """Return (sequence, position, epoch) of a slot's next entries in a window."""
+    section = _SECTION.pack(window.first_lsn, _SLOTS)
+    key = _PLACE.pack(window.first_lsn, _SLOTS, slot, sequence)
+    with store.index_view() as index:
+        try:
+            found = index.seek_le(key, section) or index.seek_ge(key, section)
+            while found is not None:
+                entries, is_more = find_sequences(
+                    found[1], slot, sequence, REPLICA_READ_ENTRIES_MAX
+                )
+                if entries or not is_more:
+                    return [
+                        (number, window.first_lsn + lsn, epoch) for number, lsn, epoch in entries
+                    ]
+                found = index.seek_ge(found[0] + b"\0", section)
+        except LogDamaged as error:
+            raise IndexCorrupted(window, error.detail) from error
+    return []

@@ -1,0 +1,361 @@
+"""The list of sealed windows, and index lookups by partition, offset, time and key.
+
+Windows cover the log without gaps from the oldest retained position to the last sealed one. A
+lookup reads the header, one Bloom filter value and at most two index values in a single
+transaction, because an index may be replaced between lookups. Lookups run on pool threads. The list
+is replaced atomically, so they need no lock.
+"""
+
+import asyncio
+import struct
+from bisect import bisect_right
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from functools import lru_cache
+from typing import TYPE_CHECKING, Final
+
+from msgspec import Struct
+
+from sprawl._native import (
+    Lifespans,
+    all_entries,
+    bloom_admits,
+    bloom_place,
+    check_index_value,
+    find_entries,
+    find_key_entries,
+    key_hash,
+    last_sequences,
+    window_header,
+)
+from sprawl.errors import LogDamaged
+from sprawl.limits import DISK_PAGE_BYTES, KEY_WINDOWS_COUNT
+from sprawl.log.index.verification import verify_index
+from sprawl.log.store.log_store import IndexView, LogStore
+
+if TYPE_CHECKING:
+    # These types exist only in the stub file.
+    from sprawl._native import _PartitionEntry, _WindowHeader
+
+_HEADER: Final = 0
+_PARTITION_ORDER: Final = 1
+_SLOTS: Final = 2
+_BLOOM: Final = 3
+_EXPIRIES: Final = 5
+_KEYS: Final = 6
+_FIRST_OFFSETS_CACHED: Final = 4_096
+_PLACE: Final = struct.Struct(">QBQHQ")
+_SECTION: Final = struct.Struct(">QB")
+_PARTITION: Final = struct.Struct(">QH")
+_KEY: Final = struct.Struct(">Q")
+_NUMBERED: Final = struct.Struct(">QBH")
+
+
+class IndexCorrupted(LogDamaged):
+    """A window's index is corrupt. It can be rebuilt from the log."""
+
+    def __init__(self, window: "Window", detail: str) -> None:
+        super().__init__(detail, members={"lsn": window.first_lsn, "end_lsn": window.end_lsn})
+        self.window: Final = window
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Window:
+    """A sealed, indexed log range ``[first_lsn, end_lsn)``.
+
+    Windows compare by identity: if an object is still in ``Windows.all``, its index has not been
+    replaced.
+    """
+
+    first_lsn: int
+    end_lsn: int
+    batches: int
+    records: int
+    oldest_ns: int
+    newest_ns: int
+    cleaned_bytes: int = 0
+    """The number of bytes removed by cleaning."""
+    has_keys: bool = False
+    """Whether its index lists any idempotency keys."""
+
+
+def window_of(header: "_WindowHeader", cleaned_bytes: int = 0) -> Window:
+    """Create a ``Window`` from its index header."""
+    return Window(
+        first_lsn=header["first_lsn"],
+        end_lsn=header["end_lsn"],
+        batches=header["batches"],
+        records=header["records"],
+        oldest_ns=header["oldest_ns"],
+        newest_ns=header["newest_ns"],
+        cleaned_bytes=cleaned_bytes,
+        has_keys=header["pieces"][_KEYS - 1] > 0,
+    )
+
+
+def newest_sequences(store: LogStore, window: Window) -> dict[int, int]:
+    """Return the last sequence of each slot in a window. Raises IndexCorrupted."""
+    try:
+        return newest_in(
+            value for _, value in store.index_iter(_SECTION.pack(window.first_lsn, _SLOTS))
+        )
+    except LogDamaged as error:
+        raise IndexCorrupted(window, error.detail) from error
+
+
+def newest_in(values: Iterable[bytes]) -> dict[int, int]:
+    """Return the last sequence of each slot in an index's slot section. Raises LogDamaged."""
+    return {slot: sequence for value in values for slot, sequence, _ in last_sequences(value)}
+
+
+Found = tuple[Sequence[tuple[int, int, int]], int]
+"""Matches as (topic id, partition, offset), newest first, and the position to resume below."""
+
+
+class Located(Struct, frozen=True):
+    """A batch of a partition, with the position and length of its log entry."""
+
+    base: int
+    lsn: int
+    length: int
+    records: int
+    append_ns: int
+
+    @property
+    def end(self) -> int:
+        """Offset after its last record."""
+        return self.base + self.records
+
+
+Entry = tuple[int, int, int, int, int, int]
+"""An indexed batch: topic id, partition, base offset, record count, position and length."""
+
+
+def places_of_key(values: IndexView, prefix: bytes, hashed: bytes) -> list[tuple[int, int, int]]:
+    """Return (topic id, partition, offset) of a window's records with a hashed idempotency key.
+
+    ``values`` holds the window's key section, each value stored under ``prefix`` plus its first
+    hash. Raises LogDamaged.
+    """
+    places: list[tuple[int, int, int]] = []
+    found = values.seek_le(prefix + hashed, prefix) or values.seek_ge(prefix, prefix)
+    while found is not None:
+        some, is_more = find_key_entries(found[1], hashed)
+        places += some
+        found = values.seek_ge(found[0] + b"\0", prefix) if is_more else None
+    return places
+
+
+class Windows:
+    """The sealed, indexed ranges of the log, oldest first, with lookups across their indexes."""
+
+    def __init__(self, store: LogStore) -> None:
+        self.rewriting: Final = asyncio.Lock()
+        """Held while rewriting a window, from reading its bytes until its index is replaced."""
+        self.has_sparse_rewrites = False
+        """Whether reclaiming, a refill or a repair has run. None of them replaces the ``Window``."""
+        self._store = store
+        self._windows: tuple[Window, ...] = ()
+        # Consecutive reads of a partition probe the same windows in their binary search.
+        self._cached_first_in = lru_cache(_FIRST_OFFSETS_CACHED)(self.first_in)
+
+    @property
+    def all(self) -> tuple[Window, ...]:
+        """The current windows, oldest first."""
+        return self._windows
+
+    def containing(self, lsn: int) -> Window | None:
+        """Return the window that covers a log position, or None."""
+        windows = self._windows
+        at = bisect_right(windows, lsn, key=lambda window: window.end_lsn)
+        return windows[at] if at < len(windows) and windows[at].first_lsn <= lsn else None
+
+    def append(self, window: Window) -> None:
+        """Add a window that starts where the last one ends."""
+        self._windows = (*self._windows, window)
+
+    def replace(self, old: Window, new: Window) -> None:
+        """Replace a window with another that covers the same positions."""
+        assert (old.first_lsn, old.end_lsn) == (new.first_lsn, new.end_lsn), f"{old} and {new}"
+        self._windows = tuple(new if window == old else window for window in self._windows)
+
+    def drop_oldest(self) -> None:
+        """Remove the oldest window from the list, but not from the store."""
+        self._windows = self._windows[1:]
+
+    def batches(
+        self, topic_id: int, partition: int, offset: int, lookup_bytes: int = DISK_PAGE_BYTES
+    ) -> Iterator[Located]:
+        """Yield the batches of a partition that end after ``offset``, in order.
+
+        Each index lookup locates about ``lookup_bytes`` of batches.
+        """
+        windows = self._windows
+        start = self._find_window(windows, topic_id, partition, offset)
+        for window in windows[start:]:
+            for found in self._iter_batches(window, topic_id, partition, offset, lookup_bytes):
+                if found.end > offset:
+                    yield found
+
+    def batches_in(
+        self, window: Window, topic_id: int, partition: int, offset: int
+    ) -> Iterator[Located]:
+        """Yield the batches of a partition in one window that end after ``offset``."""
+        found = self._iter_batches(window, topic_id, partition, offset)
+        return (batch for batch in found if batch.end > offset)
+
+    def batches_at(self, window: Window, start: int, end: int) -> Iterator[Entry]:
+        """Yield the batches that overlap positions ``[start, end)``, skipping corrupt values."""
+        section = _SECTION.pack(window.first_lsn, _PARTITION_ORDER)
+        for _, value in self._store.index_iter(section):
+            try:
+                entries = all_entries(value)
+            except LogDamaged:
+                # The scrubber rebuilds this index.
+                continue
+            for topic_id, partition, base, records, lsn, length in entries:
+                at = window.first_lsn + lsn
+                if at < end and at + length > start:
+                    yield topic_id, partition, base, records, at, length
+
+    def batches_since(self, topic_id: int, partition: int, since_ns: int) -> Iterator[Located]:
+        """Yield the batches of a partition that were appended at or after ``since_ns``."""
+        for window in self._windows:
+            if window.newest_ns < since_ns:
+                continue
+            for found in self._iter_batches(window, topic_id, partition, 0):
+                if found.append_ns >= since_ns:
+                    yield found
+
+    def find_key(self, key: str, below_lsn: int) -> Found | None:
+        """Search the windows that start below ``below_lsn``, newest first, for an idempotency key.
+
+        Stops at the first window with a match, or after ``KEY_WINDOWS_COUNT`` windows. Return the
+        matching (topic id, partition, offset) tuples and the next ``below_lsn``, or None if no
+        window is left to search. Raises IndexCorrupted.
+        """
+        hashed = key_hash(key)
+        looked = last_lsn = 0
+        for window in reversed(self._windows):
+            if not window.has_keys or window.first_lsn >= below_lsn:
+                continue
+            places = self._keyed(window, hashed)
+            looked, last_lsn = looked + 1, window.first_lsn
+            if places or looked == KEY_WINDOWS_COUNT:
+                return places[::-1], window.first_lsn
+        return None if looked == 0 else ((), last_lsn)
+
+    def _keyed(self, window: Window, hashed: bytes) -> list[tuple[int, int, int]]:
+        """Return (topic id, partition, offset) of the window's records with this key hash."""
+        section = _SECTION.pack(window.first_lsn, _KEYS)
+        with self._store.index_view() as index:
+            try:
+                return places_of_key(index, section, hashed)
+            except LogDamaged as error:
+                raise IndexCorrupted(window, error.detail) from error
+
+    def verify_window_index(self, window: Window) -> None:
+        """Raise IndexCorrupted if any value of the window's index is missing or corrupt."""
+        _, fault = verify_index(self._store.index_iter(_KEY.pack(window.first_lsn)))
+        if fault:
+            raise IndexCorrupted(window, fault)
+
+    def lifespans(self, window: Window) -> Lifespans:
+        """Return the TTLs of a window's records. Raises LogDamaged."""
+        section = _SECTION.pack(window.first_lsn, _EXPIRIES)
+        return Lifespans([value for _, value in self._store.index_iter(section)])
+
+    def lifespans_of(self, topic_id: int, partition: int, batches: Sequence[Located]) -> Lifespans:
+        """Return the TTLs for consecutive batches of a partition. Raises IndexCorrupted."""
+        values: list[bytes] = []
+        first, last = batches[0], batches[-1]
+        for window in self._windows:
+            if window.first_lsn <= last.lsn and first.lsn < window.end_lsn:
+                section = _SECTION.pack(window.first_lsn, _EXPIRIES)
+                place = section + _PARTITION.pack(topic_id, partition)
+                found = self._store.index_seek_le(
+                    place + _KEY.pack(first.base), section
+                ) or self._store.index_seek_ge(section, section)
+                while found is not None and found[0] < place + _KEY.pack(last.end):
+                    try:
+                        check_index_value(*found)
+                    except LogDamaged as error:
+                        raise IndexCorrupted(window, error.detail) from error
+                    values.append(found[1])
+                    found = self._store.index_seek_ge(found[0] + b"\0", section)
+        return Lifespans(values)
+
+    def _find_window(
+        self, windows: tuple[Window, ...], topic_id: int, partition: int, offset: int
+    ) -> int:
+        """Return the index of the last window where the partition starts at or below ``offset``."""
+        low, high, best = 0, len(windows) - 1, 0
+        while low <= high:
+            middle = at = (low + high) // 2
+            first = None
+            while at >= low and first is None:
+                first = self._cached_first_in(windows[at], topic_id, partition)
+                at -= first is None
+            if first is None:
+                low = middle + 1
+            elif first <= offset:
+                best, low = at, middle + 1
+            else:
+                high = at - 1
+        return best
+
+    def first_in(self, window: Window, topic_id: int, partition: int) -> int | None:
+        """Return a partition's first offset in a window, or None. Raises IndexCorrupted."""
+        return next((f.base for f in self._iter_batches(window, topic_id, partition, 0, 1)), None)
+
+    def _iter_batches(
+        self,
+        window: Window,
+        topic_id: int,
+        partition: int,
+        offset: int,
+        bytes_max: int = DISK_PAGE_BYTES,
+    ) -> Iterator[Located]:
+        while entries := self._find(window, topic_id, partition, offset, bytes_max):
+            for base, lsn, length, records, append_ns in entries:
+                offset = base + records
+                yield Located(base, window.first_lsn + lsn, length, records, append_ns)
+
+    def _find(
+        self, window: Window, topic_id: int, partition: int, offset: int, bytes_max: int
+    ) -> "list[_PartitionEntry]":
+        """Return the partition's next index entries in a window, or [] at the end."""
+        section = _SECTION.pack(window.first_lsn, _PARTITION_ORDER)
+        key = _PLACE.pack(window.first_lsn, _PARTITION_ORDER, topic_id, partition, offset)
+        with self._store.index_view() as index:
+            try:
+                header = index.get(_SECTION.pack(window.first_lsn, _HEADER))
+                if header is None:
+                    # A deleted window is removed from the list before its index is.
+                    if any(there.first_lsn == window.first_lsn for there in self._windows):
+                        raise LogDamaged("it has no header")
+                    return []
+                if not _admits(index, header, topic_id, partition):
+                    return []
+                found = index.seek_le(key, section) or index.seek_ge(key, section)
+                while found is not None:
+                    key, value = found
+                    entries, is_at_end = find_entries(value, topic_id, partition, offset, bytes_max)
+                    if entries or not is_at_end:
+                        return entries
+                    found = index.seek_ge(key + b"\0", section)
+            except LogDamaged as error:
+                raise IndexCorrupted(window, error.detail) from error
+        return []
+
+
+def _admits(index: IndexView, head: memoryview, topic_id: int, partition: int) -> bool:
+    """Return False if the Bloom filter of the window with header ``head`` rules out a partition."""
+    header = window_header(head)
+    first_lsn, bloom_bytes = header["first_lsn"], header["bloom_bytes"]
+    place = bloom_place(topic_id, partition, bloom_bytes)
+    if place is None:
+        return False
+    value = index.get(_NUMBERED.pack(first_lsn, _BLOOM, place[0]))
+    # If the filter is missing, search the window.
+    return value is None or bloom_admits(value, topic_id, partition, bloom_bytes)

@@ -1,0 +1,103 @@
+"""Look up sealed data by slot sequence, idempotency key or subscription key."""
+
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+
+from sprawl.errors import LogDamaged
+from sprawl.limits import REPLICA_MESSAGE_BYTES
+from sprawl.log.index.checkpoint import cut_sequence, load_subscriptions
+from sprawl.log.index.publisher_ids import find_publisher_id
+from sprawl.log.index.slot_entries import EntryCorrupted, read_stream
+from sprawl.log.index.windows import Found, Window, Windows
+from sprawl.log.pruning.remote_fetch import Envelopes
+from sprawl.log.recovery.index_repair import IndexRepair
+from sprawl.log.store.log_store import LogStore, Pruned
+from sprawl.log.store.read_pool import Run
+from sprawl.model import Absence
+
+
+class LogLookups:
+    """Asynchronous lookups in sealed windows. A corrupt index is rebuilt on the way."""
+
+    def __init__(
+        self,
+        store: LogStore,
+        windows: Windows,
+        repair: IndexRepair,
+        *,
+        run: Run,
+        seal: Callable[[], Awaitable[object]],
+        fetch_pruned: Callable[[int, int, int], Awaitable[Envelopes | None]],
+        repair_entry: Callable[[Window, int], Awaitable[None]],
+    ) -> None:
+        self._store = store
+        self._windows = windows
+        self._repair = repair
+        self._run = run
+        self._seal = seal
+        self._fetch_pruned = fetch_pruned
+        self._repair_entry = repair_entry
+
+    async def read_stream(
+        self, slot: int, first: int, end: int, bytes_max: int
+    ) -> Envelopes | None:
+        """Read about ``bytes_max`` of a slot's entries with sequences in ``[first, end)``.
+
+        Pruned and corrupt entries are fetched from peers. Return None if entry ``first`` no longer
+        exists. Raises LogDamaged if no peer has a corrupt entry, and Unavailable if one may have it.
+        """
+        read = partial(read_stream, self._store, self._windows, slot, first, end, bytes_max)
+        repaired_lsn = -1
+        while True:
+            try:
+                found = await self._repair.run(read)
+                break
+            except EntryCorrupted as error:
+                if error.lsn == repaired_lsn:
+                    raise
+                repaired_lsn = error.lsn
+                await self._repair_entry(error.window, error.lsn)
+        return await self._fetch_pruned(slot, first, end) if isinstance(found, Pruned) else found
+
+    async def serve_stream(
+        self, slot: int, first: int, end: int, *, is_behind: bool
+    ) -> Envelopes | Absence:
+        """Read a slot's sequences ``[first, end)`` for a leader that has pruned its own copy.
+
+        Return the encoded entries and the next sequence, or the reason they are absent.
+        ``is_behind`` means that this replica has not received entry ``first`` yet. Raise
+        Unavailable if the entries may be in a part of the log that cannot be sealed yet.
+        """
+        if is_behind:
+            return Absence.LACKING
+        read = partial(
+            read_stream, self._store, self._windows, slot, first, end, REPLICA_MESSAGE_BYTES
+        )
+        try:
+            found = await self._repair.run(read)
+            if found is None:
+                if await self._run(partial(cut_sequence, self._store, slot)) >= first:
+                    return Absence.GONE
+                await self._seal()
+                found = await self._repair.run(read)
+        except LogDamaged:
+            # The scrubber reports the corruption. Another node may have the entries.
+            return Absence.LACKING
+        return found if isinstance(found, tuple) else Absence.LACKING
+
+    async def find_key(self, key: str, below_lsn: int) -> Found | None:
+        """Search the next few sealed log windows below ``below_lsn`` for an idempotency key.
+
+        Return the matching (topic id, partition, offset) tuples and the next ``below_lsn``, or None
+        if no window is left. Raise LogDamaged if a corrupt index cannot be rebuilt.
+        """
+        found = await self._repair.run(partial(self._windows.find_key, key, below_lsn))
+        # Continue with the windows that have moved to the cloud.
+        return found or await self._run(partial(find_publisher_id, self._store, key, below_lsn))
+
+    async def subscriptions_sealed(self, prefixes: Sequence[bytes] = (b"",)) -> dict[bytes, bytes]:
+        """Return the checkpointed ``$sys.subscriptions`` records under the key ``prefixes``.
+
+        Records in the unsealed tail of the log are not included.
+        """
+        return await self._run(partial(load_subscriptions, self._store, prefixes))

@@ -1,0 +1,113 @@
+"""Refresh the append time of a partition's oldest message after earlier messages are removed.
+
+The engine lists the partitions whose reported time may be too early. A bounded number are looked up
+each second, oldest first, so that the tier-wide time is corrected first. Cloud lookups pause for a
+while after a failed read.
+"""
+
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from itertools import islice, takewhile
+from typing import Protocol
+
+from sprawl._native import Lifespans, Page
+from sprawl.clock import SECOND_NS, Clock
+from sprawl.limits import (
+    OLDEST_BATCHES_MAX,
+    OLDEST_IN_CLOUD_MAX,
+    OLDEST_ON_DISK_MAX,
+    OLDEST_PAUSE_S,
+)
+from sprawl.log.index.retention_queries import Stored
+from sprawl.log.index.windows import IndexCorrupted, Window, Windows
+from sprawl.log.read.pages import Want
+from sprawl.log.store.read_pool import Run
+
+StalePartition = tuple[int, int, int, int]
+"""Topic id, partition, and the offsets ``[from, end)`` that contain its oldest message."""
+
+
+class Engine(Protocol):
+    """The engine operations that track each partition's oldest append time."""
+
+    def take_oldest_lookups(self, is_cloud: bool, count_max: int) -> Sequence[StalePartition]:
+        """Dequeue partitions whose reported oldest append time may be that of a removed message.
+
+        ``is_cloud`` selects the cloud tier's queue instead of the disk tier's.
+        """
+
+    def requeue_oldest_lookup(self, topic_id: int, partition: int, is_cloud: bool) -> None:
+        """Requeue a partition whose oldest append time on disk or in the cloud is still stale."""
+
+    def find_on_disk(
+        self, place: tuple[int, int], batches: Sequence[Stored], lifespans: Lifespans
+    ) -> bool:
+        """Update a partition's oldest append time. Return True if ``batches`` contained it.
+
+        ``place`` is the (topic id, partition), and ``lifespans`` holds the batches' TTLs.
+        """
+
+    def find_in_cloud(self, page: Page) -> bool:
+        """Update a partition's oldest time from a cloud page. Return True if it was found."""
+
+
+class OldestTimes:
+    """Looks up the append times of the oldest messages on disk and in the cloud."""
+
+    def __init__(
+        self,
+        windows: Windows,
+        engine: Engine,
+        *,
+        clock: Clock,
+        run: Run,
+        repair_index: Callable[[Window], Awaitable[None]],
+        read: Callable[[Want], Awaitable[Page | None]],
+    ) -> None:
+        self._windows = windows
+        self._engine = engine
+        self._clock = clock
+        self._run = run
+        self._repair_index = repair_index
+        self._read = read
+        self._cloud_from_ns = 0
+
+    async def look(self) -> None:
+        """Refresh the oldest append time of a bounded number of partitions. Call every second."""
+        for topic_id, partition, offset, end in self._engine.take_oldest_lookups(
+            False, OLDEST_ON_DISK_MAX
+        ):
+            try:
+                await self._refresh_from_disk((topic_id, partition), offset, end)
+            except IndexCorrupted as error:
+                self._engine.requeue_oldest_lookup(topic_id, partition, False)
+                await self._repair_index(error.window)
+        if self._clock.monotonic_ns() < self._cloud_from_ns:
+            return
+        for topic_id, partition, offset, end in self._engine.take_oldest_lookups(
+            True, OLDEST_IN_CLOUD_MAX
+        ):
+            page = await self._read((topic_id, partition, offset, 0, end, 0))
+            if page is None:
+                self._cloud_from_ns = self._clock.monotonic_ns() + OLDEST_PAUSE_S * SECOND_NS
+            # The next call continues with the rest of the partition.
+            if page is None or not self._engine.find_in_cloud(page):
+                self._engine.requeue_oldest_lookup(topic_id, partition, True)
+
+    async def _refresh_from_disk(self, place: tuple[int, int], offset: int, end: int) -> None:
+        while found := await self._run(partial(self._next_batches, place, offset, end)):
+            batches, lifespans = found
+            if self._engine.find_on_disk(place, batches, lifespans):
+                return
+            offset = batches[-1][0] + batches[-1][1]
+
+    def _next_batches(
+        self, place: tuple[int, int], offset: int, end: int
+    ) -> tuple[list[Stored], Lifespans] | None:
+        """Return a partition's next batches in ``[offset, end)`` with their TTLs, or None."""
+        inside = takewhile(lambda batch: batch.base < end, self._windows.batches(*place, offset))
+        located = list(islice(inside, OLDEST_BATCHES_MAX))
+        if not located:
+            return None
+        stored = [(batch.base, batch.records, batch.length, batch.append_ns) for batch in located]
+        return stored, self._windows.lifespans_of(*place, located)

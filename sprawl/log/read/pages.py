@@ -1,0 +1,224 @@
+"""Read a page of verified batches from disk, or locate it in the cloud tier.
+
+A page states which offsets it covers, so nothing is skipped silently. Batches with a bad checksum
+become gaps and are never returned. A page holds at most ``DISK_PAGE_BYTES``. These functions run on
+pool threads.
+"""
+
+import logging
+from collections.abc import Callable
+from itertools import chain
+from typing import Final
+
+from msgspec import Struct
+
+from sprawl._native import Page
+from sprawl.errors import LogDamaged
+from sprawl.limits import DISK_PAGE_BATCHES_MAX, DISK_PAGE_BYTES
+from sprawl.log.catalogue.segments import ColdRange
+from sprawl.log.index.windows import IndexCorrupted, Located, Windows
+from sprawl.log.stats import CorruptRange
+from sprawl.log.store.log_store import Absent, Corruption, LogStore, Pruned
+
+_log: Final = logging.getLogger("sprawl.log")
+
+Want = tuple[int, int, int, int, int, int]
+"""A page request.
+
+The fields are topic id, partition, offset, append time (0 to read from the offset), the first
+offset in memory, and the number of records wanted (0 for a full page).
+"""
+
+
+Note = Callable[[CorruptRange], object]
+"""Records a range of unreadable offsets."""
+
+FindCold = Callable[[int, int, int, int], ColdRange | None]
+"""Returns the first cloud range for (topic id, partition, offset, append time), or None."""
+
+
+class ColdWant(Struct, frozen=True):
+    """A page request that starts in the cloud. Disk or memory has the offsets from ``end``."""
+
+    want: Want
+    found: ColdRange
+    end: int
+
+
+class Parts(Struct, frozen=True):
+    """The unverified batches of a page that covers the offsets up to ``end``.
+
+    ``located`` holds their index entries, and ``data`` each one's bytes or the reason they are
+    absent. ``gaps`` are unreadable offset ranges.
+    """
+
+    end: int
+    located: list[Located]
+    data: list[bytes | Absent]
+    gaps: list[tuple[int, int]]
+
+    @property
+    def sound(self) -> list[bytes]:
+        """The batches whose bytes are present."""
+        return [part for part in self.data if isinstance(part, bytes)]
+
+
+def read_page(
+    store: LogStore,
+    windows: Windows,
+    want: Want,
+    find_cold: FindCold | None = None,
+    *,
+    note: Note,
+    is_last: bool = True,
+    can_repair: bool = False,
+) -> Page | ColdWant | Parts:
+    """Return the requested page, its cloud location, or its parts if some batches are pruned.
+
+    With ``can_repair``, also return the parts if some are corrupt, instead of a page with gaps.
+
+    ``find_cold`` looks up cloud ranges, and ``note`` records corruption. If the index or store is
+    corrupt, the whole requested range becomes a gap. Unless this is the final attempt
+    (``is_last``), a corrupt index raises IndexCorrupted instead, so that the caller can rebuild it
+    and retry. Raises DiskFailed if the disk cannot be read.
+    """
+    found = read_parts(store, windows, want, find_cold, DISK_PAGE_BYTES, note=note, is_last=is_last)
+    if isinstance(found, ColdWant) or any(isinstance(part, Pruned) for part in found.data):
+        return found
+    corrupt: list[CorruptRange] = []
+    page = page_of(windows, want, found, corrupt.append)
+    for one in corrupt:
+        note(one)
+    return found if corrupt and can_repair else page
+
+
+def page_of(windows: Windows, want: Want, found: Parts, note: Note) -> Page:
+    """Verify the batches in ``found`` and build the page for the read request ``want``.
+
+    Corrupt batches become offset gaps and are reported to ``note``.
+    """
+    gaps = found.gaps + [
+        _corrupt(want, batch, part.why, note)
+        for batch, part in zip(found.located, found.data, strict=True)
+        if isinstance(part, Corruption) and not _was_dropped(windows, batch)
+    ]
+    try:
+        return Page(want, found.end, found.sound, sorted(gaps))
+    except ValueError:
+        # At least one batch is corrupt. Check them individually.
+        return _checked(want, found, gaps, note)
+
+
+def read_parts(
+    store: LogStore,
+    windows: Windows,
+    want: Want,
+    find_cold: FindCold | None,
+    bytes_max: int,
+    *,
+    note: Note,
+    is_last: bool = True,
+) -> Parts | ColdWant:
+    """Read like ``read_page``, but unverified and up to ``bytes_max`` (at least one batch)."""
+    while True:
+        oldest = windows.all[:1]
+        try:
+            found = _read_parts(store, windows, want, find_cold, bytes_max)
+        except LogDamaged as error:
+            if isinstance(error, IndexCorrupted) and not is_last:
+                raise
+            topic_id, partition, offset, _, end, _ = want
+            _log.error(
+                "damaged log: topic id %x, partition %d, offsets %d to %d cannot be found: %s",
+                topic_id,
+                partition,
+                offset,
+                end,
+                error,
+            )
+            note(CorruptRange(topic_id, partition, offset, end, error.detail))
+            return Parts(end, [], [], [(offset, end)])
+        if find_cold is None or windows.all[:1] == oldest:
+            return found
+        # A window moved to the cloud during the read, so batches may have been missed. Retry.
+
+
+def _read_parts(
+    store: LogStore,
+    windows: Windows,
+    want: Want,
+    find_cold: FindCold | None,
+    bytes_max: int,
+) -> Parts | ColdWant:
+    topic_id, partition, offset, since_ns, end, records_max = want
+    found = (
+        (b for b in windows.batches_since(topic_id, partition, since_ns) if b.end > offset)
+        if since_ns
+        # One lookup must also find the first batch that does not fit.
+        else windows.batches(topic_id, partition, offset, bytes_max + bytes_max // 2)
+    )
+    first = next(found, None)
+    if find_cold is not None:
+        disk_first = min(first.base, end) if first is not None else end
+        cold = find_cold(topic_id, partition, offset, since_ns)
+        if cold is not None:
+            # A window being uploaded is in both tiers, and its segment may start before the offset.
+            cold_first, there = max(cold.first, offset), disk_first
+            if since_ns:
+                # The requested time may be anywhere in the range, including the part still on disk.
+                held = windows.batches(topic_id, partition, cold_first)
+                there = next((batch.base for batch in held), end)
+            if cold_first < there and disk_first <= there:
+                return ColdWant(want, cold, disk_first)
+    located: list[Located] = []
+    size, records, is_whole = 0, 0, True
+    for batch in chain(() if first is None else (first,), found):
+        if batch.base >= end:
+            break
+        is_enough = 0 < records_max <= records
+        is_full = size + batch.length > bytes_max or len(located) >= DISK_PAGE_BATCHES_MAX
+        if located and (is_enough or is_full):
+            is_whole = False
+            break
+        # The first batch may start before the requested offset.
+        records += batch.end - max(batch.base, offset)
+        located.append(batch)
+        size += batch.length
+    covered = end if is_whole else located[-1].end
+    parts = store.read_entries([(batch.lsn, batch.length) for batch in located])
+    return Parts(covered, located, parts, [])
+
+
+def _was_dropped(windows: Windows, batch: Located) -> bool:
+    """Return True if the batch's window was deleted after the batch was located."""
+    kept = windows.all
+    return not kept or batch.lsn < kept[0].first_lsn
+
+
+def _checked(want: Want, found: Parts, gaps: list[tuple[int, int]], note: Note) -> Page:
+    """Verify each batch separately and build a page, with gaps for those that fail."""
+    sound = []
+    for batch, part in zip(found.located, found.data, strict=True):
+        if not isinstance(part, bytes):
+            continue
+        try:
+            Page(want, found.end, [part], [])
+        except ValueError as error:
+            gaps.append(_corrupt(want, batch, str(error), note))
+        else:
+            sound.append(part)
+    return Page(want, found.end, sound, sorted(gaps))
+
+
+def _corrupt(want: Want, batch: Located, why: str, note: Note) -> tuple[int, int]:
+    note(CorruptRange(want[0], want[1], batch.base, batch.end, why))
+    _log.error(
+        "damaged log: topic id %x, partition %d, offsets %d to %d cannot be read: %s",
+        want[0],
+        want[1],
+        batch.base,
+        batch.end,
+        why,
+        extra={"lsn": batch.lsn, "length": batch.length},
+    )
+    return batch.base, batch.end

@@ -1,0 +1,4 @@
+"""Verify the stored log, at startup and in the background.
+
+Start with ``scan``.
+"""

@@ -1,0 +1,39 @@
+"""Rebuild a corrupt window index on demand, when an operation encounters it."""
+
+import asyncio
+import logging
+from collections.abc import Callable
+from typing import Final, TypeVar
+
+from sprawl.errors import SprawlError
+from sprawl.limits import REPAIR_TIMEOUT_S
+from sprawl.log.index.windows import IndexCorrupted, Window
+from sprawl.log.recovery.scrub import Scrubber
+from sprawl.log.store.read_pool import Run
+
+_log: Final = logging.getLogger("sprawl.log")
+T = TypeVar("T")
+
+
+class IndexRepair:
+    """Applies a timeout and a retry policy to the scrubber's index rebuilds."""
+
+    def __init__(self, scrubber: Scrubber, run: Run) -> None:
+        self._scrubber = scrubber
+        self._run = run
+
+    async def rebuild(self, window: Window) -> None:
+        """Rebuild the index of ``window``. A failure or timeout is logged, not raised."""
+        try:
+            async with asyncio.timeout(REPAIR_TIMEOUT_S):
+                await self._scrubber.repair_index(window)
+        except (SprawlError, TimeoutError) as error:
+            _log.error("failed to rebuild the index of window %d: %r", window.first_lsn, error)
+
+    async def run(self, lookup: Callable[[], T]) -> T:
+        """Run ``lookup`` on a pool thread. If an index is corrupt, rebuild it and retry once."""
+        try:
+            return await self._run(lookup)
+        except IndexCorrupted as error:
+            await self.rebuild(error.window)
+            return await self._run(lookup)

@@ -1,0 +1,4 @@
+"""Turn synced ranges of the log into indexed windows.
+
+Start with ``sealer``.
+"""

@@ -1,0 +1,261 @@
+"""Seal synced, committed ranges of the log into indexed windows.
+
+Windows are sealed one at a time and in log order. Sealing builds the index on a pool thread, stores
+it through the committer and, on a replica, applies the window's cloud manifest records. Only then
+may the engine evict the range from memory.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from concurrent.futures import Future
+from functools import partial
+from typing import Final, Protocol
+
+from sprawl._native import Slice, seal_window
+from sprawl.clock import SECOND_NS, Clock
+from sprawl.errors import DiskFailed, SprawlError, Unavailable
+from sprawl.limits import SNAPSHOT_TIMEOUT_S
+from sprawl.log.catalogue.segments import CatalogueUpdate
+from sprawl.log.index.checkpoint import Changes, subscription_changes, subscription_records
+from sprawl.log.index.windows import IndexCorrupted, Window, Windows, window_of
+from sprawl.log.seal.manifest_apply import ManifestApplier
+from sprawl.log.store.committer import Committer
+from sprawl.log.store.log_store import Item
+from sprawl.log.store.read_pool import DiskPool
+
+_SNAPSHOT: Final = 4
+# Interval between attempts to seal entries that are waiting for a quorum.
+_SEAL_RETRY_S: Final = 0.02
+# Time without progress after which uncommitted entries are re-appended, and after which
+# `seal_until_now` fails.
+_REAPPEND_AFTER_S: Final = 0.3
+_NO_PROGRESS_TIMEOUT_S: Final = 2.0
+# Delay between repairing an older window's index and retrying the seal that needed it.
+_BUILD_RETRY_S: Final = 1.0
+
+Buffers = Sequence[bytes | memoryview | Slice]
+"""Consecutive views of log bytes."""
+
+_Built = tuple[Window, Sequence[Item], Sequence[Changes], CatalogueUpdate | None]
+"""A window with its index entries, subscription changes and cloud catalogue changes."""
+
+
+class Engine(Protocol):
+    """The engine operations that sealing uses."""
+
+    def window(self, bytes_min: int) -> tuple[int, Buffers, int, bytes] | None:
+        """Return the next range to seal, or None if it is smaller than ``bytes_min``.
+
+        The tuple holds the first position, the bytes, the end position, and the positions of the
+        batches that have idempotency keys.
+        """
+
+    def window_sealed(self, end_lsn: int) -> None:
+        """Allow the log below ``end_lsn`` to be evicted from memory."""
+
+    def head_lsn(self) -> int:
+        """Return the end position of the log."""
+
+
+class WindowSealer:
+    """Seals committed log ranges into indexed windows, which can then be evicted from memory."""
+
+    def __init__(
+        self,
+        windows: Windows,
+        engine: Engine,
+        committer: Committer,
+        pool: DiskPool,
+        *,
+        sealed_lsn: int,
+        window_bytes: int,
+        clock: Clock,
+        manifests: ManifestApplier | None,
+        wait_synced: Callable[[int], Awaitable[None]],
+        rebuild_index: Callable[[Window], Awaitable[None]],
+        time_state: Callable[[], Mapping[bytes, bytes]],
+        on_sealed: Callable[[], None],
+        on_failed: Callable[[SprawlError], None],
+    ) -> None:
+        self._windows = windows
+        self._engine = engine
+        self._committer = committer
+        self._pool = pool
+        self.sealed_lsn = sealed_lsn
+        self._window_bytes = window_bytes
+        self._clock = clock
+        self._manifests = manifests
+        self._wait_synced = wait_synced
+        self._rebuild_index = rebuild_index
+        self._time_state = time_state
+        self._on_sealed = on_sealed
+        self._on_failed = on_failed
+        self._loop = asyncio.get_running_loop()
+        self._started_at_ns = clock.monotonic_ns()
+        self._is_sealing = False
+        self._sealed_event = asyncio.Event()
+        self._task: asyncio.Task[None] | None = None
+
+    def cancel(self) -> None:
+        """Cancel the background task of the seal in progress, if it has one."""
+        if self._task is not None:
+            self._task.cancel()
+
+    def seal_now(self) -> None:
+        """Start sealing the synced, committed entries, however few they are."""
+        self._start(1)
+
+    def seal_if_full(self) -> None:
+        """Start sealing if a full window of entries is synced and committed."""
+        self._start(self._window_bytes)
+
+    def seal_if_older(self, age_s: float) -> bool:
+        """Start sealing if the last seal began at least ``age_s`` ago.
+
+        Return True if a seal was due and one is now in progress.
+        """
+        is_due = self._clock.monotonic_ns() - self._started_at_ns >= int(age_s * SECOND_NS)
+        return is_due and self._start(1)
+
+    async def seal_synced(self) -> None:
+        """Seal the entries that are already synced and committed, and wait for completion."""
+        if self._is_sealing:
+            await self._sealed_event.wait()
+        if self._start(1):
+            await self._sealed_event.wait()
+
+    async def seal_until_now(self, reappend: Callable[[], bool] = lambda: False) -> int:
+        """Seal everything appended so far and return the end position of the last window.
+
+        If sealing stalls, ``reappend`` is called to move uncommitted entries to the end of the log:
+        their quorum may need the very replica that is waiting for this call.
+
+        Raises:
+            Unavailable: The entries were not committed in time, or commits made no progress.
+        """
+        head_lsn = self._engine.head_lsn()
+        before_lsn, since_s, is_reappended = -1, self._loop.time(), False
+        try:
+            async with asyncio.timeout(SNAPSHOT_TIMEOUT_S):
+                await self._wait_synced(head_lsn)
+                while self.sealed_lsn < head_lsn:
+                    await self.seal_synced()
+                    if self.sealed_lsn != before_lsn:
+                        before_lsn, since_s = self.sealed_lsn, self._loop.time()
+                    waited_s = self._loop.time() - since_s
+                    if waited_s >= _NO_PROGRESS_TIMEOUT_S:
+                        raise TimeoutError
+                    if waited_s >= _REAPPEND_AFTER_S and not is_reappended:
+                        is_reappended = reappend()
+                    await asyncio.sleep(_SEAL_RETRY_S)
+        except TimeoutError as error:
+            detail = "the log tail is not committed: waiting for another replica to acknowledge it"
+            raise Unavailable(detail, retry_after_s=1) from error
+        return self.sealed_lsn
+
+    def _start(self, bytes_min: int) -> bool:
+        """Start sealing if ``bytes_min`` bytes are ready. Return True if a seal is in progress."""
+        if self._is_sealing:
+            return True
+        found = self._engine.window(bytes_min)
+        if found is None:
+            return False
+        self._sealed_event.clear()
+        first_lsn, parts, _, keyed = found
+        self._is_sealing = True
+        self._started_at_ns = self._clock.monotonic_ns()
+        self._submit_build(partial(self._build, first_lsn, parts, keyed))
+        return True
+
+    def _submit_build(self, build: Callable[[], _Built]) -> None:
+        def built(future: Future[_Built]) -> None:
+            self._loop.call_soon_threadsafe(self._on_built, build, future)
+
+        # The callback must not capture its future. That reference cycle would keep the window's
+        # bytes alive until the next garbage collection.
+        self._pool.submit(build).add_done_callback(built)
+
+    def _build(self, first_lsn: int, parts: Buffers, keyed: bytes) -> _Built:
+        """Index a range of the in-memory log. Runs on a pool thread.
+
+        ``keyed`` encodes the positions of the batches that have idempotency keys. Return the
+        window, its index, and its subscription and cloud catalogue changes.
+        """
+        header, items = seal_window(first_lsn, parts, keyed)
+        snapshot = (bytes(value) for key, value in items if key[8] == _SNAPSHOT)
+        changes = subscription_changes(subscription_records(snapshot), header["end_lsn"])
+        window = window_of(header)
+        update = None if self._manifests is None else self._manifests.plan(window, items)
+        return window, items, changes, update
+
+    def _on_built(self, build: Callable[[], _Built], future: Future[_Built]) -> None:
+        if future.cancelled():
+            return
+        if error := future.exception():
+            if isinstance(error, IndexCorrupted):
+                retry = self._retry_build(build, error.window)
+                self._task = self._loop.create_task(retry, name="log.retry_seal")
+                return
+            # This is fatal: without new windows, nothing could be evicted from memory again.
+            self._on_failed(error if isinstance(error, SprawlError) else DiskFailed(str(error)))
+            return
+        self._store_window(*future.result())
+
+    async def _retry_build(self, build: Callable[[], _Built], corrupt: Window) -> None:
+        """Repair the index of the older window that made ``build`` fail, then retry it."""
+        await self._rebuild_index(corrupt)
+        await asyncio.sleep(_BUILD_RETRY_S)
+        self._submit_build(build)
+
+    def _store_window(
+        self,
+        window: Window,
+        items: Sequence[Item],
+        changes: Sequence[Changes],
+        update: CatalogueUpdate | None,
+    ) -> None:
+        """Store a log window's subscription ``changes`` and, in the last commit, its index.
+
+        ``items`` is the index. The cloud catalogue ``update`` is applied afterwards. Every commit
+        includes the downtime intervals, because startup derives node time from the newest window
+        and that time may already have skipped an interval.
+        """
+        (states, deletes), *rest = changes
+        self._committer.submit(
+            () if rest else items,
+            partial(self._store_window, window, items, rest, update)
+            if rest
+            else partial(self._on_stored, window, update),
+            state={**states, **self._time_state()},
+            state_deletes=deletes,
+        )
+
+    def _on_stored(self, window: Window, update: CatalogueUpdate | None) -> None:
+        if update is None:
+            self._finish(window)
+        else:
+            apply = self._apply_manifests(window, update)
+            self._task = self._loop.create_task(apply, name="log.apply_manifests")
+
+    async def _apply_manifests(self, window: Window, update: CatalogueUpdate) -> None:
+        """Apply the window's catalogue changes, then finish the seal.
+
+        The index is stored first, because recovery expects the entries that the catalogue covers
+        to be in sealed windows.
+        """
+        assert self._manifests is not None, "the cloud tier is off"
+        try:
+            await self._manifests.apply(update)
+        except SprawlError as error:
+            self._on_failed(error)
+        else:
+            self._finish(window)
+
+    def _finish(self, window: Window) -> None:
+        self._windows.append(window)
+        self.sealed_lsn = window.end_lsn
+        self._engine.window_sealed(window.end_lsn)
+        self._is_sealing = False
+        self._sealed_event.set()
+        self.seal_if_full()
+        self._on_sealed()

@@ -1,1 +1,0 @@
-"""Export and install snapshots of single slots, for replicas."""

@@ -1,0 +1,116 @@
+"""Write the pages of a slot snapshot to the local log.
+
+A page is durable when ``install`` returns, and installing it again changes nothing.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from itertools import groupby
+from typing import Final
+
+from sprawl._native import Engine, Replicas
+from sprawl.errors import InvalidRequest, Unavailable
+from sprawl.log.catalogue.slot_export import cloud_index_states, load_cloud_index
+from sprawl.log.index.checkpoint import imported_dedup_states
+from sprawl.log.index.publisher_ids import imported_publisher_id_states
+from sprawl.log.index.snapshot_base import end_states, resume_state
+from sprawl.log.snapshot.messages import Content, Page, Record, decode
+from sprawl.log.tier import DiskTier
+
+_KEYS_SECTION: Final = b"\6"
+
+
+class SnapshotInstaller:
+    """The receiver's side of slot snapshots. ``flush`` starts the commit of appended entries."""
+
+    def __init__(self, engine: Engine, disk: DiskTier, flush: Callable[[], None]) -> None:
+        self._engine = engine
+        self._disk = disk
+        self._replicas = Replicas(engine)
+        self._log = self._replicas.snapshots
+        self._flush = flush
+
+    async def install(self, page: Page) -> None:
+        """Apply and sync a page. Raises SprawlError, after which the page can be retried."""
+        content, disk = decode(page.content, Content), self._disk
+        if disk.maintenance.state == "refusing" and not disk.store.is_volatile:
+            raise Unavailable("the disk tier is at its size limit", retry_after_s=1)
+        slots = {item[0] for item in content.cloud} | {item[0] for item in content.ends}
+        for slot in slots | {item[0] for item in content.records}:
+            if not self._log.is_installing(slot):
+                raise InvalidRequest(f"invalid snapshot page: slot {slot} was not requested")
+        self._log.install_downtime(content.downtime)
+        for _, end_ns in content.downtime:
+            disk.copied_downtime_end_ns = max(disk.copied_downtime_end_ns, end_ns)
+        for key, value in content.topics:
+            self._replicas.learn_topic(key, value)
+        self._log.install_starts(content.starts)
+        # Recovery would report the offsets before the first batch as lost.
+        await disk.maintenance.save_start_offsets()
+        if content.cloud:
+            await self._install_cloud_index(content.cloud)
+        await self._append(partial(self._log.install_entries, content.entries))
+        states = await self._install_positions(content) | self._install_dedup(content.dedup)
+        if states := states | imported_publisher_id_states(content.publisher_ids):
+            await disk.maintenance.put_states(states)
+        for slot, records in _by_slot(content.records):
+            self._replicas.append_local_records(slot, records)
+        for metadata in content.metadata:
+            await self._append(partial(self._replicas.import_metadata, metadata))
+        self._flush()
+        await disk.synced.wait(self._engine.head_lsn())
+        if content.records or not page.cursor:
+            await self._seal()
+        if not page.cursor:
+            # Only disk reads handle compacted batches and report gaps.
+            await disk.evict_memory()
+
+    async def _append(self, append: Callable[[], bool]) -> None:
+        """Repeat ``append`` until it has fitted everything into the memory tier."""
+        while not append():
+            await self._seal()
+            await asyncio.sleep(0)
+
+    async def _seal(self) -> None:
+        self._flush()
+        await self._disk.sealer.seal_until_now(self._disk.floors.unblock_sealing)
+
+    async def _install_cloud_index(self, page: list[tuple[int, Record]]) -> None:
+        disk, catalogue = self._disk, self._disk.catalogue
+        if catalogue is None:
+            raise Unavailable("the cloud tier is off on this node", retry_after_s=1)
+        # Recovery loads the cloud index only for the topics of sealed windows.
+        await self._seal()
+        states = partial(cloud_index_states, catalogue, [record for _, record in page])
+        await disk.maintenance.put_states(await disk.pool.run(states))
+        for slot, records in _by_slot(page):
+            load = partial(load_cloud_index, self._engine.restore_cold, catalogue, slot, records)
+            await disk.pool.run(load)
+
+    async def _install_positions(self, content: Content) -> dict[bytes, bytes]:
+        """Set the ends of slots and partitions, and return them as state records."""
+        if content.ends:
+            await self._seal()
+        for end in content.ends:
+            self._log.install_end(end)
+        states = end_states(content.ends)
+        for topic_id, partition, _, offset in content.starts if content.are_offsets_final else ():
+            if (slot := self._log.resume_partition(topic_id, partition, offset)) is not None:
+                states |= resume_state(slot, topic_id, partition, offset)
+        return states
+
+    def _install_dedup(self, values: list[bytes]) -> dict[bytes, bytes]:
+        """Load idempotency keys and producer sequences, and return them as state records."""
+        now_ns = self._disk.now_ns()
+        for value in values:
+            if value[1:2] == _KEYS_SECTION:
+                self._engine.restore_keys(value, now_ns)
+            else:
+                self._engine.restore_producers(0, value)
+        return imported_dedup_states(values, now_ns)
+
+
+def _by_slot(page: Iterable[tuple[int, Record]]) -> Iterator[tuple[int, list[Record]]]:
+    for slot, items in groupby(page, lambda item: item[0]):
+        yield slot, [record for _, record in items]

@@ -1,0 +1,86 @@
+"""List the checkpointed state of a set of slots in pages, for a snapshot. Runs on pool threads."""
+
+import struct
+from collections.abc import Iterable, Iterator, Sequence
+from heapq import merge
+from typing import Final, TypeVar
+
+from sprawl._native import SegmentManifest
+from sprawl.limits import SNAPSHOT_PAGE_BYTES, SNAPSHOT_PAGE_ENTRIES_MAX
+from sprawl.log.catalogue.segments import MANIFEST_PART_KEY, Catalogue
+from sprawl.log.catalogue.slot_export import export_cloud_index
+from sprawl.log.index.checkpoint import dedup_state_names, load_subscriptions
+from sprawl.log.index.windows import Window
+from sprawl.log.snapshot.messages import Record
+from sprawl.log.store.log_store import LogStore
+
+T = TypeVar("T")
+_SECTION: Final = struct.Struct(">QB")
+_DEDUP_SECTIONS: Final = (6, 7)
+
+Position = tuple[int, bytes]
+"""The place of an item in a listing: a slot or an LSN, and a key."""
+
+START: Final[Position] = (0, b"")
+
+
+def take_page(
+    items: Iterable[tuple[Position, int, T]], first: Position
+) -> tuple[list[T], Position | None]:
+    """Take a page of ascending (position, size, item), and return the next position, if any."""
+    page: list[T] = []
+    total = 0
+    for position, size, item in items:
+        if position < first:
+            continue
+        if total >= SNAPSHOT_PAGE_BYTES or len(page) == SNAPSHOT_PAGE_ENTRIES_MAX:
+            return page, position
+        page.append(item)
+        total += size
+    return page, None
+
+
+def subscription_items(
+    store: LogStore, slots: Iterable[int]
+) -> Iterator[tuple[Position, int, tuple[int, Record]]]:
+    """List the slots' subscription and group records."""
+    for slot in slots:
+        for key, value in sorted(load_subscriptions(store, [b"/" + slot.to_bytes(2)]).items()):
+            yield (slot, key), len(key) + len(value), (slot, (key, value))
+
+
+def cloud_items(
+    store: LogStore, catalogue: Catalogue, slots: Iterable[int]
+) -> Iterator[tuple[Position, int, tuple[int, Record]]]:
+    """List the manifest records of the uploads that have left the local disk."""
+    for slot in slots:
+        for key, value in export_cloud_index(store, catalogue, slot):
+            # A stored upload watermark implies its pieces, so it goes last.
+            position = slot, bytes([len(key) != MANIFEST_PART_KEY.size]) + key
+            yield position, len(value), (slot, (key, value))
+
+
+def cloud_partitions(records: Iterable[tuple[int, Record]]) -> set[tuple[int, int]]:
+    """Return the (topic id, partition) pairs that manifest records mention."""
+    pieces = (piece for _, (key, piece) in records if len(key) == MANIFEST_PART_KEY.size)
+    return {found[:2] for piece in pieces for found in SegmentManifest(piece).partitions}
+
+
+def dedup_items(
+    store: LogStore, windows: Sequence[Window], lsns: range, since_ns: int
+) -> Iterator[tuple[Position, int, bytes]]:
+    """List the recent deduplication values of all slots, for the windows that start in ``lsns``."""
+    # Checkpoints sort after index values, which become checkpoints when their window is deleted.
+    saved = (
+        ((lsn, name), len(value), value)
+        for lsn, name in dedup_state_names(store, since_ns)
+        if lsn in lsns and (value := store.state_get(name))
+    )
+    indexed = (
+        ((window.first_lsn, key), len(value), value)
+        for window in windows
+        if window.first_lsn in lsns and window.newest_ns >= since_ns
+        for section in _DEDUP_SECTIONS
+        for key, value in store.index_iter(_SECTION.pack(window.first_lsn, section))
+    )
+    return iter(merge(saved, indexed))

@@ -1,0 +1,387 @@
+"""Group commit: one thread makes many publishes durable with each sync.
+
+The thread takes whole ticks (the appends of one event loop iteration) from a source, and runs
+background jobs such as index writes between commits. It is the only writer of the store.
+``on_durable`` is called in log order, and only after the sync. After ``on_failed`` no callback
+runs, and the failed commit has not been reported durable.
+
+While no job is queued, the source journals small commits in native code (``follow``) and returns
+only those that do not fit. Otherwise the thread alternates between one commit and steps of the
+oldest jobs.
+
+When the disk is full, the thread calls ``on_full(True)``, retries the same write every second, and
+calls ``on_full(False)`` once it succeeds. It takes nothing else meanwhile, so the source bounds the
+backlog.
+"""
+
+import asyncio
+import threading
+from collections import deque
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from functools import partial
+from typing import Final, Protocol
+
+from msgspec import Struct
+
+from sprawl._native import CommitSignal
+from sprawl.clock import SECOND_NS, Clock
+from sprawl.errors import DiskFailed, DiskFull, SprawlError, Unavailable
+from sprawl.limits import (
+    COMMIT_BYTES_MAX,
+    COMMIT_BYTES_PER_JOB_STEP,
+    DISK_FULL_RETRY_S,
+    LOG_JOBS_MAX,
+    READER_CHECK_INTERVAL_S,
+)
+from sprawl.log.store.journal import Buffer
+from sprawl.log.store.log_store import Cleaning, Item, LogStore, Rewrite
+
+_BUCKETS: Final = 40
+_END: Final = object()
+
+
+@dataclass(frozen=True, slots=True)
+class Commit:
+    """The data of one group commit to disk.
+
+    ``parts`` hold the log bytes ``[first_lsn, end_lsn)``. ``tick`` identifies the last event loop
+    iteration whose appends they include. ``records`` is their message count (0 if not counted).
+    """
+
+    first_lsn: int
+    parts: Sequence[Buffer]
+    end_lsn: int
+    tick: int
+    records: int = 0
+
+
+class Source(Protocol):
+    """The supplier of commits. Called on the committer thread."""
+
+    def take_commit(self, bytes_max: int) -> Commit | None:
+        """Take up to ``bytes_max`` bytes of unwritten appends, or return None if there are none.
+
+        The appends of one event loop iteration are never split, even if they exceed the limit.
+        """
+
+    def follow(self, signal: CommitSignal, bytes_max: int, timeout_s: float) -> Commit | None:
+        """Wait for a commit that the committer must write.
+
+        The source may make other commits durable itself and report them through ``signal``. Return
+        None after ``timeout_s``, or when ``signal.call`` interrupts the wait.
+        """
+
+
+class Log(Protocol):
+    """The destination of commits. Called only on the committer thread."""
+
+    def put(self, first_lsn: int, parts: Sequence[Buffer]) -> None:
+        """Make log bytes durable. DiskFull means that nothing was written."""
+
+    def settle(self) -> None:
+        """Move all previously written data from the journal into the store."""
+
+
+@dataclass(slots=True)
+class CommitStats:
+    """Counters since startup. ``seconds_log2`` is a latency histogram in log2 nanoseconds."""
+
+    commits: int = 0
+    log_bytes: int = 0
+    records: int = 0
+    jobs: int = 0
+    full: int = 0
+    sum_ns: int = 0
+    seconds_log2: list[int] = field(default_factory=lambda: [0] * _BUCKETS)
+
+
+class _Job(Struct):
+    """A background job with one transaction per step. It must be safe to restart."""
+
+    begin: Callable[[], Iterator[None]]
+    then: Callable[[], object]
+    steps: Iterator[None] | None = None
+
+
+class Committer:
+    """The ``sprawl-committer`` thread. Create, start and stop it on the event loop.
+
+    Callbacks run on the loop. ``on_durable(end_lsn, tick)`` follows commits, with increasing ticks.
+    ``on_full`` reports when the disk fills and when space returns. ``on_failed`` is called at most
+    once; the node must then exit without sending further acknowledgements.
+    """
+
+    def __init__(
+        self,
+        store: LogStore,
+        log: Log,
+        source: Source,
+        *,
+        clock: Clock,
+        on_durable: Callable[[int, int], None],
+        on_full: Callable[[bool], None],
+        on_failed: Callable[[SprawlError], None],
+        bytes_max: int = COMMIT_BYTES_MAX,
+        retry_s: float = DISK_FULL_RETRY_S,
+    ) -> None:
+        self._stats: Final = CommitStats()
+        self._store = store
+        self._log = log
+        self._source = source
+        self._clock = clock
+        self._on_durable = on_durable
+        self._on_full = on_full
+        self._on_failed = on_failed
+        self._bytes_max = bytes_max
+        self._retry_s = retry_s
+        self._loop = asyncio.get_running_loop()
+        self._jobs: deque[_Job] = deque()
+        self._signal: Final = CommitSignal()
+        self._stop = threading.Event()
+        self._ended = asyncio.Event()
+        self._is_drained = False
+        self._reported_tick = 0
+        self._check_at_ns = 0
+        self._thread = threading.Thread(target=self._run, name="sprawl-committer", daemon=True)
+
+    def start(self) -> None:
+        """Start the thread, which immediately commits whatever the source has."""
+        self._loop.add_reader(self._signal.fileno(), self._report_native_commits)
+        self._thread.start()
+
+    @property
+    def wake(self) -> Callable[[], None]:
+        """The function to call when the source has new data."""
+        return self._signal.ring
+
+    @property
+    def stats(self) -> CommitStats:
+        """The current counters, including the commits that the source made durable itself."""
+        ours = self._stats
+        commits, log_bytes, sum_ns, seconds_log2 = self._signal.counts()
+        return replace(
+            ours,
+            commits=ours.commits + commits,
+            log_bytes=ours.log_bytes + log_bytes,
+            sum_ns=ours.sum_ns + sum_ns,
+            seconds_log2=[sum(both) for both in zip(ours.seconds_log2, seconds_log2, strict=True)],
+        )
+
+    def submit(
+        self,
+        index: Sequence[Item],
+        then: Callable[[], None],
+        *,
+        deletes: Sequence[bytes] = (),
+        state: Mapping[bytes, bytes] | None = None,
+        state_deletes: Sequence[bytes] = (),
+    ) -> None:
+        """Queue one transaction of index values and state records, to run between commits.
+
+        ``deletes`` are index keys to delete, and ``state_deletes`` state keys. ``then`` is called
+        on the loop after the sync. Raises Unavailable if ``LOG_JOBS_MAX`` jobs are queued.
+        """
+
+        def put() -> Iterator[None]:
+            if index:
+                # The index must refer only to positions that are in the store.
+                self._log.settle()
+            self._store.put_commit(
+                (), index, deletes=deletes, state=state, state_deletes=state_deletes
+            )
+            yield
+
+        self._submit(_Job(put, then))
+
+    def drop_window(self, window: int, end_lsn: int, then: Callable[[], None]) -> None:
+        """Queue the deletion of the oldest log window, at positions ``[window, end_lsn)``.
+
+        ``then`` is called on completion. Raises Unavailable if ``LOG_JOBS_MAX`` jobs are queued.
+        """
+        self._submit(_Job(lambda: self._store.drop_window(window, end_lsn), then))
+
+    def clean_window(self, cleaning: Cleaning, then: Callable[[bool], None]) -> None:
+        """Queue the removal of a log window's obsolete batches. ``then`` gets True on success.
+
+        On a full disk the job is abandoned, so that it blocks neither commits nor jobs that free
+        space. The window stays valid. Raises Unavailable if ``LOG_JOBS_MAX`` jobs are queued.
+        """
+        self._submit_best_effort(lambda: self._store.clean_window(cleaning), then)
+
+    def rewrite(
+        self, rewrite: Rewrite, state: Mapping[bytes, bytes], then: Callable[[bool], object]
+    ) -> None:
+        """Queue one transaction that replaces a stored log range and writes ``state`` records.
+
+        ``then`` is called with True after the sync, or with False if the disk is full.
+        """
+
+        def steps() -> Iterator[None]:
+            self._store.rewrite(rewrite, state)
+            yield
+
+        self._submit_best_effort(steps, then)
+
+    def _submit_best_effort(
+        self, begin: Callable[[], Iterator[None]], then: Callable[[bool], object]
+    ) -> None:
+        """Queue a job that is abandoned instead of retried if the disk is full.
+
+        ``begin`` returns an iterator that runs one transaction per step. ``then`` is called with
+        whether the job completed.
+        """
+        is_done = True
+
+        def steps() -> Iterator[None]:
+            nonlocal is_done
+            try:
+                yield from begin()
+            except DiskFull:
+                is_done = False
+
+        self._submit(_Job(steps, lambda: then(is_done)))
+
+    def do(self, act: Callable[[], None], then: Callable[[], None]) -> None:
+        """Run ``act`` on the committer thread between commits, then call ``then`` on the loop.
+
+        Raises Unavailable if ``LOG_JOBS_MAX`` jobs are queued.
+        """
+
+        def steps() -> Iterator[None]:
+            act()
+            yield
+
+        self._submit(_Job(steps, then))
+
+    async def stop(self) -> bool:
+        """Finish pending commits and jobs, run their callbacks and stop the thread.
+
+        Return False if a full or failed disk left work undone. Call this after the last append.
+        """
+        if self._thread.ident is None:
+            # Startup was aborted before `start`, but queued jobs must still be written.
+            self.start()
+        self._stop.set()
+        self._signal.call()
+        await self._ended.wait()
+        self._thread.join()
+        self._loop.remove_reader(self._signal.fileno())
+        return self._is_drained
+
+    # --- Committer thread ---
+
+    def _run(self) -> None:
+        try:
+            self._is_drained = self._work()
+        except SprawlError as error:
+            self._call(self._on_failed, error)
+        except BaseException as error:  # noqa: BLE001 - whatever ends this thread ends the node
+            failure = DiskFailed(f"the committer thread failed: {type(error).__name__}: {error}")
+            failure.__cause__ = error
+            self._call(self._on_failed, failure)
+        finally:
+            self._call(self._ended.set)
+
+    def _work(self) -> bool:
+        """Process commits and jobs until stopped. Return False if work was left undone."""
+        while True:
+            is_stopping = self._stop.is_set()
+            if self._jobs or is_stopping:
+                commit = self._source.take_commit(self._bytes_max)
+            else:
+                # Release the previous commit's memory before sleeping.
+                commit = None
+                commit = self._source.follow(self._signal, self._bytes_max, READER_CHECK_INTERVAL_S)
+            if commit is not None and not self._until_written(partial(self._put, commit)):
+                return False
+            # Larger commits create more work. With one step each, deletion would fall behind.
+            written = 0 if commit is None else commit.end_lsn - commit.first_lsn
+            for _ in range(1 + written // COMMIT_BYTES_PER_JOB_STEP):
+                if self._jobs and not self._until_written(self._step):
+                    return False
+            self._check_readers()
+            if is_stopping and commit is None and not self._jobs:
+                return self._until_written(self._log.settle)
+
+    def _put(self, commit: Commit) -> None:
+        began_ns = self._clock.monotonic_ns()
+        if commit.end_lsn > commit.first_lsn:
+            self._log.put(commit.first_lsn, commit.parts)
+        took_ns = self._clock.monotonic_ns() - began_ns
+        self._call(self._report_durable, commit.end_lsn, commit.tick)
+        stats = self._stats
+        stats.commits += 1
+        stats.log_bytes += commit.end_lsn - commit.first_lsn
+        stats.records += commit.records
+        stats.sum_ns += took_ns
+        stats.seconds_log2[min(took_ns.bit_length(), _BUCKETS - 1)] += 1
+
+    def _step(self) -> None:
+        """Run one step of the oldest job. After an error the job restarts from the beginning."""
+        job = self._jobs[0]
+        if job.steps is None:
+            job.steps = job.begin()
+        try:
+            is_done = next(job.steps, _END) is _END
+        except SprawlError:
+            job.steps = None
+            raise
+        if is_done:
+            self._jobs.popleft()
+            self._stats.jobs += 1
+            self._call(job.then)
+
+    def _until_written(self, write: Callable[[], None]) -> bool:
+        """Retry ``write`` while the disk is full. Return False if stopped before it succeeds."""
+        is_full = False
+        while True:
+            try:
+                write()
+            except DiskFull:
+                self._stats.full += 1
+                if not is_full:
+                    self._call(self._on_full, True)
+                is_full = True
+                if self._stop.wait(self._retry_s):
+                    return False
+                continue
+            if is_full:
+                self._call(self._on_full, False)
+            return True
+
+    def _check_readers(self) -> None:
+        now_ns = self._clock.monotonic_ns()
+        if now_ns >= self._check_at_ns:
+            self._check_at_ns = now_ns + int(READER_CHECK_INTERVAL_S * SECOND_NS)
+            self._store.reader_check()
+
+    def _submit(self, job: _Job) -> None:
+        if len(self._jobs) >= LOG_JOBS_MAX:
+            raise Unavailable(f"the committer queue is full: {len(self._jobs)} jobs waiting")
+        self._jobs.append(job)
+        self._signal.call()
+
+    def _call(self, callback: Callable[..., object], *arguments: object) -> None:
+        self._loop.call_soon_threadsafe(self._call_in_order, callback, arguments)
+
+    # --- Event loop ---
+
+    def _call_in_order(
+        self, callback: Callable[..., object], arguments: tuple[object, ...]
+    ) -> None:
+        try:
+            self._report_native_commits()
+        finally:
+            callback(*arguments)
+
+    def _report_native_commits(self) -> None:
+        """Report the newest commit that native code wrote directly to the journal."""
+        if (newest := self._signal.take_synced()) is not None:
+            self._report_durable(*newest)
+
+    def _report_durable(self, end_lsn: int, tick: int) -> None:
+        """Call ``on_durable``, unless a later commit has already been reported."""
+        if tick > self._reported_tick:
+            self._reported_tick = tick
+            self._on_durable(end_lsn, tick)

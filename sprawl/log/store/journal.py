@@ -1,0 +1,282 @@
+"""The write-ahead journal: a fixed-size file that makes a small commit durable with one flush.
+
+All blocks are written when the file is created, so a sync has no metadata to write. A record is
+synced when ``append`` returns, and its pages are not written again before ``rewind``. Opening
+raises ``StartError``; writes raise ``DiskFull`` or ``DiskFailed``.
+
+```
+page 0:  magic u32 | version u8=2 | 0 u24 | start u64 | salt u64 | bytes of the file u64 | CRC32 of these u32
+record:  XXH3-64 of what follows u64 | head | log bytes   (page-aligned)
+head:    salt u64 | lsn u64 | length u32 | XXH3-64 of these, its lower half u32
+```
+
+A record head is written only after everything before its position is synced. Until the next record
+arrives, an empty record (the end mark) takes its place. A head beyond the last complete record
+therefore indicates corruption rather than a torn write.
+
+The salt is random and secret for each boot, so neither client data nor records of an earlier boot
+can be mistaken for a record. Numbers are little-endian.
+"""
+
+import errno
+import os
+import struct
+import zlib
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Final, NamedTuple, Protocol
+
+from msgspec import Struct
+
+from sprawl import portable
+from sprawl._native import CommitSignal, JournalFile, Slice, journal_begun, journal_read
+from sprawl.errors import DiskFailed, DiskFull, LogDamaged, SprawlError, StartError
+from sprawl.limits import JOURNAL_BYTES, JOURNAL_PENDING_BYTES_MAX, JOURNAL_RECORD_BYTES_MAX, MIB
+from sprawl.log.store.filesystem import sync_folder
+
+JOURNAL_NAME: Final = "journal"
+_MAGIC: Final = 0x4A575053
+_VERSION: Final = 2
+_PAGE_BYTES: Final = 4_096
+_FILE: Final = struct.Struct("<IB3xQQQ")
+_SUM: Final = struct.Struct("<I")
+_RECORD_HEAD_BYTES: Final = 32
+_PLACE: Final = struct.Struct("<QI")
+_PLACE_AT: Final = 16
+_FULL: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
+
+Buffer = bytes | memoryview | Slice
+
+
+class Record(Struct, frozen=True):
+    """Verified log bytes at ``lsn``. Empty ``data`` means that the log was synced up to ``lsn``."""
+
+    lsn: int
+    data: bytes
+
+    @property
+    def end_lsn(self) -> int:
+        """The position after the last byte."""
+        return self.lsn + len(self.data)
+
+
+Unwritten = tuple[int, Sequence[Buffer], int, int]
+"""A commit that is not yet written: first position, buffers, end position and commit mark."""
+
+
+class Engine(Protocol):
+    """The native engine, which can write its commits directly to the journal."""
+
+    def commit_into(
+        self,
+        journal: JournalFile,
+        signal: CommitSignal,
+        place: tuple[int, int, int],
+        bytes_max: int,
+        timeout_s: float,
+    ) -> tuple[int, int, Sequence[Slice], Unwritten | None, tuple[int, str] | None]:
+        """Write commits to the journal until interrupted; see ``Journal.follow``.
+
+        ``place`` is the journal's (write offset, end offset, salt). Return the next write offset,
+        the log position and buffers written, the commit left unwritten, and the errno and message
+        of any failure.
+        """
+
+
+class Followed(NamedTuple):
+    """The result of ``Journal.follow``.
+
+    ``parts`` were appended, starting at ``lsn``. ``left`` is a commit that was taken from the
+    engine but not written.
+    """
+
+    lsn: int
+    parts: Sequence[Slice]
+    left: Unwritten | None
+
+
+class Journal:
+    """An open write-ahead journal. ``start`` is the node boot number that wrote its records."""
+
+    def __init__(self, path: Path, *, is_volatile: bool = False) -> None:
+        """Open an existing journal. Raise StartError if it is missing, truncated or invalid.
+
+        With ``is_volatile``, writes are never synced.
+        """
+        self.path: Final = path
+        try:
+            self._file = JournalFile(path, is_volatile=is_volatile)
+            self.start, self._salt, self._bytes = _read_head(path)
+        except OSError as error:
+            raise _open_error(path, error.strerror or str(error)) from error
+        self._at = _PAGE_BYTES
+        # The log bytes appended since the last rewind.
+        self._pending_bytes = 0
+
+    def records(self) -> Iterator[Record]:
+        """Yield the latest boot's records in file order, including those from before a rewind.
+
+        A record with a valid head but an invalid body is yielded empty. The records after it show
+        whether it was torn or corrupted.
+        """
+        content = self.path.read_bytes()
+        at = _PAGE_BYTES
+        while at < len(content):
+            found = journal_read(self._salt, content, at)
+            if found is not None:
+                yield Record(*found)
+            at += _PAGE_BYTES if found is None else _pages(len(found[1]))
+
+    def unverified_body(self, lsn: int, length: int) -> bytes | None:
+        """Return the log bytes of a corrupt record whose head has this position and length."""
+        content, fields = self.path.read_bytes(), _PLACE.pack(lsn, length)
+        for at in range(_PAGE_BYTES, len(content) - length - _RECORD_HEAD_BYTES, _PAGE_BYTES):
+            if content.startswith(fields, at + _PLACE_AT):
+                return content[at + _RECORD_HEAD_BYTES : at + _RECORD_HEAD_BYTES + length]
+        return None
+
+    def is_begun(self, lsn: int) -> bool:
+        """Return True if a record at ``lsn`` was at least partly written."""
+        content = self.path.read_bytes()
+        pages = range(_PAGE_BYTES, len(content), _PAGE_BYTES)
+        return any(journal_begun(self._salt, content, at) == lsn for at in pages)
+
+    def begin(self, start: int) -> None:
+        """Durably reset the journal for boot number ``start``, invalidating all records."""
+        salt = _new_salt()
+        try:
+            self._file.write(0, _head(start, salt, self._bytes))
+            # Creation and recovery cache the file in large folios. Linux would scan all blocks of
+            # one for each small write and sync.
+            portable.evict_from_cache(self.path)
+        except OSError as error:
+            raise _translate_error(error, f"beginning {self.path}") from error
+        self.start, self._salt = start, salt
+        self.rewind()
+
+    def has_room(self, size: int) -> bool:
+        """Return True if ``append`` can accept ``size`` bytes now."""
+        with_mark = _pages(size) + _PAGE_BYTES
+        return size <= JOURNAL_RECORD_BYTES_MAX and self._at + with_mark <= self._end()
+
+    def _end(self) -> int:
+        """Return the file offset that further records and their end marker must not pass."""
+        return min(self._bytes, self._at + JOURNAL_PENDING_BYTES_MAX - self._pending_bytes)
+
+    def append(self, lsn: int, parts: Sequence[Buffer], size: int) -> None:
+        """Write and sync ``parts``, which hold ``size`` log bytes that start at ``lsn``.
+
+        The end mark after them is not synced: it survives a process crash but perhaps not a power
+        failure. After DiskFull nothing was appended and the call can be retried.
+        """
+        assert size > 0, "an empty record is an end mark"
+        assert self.has_room(size), f"{size} bytes at {self._at}"
+        try:
+            self._file.append(self._at, self._salt, lsn, parts)
+        except OSError as error:
+            raise _translate_error(error, f"writing {self.path}") from error
+        self._at += _pages(size)
+        self._pending_bytes += size
+
+    def follow(
+        self, engine: Engine, signal: CommitSignal, bytes_max: int, timeout_s: float
+    ) -> Followed:
+        """Append the engine's commits as they arrive, without holding the GIL.
+
+        Each commit is reported through ``signal`` once synced. Returns on ``signal.call``, after
+        ``timeout_s`` without a commit, or when a commit does not fit.
+        """
+        self._at, lsn, parts, left, error = engine.commit_into(
+            self._file, signal, (self._at, self._end(), self._salt), bytes_max, timeout_s
+        )
+        self._pending_bytes += sum(map(len, parts))
+        if error is not None:
+            failure = _translate_error(OSError(*error), f"writing {self.path}")
+            if not isinstance(failure, DiskFull):
+                raise failure
+        return Followed(lsn, parts, left)
+
+    def rewind(self) -> None:
+        """Reuse the file from the beginning. All its records must be synced in the store."""
+        self._at, self._pending_bytes = _PAGE_BYTES, 0
+
+
+def make_journal(path: Path, start: int) -> None:
+    """Create the journal, overwriting a partial one, and sync the file and its directory.
+
+    ``start`` is the node boot number to store in its header.
+    """
+    try:
+        handle = os.open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
+        try:
+            # Write zeros instead of preallocating: the first write to a preallocated block changes
+            # metadata.
+            for at in range(0, JOURNAL_BYTES, MIB):
+                os.pwrite(handle, bytes(MIB), at)
+            os.pwrite(handle, _head(start, _new_salt(), JOURNAL_BYTES), 0)
+            portable.fsync(handle)
+        finally:
+            os.close(handle)
+        sync_folder(path.parent)
+    except OSError as error:
+        raise _open_error(path, error.strerror or str(error)) from error
+
+
+def relevant(records: Iterator[Record], end_lsn: int, path: Path) -> list[Record]:
+    """Return the journal records to replay: those past the store's end, ``end_lsn``.
+
+    A hole before a record indicates corruption, and an empty record is kept only to end such a
+    hole. Raises LogDamaged if records are out of order or overlap the stored log.
+    """
+    found: list[Record] = []
+    for record in records:
+        after = found[-1].end_lsn if found else end_lsn
+        if record.end_lsn <= (end_lsn if record.data else after):
+            continue
+        if record.lsn < after:
+            raise LogDamaged(f"{path}: a record at {record.lsn} begins before {after}")
+        found.append(record)
+    return found
+
+
+def _new_salt() -> int:
+    return int.from_bytes(os.urandom(8), "little")
+
+
+def _read_head(path: Path) -> tuple[int, int, int]:
+    """Return the journal's boot number, salt and size. Raise StartError if it is invalid."""
+    with path.open("rb") as file:
+        head = file.read(_FILE.size + _SUM.size)
+    size = path.stat().st_size
+    if len(head) != _FILE.size + _SUM.size:
+        raise _open_error(path, f"it has {size} bytes")
+    magic, version, start, salt, own_bytes = _FILE.unpack_from(head)
+    if magic != _MAGIC:
+        raise _open_error(path, "it is not a journal, or its header is damaged")
+    if version != _VERSION:
+        raise _open_error(path, f"journal version {version}; this version reads {_VERSION}")
+    if _SUM.unpack_from(head, _FILE.size)[0] != zlib.crc32(head[: _FILE.size]):
+        raise _open_error(path, "its header is damaged")
+    if size != own_bytes:
+        raise _open_error(path, f"it has {size} bytes of {own_bytes}")
+    return start, salt, own_bytes
+
+
+def _head(start: int, salt: int, size: int) -> bytes:
+    head = _FILE.pack(_MAGIC, _VERSION, start, salt, size)
+    return head + _SUM.pack(zlib.crc32(head))
+
+
+def _pages(size: int) -> int:
+    """Return the size of a record with ``size`` log bytes, rounded up to whole pages."""
+    return -(-(_RECORD_HEAD_BYTES + size) // _PAGE_BYTES) * _PAGE_BYTES
+
+
+def _translate_error(error: OSError, doing: str) -> SprawlError:
+    if error.errno in _FULL:
+        return DiskFull(f"{doing}: no space left")
+    return DiskFailed(f"{doing}: {error.strerror or error}")
+
+
+def _open_error(path: Path, why: str) -> StartError:
+    return StartError(f"cannot use {path}: {why}", code="directory_unreadable")

@@ -1,0 +1,148 @@
+"""Write small commits to the journal first, and move them to LMDB later in bulk.
+
+Data is durable when ``put`` returns, and is in the store when ``settle`` returns. The store always
+holds the log up to the journal's oldest live record, and the journal is rewound only after the
+store has synced its contents. Large commits go straight to the store, so that their bytes are
+written once. Everything except recovery runs on the committer thread.
+
+```
+ put ── small, fits ──► journal: one write, one flush
+  └──── else ─────────► LMDB: what the journal holds, and this, in one transaction; rewind
+```
+"""
+
+import logging
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from sprawl._native import CommitSignal, cut_log
+from sprawl.errors import LogDamaged, StartError
+from sprawl.log.store.boot_records import Starts, clean_shutdown_lsn, last_boot_number
+from sprawl.log.store.journal import (
+    JOURNAL_NAME,
+    Buffer,
+    Engine,
+    Journal,
+    Unwritten,
+    make_journal,
+    relevant,
+)
+from sprawl.log.store.log_store import REPLICA_STATE, Item, LogStore
+from sprawl.log.store.overwrite import overwrite
+
+_log: Final = logging.getLogger("sprawl.log")
+
+Cut = Callable[[int, Sequence[Buffer]], Sequence[Item]]
+"""Splits log bytes that start at a given position into store fragments."""
+
+
+class WriteAhead:
+    """The single writer of the log. Chooses between the journal and the store for each commit."""
+
+    def __init__(self, store: LogStore, journal: Journal, cut: Cut = cut_log) -> None:
+        self._store = store
+        self._journal = journal
+        self._cut = cut
+        # Data that is in the journal but not yet in the store. The views keep its memory alive.
+        self._first_lsn = 0
+        self._parts: list[Buffer] = []
+
+    def put(self, first_lsn: int, parts: Sequence[Buffer]) -> None:
+        """Make log bytes durable.
+
+        After DiskFull nothing was written and the call can be retried.
+        """
+        size = sum(len(part) for part in parts)
+        if self._journal.has_room(size):
+            self._journal.append(first_lsn, parts, size)
+            if not self._parts:
+                self._first_lsn = first_lsn
+            self._parts += parts
+        else:
+            self._put_store(self._first_lsn if self._parts else first_lsn, [*self._parts, *parts])
+
+    def follow(
+        self, engine: Engine, signal: CommitSignal, bytes_max: int, timeout_s: float
+    ) -> Unwritten | None:
+        """Journal small commits as they arrive; see ``Journal.follow``.
+
+        Return the commit that did not fit, if any. The caller must pass it to ``put`` next.
+        """
+        lsn, parts, left = self._journal.follow(engine, signal, bytes_max, timeout_s)
+        if parts and not self._parts:
+            self._first_lsn = lsn
+        self._parts += parts
+        return left
+
+    def settle(self) -> None:
+        """Copy the journaled data, if any, into the store."""
+        if self._parts:
+            self._put_store(self._first_lsn, self._parts)
+
+    def _put_store(self, first_lsn: int, parts: Sequence[Buffer]) -> None:
+        self._store.put_commit(self._cut(first_lsn, parts))
+        self._parts = []
+        self._journal.rewind()
+
+
+def open_journal(store: LogStore, starts: Starts) -> Journal:
+    """Open or create the log's journal and replay it into the store.
+
+    Raises StartError, without changing anything, if the journal is missing, corrupt or older than
+    the log.
+    """
+    path = store.path / JOURNAL_NAME
+    if not store.has_journal():
+        make_journal(path, last_boot_number(store))
+        store.note_journal()
+    journal = Journal(path, is_volatile=store.is_volatile)
+    _recover(store, journal, starts)
+    return journal
+
+
+def _recover(store: LogStore, journal: Journal, starts: Starts) -> None:
+    """Replay the records that a crash left in the journal into the store."""
+    if journal.start < last_boot_number(store):
+        raise StartError(
+            f"cannot use {journal.path}: it is from start {journal.start}, "
+            f"the log is from start {last_boot_number(store)}; restore the newer copy",
+            code="directory_unreadable",
+        )
+    end_lsn = max(store.ends()[1], store.cut_lsn())
+    clean_lsn = clean_shutdown_lsn(store, starts)
+    if clean_lsn is not None and clean_lsn > end_lsn:
+        # The store lost its last fragments. The journal may hold some, but cannot account for all.
+        _log.error("damaged log: positions %d to %d are missing", end_lsn, clean_lsn)
+        store.put_hole(clean_lsn)
+        end_lsn = clean_lsn
+    records = relevant(journal.records(), end_lsn, journal.path)
+    if records and clean_lsn is not None:
+        raise LogDamaged(
+            f"{journal.path} has records after the clean shutdown at position {end_lsn}"
+        )
+    # Batch the records: one transaction each could mean over a thousand syncs.
+    parts: list[bytes] = []
+    first_lsn = end_lsn
+    for record in records:
+        if record.lsn > end_lsn:
+            if parts:
+                store.put_commit(cut_log(first_lsn, parts))
+                parts = []
+            _log.error("damaged journal: positions %d to %d are missing", end_lsn, record.lsn)
+            store.put_hole(record.lsn)
+            if store.state_get(REPLICA_STATE) and (
+                body := journal.unverified_body(end_lsn, record.lsn - end_lsn)
+            ):
+                # Each entry has its own checksum, and its header tells peers which one to send.
+                overwrite(store, end_lsn, body)
+            first_lsn = record.lsn
+        if record.data:
+            parts.append(record.data)
+        end_lsn = record.end_lsn
+    if parts:
+        store.put_commit(cut_log(first_lsn, parts))
+    if journal.is_begun(end_lsn):
+        # No end mark follows the torn record, so it was never acknowledged.
+        _log.warning("discarding a torn journal record at position %d", end_lsn)
+    if count := sum(bool(record.data) for record in records):
+        _log.info("%d commits were replayed from the journal", count)

@@ -1,0 +1,85 @@
+"""Store fixtures. Each test gets its own bucket; servers last for the whole run."""
+
+import asyncio
+import random
+from collections.abc import AsyncIterator, Iterator
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from sprawl.clock import SystemClock
+from sprawl.cloud.store.client import WORK_MODULE
+from sprawl.cloud.store.folder import FolderStore
+from sprawl.cloud.store.location import StoreLocation, parse_place
+from sprawl.cloud.store.objects import Deadline, Store
+from sprawl.worker.host import Worker
+from tests.unit.cloud import servers
+
+KINDS = [
+    pytest.param("folder"),
+    pytest.param("moto"),
+    pytest.param("minio", marks=pytest.mark.needs("minio")),
+    pytest.param("s3s", marks=pytest.mark.needs("s3s-fs")),
+]
+
+
+@pytest.fixture(scope="session")
+def minio_place(tmp_path_factory: pytest.TempPathFactory) -> Iterator[StoreLocation]:
+    with servers.minio(tmp_path_factory.mktemp("minio")) as place:
+        yield place
+
+
+@pytest.fixture(scope="session")
+def s3s_place(tmp_path_factory: pytest.TempPathFactory) -> Iterator[StoreLocation]:
+    with servers.s3s(tmp_path_factory.mktemp("s3s") / "server") as place:
+        yield place
+
+
+@pytest.fixture(scope="session")
+def moto_place() -> Iterator[StoreLocation]:
+    with servers.moto() as place:
+        yield place
+
+
+def new_store(place: StoreLocation) -> Store:
+    """Create a store client that uses the system clock."""
+    if place.folder:
+        return FolderStore(place)
+    from sprawl.cloud.store.s3 import S3Store
+
+    return S3Store(place, clock=SystemClock(), rng=random.Random(7))
+
+
+@pytest.fixture
+def place(kind: str, request: pytest.FixtureRequest, tmp_path: Path) -> StoreLocation:
+    if kind == "folder":
+        endpoint = f"file://{tmp_path}/objects"
+        return parse_place(endpoint, bucket=servers.new_bucket(), region="us-east-1")
+    found: StoreLocation = request.getfixturevalue(f"{kind}_place")
+    return replace(found, bucket=servers.new_bucket())
+
+
+@pytest.fixture
+def store(place: StoreLocation) -> Iterator[Store]:
+    found = new_store(place)
+    found.prepare(soon())
+    yield found
+    found.close()
+
+
+@pytest.fixture
+async def worker() -> AsyncIterator[Worker]:
+    found = Worker(
+        [WORK_MODULE],
+        spawn=lambda name, work: asyncio.get_running_loop().create_task(work, name=name),
+        clock=SystemClock(),
+        rng=random.Random(7),
+    )
+    yield found
+    await found.stop()
+
+
+def soon(timeout_s: float = 20) -> Deadline:
+    """Return a deadline for one call."""
+    return Deadline(SystemClock(), timeout_s)

@@ -1,0 +1,212 @@
+"""Enabling the cloud tier on an existing replica, with scripted peers."""
+
+from collections.abc import AsyncIterator
+from dataclasses import dataclass, field
+from pathlib import Path
+from unittest.mock import AsyncMock
+
+import pytest
+
+from sprawl._native import Replicas, SlotTable, slot_of
+from sprawl.cloud.connection.binding_plan import BucketStatus
+from sprawl.cloud.fencing.history import put_history
+from sprawl.cloud.store.client import RemoteStore
+from sprawl.cloud.store.layout import HISTORY_KEY, cluster_prefix
+from sprawl.cloud.store.location import StoreLocation
+from sprawl.cloud.tier import CloudTier
+from sprawl.cloud.upload.coordinator_client import Assignment
+from sprawl.errors import Unavailable
+from sprawl.limits import SLOTS_COUNT
+from sprawl.log.catalogue.segments import CLUSTER_STATE, HISTORY_STATE
+from sprawl.log.index.checkpoint import slot_states
+from sprawl.log.index.windows import newest_sequences
+from sprawl.log.recovery.scan import CORRUPTION_STATE, FLAWED_STATE, corruption_state
+from sprawl.worker.host import Worker
+from tests.unit.cloud.test_replicas import _held
+from tests.unit.cloud.test_tier import _cloud_tier
+from tests.unit.log.test_cleaning import House
+
+pytestmark = pytest.mark.parametrize("kind", ["folder", "moto"])
+CLUSTER, HISTORY = "c" * 32, "d" * 32
+CLAIM = CLUSTER + HISTORY
+
+
+@dataclass
+class Members:
+    """A cluster view with one peer. The node under test is the coordinator."""
+
+    cluster_id: str = CLUSTER
+    other: BucketStatus = field(default_factory=lambda: BucketStatus(found=CLAIM))
+
+    def is_remote(self, slot: int) -> bool:
+        return False
+
+    async def bucket_statuses(self, claim: str) -> dict[str, BucketStatus]:
+        return {"b": self.other}
+
+
+@dataclass
+class Replica:
+    """A replica that can be restarted."""
+
+    house: House
+    worker: Worker
+    place: StoreLocation
+    members: Members = field(default_factory=Members)
+    cloud: CloudTier = field(init=False)
+
+    async def start(self) -> None:
+        await self.house.tier.stop()
+        self.house.number += 1
+        self.house.open()
+        self.cloud = _cloud_tier(self.house, self.worker, self.place, peers=lambda: self.members)
+        await self.cloud.open()
+
+
+@pytest.fixture
+async def remote(worker: Worker, place: StoreLocation) -> RemoteStore:
+    """A bucket with the replica's history marker."""
+    found = RemoteStore(worker, place, timeout_s=30)
+    await found.prepare()
+    await put_history(found, CLUSTER, HISTORY)
+    return found
+
+
+@pytest.fixture
+async def replica(remote: RemoteStore, worker: Worker, tmp_path: Path) -> AsyncIterator[Replica]:
+    (tmp_path / "data").mkdir()
+    house = House(tmp_path / "data", 1)
+    house.open()
+    await house.tier.replica.become_replica()
+    await house.tier.maintenance.put_states({HISTORY_STATE: bytes.fromhex(HISTORY)})
+    house.cloud_age_s = 3_600
+    found = Replica(house, worker, remote.place)
+    await found.start()
+    yield found
+    await house.tier.stop()
+
+
+async def test_binding_survives_a_restart_and_stays_inactive(replica: Replica) -> None:
+    with pytest.raises(Unavailable, match="waiting for"):
+        await replica.cloud.binding.require_consensus()
+    await replica.start()
+    assert (replica.cloud.admission.claim, replica.cloud.binding.is_waiting) == (CLAIM, True)
+    assert await replica.cloud.check_store()
+    assert await replica.cloud.admission.prepare_source()
+    replica.members.other = BucketStatus(found=CLAIM, bound=CLAIM)
+    await replica.cloud.session.wait_for_binding()
+    assert replica.cloud.stats().prefix == cluster_prefix(CLUSTER)
+    assert replica.cloud.catalogue.cluster_id() + replica.cloud.catalogue.history() == CLAIM
+
+
+async def _start_without_its_bucket(replica: Replica, remote: RemoteStore) -> None:
+    """Restart a replica that has activated a bucket and uploaded nothing, without its marker."""
+    states = {CLUSTER_STATE: bytes.fromhex(CLUSTER), HISTORY_STATE: bytes.fromhex(HISTORY)}
+    await replica.house.tier.maintenance.put_states(states)
+    await remote.delete(cluster_prefix(CLUSTER) + HISTORY_KEY)
+    await replica.start()
+
+
+async def test_replica_without_segments_does_not_claim_another_bucket(
+    replica: Replica, remote: RemoteStore
+) -> None:
+    await _start_without_its_bucket(replica, remote)
+    assert "does not belong to this log" in await replica.cloud.check_store()
+    assert not await remote.page("", limit=1)
+    await put_history(remote, CLUSTER, HISTORY)
+    await replica.start()
+    assert await replica.cloud.check_store() == ""
+
+
+async def test_rebootstrapped_log_without_segments_claims_a_new_bucket_once(
+    replica: Replica, remote: RemoteStore
+) -> None:
+    await _start_without_its_bucket(replica, remote)
+    await replica.cloud.session.begin_takeover()
+    assert await replica.cloud.session.reconnect() == ""
+    assert replica.cloud.admission.claim != CLAIM
+    await remote.delete(cluster_prefix(CLUSTER) + HISTORY_KEY)
+    await replica.start()
+    assert "does not belong to this log" in await replica.cloud.check_store()
+
+
+async def test_binding_rejects_a_prefix_with_foreign_objects(
+    replica: Replica, remote: RemoteStore
+) -> None:
+    await remote.put(cluster_prefix(CLUSTER) + "data/theirs", b"")
+    await remote.delete(cluster_prefix(CLUSTER) + HISTORY_KEY)
+    replica.members.other = BucketStatus()
+    with pytest.raises(Unavailable, match="objects of another log"):
+        await replica.cloud.binding.require_consensus()
+    assert len(await remote.page("", limit=2)) == 1
+
+
+@pytest.mark.parametrize("has_cloud", [True, False])
+async def test_unbound_node_gives_up_its_history_id_on_rebootstrap(
+    replica: Replica, has_cloud: bool
+) -> None:
+    await _held(replica.house, replica.cloud if has_cloud else None).inherit()
+    await replica.start()
+    with pytest.raises(Unavailable, match="not in this cluster"):
+        await replica.cloud.binding.require_consensus()
+    assert replica.cloud.admission.claim == ""
+
+
+async def test_waiting_replica_binds_to_a_claim_that_matches_its_bucket(replica: Replica) -> None:
+    held = _held(replica.house, replica.cloud)
+    assert await held.binding_conflict(b"") == ""
+    assert "is not the cluster's bucket" in await held.binding_conflict(
+        (CLUSTER + "e" * 32).encode()
+    )
+    assert held.claim == b""
+    assert await held.binding_conflict(CLAIM.encode()) == ""
+    assert held.claim == CLAIM.encode()
+
+
+async def test_rebootstrapped_node_takes_over_its_bound_bucket(replica: Replica) -> None:
+    await replica.cloud.binding.bind(CLAIM)
+    await replica.cloud.session.begin_takeover()
+    assert replica.cloud.catalogue.pending_takeover()[0] == HISTORY
+    assert replica.cloud.catalogue.cluster_id() == CLUSTER
+
+
+async def test_cleaned_sequences_count_as_deleted_only_without_remaining_messages(
+    replica: Replica,
+) -> None:
+    house, indexes = replica.house, replica.cloud._builder._indexes
+    slot = slot_of("t", 0)
+    house.engine.set_slots(SlotTable.single("n", 1))
+    Replicas(house.engine).lead([(n, 1) for n in range(SLOTS_COUNT)], [], house.now_ns)
+    for _ in range(3):
+        await house.publish("t", 2)
+        await house.tier.evict_memory()
+    first, second, third = house.tier.windows.all
+    lasts = [newest_sequences(house.tier.store, one)[slot] for one in (first, second, third)]
+    assert indexes.fully_deleted({slot: lasts[0]}) == ({}, 0)
+    # Simulate cleaning the second window.
+    await house.tier.maintenance.put_states(slot_states(house.tier.store, second))
+    assert indexes.fully_deleted({slot: lasts[1]}) == ({}, first.end_lsn)
+    house.tier.windows.drop_oldest()
+    assert indexes.fully_deleted({slot: lasts[1]}) == ({}, second.end_lsn)
+    house.tier.windows.drop_oldest()
+    assert indexes.fully_deleted({slot: lasts[1]}) == ({slot: lasts[1]}, 0)
+    assert indexes.fully_deleted({slot: lasts[1] + 1}) == ({}, third.end_lsn)
+    house.tier.windows.drop_oldest()
+    # The sequence now looks like one that is not sealed yet.
+    assert indexes.fully_deleted({slot: lasts[2]}) == ({}, 0)
+
+
+@pytest.mark.parametrize("state", [b"", CORRUPTION_STATE, FLAWED_STATE])
+async def test_leader_with_corruption_does_not_skip_missing_data(
+    replica: Replica, state: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cloud, call = replica.cloud, AsyncMock(return_value=(1, {}))
+    if state:
+        await replica.house.tier.maintenance.put_states(
+            {state: corruption_state([1])[CORRUPTION_STATE]}
+        )
+    monkeypatch.setattr("sprawl.cloud.plan.window_queries.cut_sequence", lambda *_: 7)
+    monkeypatch.setattr(cloud._coordinator, "_call", call)
+    cloud._coordinator.assignment, cloud.expediter._peer_request = Assignment({5: 1}), {5: 7}
+    await cloud._health.attempt(cloud.expediter.skip_deleted())
+    assert call.called == (not state)

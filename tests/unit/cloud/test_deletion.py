@@ -1,0 +1,102 @@
+"""Objects are deleted only on evidence and after a grace period; verify reports any other loss."""
+
+import asyncio
+import os
+from pathlib import Path
+
+import pytest
+
+from sprawl.clock import SystemClock
+from sprawl.cloud.commit import grace_periods
+from sprawl.cloud.store.bucket_reader import Bucket
+from sprawl.cloud.tools.verify import verify
+from tests.unit.cloud.conftest import new_store
+from tests.unit.cloud.test_covered import running, segments, upload_until
+from tests.unit.log.test_cleaning import SECOND, House
+
+pytestmark = pytest.mark.parametrize("kind", ["folder"])
+
+
+@pytest.fixture
+async def house(tmp_path):
+    (tmp_path / "data").mkdir()
+    house = House(tmp_path / "data", 1, cloud_age_s=3_600)
+    house.open()
+    yield house
+    await house.tier.stop()
+
+
+@pytest.fixture
+async def cloud(house, worker, place):
+    """A running cloud tier with one committed segment, whose messages expire after a minute."""
+    async with running(house, worker, place) as cloud:
+        house.engine.topic_put("a", {"ttl_s": 60})
+        await house.publish("a", 3)
+        await upload_until(house, cloud, lambda: cloud.stats().moved_windows > 0)
+        yield cloud
+
+
+@pytest.fixture
+def top(cloud, place):
+    return Path(place.folder, place.bucket, cloud.stats().prefix)
+
+
+def verified(place):
+    faults = []
+    bucket = Bucket(new_store(place), "0" * 32, SystemClock())
+    return verify(bucket, lambda *fault: faults.append(fault)), faults
+
+
+async def test_released_segment_stays_for_the_grace_period(house, cloud, place, top):
+    house.now_ns += 120 * SECOND
+    house.engine.sweep(house.now_ns)
+    for elapsed_s, count in ((0, 1), (grace_periods.RELEASED_GRACE_S - 1, 1), (1, 0)):
+        house.now_ns += elapsed_s * SECOND
+        await cloud.janitor.clean_up()
+        assert len(segments(place)) == count
+        assert verified(place)[1] == []
+    assert list(top.glob("_sprawl/topics/*/*")) == []
+    assert cloud.recorder.ownership.disposable == {}
+
+
+async def test_only_announced_uploads_are_discarded(house, cloud, top):
+    recorder = cloud.recorder
+    aborted, foreign = (f"data/day=2020-01-01/{c * 32}-0000.parquet" for c in "ab")
+    await recorder.begin_upload([aborted])
+    await asyncio.gather(*(recorder.prefix.put(key, b"rows") for key in (aborted, foreign)))
+    assert [info.key for info in (await cloud.janitor.clean_up()).objects] == [aborted]
+
+    await recorder.discard([aborted], ())
+    (trashed,) = top.glob("_sprawl/trash/data/*/*")
+    assert (trashed.read_bytes(), (top / aborted).exists()) == (b"rows", False)
+    for age_s, exists in (
+        (grace_periods.ABORTED_GRACE_S - 1, True),
+        (grace_periods.ABORTED_GRACE_S + 1, False),
+    ):
+        os.utime(trashed, ns=(0, house.now_ns - age_s * SECOND))
+        await cloud.janitor.clean_up()
+        assert trashed.exists() == exists
+    assert (top / foreign).exists()
+
+
+@pytest.mark.parametrize(
+    ("folders", "message", "missing"),
+    [
+        (("data", "_sprawl/manifest", "_sprawl/topics"), "missing data", 1),
+        (("_sprawl/topics",), "topic configurations", 0),
+    ],
+)
+async def test_verify_reports_lost_objects(place, top, folders, message, missing):
+    (segment,) = segments(place)
+    for folder in folders:
+        next(top.glob(f"{folder}/*/*")).unlink()
+    found, ((key, why),) = verified(place)
+    assert (top / key, found.missing_segments) == (segment, missing)
+    assert message in why
+
+
+async def test_corrupt_generation_does_not_fence_its_writer(house, cloud, top):
+    max(top.glob("_sprawl/owner/0*")).write_bytes(b"corrupt")
+    await house.publish("a", 1)
+    await upload_until(house, cloud, lambda: cloud.catalogue.segments_count == 2)
+    assert cloud.stats().state == "ok"

@@ -1,0 +1,66 @@
+"""How a restore combines the metadata snapshot with the topic records of uploads."""
+
+import struct
+
+import pytest
+from msgspec.structs import replace
+
+from sprawl.cloud.commit.metadata import METADATA_KEY, MetadataSnapshot, encode_snapshot
+from sprawl.cloud.tools.restore_topics import merge_topics
+from sprawl.errors import ObjectDamaged
+from tests.models import segment
+from tests.models.bucket import FolderBucket, filled, topic_record
+from tests.unit.cloud.test_restore import ORDERS, SIZES, named, restored, states
+
+EMPTY = MetadataSnapshot({}, {}, [], {}, taken_ns=segment.APPEND_NS)
+
+
+def key(topic_id):
+    return topic_id.to_bytes(8, "big")
+
+
+@pytest.mark.parametrize("has_later_upload", [False, True])
+def test_the_snapshot_overrides_only_the_uploads_it_covers(tmp_path, has_later_upload):
+    bucket = FolderBucket(tmp_path)
+    covers = {slot: last for slot, _, _, last in bucket.move(segment.window())[0].covers}
+    expected = {key(ORDERS): topic_record("orders.eu", deleted_ns=9), key(99): topic_record("idle")}
+    bucket.put(METADATA_KEY, encode_snapshot(replace(EMPTY, covers=covers, topics=expected)))
+    if has_later_upload:
+        bucket.move(segment.window(start=6))
+        expected |= {key(i): topic_record(segment.TOPICS[i]) for i in (ORDERS, SIZES)}
+    restored(bucket, tmp_path / "data")
+    assert named(states(tmp_path / "data"), b"topic:") == expected
+
+
+def test_the_newest_topic_keeps_a_reused_name():
+    old, new = topic_record("a", lifetimes=[(1, 60)]), topic_record("a")
+    topics = merge_topics([{key(9): old}, {key(8): new}], now_ns=77)
+    assert topics[key(8)].record == new
+    assert topics[key(9)].record == topic_record("a", deleted_ns=77, lifetimes=[(1, 60)])
+
+
+@pytest.mark.parametrize("version", [1, 3])
+def test_a_topic_record_of_another_version_is_rejected(version):
+    record = bytes([version]) + topic_record("a")[1:]
+    with pytest.raises(ObjectDamaged, match=f"version {version} is not supported"):
+        merge_topics([{key(9): record}], now_ns=1)
+
+
+def test_a_stale_record_does_not_shrink_a_topic():
+    stale = topic_record("a")
+    grown = stale[:4] + struct.pack("<I", 4) + stale[8:]
+    assert merge_topics([{key(9): grown}, {key(9): stale}], now_ns=1)[key(9)].record == grown
+
+
+@pytest.mark.parametrize(
+    "data",
+    [b"", b"garbage", encode_snapshot(EMPTY)[:-1], encode_snapshot(replace(EMPTY, version=2))],
+    ids=["empty", "garbage", "truncated", "newer"],
+)
+def test_an_unreadable_snapshot_fails_the_restore_unless_skipped(tmp_path, data):
+    bucket = filled(tmp_path)
+    bucket.put(METADATA_KEY, data)
+    with pytest.raises(ObjectDamaged, match="metadata snapshot"):
+        restored(bucket, tmp_path / "data")
+    summary, skipped = restored(bucket, tmp_path / "data", skips=True)
+    assert (summary.topics, skipped) == (2, [METADATA_KEY])

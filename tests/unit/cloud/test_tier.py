@@ -1,0 +1,227 @@
+"""The cloud tier over a real disk tier, worker process and bucket, without the node."""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from sprawl._native import Engine, Replicas, topic_id_parse
+from sprawl.cloud.commit.grace_periods import RELEASED_GRACE_S
+from sprawl.cloud.store.client import RemoteStore
+from sprawl.cloud.store.location import StoreLocation
+from sprawl.cloud.tier import CloudTier
+from sprawl.log.index.retention_queries import ColdSpan
+from sprawl.log.index.windows import Window
+from sprawl.log.read.pages import ColdWant
+from sprawl.log.tiering_source import TieringSource
+from sprawl.worker.host import Worker
+from tests.unit.log.test_cleaning import SECOND, House
+
+
+def _cloud_tier(
+    house: House,
+    worker: Worker,
+    place: StoreLocation,
+    engine: Any = None,
+    peers: Callable[[], Any] = lambda: None,
+) -> CloudTier:
+    tier = house.tier
+    assert tier.catalogue is not None
+    return CloudTier(
+        worker=worker,
+        remote=RemoteStore(worker, place, timeout_s=30),
+        cluster_id=tier.catalogue.cluster_id() or "0" * 32,
+        engine=engine or house.engine,
+        disk=house.tiering,
+        store=tier.store,
+        windows=tier.windows,
+        catalogue=tier.catalogue,
+        age_s=3_600,
+        local_bytes_max=1 << 30,
+        now_ns=lambda: house.now_ns,
+        run=tier.pool.run,
+        locate=tier.reader.read_unverified,
+        positions=Replicas(house.engine).positions,
+        peers=peers,
+    )
+
+
+async def _until(house: House, is_reached: Callable[[], bool]) -> None:
+    """Drive the disk writer, as the node's listener does, until the condition holds."""
+    while not is_reached():
+        house.engine.end_tick(house.now_ns)
+        house.tier.committer.wake()
+        await asyncio.sleep(0.01)
+
+
+@pytest.mark.parametrize("kind", ["folder"])
+async def test_index_verified_at_startup_is_rechecked_only_for_the_build(
+    worker: Worker, place: StoreLocation, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    looked_at: list[Window] = []
+    verify_index = TieringSource.verify_index
+
+    async def watched(tier: TieringSource, window: Window) -> bool:
+        looked_at.append(window)
+        return await verify_index(tier, window)
+
+    monkeypatch.setattr(TieringSource, "verify_index", watched)
+    directory = tmp_path / "data"
+    directory.mkdir()
+    house = House(directory, 1, cloud_age_s=3_600)
+    house.open()
+    await house.publish("a", 10)
+    await house.tier.stop()
+    house.number = 2
+    house.open()
+    (window,) = house.tier.windows.all
+    cloud = _cloud_tier(house, worker, place)
+    await cloud.open()
+    cloud.ask()
+    moving = asyncio.ensure_future(cloud.run())
+    await _until(house, lambda: cloud.stats().moved_windows > 0)
+    assert looked_at == [window]
+    moving.cancel()
+    await asyncio.wait({moving})
+    await cloud.stop()
+    await house.tier.stop()
+
+
+class RecordingEngine:
+    """An engine wrapper that records the event loop turn of each ``skip_cold_ranges`` call."""
+
+    def __init__(self, engine: Engine) -> None:
+        self._engine = engine
+        self._turn = 0
+        self.turns: list[int] = []
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._engine, name)
+
+    def skip_cold_ranges(self, spans: Sequence[ColdSpan]) -> None:
+        self.turns.append(self._turn)
+        asyncio.get_running_loop().call_soon(self._end_turn)
+        self._engine.skip_cold_ranges(spans)
+
+    def _end_turn(self) -> None:
+        self._turn += 1
+
+
+@pytest.mark.parametrize("kind", ["folder"])
+async def test_expiry_yields_to_the_event_loop_between_ranges(
+    worker: Worker, place: StoreLocation, tmp_path: Path
+) -> None:
+    directory = tmp_path / "data"
+    directory.mkdir()
+    house = House(directory, 1, cloud_age_s=3_600)
+    house.open()
+    topics = ("a", "b", "c")
+    for topic in topics:
+        house.engine.topic_put(topic, {"ttl_s": 60})
+        await house.publish(topic, 10)
+    await house.tier.evict_memory()
+    engine = RecordingEngine(house.engine)
+    cloud = _cloud_tier(house, worker, place, engine)
+    await cloud.open()
+    cloud.ask()
+    moving = asyncio.ensure_future(cloud.run())
+    await _until(house, lambda: cloud.stats().moved_windows > 0)
+    assert cloud.catalogue.segments_count == 1
+    # Cleanup runs once an hour.
+    house.now_ns += 7_200 * SECOND
+    house.engine.sweep(house.now_ns)
+    await _until(house, lambda: any(house.tier.store.state_iter(b"released:")))
+    assert cloud.catalogue.segments_count == 1
+    house.now_ns += RELEASED_GRACE_S * SECOND
+    await _until(house, lambda: cloud.catalogue.segments_count == 0)
+    assert len(set(engine.turns)) == len(engine.turns) == len(topics)
+    assert [house.held(topic)["low_offset"] for topic in topics] == [10, 10, 10]
+    moving.cancel()
+    await asyncio.wait({moving})
+    await cloud.stop()
+    await house.tier.stop()
+
+
+@pytest.mark.parametrize("kind", ["folder"])
+async def test_window_of_internal_records_is_dropped_without_new_records(
+    worker: Worker, place: StoreLocation, tmp_path: Path
+) -> None:
+    directory = tmp_path / "data"
+    directory.mkdir()
+    house = House(directory, 1, cloud_age_s=3_600)
+    house.open()
+    house.engine.record_subscriptions(1, [(b"g" + bytes(8), b"{}")], house.now_ns)
+    house.engine.end_tick(house.now_ns)
+    house.tier.committer.wake()
+    await house.tier.evict_memory()
+    end_lsn = house.engine.head_lsn()
+    cloud = _cloud_tier(house, worker, place)
+    await cloud.open()
+    cloud.ask()
+    moving = asyncio.ensure_future(cloud.run())
+    await _until(house, lambda: cloud.stats().moved_windows > 0)
+    assert house.engine.head_lsn() == end_lsn
+    moving.cancel()
+    await asyncio.wait({moving})
+    await cloud.stop()
+    await house.tier.stop()
+
+
+@pytest.mark.parametrize("kind", ["folder"])
+async def test_ahead_bytes_uploads_as_many_windows_as_needed(
+    worker: Worker, place: StoreLocation, tmp_path: Path
+) -> None:
+    directory = tmp_path / "data"
+    directory.mkdir()
+    house = House(directory, 1, cloud_age_s=3_600)
+    house.open()
+    for _ in range(3):
+        await house.publish("a", 10)
+        await house.tier.evict_memory()
+    first, _, *rest = house.tier.windows.all
+    cloud = _cloud_tier(house, worker, place)
+    await cloud.open()
+    # A single request for one byte more than the first window must upload two.
+    cloud.make_room(ahead_bytes=first.end_lsn - first.first_lsn + 1)
+    moving = asyncio.ensure_future(cloud.run())
+    await _until(house, lambda: cloud.stats().moved_windows == 2)
+    assert [*house.tier.windows.all[: len(rest)]] == rest
+    moving.cancel()
+    await asyncio.wait({moving})
+    await cloud.stop()
+    await house.tier.stop()
+
+
+@pytest.mark.parametrize("kind", ["folder"])
+async def test_failures_during_shutdown_are_not_logged(
+    worker: Worker, place: StoreLocation, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    directory = tmp_path / "data"
+    directory.mkdir()
+    house = House(directory, 1, cloud_age_s=3_600)
+    house.open()
+    await house.publish("a", 10)
+    await house.tier.evict_memory()
+    cloud = _cloud_tier(house, worker, place)
+    await cloud.open()
+    cloud.ask()
+    moving = asyncio.ensure_future(cloud.run())
+    await _until(house, lambda: cloud.stats().moved_windows > 0)
+    found = house.engine.topic_get("a")
+    assert found is not None
+    topic_id = topic_id_parse(found["topic_id"])
+    assert topic_id is not None
+    cold = house.tier.reader.read_unverified((topic_id, 0, 0, 0, 10, 0), 1 << 20)
+    assert isinstance(cold, ColdWant)
+    # The node cancels its tasks after this call, so uploads and reads continue briefly.
+    await cloud.stop()
+    page = asyncio.get_running_loop().create_future()
+    cloud.reads.read(cold, page.set_result)
+    assert await page is None
+    assert await cloud.check_store() == "the worker was stopped"
+    assert "the worker was stopped" not in caplog.text
+    moving.cancel()
+    await asyncio.wait({moving})
+    await house.tier.stop()
