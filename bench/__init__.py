@@ -1,4 +1,4 @@
 """Microbenchmarks, a load generator and comparisons with other brokers.
 
-Results are written to ``perf/results``. This package is not distributed.
+README.md is the index. This package is not distributed.
 """

@@ -13,10 +13,10 @@ from functools import partial
 from pathlib import Path
 from statistics import median
 
-from bench.disk import Benchmark, run_benchmarks
 from bench.peers.measure import Missing, load_command, run_load
 from bench.peers.process import Server
 from bench.peers.systems import sprawl, sprawl_binary
+from bench.runner import Benchmark, run_benchmarks
 from sprawl.security.auth_file import create_token
 from sprawl.security.principal import Principal
 from tests.ports import free_port

@@ -27,10 +27,12 @@ from pathlib import Path
 from statistics import median
 from tempfile import TemporaryDirectory
 
-from bench.disk import Benchmark, batches, launch_at, run_benchmarks
+from bench.disk import batches
+from bench.nodes import launch_at
 from bench.peers.measure import load_command, run_load
 from bench.peers.process import Server, on_core
 from bench.peers.systems import ROOT
+from bench.runner import Benchmark, run_benchmarks
 from sprawl._native import SegmentManifest, encode_batch
 from sprawl.clock import SystemClock
 from sprawl.cloud.store.bucket_reader import Bucket, choose_cluster

@@ -14,8 +14,7 @@ requests has a dedicated core, and the other shares core 1 with the load generat
  - ``cpu_us``, ``forwarded_cpu_us``: CPU time per message of both nodes and the generator.
  - ``cpu_ratio``, ``core_ratio``: the ratio implied by total CPU time, or by the busiest core.
 
-See ``bench.scale_out`` and ``bench.remote_shard`` for
-the other benchmarks. Results go to ``perf/results/<date>-<name>.json``.
+``bench.scale_out`` describes ``fourth-node-*``. Results go to ``perf/results/<date>-<name>.json``.
 """
 
 import json
@@ -31,11 +30,12 @@ from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
-from bench import failover, remote_shard, scale_out
-from bench.disk import MIB, Benchmark, launch_at, run_benchmarks
+from bench import scale_out
+from bench.nodes import MIB, NAMES, Node, is_in_sync, launch_at, send_request, three, until
 from bench.peers.measure import LOAD_CORE, SERVER_CORE, check, load_command, run_load
 from bench.peers.process import Launch, Server, memory_bytes
 from bench.peers.rows import BATCH, WINDOW
+from bench.runner import Benchmark, run_benchmarks
 from tests.ports import free_port
 
 NODES = 10
@@ -76,7 +76,7 @@ def pair(folder: Path, cores: tuple[int, int]) -> Iterator[dict[int, Server]]:
         Server(first, folder / "first", cores[0]) as one,
         Server(second, folder / "second", cores[1]) as two,
     ):
-        failover.until(lambda: min_isr_size(other) == 2)
+        until(lambda: min_isr_size(other) == 2)
         yield {leader: one, other: two}
 
 
@@ -159,16 +159,16 @@ def ten_memory(folder: Path) -> dict[str, float]:
 
 def third(folder: Path) -> dict[str, float]:
     """Measure the seconds from a third node's start until every slot has three replicas in sync."""
-    nodes: list[failover.Node] = []
+    nodes: list[Node] = []
     with ExitStack() as stack:
-        for name in failover.NAMES:
+        for name in NAMES:
             seeds = ",".join(f"127.0.0.1:{node.cluster_port}" for node in nodes)
-            nodes.append(failover.Node(folder, name, seeds))
+            nodes.append(Node(folder, name, seeds))
             stack.callback(nodes[-1].stop)
             began = time.perf_counter()
             nodes[-1].start()
         ready = time.perf_counter()
-        failover.until(lambda: all(failover.is_in_sync(node) for node in nodes))
+        until(lambda: all(is_in_sync(node) for node in nodes))
         took = time.perf_counter()
     return {"value": took - began, "after_ready_s": took - ready}
 
@@ -176,7 +176,7 @@ def third(folder: Path) -> dict[str, float]:
 def subscribe(folder: Path) -> dict[str, float]:
     """Measure worst-case subscription propagation over all permutations of three nodes."""
     known_s, given_s = [], []
-    with failover.three(folder) as nodes:
+    with three(folder) as nodes:
         for topic, three in zip(scale_out.TOPICS, cycle(permutations(nodes.values()))):
             found = time_propagation(topic, *(node.port for node in three))
             known_s.append(found[0])
@@ -188,21 +188,19 @@ def time_propagation(topic: str, first: int, second: int, third: int) -> tuple[f
     """Time until ``second`` sees a subscription from ``first`` and a message from ``third``."""
     path = f"/v1/subscriptions/{topic}"
     made = json.dumps({"topics": [topic]})
-    failover.until(lambda: failover.send_request(first, "PUT", path, made)[0] in {200, 201})
+    until(lambda: send_request(first, "PUT", path, made)[0] in {200, 201})
     made_s = time.perf_counter()
-    failover.until(lambda: failover.send_request(second, "GET", path)[0] == 200)
+    until(lambda: send_request(second, "GET", path)[0] == 200)
     known_s = time.perf_counter() - made_s
     scale_out.put(third, topic, b"handed on", topic)
     published_s = time.perf_counter()
-    failover.until(
-        lambda: b"handed on" in failover.send_request(second, "POST", f"{path}:pull", "{}")[1]
-    )
+    until(lambda: b"handed on" in send_request(second, "POST", f"{path}:pull", "{}")[1])
     return known_s, time.perf_counter() - published_s
 
 
 def route_hits(port: int) -> float:
     """Return the node's route cache hit ratio."""
-    _, data = failover.send_request(port, "GET", "/metrics")
+    _, data = send_request(port, "GET", "/metrics")
     router = json.loads(data)["router"]
     hits, misses = router["cache_hit_count"], router["cache_miss_count"]
     return float(hits / (hits + misses))
@@ -306,11 +304,6 @@ FIGURES: dict[str, Benchmark] = {
         "p99 of publishes while a fourth node copies its share of 256 MiB",
         "× before",
         scale_out.copy,
-    ),
-    "subscription-part": (
-        "pulls of 100 with their acks, where another node leads the partition",
-        "× where it is the same",
-        remote_shard.cost,
     ),
 }
 

@@ -18,7 +18,8 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
-from bench.disk import node, run_benchmarks
+from bench.nodes import node
+from bench.runner import run_benchmarks
 
 PENDING = 1_000_000
 ROUNDS = 15

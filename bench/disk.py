@@ -2,15 +2,13 @@
 
 ``read-*`` restart the node before reading, so that the memory tier is empty. ``find-offset`` looks
 up random offsets in 1,000 windows. ``restart-*`` time recovery after SIGKILL. ``written-*`` measure
-write amplification on a dedicated loop device and need root. ``ceiling-*`` are described in
-``bench/ceiling``.
+write amplification on a dedicated loop device and need root. ``ceiling-halts`` is described in
+``bench/ceiling/halts.py``.
 
 The server runs on core 0 and the client on core 1. Results go to
 ``perf/results/<date>-<name>.json``, where ``perf/compare.py`` checks them against the budgets.
 """
 
-import argparse
-import datetime as dt
 import http.client
 import json
 import os
@@ -19,52 +17,18 @@ import socket
 import struct
 import subprocess
 import sys
-import tempfile
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import replace
-from functools import partial
 from pathlib import Path
 from statistics import median
 
-from bench.ceiling.commits import ceiling
 from bench.ceiling.halts import halts
-from bench.peers.machine import describe
-from bench.peers.measure import Missing, build_load, load_command, run_load
-from bench.peers.process import Launch, Server, on_core
-from bench.peers.systems import ROOT, sprawl_binary, sprawl_disk
-from tests.ports import free_port
+from bench.nodes import MIB, node
+from bench.peers.measure import load_command, run_load
+from bench.runner import Benchmark, run_benchmarks
 
-RESULTS = ROOT / "perf" / "results"
-MIB = 1 << 20
 PAYLOAD = b"m" * 128
-
-
-def launch_at(folder: Path, port: int, memory_bytes: int) -> Launch:
-    """Return the launch configuration of a node with its disk tier in ``folder``."""
-    binary = sprawl_binary()
-    if binary is None:
-        raise SystemExit("bench: no sprawl; make build first")
-    launch = sprawl_disk(binary, folder, port)
-    ring = {"SPRAWL_STORAGE_MEMORY_MAX_SIZE": str(memory_bytes)}
-    # A data directory is tied to its cluster port, so reuse the port on restart.
-    kept = folder / "cluster-port"
-    if not kept.exists():
-        kept.write_text(str(free_port()))
-    command = [
-        f"-bindPort={kept.read_text()}" if word.startswith("-bindPort=") else word
-        for word in launch.command
-    ]
-    return replace(launch, command=command, env={**launch.env, **ring})
-
-
-@contextmanager
-def node(folder: Path, memory_bytes: int = 64 * MIB) -> Iterator[tuple[Server, int]]:
-    """Start a node and yield it with its port."""
-    port = free_port()
-    with Server(launch_at(folder, port, memory_bytes), folder, 0) as server:
-        yield server, port
 
 
 def publish(port: int, *words: str) -> None:
@@ -291,9 +255,6 @@ def written(folder: Path, path: str, *words: str, messages: int = 400_000) -> di
     return {"value": (after - before) / (messages * 1024), "device_bytes": after - before}
 
 
-Benchmark = tuple[str, str, Callable[[Path], dict[str, float]]]
-"""A benchmark: title, unit, and a function that takes one sample in an empty directory."""
-
 FIGURES: dict[str, Benchmark] = {
     "read-sequential": (
         "binary read of one topic from disk",
@@ -314,14 +275,6 @@ FIGURES: dict[str, Benchmark] = {
         "× message bytes",
         lambda folder: written(folder, "/v1/topics/t/messages", *MANY),
     ),
-    **{
-        f"ceiling-{messages}": (
-            f"commits of {messages} messages, journal relative to append and fdatasync",
-            "×",
-            partial(ceiling, messages=messages),
-        )
-        for messages in (1, 32, 128)
-    },
     "written-topics": (
         "device bytes per message byte, a topic per message",
         "× message bytes",
@@ -345,48 +298,6 @@ FIGURES: dict[str, Benchmark] = {
         ),
     ),
 }
-
-
-def run_benchmarks(
-    program: str,
-    description: str,
-    figures: dict[str, Benchmark],
-    words: Sequence[str] | None = None,
-) -> int:
-    """Run the benchmarks named on the command line (default: all); print and save results."""
-    parser = argparse.ArgumentParser(prog=f"python -m {program}", description=description)
-    parser.add_argument("figures", nargs="*", metavar="figure")
-    parser.add_argument("--rounds", type=int, default=1)
-    parser.add_argument("--results", type=Path, default=RESULTS)
-    options = parser.parse_args(words)
-    build_load()
-    for name in options.figures or figures:
-        title, unit, take = figures[name]
-        samples = []
-        for _ in range(options.rounds):
-            with tempfile.TemporaryDirectory(prefix="sprawl-bench-") as folder, on_core(1):
-                try:
-                    samples.append(take(Path(folder)))
-                except Missing as error:
-                    raise SystemExit(f"bench: {error}") from error
-        now = dt.datetime.now(dt.UTC)
-        values = [sample["value"] for sample in samples]
-        middle = {key: median(sample[key] for sample in samples) for key in samples[0]}
-        document = {
-            "row": name,
-            "title": title,
-            "unit": unit,
-            "systems": {"sprawl": {"median": middle, "samples": samples}},
-            "date": now.isoformat(timespec="seconds"),
-            "rounds": options.rounds,
-            "reproduce": f"python -m {program} {name} --rounds {options.rounds}",
-            "machine": describe(["sprawl"]),
-        }
-        options.results.mkdir(parents=True, exist_ok=True)
-        text = json.dumps(document, indent=1, ensure_ascii=False).replace(str(ROOT), ".")
-        (options.results / f"{now:%Y-%m-%d}-{name}.json").write_text(text + "\n")
-        print(f"{name}: {title}: {median(values):,.2f} {unit}  {middle}", flush=True)
-    return 0
 
 
 if __name__ == "__main__":

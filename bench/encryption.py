@@ -14,7 +14,7 @@ from statistics import median
 
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
-from bench.disk import node
+from bench.nodes import node
 from bench.peers.process import on_core
 from sprawl.client import Client
 from sprawl.client.encryption import Encryption

@@ -15,8 +15,8 @@ from pathlib import Path
 from statistics import median
 
 from bench.auth import LOADS, side_by_side, start
-from bench.disk import Benchmark, run_benchmarks
 from bench.peers.measure import Missing, load_command
+from bench.runner import Benchmark, run_benchmarks
 
 
 def compare(folder: Path, load: tuple[str, ...], pairs: int = 9) -> dict[str, float]:

@@ -27,9 +27,11 @@ from functools import partial
 from pathlib import Path
 from statistics import median
 
-from bench.disk import Benchmark, batches, node, read_count, run_benchmarks
+from bench.disk import batches, read_count
+from bench.nodes import node
 from bench.peers.measure import Invalid, check, load_command, run_load
 from bench.peers.process import Server
+from bench.runner import Benchmark, run_benchmarks
 from bench.witness import witness
 from sprawl.limits import HEAP_IDLE_COUNT
 

@@ -29,10 +29,10 @@ os.environ["OPENBLAS_NUM_THREADS"] = "1"
 
 import numpy as np
 
-from bench.disk import Benchmark, run_benchmarks
 from bench.peers.measure import check, load_command, run_load
 from bench.peers.process import Server, memory_bytes
 from bench.peers.systems import sprawl, sprawl_binary
+from bench.runner import Benchmark, run_benchmarks
 from sprawl.limits import PREDICTOR_MINUTES_COUNT
 from sprawl.predictor.models import Floats
 from sprawl.predictor.resources import RESOURCES

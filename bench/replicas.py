@@ -19,11 +19,12 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from statistics import median
 
-from bench.disk import Benchmark, run_benchmarks
-from bench.failover import NAMES, send_request, three, topic_row, until
+from bench.failover import topic_row
+from bench.nodes import NAMES, send_request, three, until
 from bench.peers.measure import LOAD_CORE, SERVER_CORE, binary_of, check, load_command, run_load
 from bench.peers.process import Launch, Server, returns_200
 from bench.peers.systems import SYSTEMS, create_stream
+from bench.runner import Benchmark, run_benchmarks
 from tests.ports import free_port
 
 PUBLISHERS = 64

@@ -19,7 +19,7 @@ from itertools import count
 from pathlib import Path
 from threading import Event, Thread
 
-from bench.failover import Node, is_spread, send_request, until
+from bench.nodes import Node, is_spread, send_request, until
 from sprawl.limits import SLOTS_COUNT
 
 TOPICS = tuple(f"t{number}" for number in range(48))

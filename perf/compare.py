@@ -1,8 +1,9 @@
 """Check the latest results in ``perf/results`` against ``perf/budgets.toml``.
 
-Prints one line per budget. ``MISS`` is a violated bound, ``unmeasured`` a missing or invalid
-result, and ``repeat`` a comparison with fewer than three rounds or a noisy peer. Exits with 1 on
-any of these, 2 on an invalid file, and 0 otherwise.
+Prints one line per budget whose benchmark has a result, or per budget with ``--all``. ``MISS`` is a
+violated bound, ``unmeasured`` a missing or invalid result, and ``repeat`` a comparison with fewer
+than three rounds or a noisy peer. Exits with 1 on any of these or if nothing was checked, 2 on an
+invalid file, and 0 otherwise.
 """
 
 import argparse
@@ -191,6 +192,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--budgets", type=Path, default=HERE / "budgets.toml")
     parser.add_argument("--results", type=Path, default=HERE / "results")
+    parser.add_argument("--all", action="store_true", help="require a result for every budget")
     options = parser.parse_args()
     try:
         budgets, peer_spread_max = read_budgets(options.budgets.read_text())
@@ -200,14 +202,17 @@ def main() -> int:
     except (ValueError, KeyError, TypeError) as reason:
         print(f"perf: {reason}", file=sys.stderr)
         return 2
-    verdicts = [judge(budget, results.get(budget.row), peer_spread_max) for budget in budgets]
+    checked = [budget for budget in budgets if options.all or budget.row in results]
+    verdicts = [judge(budget, results.get(budget.row), peer_spread_max) for budget in checked]
     print(table(verdicts))
+    if skipped := len(budgets) - len(checked):
+        print(f"\n{skipped} budgets have no result and were not checked; --all lists them.")
     failing = [verdict for verdict in verdicts if verdict.word not in PASSING]
     if failing:
         print(f"\n{len(failing)} of {len(verdicts)} budgets do not hold. Measure again:")
         for row in dict.fromkeys(verdict.budget.row for verdict in failing):
             print(f"  {results.get(row, {}).get('reproduce', f'{row} (no result yet)')}")
-    return 1 if failing else 0
+    return 1 if failing or not verdicts else 0
 
 
 if __name__ == "__main__":

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs the given fuzz targets (default: all) for FUZZ_S seconds (60) each, starting from the seeds
 # and the saved corpus. Targets are in native/fuzz; `peers` runs the Python decoders in tests/fuzz.
-# Writes perf/results/fuzz-DATE.json. On failure, saves the input in native/fuzz/artifacts and exits
+# Writes build/results/fuzz-DATE.json. On failure, saves the input in native/fuzz/artifacts and exits
 # with 1.
 set -euo pipefail
 . "$(dirname "$0")/lib.sh"
@@ -41,8 +41,8 @@ for target in "${targets[@]}"; do
   coverage=$(sed -n 's/.* cov: \([0-9]*\) .*/\1/p' "$log" | tail -n 1)
   rows+=("  {\"target\": \"$target\", \"executions\": ${executions:-0}, \"edges\": ${coverage:-0}, \"found\": $found}")
 done
-mkdir -p ../perf/results
-out=../perf/results/fuzz-$(date -u +%Y-%m-%d).json
+mkdir -p ../build/results
+out=../build/results/fuzz-$(date -u +%Y-%m-%d).json
 { echo "["; (IFS=$'\n'; echo "${rows[*]}") | sed '$!s/$/,/'; echo "]"; } >"$out"
-say "written: perf/results/${out##*/}"
+say "written: build/results/${out##*/}"
 [ ${#failed[@]} -eq 0 ] || die "failed targets: ${failed[*]}"

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Simulates SEEDS (20,000) clusters on a virtual clock, from seed FIRST (random), for at most SIM_S
 # seconds, then a twentieth as many seven-node clusters. Also checks that 200 seeds cover 90% of the
-# state machines' lines and that every injected bug is detected. RESULTS=perf/results saves the
+# state machines' lines and that every injected bug is detected. RESULTS=DIRECTORY saves the
 # results; T passes extra options.
 set -euo pipefail
 here=$(dirname "$0")

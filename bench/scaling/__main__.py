@@ -16,9 +16,9 @@ from pathlib import Path
 from statistics import fmean, median
 from tempfile import TemporaryDirectory
 
-from bench.disk import Benchmark, run_benchmarks
 from bench.failover import failover
 from bench.peers.measure import SERVER_CORE, Missing
+from bench.runner import Benchmark, run_benchmarks
 from bench.scaling.load import Run, Workload, check_limited_by_quota
 from bench.scaling.nodes import Cluster, Shape, cpu_s
 from bench.scaling.quota import cpu_quota

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.request import Request, urlopen
 
-from bench.failover import is_spread, send_request, until
+from bench.nodes import is_spread, send_request, until
 from bench.peers.measure import Invalid, Missing
 from bench.peers.process import Launch, Server
 from bench.peers.systems import sprawl_binary

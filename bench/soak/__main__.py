@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 from bench import soak
-from bench.disk import RESULTS
+from bench.runner import RESULTS
 from bench.soak.run import Soak
 from bench.sustained.report import ResultFile
 from bench.sustained.runner import exit_on_sigterm

@@ -5,8 +5,8 @@ import sys
 from pathlib import Path
 
 from bench import sustained
-from bench.disk import RESULTS
 from bench.peers.measure import build_load
+from bench.runner import RESULTS
 from bench.sustained import report
 from bench.sustained.meter import FULL_RUN_S
 from bench.sustained.rows import ROWS

@@ -6,8 +6,8 @@ from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
 
-from bench.failover import until
 from bench.kafka import BROKER_JVM, CREATE_TOPICS
+from bench.nodes import until
 from bench.peers.measure import Invalid, Missing
 from bench.peers.process import Launch, NotReady, Server, accepts
 from bench.sustained.meter import BOTH_CORES

@@ -6,7 +6,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from bench.failover import until
+from bench.nodes import until
 from bench.peers.measure import Missing
 from bench.scaling.quota import locate
 

@@ -7,8 +7,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from bench.disk import RESULTS
 from bench.peers.systems import ROOT
+from bench.runner import RESULTS
 from bench.sustained.curve import ROW
 
 WIDTH, HEIGHT = 720, 420

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from bench.failover import is_spread, send_request, until
+from bench.nodes import is_spread, send_request, until
 from bench.peers.measure import Invalid, binary_of
 from bench.peers.process import Launch, Server, returns_200
 from bench.peers.systems import SYSTEMS

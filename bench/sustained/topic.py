@@ -3,7 +3,7 @@
 import time
 from dataclasses import dataclass
 
-from bench.failover import until
+from bench.nodes import until
 from bench.peers.measure import Invalid, run_load
 from bench.sustained.meter import Load
 from tests.kafka.wire import LIST_OFFSETS, Wire

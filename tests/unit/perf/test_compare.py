@@ -150,6 +150,22 @@ def test_exit_code_reflects_results(
     assert compare.main() == 2
 
 
+def test_budget_without_a_result_fails_only_with_all(tmp_path, monkeypatch, capsys) -> None:
+    budget = '[[budget]]\nrow = "{}"\nagainst = "nats"\nat_least = 0.9\n'
+    budgets = tmp_path / "budgets.toml"
+    budgets.write_text("peer_spread_max = 1.5\n" + budget.format("r") + budget.format("other"))
+    (tmp_path / "2026-01-01-r.json").write_text(
+        json.dumps(result(sprawl=entry(1.0), nats=entry(1.0)))
+    )
+    arguments = ["compare.py", "--budgets", str(budgets), "--results", str(tmp_path)]
+    monkeypatch.setattr(sys, "argv", arguments)
+    assert compare.main() == 0
+    assert "1 budgets have no result" in capsys.readouterr().out
+    monkeypatch.setattr(sys, "argv", [*arguments, "--all"])
+    assert compare.main() == 1
+    assert "other (no result yet)" in capsys.readouterr().out
+
+
 def test_every_budget_names_a_row_and_a_system_that_are_measured(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -2,7 +2,7 @@
 
 The suite needs Python 2.7 and is installed into ``build/autobahn`` on first use. Each case has a
 result for the message and one for the closing handshake. Run as a script, this module writes a
-summary to ``perf/results/autobahn-<date>.json``.
+summary to ``build/results/autobahn-<date>.json``.
 """
 
 import datetime
@@ -128,7 +128,8 @@ def main() -> None:
         check=False,
     )
     cases = run(groups, directory, timeout_s=3600)
-    path = ROOT / "perf" / "results" / f"autobahn-{now:%Y-%m-%d}.json"
+    path = ROOT / "build" / "results" / f"autobahn-{now:%Y-%m-%d}.json"
+    path.parent.mkdir(parents=True, exist_ok=True)
     result = json.loads(path.read_text()) if path.exists() else {"suite": REQUIREMENT}
     # Keep earlier results for groups that were not run. The slow ones run less often.
     for name, found in (("groups", table(cases)), ("not_ok", not_ok(cases))):
