@@ -103,8 +103,8 @@ async def _run_node(loaded: Loaded, clock: SystemClock, reload: Callable[[], Loa
                 require_usable(path, has_cloud=settings.has_cloud)
         store_check = None
         if settings.has_cloud:
-            from sprawl.node.components import preload_components
             from sprawl.node.store_check import StoreCheck
+            from sprawl.node.wiring.build import preload_components
 
             store_check = StoreCheck(settings, clock)
             stack.push_async_callback(store_check.stop)
@@ -124,8 +124,8 @@ async def _run_node(loaded: Loaded, clock: SystemClock, reload: Callable[[], Loa
         )
         _log_settings(loaded, (*warnings, *([place] if place else [])))
 
-        from sprawl.node.components import build_components
         from sprawl.node.node import Node
+        from sprawl.node.wiring.build import build_components
 
         freeze_imports()
         build = (

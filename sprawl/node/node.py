@@ -27,8 +27,6 @@ from sprawl.node.components import (
     Components,
     NewCluster,
     PredictorService,
-    build_components,
-    load_cluster,
 )
 from sprawl.node.directory import Directory
 from sprawl.node.heap import HeapTrimmer, held_bytes
@@ -42,6 +40,7 @@ from sprawl.node.process import (
 from sprawl.node.tasks import Tasks
 from sprawl.node.tls import exposure_warning
 from sprawl.node.view import LiveView
+from sprawl.node.wiring.build import build_components, load_cluster
 from sprawl.settings import Loaded, Settings
 from sprawl.settings.show import changes
 

@@ -31,7 +31,7 @@ def read_all(wire, topic):
 
 def test_a_node_without_the_port_imports_none_of_it():
     program = (
-        "import sys, sprawl.node.node, sprawl.node.components as c; c.preload_components();"
+        "import sys, sprawl.node.node, sprawl.node.wiring.build as c; c.preload_components();"
         "print({'kio', 'sprawl.kafka'} & set(sys.modules))"
     )
     assert subprocess.check_output([sys.executable, "-c", program], text=True) == "set()\n"

@@ -1,0 +1,139 @@
+"""Build all components in dependency order, ending with the HTTP server that uses them."""
+
+from functools import partial
+from importlib import import_module
+from typing import TYPE_CHECKING, Final
+
+from sprawl.node.authentication import Authentication
+from sprawl.node.components import Components
+from sprawl.node.directory import Directory
+from sprawl.node.node_clock import NodeClock
+from sprawl.node.tasks import Tasks
+from sprawl.node.tls import load_certificate
+from sprawl.node.view import LiveView
+from sprawl.node.wiring.cloud import build_cloud_tier
+from sprawl.node.wiring.context import NodeContext
+from sprawl.node.wiring.delivery import build_delivery
+from sprawl.node.wiring.lazy_cluster import LazyCluster
+from sprawl.node.wiring.predictor import build_predictor
+from sprawl.node.wiring.storage import open_storage
+from sprawl.settings import Settings
+
+if TYPE_CHECKING:
+    from sprawl.edge.transport.interfaces import Listener as Listening
+    from sprawl.node.store_check import StoreCheck
+
+_LOADED: Final = (
+    "sprawl.edge.server",
+    "sprawl.log.startup",
+    "sprawl.cloud.tier",
+    "sprawl.delivery.push.manager",
+)
+
+
+def preload_components() -> None:
+    """Preload most modules that ``build_components`` needs. Safe on any thread."""
+    for name in _LOADED:
+        import_module(name)
+
+
+def load_cluster() -> None:
+    """Import the cluster modules. Safe on any thread."""
+    import_module("sprawl.cluster.membership")
+
+
+def build_components(
+    settings: Settings,
+    view: LiveView,
+    tasks: Tasks,
+    directory: Directory,
+    *,
+    store_check: "StoreCheck | None" = None,
+) -> Components:
+    """Build the production components, loading the extensions and recovering the log.
+
+    ``store_check`` supplies the worker process if the cloud tier is enabled. Raises StartError or
+    LogDamaged if the stored data is unusable.
+    """
+    from sprawl._hot.listener import Listener
+    from sprawl._hot.timing import NodeTime
+    from sprawl.cluster.reads.partitions import Partitions
+    from sprawl.edge.server import EdgeServer
+    from sprawl.edge.transport.connection_limits import ConnectionCaps
+
+    context = NodeContext(settings, view, tasks, directory)
+    caps = ConnectionCaps(settings.connections_max, settings.connections_per_address_max)
+    time = NodeTime()
+    clock = NodeClock(time, view.clock, tasks)
+    view.follow(clock)
+    authentication = authenticator = None
+    if settings.auth_file:
+        authentication = Authentication(
+            settings, directory.path, view.clock, lambda: cluster.ticket_keys
+        )
+        authenticator = authentication.authenticator
+    certificate = load_certificate(settings, view.clock)
+
+    storage = open_storage(context, time, clock)
+    engine, disk = storage.engine, storage.disk
+    cloud = None
+    if store_check is not None and disk is not None:
+        worker = store_check.take_worker(tasks)
+        cloud = build_cloud_tier(context, worker, engine, disk, lambda: cluster.moves)
+    partitions = Partitions(engine, view.node_id, None if disk is None else disk.reader.page)
+    delivery = build_delivery(context, storage)
+    replica_storage = None
+    if disk is not None and delivery.ownership is not None:
+        from sprawl.node.replica_storage import ReplicaStorage
+
+        replica_storage = ReplicaStorage(
+            engine,
+            disk,
+            delivery.ownership,
+            cloud=cloud,
+            snapshot_bytes_per_second=settings.snapshot_rate,
+            is_volatile=not settings.has_disk,
+        )
+    predictor = build_predictor(context, storage)
+    cluster: LazyCluster = LazyCluster(
+        context,
+        engine,
+        delivery,
+        caps=caps,
+        authenticator=authenticator,
+        forecasts=None if predictor is None else predictor.slots,
+        storage=replica_storage,
+        cloud=cloud,
+        partitions=partitions,
+    )
+
+    def connected(listener: "Listening") -> None:
+        if disk is not None and replica_storage is not None:
+            disk.start(listener)
+            replica_storage.use(listener)
+        cluster.use(listener)
+
+    edge = EdgeServer(
+        engine,
+        view=view,
+        spawn=tasks.start,
+        new_listener=partial(Listener, time=time),
+        caps=caps,
+        certificate=certificate,
+        cors_origins=settings.cors_origins,
+        authenticator=authenticator,
+        delivery=delivery.subscriptions,
+        pushing=delivery.push,
+        groups=delivery.groups,
+        connected=connected,
+        tier=disk if settings.has_disk else None,
+        find_key=None if disk is None else disk.lookups.find_key,
+        cloud=cloud,
+        peers=cluster,
+        partitions=partitions,
+        upgrade=delivery.ownership,
+        predictor=predictor,
+    )
+    return Components(
+        engine, edge, disk, cloud, predictor, clock, cluster.new, cluster.is_alone, authentication
+    )

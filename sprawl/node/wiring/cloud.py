@@ -1,0 +1,68 @@
+"""Build the cloud tier and attach it to the disk tier."""
+
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING
+
+from sprawl import limits
+from sprawl.cluster.alone import has_joined
+from sprawl.node.object_store import object_store
+from sprawl.node.wiring.context import NodeContext
+
+if TYPE_CHECKING:
+    from sprawl._native import Engine
+    from sprawl.cloud.tier import CloudTier
+    from sprawl.cluster.tiering_rpc import TieringRpc
+    from sprawl.log.tier import DiskTier
+    from sprawl.worker.host import Worker
+
+
+def build_cloud_tier(
+    context: NodeContext,
+    worker: "Worker",
+    engine: "Engine",
+    disk: "DiskTier",
+    peers: Callable[[], "TieringRpc | None"],
+) -> "CloudTier":
+    """Build the cloud tier. ``peers`` returns None while this node is standalone."""
+    from sprawl._native import Replicas
+    from sprawl.cloud.store.client import RemoteStore
+    from sprawl.cloud.tier import CloudTier
+    from sprawl.log.final_compaction import run_final_pass
+    from sprawl.log.tiering_source import TieringSource
+
+    settings, view, directory = context.settings, context.view, context.directory
+    may_join = bool(context.seeds) or has_joined(directory.path)
+    assert disk.catalogue is not None, "the disk tier must have a cloud catalogue"
+    remote = disk.backups.bucket = RemoteStore(
+        worker,
+        object_store(settings),
+        timeout_s=limits.COLD_TIMEOUT_S,
+        upload_bytes_per_s=settings.cloud_upload_rate,
+    )
+    cloud = CloudTier(
+        worker=worker,
+        remote=remote,
+        cluster_id=disk.catalogue.cluster_id() or directory.identity.cluster_id,
+        engine=engine,
+        disk=TieringSource(disk, engine.last_expiry),
+        store=disk.store,
+        windows=disk.windows,
+        catalogue=disk.catalogue,
+        age_s=settings.disk_to_cloud_age,
+        local_bytes_max=settings.disk_max_size,
+        now_ns=view.now_ns,
+        run=disk.pool.run,
+        locate=disk.reader.read_unverified,
+        positions=Replicas(engine).positions,
+        peers=peers,
+        prepare_log=partial(
+            run_final_pass, disk, lambda: engine.has_all and Replicas(engine).has_all_metadata()
+        ),
+        has_metadata=Replicas(engine).has_all_metadata,
+        # An empty node that may join a cluster must not claim a prefix; it adopts the cluster's.
+        may_claim=lambda: not may_join or engine.head_lsn() > 0,
+    )
+    disk.use_cloud(cloud.reads.read, cloud.make_room)
+    disk.compactor.rewriter = cloud.rewriter
+    return cloud

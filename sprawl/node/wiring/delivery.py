@@ -1,0 +1,77 @@
+"""Build subscriptions, consumer groups and webhook delivery."""
+
+import os
+import random
+from typing import TYPE_CHECKING
+
+from msgspec import Struct
+
+from sprawl import limits
+from sprawl.node.wiring.context import NodeContext
+from sprawl.node.wiring.storage import Storage
+
+if TYPE_CHECKING:
+    from sprawl.delivery.groups.offsets import Groups
+    from sprawl.delivery.ownership import Ownership
+    from sprawl.delivery.push.manager import PushManager
+    from sprawl.delivery.subscriptions.manager import Subscriptions
+
+
+class Delivery(Struct, frozen=True):
+    """The delivery components. ``ownership`` is None on a node without a log."""
+
+    subscriptions: "Subscriptions"
+    groups: "Groups"
+    push: "PushManager"
+    ownership: "Ownership | None"
+
+
+def build_delivery(context: NodeContext, storage: Storage) -> Delivery:
+    """Build the delivery components. A standalone node loads its stored subscriptions now."""
+    from sprawl.delivery.groups.offsets import Groups
+    from sprawl.delivery.push.connector import Connector
+    from sprawl.delivery.push.manager import PushManager
+    from sprawl.delivery.state.records import Records
+    from sprawl.delivery.subscriptions.manager import Subscriptions
+
+    settings, now_ns = context.settings, context.view.now_ns
+    engine, disk = storage.engine, storage.disk
+    records = Records(engine, has_disk=disk is not None, now_ns=now_ns)
+    # In a replicated log, each slot's leader loads that slot's subscriptions.
+    is_replica = disk is not None and disk.replica.is_replica
+    found = {}
+    if disk is not None and not is_replica:
+        from sprawl.delivery.legacy_records import load_standalone
+
+        found = load_standalone(disk.subscriptions, records)
+    subscriptions = Subscriptions(
+        engine,
+        found,
+        records,
+        now_ns=now_ns,
+        slots=range(0 if is_replica else limits.SLOTS_COUNT),
+        is_graceful_restart=storage.was_clean_shutdown,
+    )
+    groups = Groups(found, records, engine, now_ns=now_ns)
+    push = PushManager(
+        subscriptions,
+        connector=Connector(settings.push_allow, settings.push_secrets_dir),
+        spawn=context.tasks.start,
+        now_ns=now_ns,
+        rng=random.Random(os.urandom(8)),  # noqa: S311 # jitter
+    )
+    if disk is None:
+        return Delivery(subscriptions, groups, push, None)
+
+    from sprawl.delivery.ownership import Ownership
+
+    ownership = Ownership(
+        engine,
+        records,
+        subscriptions,
+        groups,
+        sealed=disk.lookups.subscriptions_sealed,
+        note_slots=disk.note_slots,
+        changed=push.follow,
+    )
+    return Delivery(subscriptions, groups, push, ownership)

@@ -1,0 +1,325 @@
+"""Create the cluster service on demand, and answer cluster queries until it exists."""
+
+import asyncio
+import logging
+import socket
+from collections.abc import Mapping, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from msgspec import structs
+
+from sprawl import limits
+from sprawl.broker.find_topic import listed_topics
+from sprawl.cluster.alone import is_alone
+from sprawl.cluster.balance import Meter, Plan
+from sprawl.cluster.load import Load, Reports
+from sprawl.cluster.rates import Rates
+from sprawl.errors import Conflict, NotFound, StartError, Unavailable
+from sprawl.metrics.registry import counter
+from sprawl.node.components import ClusterService
+from sprawl.node.peers import (
+    accepted_secrets,
+    cluster_certificates,
+    cluster_secrets,
+    fallback_secrets,
+)
+from sprawl.node.wiring.context import NodeContext
+from sprawl.node.wiring.delivery import Delivery
+from sprawl.security.authenticator import RuleAuthenticator
+
+if TYPE_CHECKING:
+    from sprawl._native import Engine
+    from sprawl.cloud.tier import CloudTier
+    from sprawl.cluster.membership import Cluster
+    from sprawl.cluster.membership.removal import Removal
+    from sprawl.cluster.reads.partitions import Partitions
+    from sprawl.cluster.tiering_rpc import TieringRpc
+    from sprawl.edge.transport.connection_limits import ConnectionCaps
+    from sprawl.edge.transport.interfaces import Listener as Listening
+    from sprawl.node.replica_storage import ReplicaStorage
+    from sprawl.predictor.slots import SlotForecasts
+
+_log: Final = logging.getLogger("sprawl.node")
+_SECRETS_POLL_S: Final = 2.0
+
+
+class LazyCluster:
+    """Creates the cluster service on demand, and serves cluster queries until it exists."""
+
+    def __init__(
+        self,
+        context: NodeContext,
+        engine: "Engine",
+        delivery: Delivery,
+        *,
+        caps: "ConnectionCaps",
+        authenticator: RuleAuthenticator | None,
+        forecasts: "SlotForecasts | None",
+        storage: "ReplicaStorage | None",
+        cloud: "CloudTier | None",
+        partitions: "Partitions",
+    ) -> None:
+        from sprawl.broker.user_records import user_records
+
+        settings, view, directory = context.settings, context.view, context.directory
+        self._partitions = partitions
+        self._storage = storage
+        self._cloud = cloud
+        self._settings = settings
+        self._view = view
+        self._tasks = context.tasks
+        self._directory = directory
+        self._engine = engine
+        self._records = partial(user_records, engine, delivery.subscriptions, delivery.groups)
+        self._caps = caps
+        self._authenticator = authenticator
+        self._secrets = cluster_secrets(settings) or fallback_secrets(settings)
+        self._certificates = cluster_certificates(settings)
+        self._listener: Listening | None = None
+        self._cluster: Cluster | None = None
+        self._forecasts = forecasts
+        self._meter = Meter(
+            engine,
+            view.clock,
+            lambda: counter(engine.stats(), "messages_delivered"),
+            lambda: view.system().cpu_percent,
+            forecasts,
+            delivery.subscriptions.metrics.take_delivered,
+        )
+        is_replica = storage is not None and storage.is_replica
+        self._seeds: Final = context.seeds
+        self.is_alone: Final = not self._seeds and not is_replica and is_alone(directory.path)
+        if not self.is_alone:
+            # Serve no slot until the leaders are known.
+            from sprawl._native import SlotTable
+
+            leaderless = SlotTable([view.node_id], [(None, 1, [0], 0)] * limits.SLOTS_COUNT, 1)
+            engine.set_slots(leaderless)
+            view.show_cluster(view.alone(leads=False))
+
+    def use(self, listener: "Listening") -> None:
+        """Attach the listener used for request forwarding, and start the background tasks."""
+        self._listener = listener
+        self._tasks.start("cluster.meter", self._meter.run(self._report))
+        if self._settings.cluster_secret_file:
+            self._tasks.start("cluster.secrets", self._renew_secrets())
+
+    def new(self, sockets: Sequence[socket.socket]) -> ClusterService:
+        """Create the cluster service without starting it."""
+        from sprawl.cluster.membership import Cluster, LocalNode
+        from sprawl.cluster.reads.service import ReadService
+        from sprawl.security import KeyRing
+
+        assert self._listener is not None, "the edge must start before the cluster"
+        if self._forecasts is not None:
+            self._tasks.start("predictor.slots", self._forecasts.run())
+        settings, view = self._settings, self._view
+        self._cluster = Cluster(
+            LocalNode(
+                directory=self._directory.path,
+                node_id=view.node_id,
+                boot_count=view.boot_counter,
+                cluster_id=self._directory.identity.cluster_id,
+                host=view.address,
+                port=view.bind_port,
+                http_port=view.http_port,
+                boots=self._directory,
+                seeds=self._seeds,
+                process_group=settings.process_group,
+                zone=settings.zone,
+                host_label=settings.host_label or socket.gethostname(),
+                spreads_leaders=settings.spread_leaders,
+            ),
+            sockets,
+            KeyRing(accepted_secrets(self._secrets)),
+            engine=self._engine,
+            listener=self._listener,
+            clock=view.clock,
+            spawn=self._tasks.start,
+            describe_data=self._records,
+            list_topics=partial(listed_topics, self._engine),
+            load=self._load,
+            on_view=view.show_cluster,
+            on_fatal=self._tasks.fail,
+            log=self._storage,
+            restart_with_log=self._begin_log,
+            restart=self._tasks.request_restart,
+            cloud=self._cloud,
+            now_ns=view.now_ns,
+            certificates=self._certificates,
+            is_insecure=settings.insecure,
+        )
+        if self._storage is not None:
+            reads = ReadService(
+                self._partitions, self._cluster.links, self._listener, view.now_ns()
+            )
+            self._tasks.start("cluster.reads", reads.run(lambda: self._engine.slots_changes))
+            self._storage.serve_backups(self._cluster.backup_rpc, view.now_ns)
+        return self._cluster
+
+    def _report(self, rates: Rates) -> None:
+        if self._cluster is not None:
+            self._cluster.report(rates)
+
+    def _begin_log(self, why: str) -> None:
+        from sprawl.log.store.volatile import begin_volatile
+
+        begin_volatile(self._directory.path)
+        self._tasks.request_restart(why)
+
+    async def _renew_secrets(self) -> None:
+        """Poll the secret file, since the tool that rotates it may be unable to send a signal."""
+        last_error = ""
+        while True:
+            await asyncio.sleep(_SECRETS_POLL_S)
+            try:
+                secrets = cluster_secrets(self._settings)
+                last_error = ""
+            except StartError as error:
+                if error.detail != last_error:
+                    _log.error("%s; keeping the previous secrets", error.detail)
+                last_error = error.detail
+                continue
+            if secrets != self._secrets:
+                self._use_secrets(secrets)
+
+    def _use_secrets(self, secrets: tuple[bytes, ...]) -> None:
+        from sprawl.security import KeyRing
+
+        before, self._secrets = self._secrets, secrets
+        if self._cluster is not None:
+            self._cluster.use_ring(KeyRing(accepted_secrets(secrets)))
+        _log.warning("cluster secrets read again: %d instead of %d", len(secrets), len(before))
+
+    @property
+    def moves(self) -> "TieringRpc | None":
+        """The cloud tier's RPC interface to peers, or None on a standalone node."""
+        if self._cluster is None:
+            if not self.is_alone:
+                raise Unavailable("this node has not joined a cluster yet", retry_after_s=1)
+            return None
+        return self._cluster.tiering
+
+    @property
+    def ticket_keys(self) -> Sequence[bytes]:
+        """The keys for browser tickets that all members share."""
+        return () if self._cluster is None else self._cluster.shared_keys(b"tickets")
+
+    async def confirm_leadership(self, since_s: float) -> bool:
+        """Apply all failovers before monotonic time ``since_s``. Return False without a quorum."""
+        return self._cluster is None or await self._cluster.read_barrier.confirm(since_s)
+
+    @property
+    def missing_quorum(self) -> str | None:
+        """Why publishes are rejected for lack of a quorum, or None."""
+        return None if self._cluster is None else self._cluster.missing_quorum
+
+    @property
+    def join_error(self) -> str:
+        """Why this node has not joined a cluster yet."""
+        return "" if self._cluster is None else self._cluster.not_ready_reason
+
+    async def topics(self) -> tuple[int, Sequence[str]]:
+        """List the cluster's topics, or the local ones if there is no cluster."""
+        if self._cluster is None:
+            return listed_topics(self._engine)
+        return await self._cluster.admin.topics()
+
+    async def loads(self) -> Mapping[str, Load]:
+        """Return the load of each member."""
+        if self._cluster is None:
+            return {
+                self._view.node_id: structs.replace(self._load(), slots=self._meter.rates.slots)
+            }
+        return await self._cluster.admin.loads()
+
+    def reports(self) -> Reports:
+        """Return the members' most recent load reports without contacting them."""
+        if self._cluster is None:
+            return Reports({self._view.node_id: self._load()}, frozenset({self._view.node_id}))
+        return self._cluster.reports()
+
+    def follower_lags(self) -> Mapping[str, int]:
+        """Return the number of this node's log entries that each connected follower lacks."""
+        return {} if self._cluster is None else self._cluster.follower_lags()
+
+    def _load(self) -> Load:
+        bucket_state, bucket_error = ("", "") if self._cloud is None else self._cloud.fault()
+        stats, sample, rates = self._engine.stats(), self._view.system(), self._meter.rates
+        copied, total = (0, 0) if self._cluster is None else self._cluster.snapshot_bytes()
+        return Load(
+            uptime_s=round(self._view.uptime_s(), 3),
+            cpu_percent=sample.cpu_percent,
+            memory_bytes=sample.resident_bytes,
+            disk_percent=sample.disk_percent,
+            connections=self._caps.count,
+            messages_received=counter(stats, "messages_received"),
+            messages_delivered=counter(stats, "messages_delivered"),
+            requests_forwarded=counter(stats, "forwarded_requests"),
+            node_time_ns=self._view.now_ns(),
+            appended_per_s=rates.appended_per_s,
+            appended_bytes_per_s=rates.appended_bytes_per_s,
+            delivered_per_s=rates.delivered_per_s,
+            is_in_sync=self._engine.is_in_sync and self._view.state == "ready",
+            kafka_address=self._view.kafka_address,
+            rules_digest="" if self._authenticator is None else self._authenticator.digest,
+            disk_state="" if self._storage is None else self._storage.disk_state,
+            bucket_state=bucket_state,
+            bucket_error=bucket_error,
+            lagging_followers=() if self._cluster is None else self._cluster.lagging_followers(),
+            snapshot_bytes=copied,
+            snapshot_total_bytes=total,
+            blocked_slots=0 if self._cluster is None else self._cluster.blocked_slots_count(),
+            lost_ranges=() if self._storage is None else self._storage.lost_ranges(),
+        )
+
+    async def propagate_metadata(self) -> None:
+        """Wait briefly until the other nodes have this node's committed topic changes."""
+        if self._cluster is not None:
+            await self._cluster.propagate_metadata()
+
+    async def evict_memory(self) -> None:
+        """Ask all peers to evict their memory tiers."""
+        if self._cluster is not None:
+            await self._cluster.admin.evict_peers()
+
+    async def decommission(self, node_id: str, *, is_cancelled: bool) -> None:
+        """Start moving all replicas off a member, or cancel that."""
+        await self._require_cluster(node_id).admin.decommission(node_id, is_cancelled=is_cancelled)
+
+    async def accept_data_loss(self) -> set[int]:
+        """Let the slots that wait for corrupt logs elect a leader, and return them."""
+        if self._cluster is None:
+            if not self.is_alone:
+                raise Unavailable("this node has not joined a cluster yet", retry_after_s=1)
+            return set()
+        return await self._cluster.accept_data_loss()
+
+    def rebalance(self, *, is_dry: bool) -> Plan:
+        """Plan leadership transfers on the coordinator, and start them unless ``is_dry``."""
+        if self._cluster is None:
+            if not self.is_alone:
+                raise Unavailable("this node has not joined a cluster yet", retry_after_s=1)
+            return Plan("this node is alone")
+        return self._cluster.admin.rebalance(is_dry=is_dry)
+
+    async def remove(self, node_id: str, *, is_forced: bool = False) -> "Removal":
+        """Permanently remove a member."""
+        return await self._require_cluster(node_id).admin.remover.remove(
+            node_id, is_forced=is_forced
+        )
+
+    async def drain(self, node_id: str) -> None:
+        """Transfer leadership away from a member."""
+        await self._require_cluster(node_id).admin.drain(node_id)
+
+    def _require_cluster(self, node_id: str) -> "Cluster":
+        """Return the cluster for an operation on ``node_id``, or raise if there is none."""
+        if self._cluster is None:
+            if not self.is_alone:
+                raise Unavailable("this node has not joined a cluster yet", retry_after_s=1)
+            if node_id == self._view.node_id:
+                raise Conflict(f"{node_id} is the only member", code="last_replica")
+            raise NotFound(f"{node_id} is not a member", code="member_not_found")
+        return self._cluster

@@ -1,0 +1,142 @@
+"""Build the engine and recover the local log."""
+
+import os
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING
+
+from msgspec import Struct
+
+from sprawl import limits
+from sprawl.clock import Clock
+from sprawl.cluster.alone import is_alone
+from sprawl.errors import StartError
+from sprawl.node.directory import Directory
+from sprawl.node.node_clock import NodeClock
+from sprawl.node.wiring.context import NodeContext
+
+if TYPE_CHECKING:
+    from sprawl._hot.timing import NodeTime
+    from sprawl._native import Engine
+    from sprawl.log.tier import DiskTier
+
+
+class Storage(Struct, frozen=True):
+    """The engine and its log. ``disk`` is None on a standalone node without a disk tier."""
+
+    engine: "Engine"
+    disk: "DiskTier | None" = None
+    was_clean_shutdown: bool = False
+
+
+def open_storage(context: NodeContext, time: "NodeTime", clock: NodeClock) -> Storage:
+    """Create the engine, recover the log into it, and connect the node clock to both."""
+    from sprawl._native import Engine
+    from sprawl.log.store.volatile import has_volatile
+
+    settings, view, directory = context.settings, context.view, context.directory
+    new_engine = partial(
+        Engine,
+        memory_bytes_max=settings.memory_max_size,
+        chunk_bytes=limits.CHUNK_BYTES,
+        dedup_keys_max=limits.DEDUP_KEYS_MAX,
+        topics_max=limits.TOPICS_MAX,
+        seed=int.from_bytes(os.urandom(8)),
+        node_id=view.node_id,
+        auto_create=settings.auto_create_topics,
+        publish_rate_per_address=settings.publish_rate_per_address,
+        publish_rate_per_topic=settings.publish_rate_per_topic,
+    )
+    _require_same_tier(directory, view.clock, has_disk=settings.has_disk)
+    is_new = not has_volatile(directory.path) and is_alone(directory.path)
+    if not settings.has_disk and is_new and not context.seeds:
+        # A memory-only node needs no replication log until its first peer joins.
+        storage = _memory_only(new_engine(), clock)
+    else:
+        storage = _open_log(context, new_engine, time, clock)
+    clock.report_lead_to(storage.engine.set_clock_lead)
+    return storage
+
+
+def _memory_only(engine: "Engine", clock: NodeClock) -> Storage:
+    async def add_downtime(start_ns: int, end_ns: int) -> None:
+        engine.add_downtime(start_ns, end_ns)
+
+    clock.use_log(add_downtime, engine.downtime, engine.newest_ns)
+    return Storage(engine)
+
+
+def _open_log(
+    context: NodeContext, new_engine: Callable[..., "Engine"], time: "NodeTime", clock: NodeClock
+) -> Storage:
+    from sprawl._native import SlotTable
+    from sprawl.log.startup import open_tier
+    from sprawl.log.store.boot_records import Starts
+    from sprawl.log.store.volatile import VolatileLog, find_volatile, record_volatile_start
+    from sprawl.node.replica_storage import replay
+
+    settings, view, directory = context.settings, context.view, context.directory
+    is_volatile = not settings.has_disk
+    identity = directory.identity
+    number = identity.boot_counter
+    if is_volatile:
+        place = find_volatile(
+            directory.path,
+            number,
+            was_clean=directory.was_clean,
+            had_company=not is_alone(directory.path),
+        )
+    else:
+        was_clean = directory.was_clean and identity.log_start == number - 1
+        starts = Starts(number, identity.log_start, was_clean)
+        place = VolatileLog(directory.path, starts, is_lost=False)
+
+    def new_disk_engine(end_lsn: int) -> "Engine":
+        engine = new_engine(disk_lsn=end_lsn, is_volatile=is_volatile)
+        if view.first_epoch > 1:
+            engine.set_slots(SlotTable.single(view.node_id, view.first_epoch))
+        return engine
+
+    engine, disk = open_tier(
+        place.path,
+        new_disk_engine,
+        place.starts,
+        disk_bytes_max=settings.memory_max_size if is_volatile else settings.disk_bytes_bound,
+        memory_bytes_max=settings.memory_max_size,
+        memory_age_s=settings.memory_to_disk_age,
+        cloud_age_s=settings.disk_to_cloud_age if settings.has_cloud else None,
+        clock=view.clock,
+        begin_time=clock.begin,
+        now_ns=time.now_ns,
+        failed=context.tasks.fail,
+        replay=replay,
+        is_volatile=is_volatile,
+        is_lost=place.is_lost,
+    )
+    if is_volatile:
+        record_volatile_start(place.path, number)
+    clock.use_log(
+        disk.add_downtime, engine.downtime, engine.newest_ns, lambda: disk.copied_downtime_end_ns
+    )
+    return Storage(engine, disk, place.starts.was_clean)
+
+
+def _require_same_tier(directory: Directory, clock: Clock, *, has_disk: bool) -> None:
+    """Reject toggling the disk tier of a cluster member, because peers depend on its log."""
+    if is_alone(directory.path):
+        return
+    from sprawl.log.store.volatile import has_volatile, was_replica
+
+    if has_disk:
+        is_other, had = was_replica(directory.path, clock), "without a disk tier"
+    else:
+        is_other = directory.identity.log_start > 0 and not has_volatile(directory.path)
+        had = "with a disk tier"
+    if is_other:
+        node_id = directory.identity.node_id
+        raise StartError(
+            f"this cluster member last ran {had}, and its peers depend on its data: "
+            f"restore that setting, or run sprawlctl cluster remove {node_id}, and start "
+            "it with an empty -diskStoragePath",
+            code="cannot_join",
+        )
