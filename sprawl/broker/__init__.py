@@ -1,13 +1,9 @@
 """Broker operations, independent of the client protocol.
 
 A protocol handler decodes a request, calls an operation here, and encodes the result or the
-``SprawlError``.
-
-- Topics: ``put_topic``, ``find_topic``, ``delete_topic``.
-- Messages: ``publish``, ``find_message``, ``dead_letter``.
-- Subscriptions: ``subscription_admin``, ``pull``, ``acks``, ``group_offsets``.
-- Storage: ``tiers``, ``store_report``.
+``SprawlError``. Each subpackage has the operations on one kind of object: ``topics``, ``messages``,
+``subscriptions``, ``groups``, ``dead_letters`` and ``storage``. ``explain`` traces one message.
 
 Publishing to and reading from a topic are implemented in Rust, behind ``engine.Engine``. HTTP
-requests for these two operations never enter Python; see ``publish``.
+requests for these two operations never enter Python; see ``messages.publish``.
 """

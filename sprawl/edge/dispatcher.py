@@ -13,10 +13,10 @@ from urllib.parse import parse_qs, unquote
 
 from starlette.responses import Response
 
-from sprawl.broker.acks import Acks
 from sprawl.broker.engine import Engine
-from sprawl.broker.pull import Pulls
-from sprawl.broker.subscription_access import require_consume
+from sprawl.broker.subscriptions.access import require_consume
+from sprawl.broker.subscriptions.acks import Acks
+from sprawl.broker.subscriptions.pull import Pulls
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.edge.access.origin import check_origin
 from sprawl.edge.request.ignored_input import (

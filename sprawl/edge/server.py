@@ -12,20 +12,20 @@ from functools import partial
 from socket import socket
 from typing import Final
 
-from sprawl.broker.acks import Acks
 from sprawl.broker.cluster_api import ClusterApi
 from sprawl.broker.create_remote_topic import create_remote_topic
-from sprawl.broker.cursor_check import rewind_cursor
-from sprawl.broker.dead_letter import store_dead_letters
+from sprawl.broker.dead_letters.redrive_manager import Redrives
+from sprawl.broker.dead_letters.writer import store_dead_letters
 from sprawl.broker.disk_waits import DiskWaits, FindKey
 from sprawl.broker.engine import Engine
-from sprawl.broker.group_lag import GroupLag
-from sprawl.broker.legacy_subscriptions import Delivery, Subscriptions
-from sprawl.broker.message_state import inspect_message
-from sprawl.broker.pull import Pulls
-from sprawl.broker.redrive.manager import Redrives
-from sprawl.broker.search_cluster import serve_search
-from sprawl.broker.tiers import Cloud, Disk
+from sprawl.broker.explain.message_state import inspect_message
+from sprawl.broker.groups.lag import GroupLag
+from sprawl.broker.messages.key_search import serve_search
+from sprawl.broker.storage.tiers import Cloud, Disk
+from sprawl.broker.subscriptions.acks import Acks
+from sprawl.broker.subscriptions.cursor_check import rewind_cursor
+from sprawl.broker.subscriptions.legacy import Delivery, Subscriptions
+from sprawl.broker.subscriptions.pull import Pulls
 from sprawl.client.http import Connection
 from sprawl.cluster.reads.partitions import Partitions
 from sprawl.delivery.groups.offsets import Groups

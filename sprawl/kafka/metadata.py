@@ -7,9 +7,9 @@ from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 from sprawl._native import kafka_topics_with_lowered_epochs, slot_of
-from sprawl.broker.find_topic import topics_page
 from sprawl.broker.pacing import paced
-from sprawl.broker.topic_name import check_topic_name
+from sprawl.broker.topics.lookup import topics_page
+from sprawl.broker.topics.names import check_topic_name
 from sprawl.clock import SECOND_NS
 from sprawl.cluster.view import SlotView
 from sprawl.errors import NotFound, SprawlError

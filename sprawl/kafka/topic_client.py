@@ -11,7 +11,7 @@ import msgspec
 
 from sprawl.broker.cluster_api import ClusterApi, TopicOffsets
 from sprawl.broker.engine import TopicInfo
-from sprawl.broker.topic_name import check_topic_name
+from sprawl.broker.topics.names import check_topic_name
 from sprawl.edge.request.json_body import decode_fields
 from sprawl.edge.schemas.requests import TopicConfig
 from sprawl.errors import NotFound, PreconditionFailed, SprawlError

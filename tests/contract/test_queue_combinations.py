@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from sprawl.broker.dead_letter_path import HOPS_MAX
+from sprawl.broker.dead_letters.loop_detection import HOPS_MAX
 from sprawl.client.sync import Client
 from sprawl.limits import REASON_LENGTH_MAX
 from tests.contract.queue_calls import Queue

@@ -162,7 +162,7 @@ async def _replace_binary_key(letters: DeadLetters, options: dict[str, Any]) -> 
 
 async def _count(letters: DeadLetters, options: dict[str, Any]) -> int:
     # Imported late, because only previews need the server's filter.
-    from sprawl.broker.redrive.ledger import Selection
+    from sprawl.broker.dead_letters.redrive_ledger import Selection
 
     selection, count = msgspec.convert(options, Selection), 0
     async for letter in letters.list():

@@ -6,7 +6,7 @@ A handler checks the names that only the body or stored data reveals, and filter
 from collections.abc import Mapping
 from typing import Final, Literal
 
-from sprawl.broker import subscription_access
+from sprawl.broker.subscriptions import access
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.security import rights
 from sprawl.security.principal import Principal
@@ -36,10 +36,10 @@ _TOPIC_RULES: Final = {
     "read": rights.may_read,
 }
 _SUBSCRIPTION_RULES: Final = {
-    "describe": subscription_access.require_describe,
-    "consume": subscription_access.require_consume,
-    "manage": subscription_access.require_manage,
-    "own": subscription_access.require_own,
+    "describe": access.require_describe,
+    "consume": access.require_consume,
+    "manage": access.require_manage,
+    "own": access.require_own,
 }
 
 

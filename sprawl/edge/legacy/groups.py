@@ -5,11 +5,11 @@ from collections.abc import Collection
 import orjson
 from starlette.responses import Response
 
-from sprawl.broker import subscription_access
-from sprawl.broker.group_access import require_group
-from sprawl.broker.group_offsets import commit_offset, reset_offset
+from sprawl.broker.groups.access import require_group
+from sprawl.broker.groups.offsets import commit_offset, reset_offset
 from sprawl.broker.pacing import paced
-from sprawl.broker.topic_name import check_topic_name
+from sprawl.broker.subscriptions import access
+from sprawl.broker.topics.names import check_topic_name
 from sprawl.delivery.groups.offsets import (
     Committed,
     Group,
@@ -122,7 +122,7 @@ async def commit(call: Call) -> Response:
     require_group(call.principal, call.context.authenticator, groups, group, (topic,))
     if generation is None:
         if subscription_of(group) in delivery:
-            subscription_access.require_manage(call.principal, delivery, subscription_of(group))
+            access.require_manage(call.principal, delivery, subscription_of(group))
         if (response := await reroute_on_first_use(call)) is not None:
             return response
         committed = await reset_offset(delivery, groups, place, offset)

@@ -5,8 +5,8 @@ from functools import partial
 
 from starlette.responses import Response
 
-from sprawl.broker.group_access import may_describe_group
-from sprawl.broker.store_report import store_report
+from sprawl.broker.groups.access import may_describe_group
+from sprawl.broker.storage.usage import store_report
 from sprawl.edge.request.accept import best
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.cluster_health import health_gauges

@@ -8,7 +8,7 @@ from itertools import chain, islice
 from starlette.responses import Response
 
 from sprawl._native import HashRing, slot_of
-from sprawl.broker.find_topic import all_topics, listed_topics
+from sprawl.broker.topics.lookup import all_topics, listed_topics
 from sprawl.cluster.view import ClusterView, SlotView
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.cluster_health import health_fields

@@ -2,8 +2,8 @@
 
 from starlette.responses import Response
 
-from sprawl.broker.store_report import StoreReport, TierReport, store_report
-from sprawl.broker.tiers import compact, move_topic
+from sprawl.broker.storage.tiers import compact, move_topic
+from sprawl.broker.storage.usage import StoreReport, TierReport, store_report
 from sprawl.clock import SECOND_NS
 from sprawl.edge.legacy.bodies import missing, parse_fields, text_field
 from sprawl.edge.request.call import Call

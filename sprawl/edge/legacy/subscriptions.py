@@ -5,10 +5,10 @@ from typing import Final
 
 from starlette.responses import Response
 
-from sprawl.broker.group_access import require_group
-from sprawl.broker.legacy_subscriptions import Delivery
-from sprawl.broker.temporary_subscriptions import TemporarySubscriptions
-from sprawl.broker.topic_name import check_topic_name, is_pattern
+from sprawl.broker.groups.access import require_group
+from sprawl.broker.subscriptions.legacy import Delivery
+from sprawl.broker.subscriptions.temporary import TemporarySubscriptions
+from sprawl.broker.topics.names import check_topic_name, is_pattern
 from sprawl.delivery.groups.offsets import subscription_of
 from sprawl.delivery.state.config import check_name
 from sprawl.edge.legacy.bodies import invalid_body, missing, parse_fields, text_field

@@ -7,8 +7,8 @@ from starlette.responses import Response
 
 from sprawl._native import slot_of
 from sprawl.broker.engine import TopicSummary, UsageByTier
-from sprawl.broker.find_topic import find_topic, topics_page
-from sprawl.broker.topic_stats import refresh_summaries, refresh_topic, totals
+from sprawl.broker.topics.lookup import find_topic, topics_page
+from sprawl.broker.topics.stats import refresh_summaries, refresh_topic, totals
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, rfc3339_or_none
 from sprawl.edge.request.query import integer

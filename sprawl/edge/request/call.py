@@ -8,17 +8,17 @@ from msgspec import Struct
 from starlette.datastructures import Headers, QueryParams
 from starlette.responses import Response
 
-from sprawl.broker.acks import Acks
 from sprawl.broker.cluster_api import ClusterApi
+from sprawl.broker.dead_letters.redrive_manager import Redrives
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine, Stats
-from sprawl.broker.find_message import FoundMessage, await_message
-from sprawl.broker.group_lag import GroupLag
-from sprawl.broker.legacy_subscriptions import Subscriptions
-from sprawl.broker.pull import Pulls
-from sprawl.broker.redrive.manager import Redrives
-from sprawl.broker.search_cluster import search_cluster
-from sprawl.broker.tiers import Cloud, Disk
+from sprawl.broker.groups.lag import GroupLag
+from sprawl.broker.messages.key_search import search_cluster
+from sprawl.broker.messages.lookup import FoundMessage, await_message
+from sprawl.broker.storage.tiers import Cloud, Disk
+from sprawl.broker.subscriptions.acks import Acks
+from sprawl.broker.subscriptions.legacy import Subscriptions
+from sprawl.broker.subscriptions.pull import Pulls
 from sprawl.client.http import Connection
 from sprawl.cluster.reads.partitions import Partitions
 from sprawl.delivery.groups.offsets import Groups
@@ -149,7 +149,7 @@ class Call(Struct, frozen=True, kw_only=True):
         return self.context.view
 
     async def find_message(self, message_id: str) -> FoundMessage:
-        """Find a message that the caller may read. Raises as ``broker.find_message`` does."""
+        """Find a message that the caller may read. Raises as ``await_message`` does."""
         search, partitions = None, self.context.partitions
         if partitions is not None and not self.engine.leads_all:
             search = partial(search_cluster, partitions, self.view.cluster)

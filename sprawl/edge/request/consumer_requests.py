@@ -8,8 +8,8 @@ from functools import lru_cache
 import orjson
 from msgspec import UNSET
 
-from sprawl.broker.acks import AckCommand
-from sprawl.broker.pull import Consumer, Pulls
+from sprawl.broker.subscriptions.acks import AckCommand
+from sprawl.broker.subscriptions.pull import Consumer, Pulls
 from sprawl.delivery.rpc.messages import Form
 from sprawl.delivery.subscriptions.live import PulledBatch
 from sprawl.edge.schemas.requests import Ack, Extend, Nack, Pull, Term

@@ -5,7 +5,7 @@ from typing import Annotated, Literal, TypedDict
 from msgspec import UNSET, Meta, Struct, UnsetType, field
 
 from sprawl import limits
-from sprawl.broker.redrive.ledger import Action, State
+from sprawl.broker.dead_letters.redrive_ledger import Action, State
 from sprawl.edge.schemas.fields import Count, Time, TopicName
 from sprawl.edge.schemas.responses import Message
 

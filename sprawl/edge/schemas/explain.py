@@ -2,8 +2,8 @@
 
 from typing import Literal, TypedDict
 
-from sprawl.broker.explain_delivery import DeliveryState
-from sprawl.broker.explain_message import ExpiryCause
+from sprawl.broker.explain.delivery import DeliveryState
+from sprawl.broker.explain.message import ExpiryCause
 from sprawl.edge.schemas.fields import Count, Time
 
 

@@ -2,7 +2,7 @@
 
 from typing import TypedDict
 
-from sprawl.broker.group_report import State
+from sprawl.broker.groups.report import State
 from sprawl.edge.schemas.fields import Count, Time
 
 

@@ -9,7 +9,7 @@ from typing import Annotated, Any, Final, Literal
 from msgspec import UNSET, Meta, Struct, UnsetType, field
 
 from sprawl import limits
-from sprawl.broker.put_topic import Durability
+from sprawl.broker.topics.config import Durability
 
 PULL_MESSAGES_DEFAULT: Final = 100
 PULL_BYTES_DEFAULT: Final = 1024 * 1024

@@ -8,10 +8,10 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
-from sprawl.broker.acks import Acks
-from sprawl.broker.pending_pull import PendingPull, PullScheduler
-from sprawl.broker.pull import Pulls
-from sprawl.broker.subscription_access import may_consume
+from sprawl.broker.subscriptions.access import may_consume
+from sprawl.broker.subscriptions.acks import Acks
+from sprawl.broker.subscriptions.pending_pull import PendingPull, PullScheduler
+from sprawl.broker.subscriptions.pull import Pulls
 from sprawl.delivery.subscriptions.live import LiveSubscription, PulledBatch, PullOptions
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.edge.request.consumer_requests import encode_pull_response, open_consumer

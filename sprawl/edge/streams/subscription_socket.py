@@ -15,8 +15,8 @@ from typing import Any, Final
 import orjson
 
 from sprawl._native import Credit
-from sprawl.broker.acks import Acks, Applied
-from sprawl.broker.pull import Pulls
+from sprawl.broker.subscriptions.acks import Acks, Applied
+from sprawl.broker.subscriptions.pull import Pulls
 from sprawl.delivery.subscriptions.live import STALLED
 from sprawl.edge.request.consumer_requests import ack_command
 from sprawl.edge.request.json_body import convert, parse, unknown_field

@@ -6,7 +6,7 @@ from itertools import chain, groupby
 
 from starlette.responses import Response
 
-from sprawl.broker.topics_in_slots import topics_in_slots
+from sprawl.broker.topics.lookup import topics_in_slots
 from sprawl.cluster.load import Load
 from sprawl.cluster.view import ClusterView, Reassignment
 from sprawl.edge.request.call import Call

@@ -5,9 +5,9 @@ from typing import Final
 import msgspec
 from starlette.responses import Response
 
-from sprawl.broker.redrive.ledger import Action, JobSpec, Selection
-from sprawl.broker.redrive.letters import read_letters, topics_from
-from sprawl.broker.subscription_admin import flush_dead_letters
+from sprawl.broker.dead_letters.reader import read_letters, topics_from
+from sprawl.broker.dead_letters.redrive_ledger import Action, JobSpec, Selection
+from sprawl.broker.subscriptions.admin import flush_dead_letters
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, rfc3339, rfc3339_or_none

@@ -5,10 +5,10 @@ from typing import Final
 
 from starlette.responses import Response
 
-from sprawl.broker.explain_delivery import Delivery, DeliveryExplainer
-from sprawl.broker.explain_message import expiry_of, subscribers_of
-from sprawl.broker.find_topic import find_topic
-from sprawl.broker.redrive.headers import origin_of
+from sprawl.broker.dead_letters.headers import origin_of
+from sprawl.broker.explain.delivery import Delivery, DeliveryExplainer
+from sprawl.broker.explain.message import expiry_of, subscribers_of
+from sprawl.broker.topics.lookup import find_topic
 from sprawl.client.timestamps import format_timestamp
 from sprawl.delivery.state.config import check_name
 from sprawl.edge.request.call import Call

@@ -7,8 +7,8 @@ from functools import partial
 from starlette.responses import Response
 
 from sprawl.broker.cluster_api import ClusterApi
-from sprawl.broker.group_access import may_describe_group, require_describe_group, require_group
-from sprawl.broker.group_report import (
+from sprawl.broker.groups.access import may_describe_group, require_describe_group, require_group
+from sprawl.broker.groups.report import (
     Bounds,
     GroupReport,
     MemberReport,

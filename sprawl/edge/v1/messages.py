@@ -5,7 +5,7 @@ from base64 import b64encode
 import orjson
 from starlette.responses import Response
 
-from sprawl.broker.find_message import FoundMessage
+from sprawl.broker.messages.lookup import FoundMessage
 from sprawl.client.timestamps import format_timestamp
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, text_or_base64

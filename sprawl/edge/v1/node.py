@@ -2,7 +2,7 @@
 
 from starlette.responses import Response
 
-from sprawl.broker.store_report import TierReport, store_report
+from sprawl.broker.storage.usage import TierReport, store_report
 from sprawl.clock import SECOND_NS
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, rfc3339

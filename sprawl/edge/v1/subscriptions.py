@@ -8,16 +8,16 @@ from starlette.background import BackgroundTask
 from starlette.responses import Response
 
 from sprawl._native import topic_id_text
-from sprawl.broker import subscription_access
-from sprawl.broker.acks import AckCommand
-from sprawl.broker.cursor_check import reject_diverged_cursor
-from sprawl.broker.subscription_admin import (
+from sprawl.broker.subscriptions import access
+from sprawl.broker.subscriptions.acks import AckCommand
+from sprawl.broker.subscriptions.admin import (
     delete_subscription,
     flush_dead_letters,
     put_subscription,
     seek_subscription,
 )
-from sprawl.broker.topic_name import check_topic_name
+from sprawl.broker.subscriptions.cursor_check import reject_diverged_cursor
+from sprawl.broker.topics.names import check_topic_name
 from sprawl.delivery.rpc.stats import SubscriptionStats
 from sprawl.delivery.state.config import SubscriptionConfig, check_name, read_config
 from sprawl.delivery.state.redrive_topics import reject_redrive_topic
@@ -54,7 +54,7 @@ async def put(call: Call) -> Response:
     reject_redrive_topic(config.dead_letter, location="/dead_letter")
     replaces = flag(call.query, "replace")
     authorize = partial(
-        subscription_access.require_put,
+        access.require_put,
         call.principal,
         call.context.authenticator,
         call.engine,
@@ -172,7 +172,7 @@ async def seek(call: Call) -> Response:
         await _check_cursor(call, start)
     await flush_dead_letters(call.context.delivery, call.path["name"], start)
     # The subscription may have been replaced during the waits.
-    subscription_access.require_manage(call.principal, call.context.delivery, call.path["name"])
+    access.require_manage(call.principal, call.context.delivery, call.path["name"])
     await seek_subscription(call.context.delivery, call.path["name"], start)
     return await _describe_when_durable(call)
 
@@ -256,7 +256,7 @@ async def _execute_ack(call: Call, model: type[requests.Ack]) -> Response:
 
 async def _describe(call: Call, status: int = 200) -> Response:
     live = call.context.delivery.table.get(call.path["name"])
-    subscription_access.require_describe(call.principal, call.context.delivery, live.name)
+    access.require_describe(call.principal, call.context.delivery, live.name)
     standings = await call.context.delivery.stats(live)
     details = _details(call, live, standings, call.view.now_ns())
     # The status can quote the webhook's address.
@@ -267,7 +267,7 @@ async def _describe(call: Call, status: int = 200) -> Response:
 
 
 def _config(call: Call, name: str, config: SubscriptionConfig) -> dict[str, object]:
-    return subscription_access.visible_config(call.principal, name, config).document()
+    return access.visible_config(call.principal, name, config).document()
 
 
 def _details(

@@ -3,7 +3,7 @@
 from msgspec import UNSET
 from starlette.responses import Response
 
-from sprawl.broker.topic_name import check_topic_name, is_pattern
+from sprawl.broker.topics.names import check_topic_name, is_pattern
 from sprawl.delivery.state.config import check_name
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, rfc3339

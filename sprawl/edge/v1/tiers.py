@@ -3,7 +3,7 @@
 from starlette.responses import Response
 
 from sprawl._native import topic_id_text
-from sprawl.broker.store_report import TierReport, store_report
+from sprawl.broker.storage.usage import TierReport, store_report
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, rfc3339_or_none
 from sprawl.errors import NotAvailable

@@ -3,14 +3,23 @@
 from msgspec import UNSET
 from starlette.responses import Response
 
-from sprawl.broker.delete_topic import delete_topic, undelete_topic
-from sprawl.broker.enable_compaction import check_remote_ttls, requests_compaction
 from sprawl.broker.engine import PartitionInfo, TierUsage, TopicInfo, TopicSummary, UsageByTier
-from sprawl.broker.find_topic import find_topic, visible_topics_page
-from sprawl.broker.purge_topic import await_removal, purge_deleted_topic, purge_topic
-from sprawl.broker.put_topic import put_topic, settings_needing_upgrade
-from sprawl.broker.tiers import reclaim_space
-from sprawl.broker.topic_stats import refresh_summaries, refresh_topic
+from sprawl.broker.storage.tiers import reclaim_space
+from sprawl.broker.topics.config import (
+    check_remote_ttls,
+    put_topic,
+    requests_compaction,
+    settings_needing_upgrade,
+)
+from sprawl.broker.topics.deletion import (
+    await_removal,
+    delete_topic,
+    purge_deleted_topic,
+    purge_topic,
+    undelete_topic,
+)
+from sprawl.broker.topics.lookup import find_topic, visible_topics_page
+from sprawl.broker.topics.stats import refresh_summaries, refresh_topic
 from sprawl.cluster.view import ClusterView, SlotView
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, rfc3339, rfc3339_or_none

@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Iterable, Mapping
 from typing import Final
 
-from sprawl.broker.group_access import may_participate, next_owner, require_describe_group
+from sprawl.broker.groups.access import may_participate, next_owner, require_describe_group
 from sprawl.delivery.groups.memberships import Member
 from sprawl.delivery.groups.offsets import is_name_too_long
 from sprawl.errors import SprawlError

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from sprawl.broker.group_access import may_describe_group, require_group
+from sprawl.broker.groups.access import may_describe_group, require_group
 from sprawl.broker.pacing import paced
 from sprawl.delivery.groups.memberships import Member, Membership
 from sprawl.delivery.groups.offsets import group_not_found

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from datetime import timedelta
 from typing import Any, Final
 
-from sprawl.broker.topic_name import check_topic_name
+from sprawl.broker.topics.names import check_topic_name
 from sprawl.delivery.groups.memberships import Member, Partition, Subscription
 from sprawl.errors import InvalidRequest
 from sprawl.kafka.api import Call, Fields

@@ -5,7 +5,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from sprawl.broker.pacing import paced
-from sprawl.broker.topic_name import check_topic_name
+from sprawl.broker.topics.names import check_topic_name
 from sprawl.delivery.groups.consumer_protocol import CONSUMER, subscribed_topics
 from sprawl.delivery.groups.memberships import Member
 from sprawl.errors import InvalidRequest

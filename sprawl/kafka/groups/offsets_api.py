@@ -7,9 +7,9 @@ from typing import Any, Final
 from uuid import UUID
 
 from sprawl._native import topic_id_parse
-from sprawl.broker.group_offsets import reset_offset
+from sprawl.broker.groups.offsets import reset_offset
 from sprawl.broker.pacing import paced
-from sprawl.broker.subscription_access import require_manage
+from sprawl.broker.subscriptions.access import require_manage
 from sprawl.delivery.groups.consumer_protocol import CONSUMER
 from sprawl.delivery.groups.offsets import Commit, Committed, group_not_found, subscription_of
 from sprawl.kafka.api import Call, Fields

@@ -6,8 +6,8 @@ from typing import Final, NamedTuple
 
 from sprawl._native import topic_id_parse
 from sprawl.broker.engine import Engine
-from sprawl.broker.find_topic import all_topics
 from sprawl.broker.pacing import paced
+from sprawl.broker.topics.lookup import all_topics
 from sprawl.delivery.groups.memberships import TopicMetadata
 from sprawl.delivery.state.redrive_topics import is_redrive_topic
 from sprawl.kafka.errors import ErrorCode

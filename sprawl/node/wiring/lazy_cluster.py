@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec import structs
 
 from sprawl import limits
-from sprawl.broker.find_topic import listed_topics
+from sprawl.broker.topics.lookup import listed_topics
 from sprawl.cluster.alone import is_alone
 from sprawl.cluster.balance import Meter, Plan
 from sprawl.cluster.load import Load, Reports
@@ -60,7 +60,7 @@ class LazyCluster:
         cloud: "CloudTier | None",
         partitions: "Partitions",
     ) -> None:
-        from sprawl.broker.user_records import user_records
+        from sprawl.broker.storage.usage import user_records
 
         settings, view, directory = context.settings, context.view, context.directory
         self._partitions = partitions

@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from sprawl.broker.group_lag import GroupLag
+from sprawl.broker.groups.lag import GroupLag
 from sprawl.delivery.groups.consumer_protocol import assigned_partitions, subscribed_topics
 from sprawl.delivery.groups.memberships import Member, Membership
 from sprawl.delivery.groups.offsets import Commit, slot_of_group

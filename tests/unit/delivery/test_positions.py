@@ -3,7 +3,7 @@
 import pytest
 
 from sprawl._native import cursor_encode, topic_id_parse
-from sprawl.broker.subscription_admin import seek_subscription
+from sprawl.broker.subscriptions.admin import seek_subscription
 from sprawl.delivery.ownership import Ownership
 from sprawl.delivery.rpc.messages import ReadStarts, Resolve
 from sprawl.delivery.state.config import SubscriptionConfig

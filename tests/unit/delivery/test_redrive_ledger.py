@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sprawl.broker.redrive.ledger import OffsetSet
+from sprawl.broker.dead_letters.redrive_ledger import OffsetSet
 from sprawl.cluster.view import ClusterView, MemberView
 from sprawl.errors import Conflict
 

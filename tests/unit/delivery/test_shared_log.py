@@ -8,7 +8,7 @@ from itertools import accumulate
 import pytest
 
 from sprawl._native import decode_envelopes, topic_id_text
-from sprawl.broker.dead_letter import store_dead_letters
+from sprawl.broker.dead_letters.writer import store_dead_letters
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.state.records import progress_place, slot_of_subscription, split_key

@@ -7,12 +7,12 @@ import httpx
 import pytest
 
 from sprawl._native import Engine
-from sprawl.broker.acks import Acks
 from sprawl.broker.cluster_api import ClusterApi
+from sprawl.broker.dead_letters.redrive_manager import Redrives
 from sprawl.broker.disk_waits import DiskWaits
-from sprawl.broker.legacy_subscriptions import Delivery, Subscriptions
-from sprawl.broker.pull import Pulls
-from sprawl.broker.redrive.manager import Redrives
+from sprawl.broker.subscriptions.acks import Acks
+from sprawl.broker.subscriptions.legacy import Delivery, Subscriptions
+from sprawl.broker.subscriptions.pull import Pulls
 from sprawl.delivery.groups.offsets import Groups
 from sprawl.delivery.push.connector import Connector
 from sprawl.delivery.push.manager import PushManager

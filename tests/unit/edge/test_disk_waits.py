@@ -8,7 +8,7 @@ import httpx
 import pytest
 
 from sprawl._native import Page
-from sprawl.broker.legacy_subscriptions import Delivery, Subscriptions
+from sprawl.broker.subscriptions.legacy import Delivery, Subscriptions
 from tests.models.plain_engine import PlainEngine
 from tests.models.plain_node import PlainWatcher
 

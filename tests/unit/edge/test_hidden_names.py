@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import orjson
 import pytest
 
-from sprawl.broker import subscription_access
+from sprawl.broker.subscriptions import access
 from sprawl.delivery.state.config import read_config
 from sprawl.edge.legacy.predictor import anomalies
 from sprawl.errors import NotAllowed
@@ -33,8 +33,6 @@ async def test_a_reader_cannot_see_or_change_a_webhook(delivery):
     }
     config = read_config("hook", {"topics": ["orders"], "push": push})
     delivery.put("hook", config)
-    assert "HIDDEN" not in str(
-        subscription_access.visible_config(READER, "hook", config).document()
-    )
+    assert "HIDDEN" not in str(access.visible_config(READER, "hook", config).document())
     with pytest.raises(NotAllowed, match="admin right"):
-        subscription_access.require_manage(READER, delivery, "hook")
+        access.require_manage(READER, delivery, "hook")

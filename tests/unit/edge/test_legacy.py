@@ -10,8 +10,8 @@ import httpx
 import pytest
 
 from sprawl._native import SlotTable, slot_of
-from sprawl.broker import tiers
-from sprawl.broker.legacy_subscriptions import Delivery
+from sprawl.broker.storage import tiers
+from sprawl.broker.subscriptions.legacy import Delivery
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.edge.app import build_app
 from sprawl.edge.legacy.subscriptions import log_delivery

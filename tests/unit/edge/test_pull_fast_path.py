@@ -7,9 +7,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from sprawl.broker.acks import Acks
 from sprawl.broker.disk_waits import DiskWaits
-from sprawl.broker.pull import Pulls
+from sprawl.broker.subscriptions.acks import Acks
+from sprawl.broker.subscriptions.pull import Pulls
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.subscriptions import progress_writer
 from sprawl.edge.streams.pull_fast_path import PullFastPath

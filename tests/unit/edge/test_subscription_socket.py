@@ -9,9 +9,9 @@ from websockets.client import ClientProtocol
 from websockets.frames import Frame, Opcode
 from websockets.uri import parse_uri
 
-from sprawl.broker.acks import Acks
 from sprawl.broker.disk_waits import DiskWaits
-from sprawl.broker.pull import Pulls
+from sprawl.broker.subscriptions.acks import Acks
+from sprawl.broker.subscriptions.pull import Pulls
 from sprawl.edge.streams import subscription_socket
 from sprawl.edge.streams.subscription_socket import SubscriptionSocket
 from sprawl.edge.transport.websocket import WebSocket

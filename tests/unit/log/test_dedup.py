@@ -10,7 +10,7 @@ import orjson
 import pytest
 
 from sprawl.broker.disk_waits import DiskWaits
-from sprawl.broker.find_message import find_message
+from sprawl.broker.messages.lookup import find_message
 from sprawl.errors import DiskFull, NotFound
 from sprawl.log.cleanup import maintenance as maintenance_module
 from sprawl.log.index import publisher_ids as publisher_ids_module

@@ -4,7 +4,7 @@ from typing import Any
 
 from sprawl import _native
 from sprawl._native import topic_id_parse
-from sprawl.broker.find_topic import all_topics, topics_page
+from sprawl.broker.topics.lookup import all_topics, topics_page
 
 NOW = 1_700_000_000 * 1_000_000_000
 SECOND = 1_000_000_000

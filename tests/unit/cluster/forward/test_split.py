@@ -9,7 +9,7 @@ import pytest
 import websockets
 
 from sprawl._native import SlotTable, encode_batch, partition_of_key
-from sprawl.broker.publish import Record
+from sprawl.broker.messages.publish import Record
 from sprawl.broker.publish_remote import publish_remote
 from sprawl.edge.transport.loopback import NO_CLIENT, loopback_connector
 from sprawl.limits import SLOTS_COUNT

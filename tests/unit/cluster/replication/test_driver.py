@@ -9,7 +9,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from sprawl._native import Engine, Replicas, SlotTable
-from sprawl.broker.put_topic import put_topic
+from sprawl.broker.topics.config import put_topic
 from sprawl.cluster.control import ClusterState
 from sprawl.cluster.control.commands import (
     FEATURE_PRUNING,

@@ -1,0 +1,78 @@
+"""Keep a job runner for each owned subscription that has had a redrive or purge."""
+
+import asyncio
+from contextlib import suppress
+from typing import Final
+
+from sprawl.broker.cluster_api import ClusterApi
+from sprawl.broker.dead_letters.redrive_ledger import Ledger
+from sprawl.broker.dead_letters.redrive_runner import JobRunner
+from sprawl.broker.dead_letters.redrive_store import RedriveStore
+from sprawl.broker.disk_waits import DiskWaits
+from sprawl.broker.engine import Engine
+from sprawl.delivery.push.endpoint import Spawn
+from sprawl.delivery.state.redrive_topics import redrive_topics
+from sprawl.delivery.subscriptions.live import LiveSubscription
+from sprawl.delivery.subscriptions.manager import Subscriptions
+from sprawl.errors import SprawlError
+
+
+class Redrives:
+    """Starts a subscription's runner on first use, and when this node becomes its owner."""
+
+    def __init__(
+        self,
+        delivery: Subscriptions,
+        engine: Engine,
+        disk: DiskWaits,
+        api: ClusterApi,
+        spawn: Spawn,
+    ) -> None:
+        self._delivery: Final = delivery
+        self._engine: Final = engine
+        self._disk: Final = disk
+        self._api: Final = api
+        self._spawn: Final = spawn
+        self._runners: Final[dict[LiveSubscription, tuple[JobRunner, asyncio.Task[None]]]] = {}
+
+    def start(self) -> None:
+        """Resume the jobs of the current subscriptions and of those that this node takes over."""
+        self._delivery.table.on_owned = self._resume
+        for live in self._delivery:
+            self._resume(live)
+
+    def stop(self) -> None:
+        """Interrupt all jobs. The next owner resumes them."""
+        for _, task in self._runners.values():
+            task.cancel()
+
+    def runner(self, live: LiveSubscription) -> JobRunner:
+        """Return the runner of an owned subscription, starting it if needed."""
+        if live not in self._runners:
+            store = RedriveStore(live, self._delivery, self._engine, self._disk, self._api)
+            runner = JobRunner(live, store, self._api, self._delivery.now_ns)
+            self._runners[live] = runner, self._spawn("delivery.redrive", self._run(live, runner))
+        return self._runners[live][0]
+
+    async def ledger(self, live: LiveSubscription) -> Ledger:
+        """Return the ledger of an owned subscription. It is empty before the first job."""
+        return await self.runner(live).ledger() if self._has_ledger(live) else Ledger()
+
+    def _has_ledger(self, live: LiveSubscription) -> bool:
+        topic = redrive_topics(live.slot, live.number).checkpoints
+        return self._engine.topic_get(topic) is not None
+
+    def _resume(self, live: LiveSubscription) -> None:
+        if not self._delivery.table.is_draining and self._has_ledger(live):
+            self.runner(live)
+
+    async def _run(self, live: LiveSubscription, runner: JobRunner) -> None:
+        """Run jobs until the subscription is moved, replaced or deleted."""
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                running = tasks.create_task(runner.run())
+                with suppress(SprawlError):
+                    await live.over()
+                running.cancel()
+        finally:
+            del self._runners[live]

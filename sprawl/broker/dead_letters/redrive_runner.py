@@ -1,0 +1,231 @@
+"""Run the redrive and purge jobs of one subscription, one at a time, on its owner."""
+
+import asyncio
+import logging
+import math
+import secrets
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager, suppress
+from typing import Final
+
+from sprawl.broker.cluster_api import ClusterApi, PartitionPage, TopicOffsets
+from sprawl.broker.dead_letters.reader import belongs_to, check_source, remove_handled
+from sprawl.broker.dead_letters.redrive_ledger import (
+    Job,
+    JobSpec,
+    Ledger,
+    Marks,
+    Selection,
+    Span,
+    State,
+    TopicScan,
+)
+from sprawl.broker.dead_letters.redrive_store import RedriveStore
+from sprawl.clock import SECOND_NS
+from sprawl.delivery.subscriptions.live import LiveSubscription
+from sprawl.errors import Conflict, NotFound, SprawlError, TooLarge
+from sprawl.limits import REDRIVE_RANGES_MAX
+
+_CHECKPOINT_NS: Final = 5 * SECOND_NS
+_STEP_S: Final = 0.1
+_RETRY_S: Final = 1.0
+# Errors that clients do not retry, but that pass: a lagging replica and a full disk.
+_TEMPORARY: Final = frozenset({"offset_out_of_range", "storage_full"})
+
+_log: Final = logging.getLogger("sprawl.delivery")
+
+
+class JobRunner:
+    """Serializes access to a subscription's ledger, and advances its job."""
+
+    def __init__(
+        self,
+        live: LiveSubscription,
+        store: RedriveStore,
+        api: ClusterApi,
+        now_ns: Callable[[], int],
+    ) -> None:
+        self._live: Final = live
+        self._store: Final = store
+        self._api: Final = api
+        self._now_ns: Final = now_ns
+        self._lock: Final = asyncio.Lock()
+        self._started: Final = asyncio.Event()
+        self._finished: Final = asyncio.Event()
+        self._ledger: Ledger | None = None
+        self._saved_ns = now_ns()
+
+    async def ledger(self) -> Ledger:
+        """Return the current ledger, which the caller must not change."""
+        async with self._locked() as ledger:
+            return ledger
+
+    async def start(self, spec: JobSpec, job_id: str | None, topics: Sequence[str]) -> None:
+        """Durably start a job over dead-letter ``topics``, unless it repeats the latest one.
+
+        Raises Conflict if a different job is running or has this id.
+        """
+        async with self._locked() as ledger:
+            if (last := ledger.job) is not None and (ledger.running or last.id == job_id):
+                if last.spec == spec:
+                    return
+                advice = "wait for it or cancel it" if ledger.running else "use another id"
+                raise Conflict(
+                    f"{last.spec.action} job {last.id} of subscription {self._live.name} is "
+                    f"{last.state} and has other parameters; {advice}",
+                    code="subscription_conflict",
+                )
+            *former, current = [await self._plan(ledger, topic) for topic in topics]
+            ledger.job = Job(
+                current.topic,
+                current.topic_id,
+                current.spans,
+                job_id or secrets.token_hex(8),
+                spec,
+                self._now_ns(),
+                former,
+            )
+            self._finished.clear()
+            self._started.set()
+            await self._save(ledger)
+
+    async def cancel(self) -> None:
+        """Stop the running job, if any. Messages that it has handled stay handled."""
+        async with self._locked() as ledger:
+            if (job := ledger.running) is not None:
+                await self._finish(ledger, job, "cancelled")
+
+    async def wait(self, timeout_s: float) -> None:
+        """Wait up to ``timeout_s`` for the running job to end."""
+        if (await self.ledger()).running:
+            await _wait(self._finished, timeout_s)
+
+    async def run(self) -> None:
+        """Run jobs and remove settled copies, until the task is cancelled."""
+        while True:
+            try:
+                async with self._locked() as ledger:
+                    pause_s = await self._step(ledger)
+            except SprawlError as error:
+                _log.debug("will retry the redrive of %s: %s", self._live.name, error.detail)
+                pause_s = _RETRY_S
+            self._started.clear()
+            await _wait(self._started, pause_s)
+
+    @asynccontextmanager
+    async def _locked(self) -> AsyncIterator[Ledger]:
+        async with self._lock:
+            if self._ledger is None:
+                self._ledger = await self._store.load()
+            yield self._ledger
+
+    async def _plan(self, ledger: Ledger, topic: str) -> TopicScan:
+        """Fix the offsets to scan, so that a message that fails again is left for the next job."""
+        try:
+            found = await self._api.offsets(topic)
+        except NotFound:
+            found = TopicOffsets("", [])
+        spans = []
+        for one in found.partitions:
+            ledger.marks(found.topic_id, one.partition).add("purge", 0, one.low_offset)
+            spans.append(Span(one.partition, one.low_offset, one.low_offset, one.high_offset))
+        return TopicScan(topic, found.topic_id, spans)
+
+    async def _step(self, ledger: Ledger) -> float | None:
+        """Do a bounded amount of work. Return the pause in seconds, or None if there is no more."""
+        if (job := ledger.running) is None:
+            return None if await self._store.trim() else _RETRY_S
+        job.error = None
+        try:
+            if (found := job.next_span()) is not None:
+                return await self._scan(ledger, job, *found)
+            if job.spec.action == "purge":
+                await self._save(ledger)
+                for scan in job.scans:
+                    await remove_handled(self._api, self._live.name, ledger, scan)
+        except SprawlError as error:
+            job.error = error.detail
+            if error.retryable or error.code in _TEMPORARY or self._ledger is None:
+                raise
+        await self._finish(ledger, job, "failed" if job.error else "done")
+        return 0
+
+    async def _scan(self, ledger: Ledger, job: Job, scan: TopicScan, span: Span) -> float:
+        """Handle one page of the dead-letter topic, and return the pause that the rate needs."""
+        began_ns, messages, position = self._now_ns(), job.messages, span.next
+        marks = ledger.marks(scan.topic_id, span.partition)
+        span.next = min(span.end, marks.handled.next_missing(span.next))
+        page = await self._api.read(scan.topic, span.partition, span.next)
+        if page.topic_id != scan.topic_id:
+            raise Conflict(f"dead-letter topic {scan.topic} was deleted and recreated")
+        try:
+            self._handle(job, span, marks, page)
+        finally:
+            # If the sync fails, only the log knows which copies exist.
+            self._ledger = None
+            await self._store.sync()
+            self._ledger = ledger
+        if job.spec.filter != Selection() and ledger.ranges_count > REDRIVE_RANGES_MAX:
+            raise TooLarge(
+                f"filters have split the dead letters into more than {REDRIVE_RANGES_MAX} ranges; "
+                "redrive or purge the rest without a filter"
+            )
+        if began_ns - self._saved_ns >= _CHECKPOINT_NS:
+            await self._save(ledger)
+        if span.next == position:
+            return _STEP_S
+        spent_s = (self._now_ns() - began_ns) / SECOND_NS
+        return max(0, (job.messages - messages) / (job.spec.rate or math.inf) - spent_s)
+
+    def _handle(self, job: Job, span: Span, marks: Marks, page: PartitionPage) -> None:
+        action, stop_at = job.spec.action, job.messages + self._budget(job)
+        for message in page.messages:
+            if message.offset >= span.end:
+                break
+            if job.messages >= stop_at:
+                return
+            is_new, is_own = (
+                message.offset not in marks.handled,
+                belongs_to(message, self._live.name),
+            )
+            if is_new and (not is_own or job.spec.filter.matches(message)):
+                if is_own and action == "redrive":
+                    check_source(message, self._live)
+                    self._store.copy(message)
+                job.messages += is_own
+                marks.add(action, span.next, message.offset + 1)
+            span.next = message.offset + 1
+        span.next = min(span.end, page.next_offset)
+
+    def _budget(self, job: Job) -> float:
+        """Return the number of dead letters that the next step may handle."""
+        spec, config = job.spec, self._live.config
+        budget = min((spec.limit or math.inf) - job.messages, (spec.rate or math.inf) * _STEP_S)
+        if spec.action == "redrive" and config.on_full == "drop_oldest":
+            # The subscription would drop the surplus copies.
+            return min(budget, config.max_in_flight - self._store.backlog)
+        return budget
+
+    async def _finish(self, ledger: Ledger, job: Job, state: State) -> None:
+        job.state, job.finished_ns = state, self._now_ns()
+        await self._save(ledger)
+        self._finished.set()
+        _log.info(
+            "%s of subscription %s: %s after %d dead letters",
+            job.spec.action,
+            self._live.name,
+            state,
+            job.messages,
+        )
+
+    async def _save(self, ledger: Ledger) -> None:
+        """Write a checkpoint. If that fails, the ledger is reloaded before its next use."""
+        self._ledger = None
+        await self._store.save(ledger)
+        self._ledger, self._saved_ns = ledger, self._now_ns()
+
+
+async def _wait(event: asyncio.Event, timeout_s: float | None) -> None:
+    with suppress(TimeoutError):
+        async with asyncio.timeout(timeout_s):
+            await event.wait()

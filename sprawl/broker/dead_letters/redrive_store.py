@@ -1,0 +1,124 @@
+"""Persist a subscription's redriven copies and ledger in its private topics.
+
+Each copy names its dead letter, so the copies are also the ledger's write-ahead log. Loading the
+last checkpoint and replaying the later copies therefore never repeats or skips a dead letter.
+"""
+
+from collections.abc import AsyncIterator
+from typing import Final
+
+import msgspec
+import orjson
+
+from sprawl.broker.cluster_api import ClusterApi
+from sprawl.broker.dead_letters.headers import LETTER, copy_headers
+from sprawl.broker.dead_letters.redrive_ledger import Ledger
+from sprawl.broker.disk_waits import DiskWaits
+from sprawl.broker.engine import Engine
+from sprawl.broker.messages.publish import Record
+from sprawl.client.message import Message
+from sprawl.delivery.state.redrive_topics import redrive_topics
+from sprawl.delivery.subscriptions.live import LiveSubscription, not_leader_error
+from sprawl.delivery.subscriptions.manager import Subscriptions
+from sprawl.errors import InternalError, error_for
+
+_COPIES_CONFIG: Final[dict[str, object]] = {"discard": "new", "dedup_window_s": 0}
+_CHECKPOINTS_CONFIG: Final[dict[str, object]] = {**_COPIES_CONFIG, "retention": {"count": 2}}
+
+
+class RedriveStore:
+    """Reads and writes the topics of one subscription, as long as this node owns it."""
+
+    def __init__(
+        self,
+        live: LiveSubscription,
+        delivery: Subscriptions,
+        engine: Engine,
+        disk: DiskWaits,
+        api: ClusterApi,
+    ) -> None:
+        self._live: Final = live
+        self._delivery: Final = delivery
+        self._engine: Final = engine
+        self._disk: Final = disk
+        self._api: Final = api
+        self._topics: Final = redrive_topics(live.slot, live.number)
+
+    @property
+    def backlog(self) -> int:
+        """The number of copies from the oldest unsettled one on."""
+        cursor = self._live.native.cursor(self._topics.copies, 0)
+        offsets = self._offsets(self._topics.copies)
+        return len(offsets if cursor is None else range(cursor, offsets.stop))
+
+    async def load(self) -> Ledger:
+        """Read the ledger, including the effect of writes whose outcome was unknown."""
+        await self.sync()
+        saved = [one.data async for one in self._read(self._topics.checkpoints, 0)]
+        try:
+            ledger = msgspec.msgpack.decode(saved[-1], type=Ledger) if saved else Ledger()
+        except msgspec.DecodeError as error:
+            raise InternalError(f"cannot decode the redrive checkpoint: {error}") from error
+        async for copy in self._read(self._topics.copies, ledger.copies_end):
+            ledger.replay(copy.headers[LETTER])
+        return ledger
+
+    async def save(self, ledger: Ledger) -> None:
+        """Write a checkpoint and wait until it is durable. Earlier copies must be synced."""
+        self._check_owner()
+        self._engine.topic_put(self._topics.copies, _COPIES_CONFIG)
+        self._engine.topic_put(self._topics.checkpoints, _CHECKPOINTS_CONFIG)
+        ledger.copies_end = self._offsets(self._topics.copies).stop
+        value = msgspec.msgpack.encode(ledger)
+        self._append(Record(self._topics.checkpoints, None, value, []), "the job's progress")
+        await self.sync()
+
+    def copy(self, letter: Message) -> None:
+        """Append a copy of a dead letter for delivery. Raises SprawlError if it is rejected."""
+        self._check_owner()
+        topic, headers = self._topics.copies, copy_headers(letter)
+        value = None if letter.is_tombstone else letter.data
+        record = Record(topic, letter.key, value, headers, letter.content_type)
+        self._append(record, f"a copy of dead letter {letter.id}")
+
+    async def sync(self) -> None:
+        """Wait until all writes so far are durable. Raises Timeout."""
+        await self._disk.synced(self._engine.mark())
+
+    async def trim(self) -> bool:
+        """Remove the copies if all are settled, else return False. They must be checkpointed."""
+        if self.backlog:
+            return False
+        if offsets := self._offsets(self._topics.copies):
+            await self.sync()
+            self._check_owner()
+            self._engine.topic_purge(self._topics.copies, [offsets.stop])
+        return True
+
+    def _append(self, record: Record, what: str) -> None:
+        now_ns = self._delivery.now_ns()
+        result, _ = self._engine.publish_record(record.topic, record.encode(now_ns), now_ns)
+        receipt = orjson.loads(result)
+        if "code" in receipt:
+            raise error_for(receipt["code"], f"cannot store {what}: {receipt['detail']}")
+
+    async def _read(self, topic: str, start: int) -> AsyncIterator[Message]:
+        offsets = self._offsets(topic)
+        offset = max(start, offsets.start)
+        while offset < offsets.stop:
+            page = await self._api.read(topic, 0, offset)
+            if page.next_offset <= offset:
+                raise not_leader_error()
+            offset = page.next_offset
+            for message in page.messages:
+                yield message
+
+    def _offsets(self, topic: str) -> range:
+        found = self._engine.topic_get(topic)
+        if found is None:
+            return range(0)
+        return range(found["partitions"][0]["low_offset"], found["partitions"][0]["high_offset"])
+
+    def _check_owner(self) -> None:
+        if not self._delivery.table.is_owner(self._live):
+            raise not_leader_error()

@@ -1,0 +1,210 @@
+"""Explain what one subscription has done with a message. Runs on the subscription's owner.
+
+Nothing is recorded for this purpose. The answer comes from the partition leader's progress, the
+dead-letter topic and the redrive ledger.
+"""
+
+import asyncio
+from collections.abc import Iterable
+from contextlib import suppress
+from datetime import UTC, datetime
+from operator import itemgetter
+from typing import Any, Final, Literal
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from sprawl._native import slot_of
+from sprawl.broker.cluster_api import ClusterApi
+from sprawl.broker.dead_letters.headers import LETTER
+from sprawl.broker.dead_letters.redrive_manager import Redrives
+from sprawl.broker.disk_waits import DiskWaits
+from sprawl.broker.engine import Engine
+from sprawl.broker.explain.message_state import inspect_message
+from sprawl.broker.messages.lookup import parse_message_id
+from sprawl.broker.topics.stats import current_topic
+from sprawl.client.message import milliseconds
+from sprawl.clock import SECOND_NS
+from sprawl.cluster.reads.partitions import Partitions
+from sprawl.delivery.rpc.messages import Inspect, MessageState
+from sprawl.delivery.state.records import Positioned
+from sprawl.delivery.state.redrive_topics import redrive_topics
+from sprawl.delivery.subscriptions.live import NEVER_NS, LiveSubscription
+from sprawl.delivery.subscriptions.remote_shards import remote_shards_of
+from sprawl.errors import Expired, NotFound
+from sprawl.limits import CLOCK_STEP_S_MAX, EXPLAIN_SEARCH_S
+
+DeliveryState = Literal[
+    "waiting",
+    "delayed",
+    "blocked",
+    "leased",
+    "acknowledged",
+    "skipped",
+    "filtered",
+    "dead_lettered",
+    "unknown",
+]
+
+_MS_NS: Final = 1_000_000
+# The number of one message's dead letters, and of its copies, that an explanation considers.
+_MATCHES_MAX: Final = 16
+_STATES: Final[dict[str, tuple[DeliveryState, str]]] = {
+    "unread": ("waiting", "no consumer has pulled it yet"),
+    "full": ("waiting", "earlier messages of its partition have reached max_in_flight"),
+    "retry_limit": ("waiting", "its partition is at the limit of leased and retrying messages"),
+    "ready": ("waiting", "it is ready for the next pull"),
+    "suspect": ("waiting", "its lease timed out, and its last attempt has to run in isolation"),
+    "delayed": ("delayed", "it is not due yet"),
+    "retry": ("delayed", "it was nacked and waits for its next attempt"),
+    "held": ("blocked", "earlier message {blocker} has the same key and is not settled"),
+    "fenced": ("blocked", "partitions were added, and its key may be unsettled in another one"),
+    "leased": ("leased", "a consumer has it and has not acknowledged it yet"),
+    "dead": ("dead_lettered", "its dead letter is not stored yet"),
+    "filtered": ("filtered", "it lacks a header that the filter requires"),
+    "skipped": ("skipped", "it was published before the subscription was created from latest"),
+    "settled": ("acknowledged", "it was acknowledged"),
+}
+
+
+class Delivery(Struct, frozen=True):
+    """The state of a message in one subscription. ``until_ns`` ends its lease or delay."""
+
+    state: DeliveryState
+    reason: str
+    attempts: int | None = None
+    until_ns: int | None = None
+    blocked_by: str | None = None
+    dead_letter: str | None = None
+    redriven: bool = False
+
+
+class DeliveryExplainer(Struct, frozen=True):
+    """Explains messages of the owned subscription ``live``."""
+
+    live: LiveSubscription
+    engine: Engine
+    disk: DiskWaits
+    api: ClusterApi
+    redrives: Redrives
+    partitions: Partitions | None
+
+    async def explain(self, message_id: str) -> Delivery:
+        """Explain the message with this broker id. Raises NotFound, Expired or Unavailable."""
+        state = await self._inspect(message_id)
+        if state.name == "missing":
+            detail = f"subscription {self.live.name} has no message {message_id[:64]!r}"
+            raise NotFound(detail, code="message_not_found")
+        if state.name == "expired":
+            raise Expired(f"message {message_id} has expired", code="message_expired")
+        if state.name != "settled" or not state.has_dead_letters:
+            return self._describe(state)
+        try:
+            async with asyncio.timeout(EXPLAIN_SEARCH_S):
+                return await self._explain_settled(state)
+        except (TimeoutError, Expired):
+            return Delivery("unknown", "it is settled, but the dead-letter search did not finish")
+
+    async def _inspect(self, message_id: str) -> MessageState:
+        if (position := parse_message_id(message_id)) is None:
+            return MessageState("missing")
+        request = Inspect(*position)
+        ((_, topic, _),) = self.engine.topics_for_segment([request.topic_id])
+        if topic is None or not self.live.native.reads(topic, request.partition):
+            return MessageState("missing")
+        if (shards := remote_shards_of(self.live)) is not None:
+            return await shards.inspect(slot_of(topic, request.partition), request)
+        return await inspect_message(self.engine, self.disk, self.live, request)
+
+    def _describe(self, state: MessageState) -> Delivery:
+        # Subscriptions from older versions have no record of their position.
+        positioned = self.live.positioned or Positioned(NEVER_NS)
+        may_be_skipped = state.name == "settled" and state.append_ns < positioned.at_ns
+        name, reason = _STATES[
+            "skipped" if may_be_skipped and positioned.skipped_all else state.name
+        ]
+        reason = reason.format(blocker=state.blocker)
+        if name == "waiting" and self.live.is_paused:
+            reason = "the subscription is paused"
+        elif name == "acknowledged" and may_be_skipped:
+            reason += ", or skipped by the start position or a seek"
+        elif name == "acknowledged" and self.live.config.on_full == "drop_oldest":
+            reason += ", or dropped by on_full"
+        elif state.detail and name != "acknowledged":
+            reason += f": {state.detail}" if name == "filtered" else f"; last error: {state.detail}"
+        attempts = None if name in {"acknowledged", "skipped"} else state.attempts
+        return Delivery(name, reason, attempts, state.until_ns or None, state.blocker)
+
+    async def _explain_settled(self, state: MessageState) -> Delivery:
+        """Explain a settled message by its dead letters and copies. A seek can leave several."""
+        live = self.live
+        headers = {"dead-letter-subscription": live.name, "dead-letter-origin": state.origin}
+        letters = await self._find_newest(live.dead_letter_topics, state.append_ns, headers)
+        ledger = await self.redrives.ledger(live)
+        for letter in letters:
+            if ledger.action_on(letter["id"]) is None:
+                return _describe_letter(letter, is_purged=False)
+        # A copy can outlive its dead letter.
+        if ledger.job is not None and (pending := await self._explain_pending_copy(state)):
+            return pending
+        if not letters:
+            found = self._describe(state)
+            if found.state == "skipped" or await self._has_all_letters():
+                return found
+            return replace(found, reason=f"{found.reason}, or its dead letter has been removed")
+        if ledger.action_on(letters[0]["id"]) == "purge":
+            return _describe_letter(letters[0], is_purged=True)
+        state = MessageState("settled", append_ns=milliseconds(letters[0]["timestamp"]) * _MS_NS)
+        return self._describe_copy(state, letters[0]["id"])
+
+    async def _explain_pending_copy(self, original: MessageState) -> Delivery | None:
+        topic = redrive_topics(self.live.slot, self.live.number).copies
+        headers = {"redrive-origin": original.origin}
+        for copy in await self._find_newest([topic], original.append_ns, headers):
+            state = await self._inspect(copy["id"])
+            if state.name in _STATES and state.name != "settled":
+                return self._describe_copy(state, copy["headers"][LETTER])
+        return None
+
+    def _describe_copy(self, state: MessageState, letter_id: str) -> Delivery:
+        found = self._describe(state)
+        reason = f"after a redrive, {found.reason}"
+        return replace(found, reason=reason, dead_letter=letter_id, redriven=True)
+
+    async def _has_all_letters(self) -> bool:
+        for name in self.live.dead_letter_topics:
+            topic = await current_topic(self.engine, self.partitions, name)
+            if not topic or any(one["records"] < one["high_offset"] for one in topic["partitions"]):
+                return False
+        return True
+
+    async def _find_newest(
+        self, topics: Iterable[str], since_ns: int, headers: dict[str, str]
+    ) -> list[dict[str, Any]]:
+        """Return the last messages with these headers since ``since_ns``, newest first."""
+        # Another leader's clock may be behind.
+        since = datetime.fromtimestamp(since_ns // SECOND_NS - CLOCK_STEP_S_MAX, UTC)
+        query: dict[str, str | int] = {f"header.{name}": value for name, value in headers.items()}
+        found: list[dict[str, Any]] = []
+        for topic in topics:
+            query["from"], is_done = f"time:{since:%Y-%m-%dT%H:%M:%SZ}", False
+            with suppress(NotFound):
+                while not is_done:
+                    page = await self.api.get(f"/v1/topics/{topic}/messages", query)
+                    found = sorted([*found, *page["messages"]], key=itemgetter("timestamp"))
+                    del found[:-_MATCHES_MAX]
+                    query["from"], is_done = f"cursor:{page['cursor']}", page["up_to_date"]
+        return found[::-1]
+
+
+def _describe_letter(letter: dict[str, Any], *, is_purged: bool) -> Delivery:
+    headers = letter["headers"]
+    is_terminated = headers.get("dead-letter-cause") == "terminated"
+    reason = "a consumer terminated it" if is_terminated else "it reached max_attempts"
+    if is_purged:
+        reason += ", and its dead letter was purged"
+    if "dead-letter-reason" in headers:
+        reason += f"; last error: {headers['dead-letter-reason']}"
+    attempts = str(headers.get("dead-letter-attempts"))[:5]
+    count = int(attempts) if attempts.isdecimal() else None
+    return Delivery("dead_lettered", reason, count, dead_letter=letter["id"])

@@ -1,0 +1,75 @@
+"""Look up a message's delivery state on the leader of its partition."""
+
+import asyncio
+
+from sprawl._native import topic_id_text
+from sprawl.broker.dead_letters.headers import origin_of
+from sprawl.broker.disk_waits import DiskWaits
+from sprawl.broker.engine import Engine
+from sprawl.broker.messages.lookup import FoundMessage, find_message
+from sprawl.delivery.rpc.messages import Inspect, MessageState
+from sprawl.delivery.state.redrive_topics import is_redrive_topic
+from sprawl.delivery.subscriptions.live import LiveSubscription
+from sprawl.errors import Expired, NotFound
+
+
+async def inspect_message(
+    engine: Engine, disk: DiskWaits, live: LiveSubscription, request: Inspect
+) -> MessageState:
+    """Return the state of a message in a partition that ``live`` serves on this node."""
+    place = request.topic_id, request.partition
+    prefix = f"{topic_id_text(request.topic_id)}-{request.partition}"
+    try:
+        found = await find_message(engine, disk, f"{prefix}-{request.offset}")
+    except (Expired, NotFound) as error:
+        return MessageState("expired" if isinstance(error, Expired) else "missing")
+    key = _key(found)
+    live.expire()
+    if (native := live.native.message_state(place, request.offset, key)) is None:
+        return MessageState("missing")
+    name, attempts, until_ns, blocker, unreplayed = native
+    if (header := _missing_header(live, found)) is not None:
+        return MessageState("filtered", detail=header)
+    if (due_ns := found.stored["due_ns"]) is not None:
+        if live.native.is_delayed(place, request.offset, due_ns):
+            name = "unread"
+        if name in {"unread", "full", "retry_limit", "retry"} and due_ns > live.now_ns():
+            name, until_ns = "delayed", due_ns
+    for offset in unreplayed:
+        if await _has_key(engine, disk, f"{prefix}-{offset}", key):
+            earlier = live.native.message_state(place, offset, key)
+            if earlier is not None and earlier[0] != "settled":
+                name, blocker = "held", offset
+                break
+            name = "unread"
+    return MessageState(
+        name,
+        attempts=attempts,
+        until_ns=until_ns,
+        blocker=None if blocker is None else f"{prefix}-{blocker}",
+        detail=live.reasons.get((*place, request.offset), ""),
+        origin=origin_of(found)[0],
+        append_ns=found.stored["append_ns"],
+        has_dead_letters=live.native.dead_count > 0,
+    )
+
+
+def _missing_header(live: LiveSubscription, found: FoundMessage) -> str | None:
+    """Return the first header of the subscription's filter that the message lacks."""
+    wanted = () if is_redrive_topic(found.stored["topic"]) else live.config.headers
+    return next(("=".join(one) for one in wanted if one not in found.stored["headers"]), None)
+
+
+async def _has_key(engine: Engine, disk: DiskWaits, message_id: str, key: bytes | None) -> bool:
+    # The caller may check thousands of messages, so let other tasks run.
+    await asyncio.sleep(0)
+    try:
+        return _key(await find_message(engine, disk, message_id)) == key
+    except (Expired, NotFound):
+        return False
+
+
+def _key(found: FoundMessage) -> bytes | None:
+    """Return the key that orders a message. A delayed message has none."""
+    key = found.stored["key"] if found.stored["due_ns"] is None else None
+    return key.encode() if isinstance(key, str) else key

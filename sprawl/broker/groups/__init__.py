@@ -1,0 +1,4 @@
+"""The operations on consumer groups that HTTP and Kafka share. They run on the group's coordinator.
+
+``offsets`` commits and resets offsets, and ``report`` describes a group.
+"""

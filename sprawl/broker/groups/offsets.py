@@ -1,0 +1,50 @@
+"""Commit and reset the offsets of consumer groups.
+
+These functions append to the log. Wait for ``DiskWaits.synced`` before reporting success.
+"""
+
+from sprawl.broker.subscriptions.admin import flush_dead_letters, seek_subscription
+from sprawl.delivery.groups.offsets import Committed, Groups, Place, subscription_of
+from sprawl.delivery.subscriptions.manager import Subscriptions
+from sprawl.delivery.subscriptions.positions import Offsets
+
+
+async def commit_offset(
+    delivery: Subscriptions,
+    groups: Groups,
+    place: Place,
+    offset: int,
+    generation: int,
+) -> Committed:
+    """Commit a group member's offset for ``place``, a (group, topic, partition) tuple.
+
+    ``generation`` is the consumer group generation that the member knows. Raises InvalidRequest if
+    the offset is past the end of the partition, and Unavailable if this node no longer leads the
+    group's slot or the partition's leader is unreachable.
+    """
+    group, topic, partition = place
+    delivery.check_here(subscription_of(group))
+    ((*_, reachable),) = await delivery.positions.clamp([(topic, partition, offset)])
+    delivery.check_here(subscription_of(group))
+    return groups.commit(place, offset, generation, reachable)
+
+
+async def reset_offset(
+    delivery: Subscriptions, groups: Groups, place: Place, offset: int
+) -> Committed:
+    """Set a group's offset without a generation check, and seek its shared subscription there.
+
+    ``place`` is (group, topic, partition). The subscription moves only if it reads the partition,
+    and at most to the partition's end.
+    """
+    group, topic, partition = place
+    name = subscription_of(group)
+    offsets: Offsets = [(topic, partition, offset)]
+    if name in delivery:
+        offsets = await delivery.positions.clamp(offsets)
+        await flush_dead_letters(delivery, name, offsets)
+    delivery.check_here(name)
+    committed = groups.reset(place, offset)
+    if name in delivery and delivery.table.get(name).native.reads(topic, partition):
+        await seek_subscription(delivery, name, offsets)
+    return committed

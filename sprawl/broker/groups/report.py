@@ -1,0 +1,162 @@
+"""Report the members, offsets and lag of the consumer groups that this node coordinates."""
+
+import asyncio
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
+from typing import Final, Literal
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from sprawl.broker.engine import Engine, TopicInfo
+from sprawl.broker.pacing import paced
+from sprawl.broker.topics.stats import current_topic
+from sprawl.cluster.reads.partitions import Partitions
+from sprawl.delivery.groups.consumer_protocol import CONSUMER, assigned_partitions
+from sprawl.delivery.groups.offsets import Committed, Groups
+from sprawl.errors import SprawlError
+
+_LOOKUPS_AT_ONCE: Final = 8
+_LOOKUPS_TIMEOUT_S: Final = 3
+# A restore or a crash skips a multiple of this many offsets (``LOST_TAIL_OFFSETS`` in the engine).
+_JUMP_OFFSETS: Final = 1 << 24
+
+State = Literal["empty", "rebalancing", "stable"]
+
+Bounds = Mapping[str, Sequence[tuple[int, int, int]]]
+"""The start offset, end offset and record count of each partition of the reachable topics."""
+
+
+class MemberReport(Struct, frozen=True):
+    """A member and its (topic, partition) pairs. Members of a legacy group have only an id."""
+
+    member_id: str
+    partitions: Sequence[tuple[str, int]]
+    instance_id: str | None = None
+    client_id: str | None = None
+    host: str | None = None
+
+
+class PartitionReport(Struct, frozen=True):
+    """A group's position in one partition."""
+
+    topic: str
+    partition: int
+    member_id: str | None
+    committed: Committed | None
+
+    def end_offset(self, bounds: Bounds) -> int | None:
+        """Return the partition's end offset, or None if it is unknown."""
+        known = bounds.get(self.topic, ())
+        return known[self.partition][1] if self.partition < len(known) else None
+
+    def lag(self, bounds: Bounds) -> int | None:
+        """Estimate the records from the committed offset on. None if either end is unknown."""
+        if self.committed is None or self.end_offset(bounds) is None:
+            return None
+        start, end, records = bounds[self.topic][self.partition]
+        offsets = max(0, end - max(start, self.committed.offset))
+        if offsets > records and end - start - records >= _JUMP_OFFSETS:
+            offsets %= _JUMP_OFFSETS
+        return min(offsets, records)
+
+
+class GroupReport(Struct, frozen=True, kw_only=True):
+    """One group. ``partitions`` are those that are assigned or have an offset."""
+
+    name: str
+    state: State
+    generation: int
+    assignor: str | None
+    topics: Sequence[str]
+    members: Sequence[MemberReport]
+    partitions: Sequence[PartitionReport]
+
+    def lag(self, bounds: Bounds) -> int | None:
+        """Sum the partitions' lag. None if nothing is committed or a leader is unreachable."""
+        committed = [one for one in self.partitions if one.committed is not None]
+        if not committed or any(one.topic not in bounds for one in committed):
+            return None
+        return sum(one.lag(bounds) or 0 for one in committed)
+
+
+def report_group(groups: Groups, name: str) -> GroupReport:
+    """Describe a group that this node coordinates, without its assignments."""
+    membership, legacy = groups.memberships.current(name), groups.definition(name)
+    generation = membership.generation
+    members = [
+        MemberReport(one.member_id, (), one.instance_id, one.client_id, one.client_host)
+        for one in membership.members
+    ]
+    if legacy is not None and not members:
+        generation = legacy.generation
+        members = [MemberReport(member_id, ()) for member_id in legacy.members]
+    offsets = groups.offsets_of(name)
+    is_settled = membership.state in ("Empty", "Stable")
+    return GroupReport(
+        name=name,
+        state=("stable" if members else "empty") if is_settled else "rebalancing",
+        generation=generation,
+        assignor=membership.protocol or None,
+        topics=sorted(membership.topics.union(offsets, groups.topics_of(name))),
+        members=members,
+        partitions=[
+            PartitionReport(topic, number, None, committed)
+            for topic, by_partition in offsets.items()
+            for number, committed in by_partition.items()
+            if committed.offset >= 0
+        ],
+    )
+
+
+async def report_with_assignments(engine: Engine, groups: Groups, name: str) -> GroupReport:
+    """Like ``report_group``, with each member's partitions and each partition's member."""
+    report = report_group(groups, name)
+    membership, legacy = groups.memberships.current(name), groups.definition(name)
+    counts = {one: len(_bounds_of(engine.topic_get(one))) async for one in paced(report.topics)}
+    assigned: dict[str, list[tuple[str, int]]] = {}
+    if legacy is not None and not membership.members:
+        assigned = legacy.partitions_by_member(lambda topic: counts[topic] or 1)
+    elif membership.group_type == "consumer":
+        for one in membership.members:
+            assigned[one.member_id] = sorted((at.topic, at.number) for at in one.assigned)
+    elif membership.protocol_type == CONSUMER:
+        async for one in paced(membership.members):
+            subscribed = {topic: counts[topic] for topic in one.topics}
+            assigned[one.member_id] = assigned_partitions(one.assignment, subscribed)
+    owners = {place: member_id for member_id, places in assigned.items() for place in places}
+    offsets = {(one.topic, one.partition): one.committed for one in report.partitions}
+    return replace(
+        report,
+        members=[
+            replace(one, partitions=assigned.get(one.member_id, ())) for one in report.members
+        ],
+        partitions=[
+            PartitionReport(*place, owners.get(place), offsets.get(place))
+            for place in sorted(owners.keys() | offsets.keys())
+        ],
+    )
+
+
+async def fetch_bounds(
+    engine: Engine, partitions: Partitions | None, reports: Iterable[GroupReport]
+) -> Bounds:
+    """Ask the partition leaders for the offsets of the groups' topics."""
+    topics = iter({one.topic for report in reports for one in report.partitions})
+    bounds: dict[str, Sequence[tuple[int, int, int]]] = {}
+
+    async def look_up() -> None:
+        for topic in topics:
+            with suppress(SprawlError):
+                bounds[topic] = _bounds_of(await current_topic(engine, partitions, topic))
+            await asyncio.sleep(0)
+
+    with suppress(TimeoutError):
+        async with asyncio.timeout(_LOOKUPS_TIMEOUT_S):
+            await asyncio.gather(*(look_up() for _ in range(_LOOKUPS_AT_ONCE)))
+    return bounds
+
+
+def _bounds_of(topic: TopicInfo | None) -> list[tuple[int, int, int]]:
+    partitions = topic["partitions"] if topic else []
+    return [(one["low_offset"], one["high_offset"], one["records"]) for one in partitions]

@@ -1,0 +1,1 @@
+"""Report storage usage (``usage``), and move data between tiers on request (``tiers``)."""

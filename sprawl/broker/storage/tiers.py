@@ -1,0 +1,96 @@
+"""Move messages between tiers and compact storage on request."""
+
+from typing import Final, Protocol
+
+from sprawl.broker.engine import Engine
+from sprawl.broker.topics.lookup import find_topic
+from sprawl.errors import Conflict, InvalidRequest, NotAvailable, Unavailable
+from sprawl.limits import COMPACT_WAIT_S
+from sprawl.log.backup.source import BackupSource
+from sprawl.log.stats import CloudStats, DiskStats
+
+TIERS: Final = ("memory", "disk", "cloud")
+_RECLAIM_WAIT_S: Final = 10
+
+
+class Disk(Protocol):
+    """The disk tier operations that the broker uses."""
+
+    @property
+    def backups(self) -> BackupSource:
+        """Return the service that backs up this log."""
+
+    def stats(self) -> DiskStats:
+        """Return the tier's current statistics without blocking."""
+
+    async def save_start_offsets(self) -> None:
+        """Persist the log start offsets that retention has raised."""
+
+    async def evict_memory(self) -> None:
+        """Evict from memory everything that is already on disk."""
+
+    async def compact(self, timeout_s: float) -> bool:
+        """Apply retention and reclaim space. Return False if still running after ``timeout_s``."""
+
+
+class Cloud(Protocol):
+    """The cloud tier operations that the broker uses."""
+
+    def stats(self) -> CloudStats:
+        """Return the tier's current statistics without blocking."""
+
+    async def check_store(self) -> str:
+        """Probe the object store. Return the failure reason, or an empty string if it works."""
+
+    async def fork(self) -> None:
+        """Start moving the cloud tier to a new bucket prefix after it was fenced from its own."""
+
+    async def flush_cluster(self) -> None:
+        """Schedule the upload of all current messages on every leader, regardless of their age."""
+
+
+async def move_topic(
+    engine: Engine, disk: Disk | None, cloud: Cloud | None, topic: str, tier: str
+) -> None:
+    """Move a topic's current messages to ``tier`` or a slower one.
+
+    A move to the cloud tier continues in the background. Raises InvalidRequest for an unknown tier,
+    NotFound, NotAvailable if the tier is disabled, and Unavailable if the object store is
+    unreachable. In that case nothing is moved or scheduled.
+    """
+    if tier not in TIERS:
+        raise InvalidRequest(
+            f"{tier[:64]!r} is not one of {', '.join(TIERS)}", code="invalid_member"
+        )
+    find_topic(engine, topic)
+    if tier == "memory":
+        return
+    if disk is None or (tier == "cloud" and cloud is None):
+        raise NotAvailable(f"the {tier} tier is off")
+    if tier == "cloud" and cloud is not None and (why := await cloud.check_store()):
+        raise Unavailable(f"the cloud tier is unavailable: {why}", retry_after_s=1)
+    # All topics share one log, so this evicts the messages of other topics too.
+    if tier == "cloud" and cloud is not None:
+        await cloud.flush_cluster()
+    else:
+        await disk.evict_memory()
+
+
+async def compact(disk: Disk | None) -> bool:
+    """Apply retention and reclaim disk space. Return False if this continues in the background.
+
+    Raises NotAvailable without a disk tier, and Conflict if a compaction is already running.
+    """
+    if disk is None:
+        raise NotAvailable("storage compaction needs the disk tier, which is off")
+    return await disk.compact(COMPACT_WAIT_S)
+
+
+async def reclaim_space(disk: Disk | None) -> bool:
+    """Free the space of purged messages. Return False if this continues in the background."""
+    if disk is None:
+        return True
+    try:
+        return await disk.compact(_RECLAIM_WAIT_S)
+    except Conflict:
+        return False

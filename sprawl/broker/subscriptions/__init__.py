@@ -1,0 +1,5 @@
+"""The operations on subscriptions, whose state is in ``sprawl.delivery``.
+
+Start with ``pull`` and ``acks`` for consumers, and ``admin`` for create, delete and seek. ``legacy``
+and ``temporary`` implement the subscriptions of the legacy API.
+"""

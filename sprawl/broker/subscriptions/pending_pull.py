@@ -1,0 +1,205 @@
+"""Callback interface to ``Pulls.pull`` that avoids a task and a timer per request.
+
+A pending pull waits in the subscription's queue, which hands it messages from memory directly.
+Anything else, such as a disk read, a remote partition or a pause, runs ``Pulls.pull`` in a task.
+Only subscriptions with explicit acks are supported.
+"""
+
+import asyncio
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Coroutine
+from typing import Any, Final, Protocol, Self
+
+from sprawl.broker.subscriptions.pull import Pulls
+from sprawl.delivery.subscriptions.live import LiveSubscription, PulledBatch, PullOptions
+from sprawl.errors import SprawlError
+
+_TIMEOUT_BUCKETS_PER_S: Final = 100
+"""Pulls share timers, because a timer costs more than the rest of a pull and rarely fires."""
+
+
+class Client(Protocol):
+    """The connection that a pull arrived on."""
+
+    @property
+    def is_closing(self) -> bool:
+        """Whether the client can no longer receive a response."""
+
+
+class PullScheduler:
+    """Provides the timers and tasks of pending pulls."""
+
+    def __init__(
+        self,
+        pulls: Pulls,
+        loop: asyncio.AbstractEventLoop,
+        spawn: Callable[[str, Coroutine[Any, Any, None]], asyncio.Task[None]],
+    ) -> None:
+        self.pulls: Final = pulls
+        self.loop: Final = loop
+        self.spawn: Final = spawn
+        self._buckets: dict[int, set[PendingPull]] = {}
+
+    def timeout_bucket(self, deadline: float) -> "set[PendingPull]":
+        """Return the set of pulls that time out together, just after ``deadline`` (loop time)."""
+        index = int(deadline * _TIMEOUT_BUCKETS_PER_S) + 1
+        bucket = self._buckets.get(index)
+        if bucket is None:
+            bucket = self._buckets[index] = set()
+            self.loop.call_at(index / _TIMEOUT_BUCKETS_PER_S, self._expire, index)
+        return bucket
+
+    def _expire(self, index: int) -> None:
+        for pull in tuple(self._buckets.pop(index)):
+            pull.time_out()
+
+
+class PendingPull(ABC):
+    """One pull request in progress. A protocol implements ``send`` and ``send_error``.
+
+    At most one of the two is called, once. The object waits in the subscription's consumer queue
+    (``Waiter``) and accepts messages directly from it (``Outlet``).
+    """
+
+    __slots__ = (
+        "_bucket",
+        "_client",
+        "_deadline",
+        "_has_acked",
+        "_is_done",
+        "_is_queued",
+        "_live",
+        "_scheduler",
+        "_task",
+        "_wait_s",
+        "ask",
+    )
+
+    def __init__(
+        self,
+        scheduler: PullScheduler,
+        live: LiveSubscription,
+        ask: PullOptions,
+        wait_s: float,
+        client: Client,
+    ) -> None:
+        self._scheduler = scheduler
+        self._live = live
+        self._wait_s = wait_s
+        self._client = client
+        self._deadline = 0.0
+        self._bucket: set[PendingPull] | None = None
+        self._has_acked = False
+        self._is_queued = False
+        self._is_done = False
+        self._task: asyncio.Task[None] | None = None
+        self.ask: Final = ask
+
+    @abstractmethod
+    def send(self, batch: PulledBatch | None) -> None:
+        """Send the leased messages to the client, or an empty response for None."""
+
+    @abstractmethod
+    def send_error(self, error: SprawlError) -> None:
+        """Send an error response to the client."""
+
+    def start(self, *, has_acked: bool = False) -> bool:
+        """Respond with the available messages or start waiting. Return True if still pending.
+
+        ``has_acked`` means that the same request also acknowledged messages. A failure then
+        produces an empty response, so that the client still gets the ack results.
+        """
+        if not self.is_open:
+            # The client disconnected while its acks were being synced. Do not lease anything.
+            return False
+        self._has_acked = has_acked
+        self._is_queued = True
+        self._live.offer(self, waits=self._wait_s > 0)
+        if self._is_done:
+            return False
+        if self._wait_s <= 0 and self._is_queued:
+            self._live.leave(self)
+            self.deliver(None)
+            return False
+        self._deadline = self._scheduler.loop.time() + self._wait_s
+        self._bucket = self._scheduler.timeout_bucket(self._deadline)
+        self._bucket.add(self)
+        return True
+
+    def cancel(self) -> None:
+        """Abandon the pull without a response, after the client has disconnected."""
+        self._finish()
+        if self._task is not None:
+            self._task.cancel()
+        elif self._is_queued:
+            self._live.leave(self)
+        else:
+            # This pull may have consumed a wakeup. Pass it to the next waiter.
+            self._live.wake()
+
+    def fail(self, error: SprawlError) -> None:
+        """End the pull with ``error``, or with an empty batch if ack results must be reported."""
+        if self._is_done:
+            return
+        if self._has_acked:
+            self.deliver(None)
+        else:
+            self._finish()
+            self.send_error(error)
+
+    def time_out(self) -> None:
+        """Send an empty response if still queued. A pull in a task handles its own timeout."""
+        if self._is_queued:
+            self._live.leave(self)
+            self.deliver(None)
+
+    @property
+    def outlet(self) -> Self:
+        """The receiver of messages that arrive while the pull is queued."""
+        return self
+
+    @property
+    def is_open(self) -> bool:
+        """Whether the pull can still accept messages."""
+        return not self._is_done and not self._client.is_closing
+
+    def deliver(self, given: PulledBatch | None) -> None:
+        """Complete the pull with these messages."""
+        self._finish()
+        self.send(given)
+
+    def set_result(self, has_turn: bool, /) -> None:
+        """Wake the pull after it has left the subscription's queue of waiting consumers.
+
+        If ``has_turn``, it tries to lease messages in a task. Otherwise it sends an empty response.
+        """
+        self._is_queued = False
+        if not self._is_done:
+            self._scheduler.loop.call_soon(self._resume, has_turn)
+
+    def set_exception(self, error: SprawlError, /) -> None:
+        """Handle removal from the queue because the subscription cannot deliver."""
+        self._is_queued = False
+        self._scheduler.loop.call_soon(self.fail, error)
+
+    def _finish(self) -> None:
+        self._is_done = True
+        if self._bucket is not None:
+            self._bucket.discard(self)
+
+    def _resume(self, has_turn: bool) -> None:
+        if self._is_done:
+            return
+        if has_turn:
+            self._task = self._scheduler.spawn("edge.pull", self._pull())
+        else:
+            self.deliver(None)
+
+    async def _pull(self) -> None:
+        remaining_s = self._deadline - self._scheduler.loop.time()
+        try:
+            batch = await self._scheduler.pulls.pull(self._live, self.ask, remaining_s)
+        except SprawlError as error:
+            self.fail(error)
+        else:
+            self.deliver(batch)

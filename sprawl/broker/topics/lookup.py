@@ -1,0 +1,143 @@
+"""Look up and list topics.
+
+Topics are listed in creation order, which is the same on every node and across restarts. A page
+token is therefore valid on any node.
+"""
+
+import asyncio
+from base64 import urlsafe_b64decode, urlsafe_b64encode
+from binascii import Error as Base64Error
+from collections.abc import Collection, Iterator
+from itertools import islice
+from struct import Struct
+from typing import Final
+
+from sprawl._native import slot_of, topic_id_parse
+from sprawl.broker.engine import Engine, TopicInfo, TopicSummary
+from sprawl.broker.topics.names import check_topic_name
+from sprawl.delivery.state.redrive_topics import is_redrive_topic
+from sprawl.errors import InvalidRequest, NotFound
+from sprawl.limits import TOPIC_NAMES_LISTED_MAX, TOPICS_PAGE_DEFAULT, TOPICS_PAGE_MAX
+from sprawl.metrics.registry import gauge
+from sprawl.security import rights
+from sprawl.security.principal import Principal
+
+_TOKEN: Final = Struct("<qQ")
+_PAGES_SCANNED_MAX: Final = 20
+
+
+def find_topic(engine: Engine, name: str) -> TopicInfo:
+    """Return a topic. Raises NotFound, or InvalidRequest if the name is malformed."""
+    found = engine.topic_get(check_topic_name(name))
+    if found is None:
+        raise NotFound(f"topic {name!r} does not exist", code="topic_not_found")
+    return found
+
+
+def topics_page(
+    engine: Engine,
+    prefix: str,
+    limit: int,
+    page_token: str,
+    *,
+    deleted: bool = False,
+    search: str = "",
+) -> tuple[list[TopicSummary], str | None]:
+    """Return up to ``limit`` topics after ``page_token`` (empty at first), and the next token."""
+    page, after = engine.topics_page(
+        prefix, _decode_token(page_token), limit, deleted=deleted, search=search
+    )
+    if not prefix.startswith("~"):
+        page = [topic for topic in page if not is_redrive_topic(topic["name"])]
+    return page, None if after is None else _encode_token(after)
+
+
+def visible_topics_page(
+    engine: Engine,
+    principal: Principal | None,
+    prefix: str,
+    limit: int,
+    page_token: str,
+    *,
+    deleted: bool = False,
+    search: str = "",
+) -> tuple[list[TopicSummary], str | None]:
+    """Like ``topics_page``, but omit the topics that the caller may not see.
+
+    The scan is bounded, so a page can be short or empty even though another follows.
+    """
+    if rights.is_admin(principal):
+        return topics_page(engine, prefix, limit, page_token, deleted=deleted, search=search)
+    found: list[TopicSummary] = []
+    for _ in range(_PAGES_SCANNED_MAX):
+        page, token = topics_page(
+            engine, prefix, TOPICS_PAGE_MAX, page_token, deleted=deleted, search=search
+        )
+        found += (topic for topic in page if rights.may_describe(principal, topic["name"]))
+        if len(found) > limit:
+            last = found[limit - 1]
+            topic_id = topic_id_parse(last["topic_id"])
+            assert topic_id is not None, "the engine formats valid ids"
+            return found[:limit], _encode_token((last["created_ns"], topic_id))
+        if token is None:
+            break
+        page_token = token
+    return found, token
+
+
+def all_topics(engine: Engine) -> Iterator[TopicSummary]:
+    """Yield every topic, fetching one page at a time."""
+    after: tuple[int, int] | None = None
+    while True:
+        page, after = engine.topics_page("", after, TOPICS_PAGE_MAX)
+        yield from page
+        if after is None:
+            return
+
+
+def listed_topics(engine: Engine) -> tuple[int, list[str]]:
+    """Return the number of topics and up to ``TOPIC_NAMES_LISTED_MAX`` of their names."""
+    names = [topic["name"] for topic in islice(all_topics(engine), TOPIC_NAMES_LISTED_MAX)]
+    public = [name for name in names if not is_redrive_topic(name)]
+    return gauge(engine.stats(), "topics") - (len(names) - len(public)), public
+
+
+def _encode_token(after: tuple[int, int]) -> str:
+    raw = _TOKEN.pack(*after)
+    return urlsafe_b64encode(raw).rstrip(b"=").decode("ascii")
+
+
+def _decode_token(token: str) -> tuple[int, int] | None:
+    if not token:
+        return None
+    try:
+        raw = urlsafe_b64decode(token + "=" * (-len(token) % 4))
+    except (Base64Error, ValueError) as error:
+        raise _bad_token() from error
+    if len(raw) != _TOKEN.size:
+        raise _bad_token()
+    created_ns, topic_id = _TOKEN.unpack(raw)
+    return created_ns, topic_id
+
+
+def _bad_token() -> InvalidRequest:
+    return InvalidRequest(
+        "invalid page_token; use next_page_token from the previous page", code="invalid_parameter"
+    )
+
+
+async def topics_in_slots(engine: Engine, slots: Collection[int]) -> list[str]:
+    """Return the sorted topic names, yielding to the event loop after each page."""
+    names: list[str] = []
+    after = None
+    while slots:
+        topics, after = engine.topics_page("", after, TOPICS_PAGE_DEFAULT)
+        names += [
+            topic["name"]
+            for topic in topics
+            if any(slot_of(topic["name"], at) in slots for at in range(topic["partitions"]))
+        ]
+        if after is None:
+            break
+        await asyncio.sleep(0)
+    return sorted(names)
