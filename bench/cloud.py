@@ -37,7 +37,7 @@ from sprawl._native import SegmentManifest, encode_batch
 from sprawl.clock import SystemClock
 from sprawl.cloud.store.bucket_reader import Bucket, choose_cluster
 from sprawl.cloud.store.layout import MANIFESTS_PREFIX, cluster_prefix
-from sprawl.cloud.store.location import parse_place
+from sprawl.cloud.store.location import parse_location
 from sprawl.cloud.store.objects import Deadline
 from sprawl.cloud.store.worker import open_store
 from sprawl.limits import (
@@ -271,7 +271,7 @@ class BucketReader:
     """Reads from the bucket as a node does: cached footer, one range request, decode."""
 
     def __init__(self, settings: dict[str, str]) -> None:
-        place = parse_place(
+        place = parse_location(
             settings["MINIO_ENDPOINT"],
             bucket=settings["SPRAWL_STORAGE_CLOUD_BUCKET"],
             region="us-east-1",

@@ -177,8 +177,8 @@ def subscribe(folder: Path) -> dict[str, float]:
     """Measure worst-case subscription propagation over all permutations of three nodes."""
     known_s, given_s = [], []
     with three(folder) as nodes:
-        for topic, three in zip(scale_out.TOPICS, cycle(permutations(nodes.values()))):
-            found = time_propagation(topic, *(node.port for node in three))
+        for topic, order in zip(scale_out.TOPICS, cycle(permutations(nodes.values()))):
+            found = time_propagation(topic, *(node.port for node in order))
             known_s.append(found[0])
             given_s.append(found[1])
     return {"value": max(*known_s, *given_s), "known_s": max(known_s), "given_s": max(given_s)}

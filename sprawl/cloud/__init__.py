@@ -1,7 +1,7 @@
 """The cloud tier: upload sealed log windows to an object store and read them back.
 
-``tier.py`` assembles the components. ``mover.py`` plans uploads, ``uploader.py`` performs them,
-``recorder.py`` commits them to the log, and ``cold.py`` serves reads.
+Start with ``tier.py``, which assembles the components. ``plan`` schedules uploads, ``upload``
+performs them, ``commit`` records them in the log, and ``read`` serves reads.
 
 Terms:
 

@@ -15,6 +15,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, nullcontext
+from dataclasses import dataclass
 from typing import Final
 
 from sprawl._native import SegmentManifest
@@ -34,14 +35,15 @@ from sprawl.cloud.connection.outage import OutageMonitor
 from sprawl.cloud.connection.session import BucketSession
 from sprawl.cloud.plan import mover as plan
 from sprawl.cloud.plan.health import Health
-from sprawl.cloud.plan.interfaces import Disk, Engine, Peers, ReplicaPositions
+from sprawl.cloud.plan.interfaces import LocalLog, Peers
 from sprawl.cloud.plan.mover import Mover
 from sprawl.cloud.plan.scheduler import POLL_INTERVAL_S, Scheduler
 from sprawl.cloud.plan.window_queries import Indexes
-from sprawl.cloud.read.reader import ColdReads
+from sprawl.cloud.read.reader import CloudReader
 from sprawl.cloud.store.client import RemoteStore
 from sprawl.cloud.store.layout import cluster_prefix
 from sprawl.cloud.store.location import StoreLocation
+from sprawl.cloud.store.prefix import Prefix
 from sprawl.cloud.upload.builder import SegmentBuilder
 from sprawl.cloud.upload.coordinator_client import CoordinatorClient
 from sprawl.cloud.upload.expediter import Expediter
@@ -49,15 +51,25 @@ from sprawl.cloud.upload.uploader import Uploader
 from sprawl.cloud.upload.window_tracker import WindowTracker
 from sprawl.errors import SprawlError, Unavailable
 from sprawl.limits import CLOUD_MANIFEST_APPLY_S, CLOUD_PROBE_INTERVAL_S
-from sprawl.log.catalogue.segments import Catalogue
-from sprawl.log.index.windows import Windows
 from sprawl.log.read.pages import ColdWant, Parts, Want
 from sprawl.log.stats import CloudStats
-from sprawl.log.store.log_store import LogStore
 from sprawl.log.store.read_pool import Run
-from sprawl.worker.host import Worker
 
 _log: Final = logging.getLogger("sprawl.log")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Membership:
+    """What the cloud tier knows about this node's cluster. The defaults suit a standalone node."""
+
+    peers: Callable[[], Peers | None] = lambda: None
+    """Returns None on a standalone node. Raises Unavailable while membership is unknown."""
+    may_claim: Callable[[], bool] = lambda: True
+    """Returns False while the node may still discard its log to join a cluster."""
+    has_metadata: Callable[[], bool] = lambda: True
+    """Returns whether this node knows the current topics of all slots."""
+    prepare_log: Callable[[], Awaitable[None]] | None = None
+    """Must succeed before the first upload, if the tier was enabled on an existing cluster."""
 
 
 class CloudTier:
@@ -65,77 +77,46 @@ class CloudTier:
 
     Create it on the event loop after the disk tier, call ``open`` once, then start ``run`` as a
     task. Reads work immediately, because everything read from the bucket is verified.
-
-    ``peers`` returns None on a standalone node and raises Unavailable while membership is unknown.
-    ``has_metadata`` returns whether this node knows the current topics of all slots. If the tier
-    was enabled on an existing cluster, uploads wait until ``prepare_log`` has succeeded.
     """
 
     def __init__(
         self,
-        *,
-        worker: Worker,
+        log: LocalLog,
         remote: RemoteStore,
+        membership: Membership,
+        *,
         cluster_id: str,
-        engine: Engine,
-        disk: Disk,
-        store: LogStore,
-        windows: Windows,
-        catalogue: Catalogue,
         age_s: float,
         local_bytes_max: int,
-        now_ns: Callable[[], int],
         run: Run,
         locate: Callable[[Want, int], ColdWant | Parts],
-        positions: ReplicaPositions,
-        peers: Callable[[], Peers | None] = lambda: None,
-        may_claim: Callable[[], bool] = lambda: True,
-        has_metadata: Callable[[], bool] = lambda: True,
-        prepare_log: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
+        engine, disk, catalogue, peers = log.engine, log.disk, log.catalogue, membership.peers
         self.place: Final[StoreLocation] = remote.place
         self.catalogue: Final = catalogue
-        self._worker: Final = worker
+        self._worker: Final = remote.worker
         self._engine: Final = engine
         self._disk: Final = disk
-        self._windows: Final = windows
-        self._now_ns: Final = now_ns
+        self._windows: Final = log.windows
+        self._now_ns: Final = log.now_ns
         self._peers: Final = peers
-        self._prepare_log: Final = prepare_log
-        self._has_metadata: Final = has_metadata
+        self._prepare_log: Final = membership.prepare_log
+        self._has_metadata: Final = membership.has_metadata
         cluster_id = catalogue.owner().for_history(catalogue.history()).fork_id or cluster_id
-        indexes = Indexes(store, windows, catalogue, disk)
+        indexes = Indexes(log.store, log.windows, catalogue, disk)
         self._mover: Final = Mover(
             age_s=int(age_s), local_bytes_max=local_bytes_max, leads=not disk.is_replica
         )
-        self._scheduler: Final = Scheduler(self._mover, now_ns)
+        self._scheduler: Final = Scheduler(self._mover, log.now_ns)
         self.binding: Final = BucketBinding(remote, catalogue, disk, peers)
-        manifests = ManifestLog(
-            engine=engine,
-            disk=disk,
-            windows=windows,
-            catalogue=catalogue,
-            positions=positions,
-            now_ns=now_ns,
-        )
         self.slots: Final = SlotService(
-            manifests,
-            has_metadata=has_metadata,
-            engine=engine,
-            disk=disk,
-            store=store,
-            catalogue=catalogue,
-            indexes=indexes,
-            now_ns=now_ns,
+            log, ManifestLog(log), has_metadata=membership.has_metadata, indexes=indexes
         )
+        self._prefix: Final = Prefix(remote, cluster_prefix(cluster_id))
         self.recorder: Final[Recorder] = Recorder(
-            remote=remote,
-            prefix=cluster_prefix(cluster_id),
+            log,
+            prefix=self._prefix,
             service=self.slots,
-            disk=disk,
-            store=store,
-            catalogue=catalogue,
-            now_ns=now_ns,
             peers=peers,
             history=lambda: self.session.history,
             # The session depends on the recorder, so it is looked up late.
@@ -146,24 +127,20 @@ class CloudTier:
             notify=self._scheduler.notify,
         )
         self._ownership: Final = self.recorder.ownership
-        self._prefix: Final = self.recorder.prefix
         self._health: Final = Health(
-            lambda: worker.is_stopped or bool(self._ownership.fence_reason)
+            lambda: self._worker.is_stopped or bool(self._ownership.fence_reason)
         )
         self.session: Final[BucketSession] = BucketSession(
-            remote=remote,
+            log,
             cluster_id=cluster_id,
-            catalogue=catalogue,
-            disk=disk,
             binding=self.binding,
             recorder=self.recorder,
             mover=self._mover,
             health=self._health,
-            positions=positions,
             peers=peers,
-            may_claim=may_claim,
+            may_claim=membership.may_claim,
         )
-        self.reads: Final = ColdReads(
+        self.reads: Final = CloudReader(
             remote,
             self._prefix,
             run=run,
@@ -182,85 +159,58 @@ class CloudTier:
             self.recorder, self.fencing, peers
         )
         self._tracker: Final = WindowTracker(
+            log,
             mover=self._mover,
-            engine=engine,
-            disk=disk,
-            store=store,
-            windows=windows,
-            catalogue=catalogue,
-            now_ns=now_ns,
             is_leader=lambda: bool(engine.led_slots()),
             # Waiting for the other nodes can take arbitrarily long.
             trusts_indexes=not self.binding.is_waiting,
         )
         self.expediter: Final = Expediter(
+            log,
             scheduler=self._scheduler,
             coordinator=self._coordinator,
-            catalogue=catalogue,
             health=self._health,
-            engine=engine,
-            disk=disk,
-            windows=windows,
             indexes=indexes,
-            now_ns=now_ns,
             peers=peers,
         )
         self._builder: Final = SegmentBuilder(
-            remote=remote,
-            recorder=self.recorder,
-            engine=engine,
-            disk=disk,
-            store=store,
-            windows=windows,
-            catalogue=catalogue,
-            indexes=indexes,
-            peers=peers,
+            log, remote=remote, recorder=self.recorder, indexes=indexes, peers=peers
         )
         self.revisions: Final = Revisions(
-            self.recorder, engine, owner_epoch=self._metadata_epoch, now_ns=now_ns
+            self.recorder, engine, owner_epoch=self._metadata_epoch, now_ns=log.now_ns
         )
         self.janitor: Final = Janitor(
-            self.recorder, store, disk, now_ns=now_ns, on_stray_revision=self.revisions.invalidate
+            log, self.recorder, on_stray_revision=self.revisions.invalidate
         )
         self._uploader: Final = Uploader(
             scheduler=self._scheduler,
             session=self.session,
-            binding=self.binding,
             tracker=self._tracker,
             builder=self._builder,
             coordinator=self._coordinator,
             expediter=self.expediter,
             janitor=self.janitor,
-            recorder=self.recorder,
-            health=self._health,
             disk=disk,
         )
         self.admission: Final = ReplicaAdmission(
+            log,
             place=remote.place,
             session=self.session,
             binding=self.binding,
             recorder=self.recorder,
             scheduler=self._scheduler,
-            catalogue=catalogue,
             indexes=indexes,
-            disk=disk,
         )
         self.outage: Final = OutageMonitor(
+            log,
             session=self.session,
             health=self._health,
             permits=self.recorder.permits,
-            disk=disk,
             claim=lambda: self.admission.claim,
             peers=peers,
-            now_ns=now_ns,
         )
         self._metadata: Final = MetadataWriter(
-            engine=engine,
-            store=store,
-            recorder=self.recorder,
-            now_ns=now_ns,
-            epoch=self._metadata_epoch,
-            upload=self._upload_metadata,
+            log, recorder=self.recorder, epoch=self._metadata_epoch, upload=self._upload_metadata
         )
         self.rewriter: Final = SegmentRewriter(
             engine, catalogue, self.revisions, run, peers=peers, is_writable=self._owns_bucket

@@ -361,7 +361,7 @@ def _is_loopback(address: str) -> bool:
 async def _seal_for_snapshot(components: Components, timeout_s: float = 2.0) -> None:
     """Seal a standalone node's log tail at shutdown, ignoring errors and timeouts.
 
-    This lets the final metadata snapshot include the current subscription state.
+    This lets the final metadata object include the current subscription state.
     """
     if components.disk is not None and not components.disk.replica.is_replica:
         # If the disk is full or slow, the snapshot keeps the previously sealed state.

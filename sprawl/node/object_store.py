@@ -3,7 +3,7 @@
 import os
 
 from sprawl.cloud.store.credential_settings import AuthOptions
-from sprawl.cloud.store.location import StoreLocation, parse_place
+from sprawl.cloud.store.location import StoreLocation, parse_location
 from sprawl.errors import SettingsError
 from sprawl.settings import Settings
 
@@ -16,7 +16,7 @@ def object_store(settings: Settings) -> StoreLocation:
             "or the cloud tier off",
             location=settings.origin("cloud_enabled").where,
         )
-    return parse_place(
+    return parse_location(
         settings.s3_endpoint,
         bucket=settings.s3_bucket,
         region=settings.s3_region if settings.is_given("s3_region") else "",

@@ -3,7 +3,7 @@
 from typing import Final
 
 from sprawl.cloud.store.credential_settings import is_url
-from sprawl.cloud.store.location import StoreLocation, is_amazon_s3, parse_place
+from sprawl.cloud.store.location import StoreLocation, is_amazon_s3, parse_location
 from sprawl.errors import SettingsError
 from sprawl.operator.model import Cluster, Json, ReconcileError
 
@@ -73,7 +73,7 @@ def _parse_place(cloud: Json) -> StoreLocation:
     try:
         # Only the location is parsed here, so any keys will do.
         keys = dict.fromkeys(("access_key", "secret_key"), "unused")
-        return parse_place(
+        return parse_location(
             cloud["endpoint"].strip(),
             bucket=cloud["bucket"],
             region=cloud.get("region", "").strip(),

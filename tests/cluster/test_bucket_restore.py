@@ -5,7 +5,7 @@ import json
 import httpx
 import pytest
 
-from sprawl.cloud.commit.metadata import METADATA_KEY, decode_snapshot
+from sprawl.cloud.commit.metadata import METADATA_KEY, decode_metadata
 from tests.cluster.conftest import ask, payloads, publish, retry_unavailable, until, until_all_vote
 from tests.cluster.test_cloud_replicas import move, restore
 from tests.contract.test_cloud_tier import minio_place, to_cloud
@@ -35,7 +35,7 @@ def topics(node):
 
 def wait_for_snapshot(objects, topic):
     def has_topic():
-        snapshots = [decode_snapshot(path.read_bytes()) for path in objects.rglob(METADATA_KEY)]
+        snapshots = [decode_metadata(path.read_bytes()) for path in objects.rglob(METADATA_KEY)]
         return any(r.endswith(topic.encode()) for s in snapshots for r in s.topics.values())
 
     until(has_topic)

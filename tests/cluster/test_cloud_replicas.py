@@ -11,7 +11,7 @@ from sprawl._native import SegmentManifest
 from sprawl.clock import SystemClock
 from sprawl.cloud.store.bucket_reader import Bucket, choose_cluster
 from sprawl.cloud.store.folder import FolderStore
-from sprawl.cloud.store.location import parse_place
+from sprawl.cloud.store.location import parse_location
 from sprawl.errors import ObjectDamaged
 from sprawl.node.restore import restore_directory
 from tests.cluster.conftest import Nodes, ask, payloads, publish, until, until_both_replicate
@@ -64,7 +64,7 @@ def restore(node: NodeProcess) -> None:
     """Restore the directory of a new node from its bucket."""
     settings, clock = node.settings, SystemClock()
     endpoint, name = settings["MINIO_ENDPOINT"], settings["SPRAWL_STORAGE_CLOUD_BUCKET"]
-    store = FolderStore(parse_place(endpoint, bucket=name, region=""))
+    store = FolderStore(parse_location(endpoint, bucket=name, region=""))
 
     def fault(key: str, why: str) -> None:
         raise ObjectDamaged(f"{key}: {why}")

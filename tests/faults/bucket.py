@@ -9,7 +9,7 @@ from sprawl._native import topic_id_parse
 from sprawl.clock import SystemClock
 from sprawl.cloud.store.bucket_reader import choose_cluster
 from sprawl.cloud.store.folder import FolderStore
-from sprawl.cloud.store.location import parse_place
+from sprawl.cloud.store.location import parse_location
 from sprawl.cloud.tools import sql
 from sprawl.errors import ObjectNotFound
 from tests.faults.files import Ranges
@@ -49,7 +49,7 @@ def rows_of(objects: Path, query: str) -> list[Sequence[object]]:
 def readable_rows(objects: Path, query: str) -> list[Sequence[object]]:
     """Run a query as ``sprawlctl tier query`` does."""
     clock = SystemClock()
-    store = FolderStore(parse_place(f"file://{objects}", bucket=BUCKET, region=""))
+    store = FolderStore(parse_location(f"file://{objects}", bucket=BUCKET, region=""))
     cluster_id = choose_cluster(store, clock, "", "the bucket")
     with sql.query(store, cluster_id, query, clock) as found:
         return list(found.rows())

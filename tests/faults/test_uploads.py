@@ -23,7 +23,7 @@ from sprawl.cloud.plan.mover import (
     UploadsListed,
 )
 from sprawl.cloud.store.folder import FolderStore
-from sprawl.cloud.store.location import parse_place
+from sprawl.cloud.store.location import parse_location
 from sprawl.cloud.store.objects import Deadline
 
 pytestmark = [pytest.mark.fault, pytest.mark.M3]
@@ -36,13 +36,13 @@ import os, signal, sys
 from sprawl.clock import SystemClock
 from sprawl.cloud.store.folder import FolderStore
 from sprawl.cloud.store.objects import Deadline
-from sprawl.cloud.store.location import parse_place
+from sprawl.cloud.store.location import parse_location
 
 def hang(handle):
     print("written", flush=True)
     signal.pause()
 
-store, deadline = FolderStore(parse_place(sys.argv[1], bucket="bucket", region="")), Deadline(SystemClock(), 60)
+store, deadline = FolderStore(parse_location(sys.argv[1], bucket="bucket", region="")), Deadline(SystemClock(), 60)
 store.prepare(deadline)
 os.fdatasync = hang
 store.put("data/half", bytes(1 << 20), deadline)
@@ -57,7 +57,7 @@ def test_leftovers_of_a_killed_upload_are_removed_within_an_hour(tmp_path: Path)
         assert process.stdout.readline() == "written\n"
         process.kill()
     store, deadline = (
-        FolderStore(parse_place(endpoint, bucket="bucket", region="")),
+        FolderStore(parse_location(endpoint, bucket="bucket", region="")),
         Deadline(SystemClock(), _CALL_S),
     )
     (left,) = store.uploads("", deadline)

@@ -21,12 +21,13 @@ import orjson
 
 from sprawl._native import SegmentManifest, cut_log
 from sprawl.clock import SECOND_NS, SystemClock
+from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.cloud.store.client import RemoteStore
 from sprawl.cloud.store.layout import DATA_PREFIX, HISTORY_KEY, MANIFESTS_PREFIX, cluster_prefix
 from sprawl.cloud.store.location import StoreLocation
 from sprawl.cloud.store.objects import Bytes, Deadline, ObjectInfo, Upload
 from sprawl.cloud.store.worker import ObjectWork
-from sprawl.cloud.tier import CloudTier
+from sprawl.cloud.tier import CloudTier, Membership
 from sprawl.cloud.upload.worker import SegmentWork
 from sprawl.cluster.links import Channel
 from sprawl.cluster.tiering_rpc import TieringRpc
@@ -408,21 +409,22 @@ class Cloud:
         shelf, host, worker = self._shelf, self._host, cast("Worker", self._worker)
         shelf.begin_process()
         tier = self._tier = CloudTier(
-            worker=worker,
-            remote=RemoteStore(worker, _PLACE, timeout_s=5),
+            LocalLog(
+                engine=host.engine,
+                disk=self._disk,
+                store=shelf.store,
+                windows=shelf.windows,
+                catalogue=shelf.catalogue,
+                positions=host.log.positions,
+                now_ns=host.node_ns,
+            ),
+            RemoteStore(worker, _PLACE, timeout_s=5),
+            Membership(peers=lambda: moves),
             cluster_id=CLUSTER_ID,
-            engine=host.engine,
-            disk=self._disk,
-            store=shelf.store,
-            windows=shelf.windows,
-            catalogue=shelf.catalogue,
             age_s=1,
             local_bytes_max=1 << 30,
-            now_ns=host.node_ns,
             run=_unexpected_read,
             locate=_unexpected_read,
-            positions=host.log.positions,
-            peers=lambda: moves,
         )
         ownership = tier.recorder.ownership
         # Both reach the links, and a seed must send the same bytes in every run.

@@ -23,7 +23,7 @@ from sprawl.cli.ctl.run import CommandExit
 from sprawl.clock import SystemClock, rfc3339
 from sprawl.cloud.store.bucket_reader import Bucket, choose_cluster
 from sprawl.cloud.store.credential_settings import AuthOptions
-from sprawl.cloud.store.location import StoreLocation, parse_place
+from sprawl.cloud.store.location import StoreLocation, parse_location
 from sprawl.cloud.store.objects import Store
 from sprawl.cloud.store.worker import open_store
 from sprawl.cloud.tools import sql, verify
@@ -71,7 +71,7 @@ class Source:
         elif scheme == "file":
             folder, _, bucket = rest.rstrip("/").rpartition("/")
             endpoint, bucket = f"file://{folder or '/'}", unquote(bucket)
-        place = parse_place(
+        place = parse_location(
             endpoint,
             bucket=bucket,
             region=self.s3_region,

@@ -54,7 +54,7 @@ def bucket_options(command: _Command) -> _Command:
             cls=SettingOption,
             envvar=list(variables),
             show_envvar=True,
-            # An empty region lets parse_place tell "unset" from an explicit us-east-1.
+            # An empty region lets parse_location tell "unset" from an explicit us-east-1.
             default="" if name == "s3_region" else default,
             help=text,
         )(command)

@@ -7,8 +7,9 @@ from typing import Final
 
 import msgspec
 
+from sprawl._native import Engine
 from sprawl.cloud.cleanup.revisions import Obsolete, Revisions
-from sprawl.cloud.plan.interfaces import Engine, Peers
+from sprawl.cloud.plan.interfaces import Peers
 from sprawl.errors import LogDamaged, ObjectNotFound
 from sprawl.limits import MIB
 from sprawl.log.catalogue.revision_keys import original_key

@@ -12,12 +12,11 @@ from sprawl.cloud.commit import grace_periods
 from sprawl.cloud.commit.recorder import Recorder, names_of
 from sprawl.cloud.commit.slot_leaders import SlotsUnavailable
 from sprawl.cloud.commit.slot_requests import Expire, ListSegments
-from sprawl.cloud.plan.interfaces import Disk
+from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.cloud.plan.mover import Listed
 from sprawl.cloud.store.layout import build_name, manifest_key, object_name, topics_key
 from sprawl.cloud.store.objects import ObjectInfo
 from sprawl.log.catalogue.revision_keys import original_key
-from sprawl.log.store.log_store import LogStore
 
 _log: Final = logging.getLogger("sprawl.log")
 _RELEASED_PER_REQUEST: Final = 50_000
@@ -27,20 +26,14 @@ class Janitor:
     """Cleans up the bucket. ``on_stray_revision`` reports leftovers of key compaction."""
 
     def __init__(
-        self,
-        recorder: Recorder,
-        store: LogStore,
-        disk: Disk,
-        *,
-        now_ns: Callable[[], int],
-        on_stray_revision: Callable[[], None],
+        self, log: LocalLog, recorder: Recorder, *, on_stray_revision: Callable[[], None]
     ) -> None:
         self._recorder: Final = recorder
         self._ownership: Final = recorder.ownership
         self._prefix: Final = recorder.prefix
-        self._store: Final = store
-        self._disk: Final = disk
-        self._now_ns: Final = now_ns
+        self._store: Final = log.store
+        self._disk: Final = log.disk
+        self._now_ns: Final = log.now_ns
         self._on_stray_revision: Final = on_stray_revision
         self._unknown_count = 0
         self._is_postponed = False

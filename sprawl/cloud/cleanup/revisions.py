@@ -12,16 +12,15 @@ from typing import Annotated, Final, NamedTuple
 
 import msgspec
 
-from sprawl._native import SegmentManifest
+from sprawl._native import Engine, SegmentManifest
 from sprawl.cloud.commit.recorder import Recorder
 from sprawl.cloud.commit.slot_requests import (
     Append,
-    CountPieces,
+    CountParts,
     ListSegments,
     Slot,
     decode_message,
 )
-from sprawl.cloud.plan.interfaces import Engine
 from sprawl.cloud.store.layout import manifest_key, object_name
 from sprawl.errors import LogDamaged, ObjectDamaged, ObjectNotFound
 from sprawl.limits import (
@@ -159,8 +158,8 @@ class Revisions:
         recorder = self._recorder
         await recorder.ownership.acquire()
         lasts = {slot: last for slot, _, _, last in manifest.covers}
-        report = await recorder.leaders.require(CountPieces(lasts, manifest.part[0]), epoch, lasts)
-        for batch in await asyncio.to_thread(_record_batches, manifest, report.pieces):
+        report = await recorder.leaders.require(CountParts(lasts, manifest.part[0]), epoch, lasts)
+        for batch in await asyncio.to_thread(_record_batches, manifest, report.part_counts):
             await recorder.leaders.require(Append(batch), epoch, batch)
         await recorder.segments(epoch)
         await recorder.publish_commits([manifest.key])
@@ -171,18 +170,18 @@ class Revisions:
 def _record_batches(
     manifest: SegmentManifest, counts: dict[int, int]
 ) -> list[dict[int, list[Record]]]:
-    """Return the records that overwrite each slot's ``counts`` pieces. No slot spans two batches."""
+    """Return the records that overwrite each slot's ``counts`` parts. No slot spans two batches."""
     lasts = {slot: last for slot, _, _, last in manifest.covers}
     batches: list[dict[int, list[Record]]] = [{}]
     size = 0
-    for slot, pieces in manifest.slots(MANIFEST_PART_BYTES):
+    for slot, parts in manifest.slots(MANIFEST_PART_BYTES):
         if not counts[slot]:
             continue
         if size >= MANIFEST_BATCH_BYTES:
             batches.append({})
             size = 0
-        # Replicas take a deleted piece to mean expired data, so surplus ones are emptied.
-        padded = pieces + [manifest.empty_part(slot)] * (counts[slot] - len(pieces))
+        # Replicas take a deleted part to mean expired data, so surplus ones are emptied.
+        padded = parts + [manifest.empty_part(slot)] * (counts[slot] - len(parts))
         segment = slot, lasts[slot], manifest.part[0]
         batches[-1][slot] = [
             (MANIFEST_PART_KEY.pack(*segment, n), one) for n, one in enumerate(padded)

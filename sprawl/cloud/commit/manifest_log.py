@@ -5,16 +5,15 @@ inherited before it uses a slot's catalogue, and applies its own records as soon
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import Final
 
-from sprawl.cloud.plan.interfaces import Disk, Engine, Records, ReplicaPositions
+from sprawl.cloud.plan.interfaces import LocalLog, Records
 from sprawl.cloud.plan.permits import Epochs
 from sprawl.errors import Unavailable
 from sprawl.limits import STATES_PUT_MAX
-from sprawl.log.catalogue.segments import Catalogue, Record, revision_states
-from sprawl.log.index.windows import Windows
+from sprawl.log.catalogue.segments import Record, revision_states
 
 # Slots appended to before yielding to the event loop.
 _SLOTS_PER_TURN: Final = 32
@@ -26,22 +25,13 @@ _CATCH_UP_S: Final = 1.0
 class ManifestLog:
     """Appends and applies the manifest records of the slots that this node leads."""
 
-    def __init__(
-        self,
-        *,
-        engine: Engine,
-        disk: Disk,
-        windows: Windows,
-        catalogue: Catalogue,
-        positions: ReplicaPositions,
-        now_ns: Callable[[], int],
-    ) -> None:
-        self._engine: Final = engine
-        self._disk: Final = disk
-        self._windows: Final = windows
-        self._catalogue: Final = catalogue
-        self._positions: Final = positions
-        self._now_ns: Final = now_ns
+    def __init__(self, log: LocalLog) -> None:
+        self._engine: Final = log.engine
+        self._disk: Final = log.disk
+        self._windows: Final = log.windows
+        self._catalogue: Final = log.catalogue
+        self._positions: Final = log.positions
+        self._now_ns: Final = log.now_ns
         # For each slot, an epoch and the LSN below which all of its unapplied records lie.
         self._inherited: Final[dict[int, tuple[int, int]]] = {}
         self._locked: Final[set[int]] = set()
@@ -133,7 +123,7 @@ class ManifestLog:
     ) -> None:
         if revised := await asyncio.to_thread(revision_states, states):
             await self._disk.put_states(revised)
-        # Pieces sort before watermarks, so a stored watermark implies its pieces.
+        # Parts sort before watermarks, so a stored watermark implies its parts.
         names = sorted(states.keys() - revised.keys())
         for at in range(0, len(names), STATES_PUT_MAX):
             await self._disk.put_states({n: states[n] for n in names[at : at + STATES_PUT_MAX]})

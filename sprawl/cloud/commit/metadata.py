@@ -1,6 +1,6 @@
-"""The metadata snapshot: the part of a cluster's state that its segments do not describe.
+"""The metadata object: the part of a cluster's state that its segments do not describe.
 
-A segment names only the topics it has messages of, as they were at upload time. The snapshot adds
+A segment names only the topics it has messages of, as they were at upload time. The object adds
 empty topics and later changes. Only a restore reads it. It is stored as zlib-compressed
 MessagePack; zlib's checksum detects corruption.
 """
@@ -18,11 +18,11 @@ _VERSION: Final = 1
 _DECODED_BYTES_MAX: Final = 4 * OBJECT_BYTES_MAX
 
 
-class MetadataSnapshot(msgspec.Struct, frozen=True):
+class BucketMetadata(msgspec.Struct, frozen=True):
     """Topics, offsets and subscriptions as the coordinator saw them."""
 
     covers: dict[int, int]
-    """Last uploaded sequence of each slot. An upload beyond it is newer than the snapshot."""
+    """Last uploaded sequence of each slot. An upload beyond it is newer than the object."""
     topics: dict[bytes, bytes]
     """Records of ``$sys.topics``, including deleted topics that can still be undeleted."""
     offsets: list[tuple[int, int, int, int]]
@@ -33,21 +33,21 @@ class MetadataSnapshot(msgspec.Struct, frozen=True):
     version: int = _VERSION
 
 
-def encode_snapshot(snapshot: MetadataSnapshot) -> bytes:
-    """Return the contents of the snapshot's object."""
-    return zlib.compress(msgspec.msgpack.encode(snapshot), level=1)
+def encode_metadata(metadata: BucketMetadata) -> bytes:
+    """Return the contents of the metadata object."""
+    return zlib.compress(msgspec.msgpack.encode(metadata), level=1)
 
 
-def decode_snapshot(data: bytes) -> MetadataSnapshot:
-    """Parse a snapshot. Raise ObjectDamaged if it is corrupt or has an unsupported version."""
+def decode_metadata(data: bytes) -> BucketMetadata:
+    """Parse the object. Raise ObjectDamaged if it is corrupt or has an unsupported version."""
     inflater = zlib.decompressobj()
     try:
         packed = inflater.decompress(data, _DECODED_BYTES_MAX)
-        snapshot = msgspec.msgpack.decode(packed, type=MetadataSnapshot)
+        metadata = msgspec.msgpack.decode(packed, type=BucketMetadata)
     except (zlib.error, msgspec.MsgspecError) as error:
-        raise ObjectDamaged(f"corrupt metadata snapshot: {error}") from error
+        raise ObjectDamaged(f"corrupt metadata object: {error}") from error
     if not inflater.eof:
-        raise ObjectDamaged("corrupt metadata snapshot: the object is truncated")
-    if snapshot.version != _VERSION:
-        raise ObjectDamaged(f"unsupported metadata snapshot version {snapshot.version}")
-    return snapshot
+        raise ObjectDamaged("corrupt metadata object: the object is truncated")
+    if metadata.version != _VERSION:
+        raise ObjectDamaged(f"unsupported metadata object version {metadata.version}")
+    return metadata

@@ -1,4 +1,4 @@
-"""Keep the metadata snapshot in the bucket up to date. Only the coordinator writes it."""
+"""Keep the metadata object in the bucket up to date. Only the coordinator writes it."""
 
 import asyncio
 import contextlib
@@ -10,18 +10,17 @@ from typing import Final
 import msgspec
 
 from sprawl.clock import SECOND_NS
-from sprawl.cloud.commit.metadata import MetadataSnapshot, encode_snapshot
+from sprawl.cloud.commit.metadata import BucketMetadata, encode_metadata
 from sprawl.cloud.commit.recorder import Recorder
 from sprawl.cloud.commit.slot_requests import GetState
 from sprawl.cloud.commit.slot_scans import iter_topics
-from sprawl.cloud.plan.interfaces import Engine
+from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.errors import SprawlError
 from sprawl.log.index.checkpoint import load_subscriptions
-from sprawl.log.store.log_store import LogStore
 
 _log: Final = logging.getLogger("sprawl.log")
 _POLL_S: Final = 1.0
-# Polling takes time in proportion to the snapshot's size, so large clusters poll less often.
+# Polling takes time in proportion to the object's size, so large clusters poll less often.
 _PAUSE_S_PER_ENTRY: Final = 0.0002
 # Offsets and consumer progress change all the time, and object stores charge for each request.
 _PROGRESS_INTERVAL_S: Final = 30
@@ -31,31 +30,29 @@ _FLUSH_TIMEOUT_S: Final = 2.0
 
 
 class MetadataWriter:
-    """Polls the node's metadata and uploads a snapshot when it has changed.
+    """Polls the node's metadata and uploads it when it has changed.
 
-    ``epoch`` returns the coordinator epoch, or None while this node must not write the snapshot.
+    ``epoch`` returns the coordinator epoch, or None while this node must not write the object.
     ``upload`` stores the object, and raises SprawlError if the bucket is unavailable or fenced.
     """
 
     def __init__(
         self,
+        log: LocalLog,
         *,
-        engine: Engine,
-        store: LogStore,
         recorder: Recorder,
-        now_ns: Callable[[], int],
         epoch: Callable[[], int | None],
         upload: Callable[[bytes, int], Awaitable[None]],
     ) -> None:
-        self._engine = engine
-        self._store = store
+        self._engine = log.engine
+        self._store = log.store
         self._recorder = recorder
-        self._now_ns = now_ns
+        self._now_ns = log.now_ns
         self._epoch = epoch
         self._upload = upload
         self._lock = asyncio.Lock()
         self._requested = asyncio.Event()
-        # Digests of the uploaded snapshot, and of the local structure when it was last checked.
+        # Digests of the uploaded object, and of the local structure when it was last checked.
         self._uploaded: bytes | None = None
         self._structure = b""
         self._checked_ns = 0
@@ -126,7 +123,7 @@ class MetadataWriter:
 
     async def _upload_if_changed(self, epoch: int) -> None:
         # Covers come first: a restore treats a topic as purged if a covered upload names it and
-        # the snapshot does not.
+        # the object does not.
         state = await self._recorder.leaders.require(GetState(with_offsets=True), epoch)
         topics = await asyncio.to_thread(self._topics)
         if not (topics or state.subscriptions or state.covers or self._has_uploaded):
@@ -138,15 +135,15 @@ class MetadataWriter:
         if digest != self._uploaded:
             # A request that fails may still have replaced the object.
             self._uploaded = None
-            snapshot = MetadataSnapshot(*contents, self._now_ns())
-            await self._upload(await asyncio.to_thread(encode_snapshot, snapshot), epoch)
+            metadata = BucketMetadata(*contents, self._now_ns())
+            await self._upload(await asyncio.to_thread(encode_metadata, metadata), epoch)
             self._uploaded, self._has_uploaded = digest, True
 
     def _report(self, reason: str) -> None:
         # An unavailable or fenced bucket is already reported by the tier.
         if not self._is_failing and self._epoch() is not None:
             _log.warning(
-                "cannot upload the metadata snapshot; a restore would miss recent changes: %s",
+                "cannot upload the metadata object; a restore would miss recent changes: %s",
                 reason,
             )
             self._is_failing = True

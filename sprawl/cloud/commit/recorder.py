@@ -28,11 +28,10 @@ from sprawl.cloud.commit.slot_service import SlotService
 from sprawl.cloud.commit.subscriptions_object import SubscriptionsObject
 from sprawl.cloud.fencing.ownership import Ownership
 from sprawl.cloud.plan import mover as plan
-from sprawl.cloud.plan.interfaces import Disk, Peers
+from sprawl.cloud.plan.interfaces import LocalLog, Peers
 from sprawl.cloud.plan.permits import Epochs, Permit, Permits, Sequences
 from sprawl.cloud.plan.window_queries import ALL_SLOTS
 from sprawl.cloud.store.bucket_reader import parse_manifest_key
-from sprawl.cloud.store.client import RemoteStore
 from sprawl.cloud.store.layout import (
     TOPICS_PREFIX,
     build_name,
@@ -53,12 +52,10 @@ from sprawl.log.catalogue.owner_record import OWNER_KEY
 from sprawl.log.catalogue.revision_keys import original_key
 from sprawl.log.catalogue.segments import (
     BUILD_KEY,
-    Catalogue,
     Record,
     slot_records,
     states_of_records,
 )
-from sprawl.log.store.log_store import LogStore
 from sprawl.model import COORDINATOR_SLOT
 
 
@@ -71,27 +68,23 @@ class Recorder:
 
     def __init__(
         self,
+        log: LocalLog,
         *,
-        remote: RemoteStore,
-        prefix: str,
+        prefix: Prefix,
         service: SlotService,
-        disk: Disk,
-        store: LogStore,
-        catalogue: Catalogue,
-        now_ns: Callable[[], int],
         peers: Callable[[], Peers | None],
         history: Callable[[], str],
         check_contact: Callable[[], Awaitable[str]],
         may_grant: Callable[[], bool],
         notify: Callable[[plan.Event], None],
     ) -> None:
-        self._remote: Final = remote
-        self.prefix: Final = Prefix(remote, prefix)
+        self._remote: Final = prefix.remote
+        self.prefix: Final = prefix
         """The cluster's prefix, shared with the tier's other components."""
         self._log: Final = service.log
-        self.leaders: Final = SlotLeaders(service, disk, peers, self.require_leading)
-        self._disk: Final = disk
-        self._catalogue: Final = catalogue
+        self.leaders: Final = SlotLeaders(service, log.disk, peers, self.require_leading)
+        self._disk: Final = log.disk
+        self._catalogue: Final = log.catalogue
         self._peers: Final = peers
         self._may_grant: Final = may_grant
         self._notify: Final = notify
@@ -103,7 +96,7 @@ class Recorder:
         self._segments: dict[str, str] | None = None
         self._subscriptions: Final = SubscriptionsObject(self.prefix, self.leaders)
         self.commits_count = 0
-        self.epoch: int | None = None if disk.is_replica else 0
+        self.epoch: int | None = None if log.disk.is_replica else 0
         """The coordinator epoch: 0 for the log's first leader, None if not the coordinator."""
         self.permits: Final = Permits(self._uploads)
         self.commit_lock: Final = asyncio.Lock()
@@ -111,11 +104,11 @@ class Recorder:
         self.ownership: Final = Ownership(
             prefix=self.prefix,
             coordinator=self,
-            store=store,
-            disk=disk,
+            store=log.store,
+            disk=log.disk,
             history=history,
             check_contact=check_contact,
-            now_ns=now_ns,
+            now_ns=log.now_ns,
         )
         self._inventory: Final = Inventory(self.prefix)
         self._catching_up: Final = asyncio.Lock()
@@ -470,7 +463,7 @@ def names_of(segment_keys: Iterable[str]) -> frozenset[str]:
 
 
 def _batches(recorded: Sequence[tuple[int, list[Record]]]) -> Iterator[dict[int, list[Record]]]:
-    """Split records into batches of bounded size. A slot's watermark stays after its pieces."""
+    """Split records into batches of bounded size. A slot's watermark stays after its parts."""
     batch: dict[int, list[Record]] = {}
     size = 0
     for slot, records in recorded:

@@ -47,8 +47,8 @@ class LocateUpload(_Message, tag=5):
     lasts: dict[Slot, _Number]
 
 
-class CountPieces(_Message, tag=6):
-    """Report ``pieces`` for one segment, given its last sequences and its part number."""
+class CountParts(_Message, tag=6):
+    """Report ``part_counts`` for one segment, given its last sequences and its part number."""
 
     lasts: dict[Slot, _Number]
     part: Annotated[int, Meta(ge=0, lt=1 << 16)]
@@ -60,7 +60,7 @@ class GetState(_Message, tag=7):
     with_offsets: bool = False
 
 
-Operation = Append | GetCovers | ListSegments | Expire | LocateUpload | CountPieces | GetState
+Operation = Append | GetCovers | ListSegments | Expire | LocateUpload | CountParts | GetState
 
 
 class SlotRequest(_Message):
@@ -84,10 +84,10 @@ class SlotReport(Struct, omit_defaults=True):
     """Whether the upload reaches past the end of the log."""
     pending: bool = False
     """Whether it has entries that the log has yet to upload."""
-    pieces: dict[Slot, int] = {}
+    part_counts: dict[Slot, int] = msgspec.field(default_factory=dict, name="pieces")
     subscriptions: dict[bytes, bytes] = {}
     offsets: list[tuple[int, int, int, int]] = []
-    """See ``MetadataSnapshot.offsets``."""
+    """See ``BucketMetadata.offsets``."""
 
     def merge(self, other: "SlotReport") -> None:
         """Add the result for further slots."""
@@ -97,7 +97,7 @@ class SlotReport(Struct, omit_defaults=True):
         self.readable = list(dict.fromkeys(self.readable + other.readable))
         self.ahead |= other.ahead
         self.pending |= other.pending
-        self.pieces |= other.pieces
+        self.part_counts |= other.part_counts
         self.subscriptions |= other.subscriptions
         self.offsets += other.offsets
 

@@ -7,20 +7,19 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from sprawl._native import SegmentManifest, slot_of
+from sprawl._native import Engine, SegmentManifest, slot_of
 from sprawl.cloud.commit.slot_requests import SlotReport
-from sprawl.cloud.plan.interfaces import Engine
 from sprawl.limits import MIB, SLOTS_COUNT
 from sprawl.log.catalogue.segments import COLD_STATE, Catalogue
 from sprawl.log.index.checkpoint import load_subscriptions
 from sprawl.log.store.log_store import LogStore
 from sprawl.model import COORDINATOR_SLOT
 
-_PAGE_PIECES: Final = 20_000
+_PAGE_PARTS: Final = 20_000
 _PAGE_BYTES: Final = 8 * MIB
 _OFFSET_BYTES: Final = 32
 _TOPICS_PER_LOCK: Final = 200
-# End offsets are rounded down to this, so that publishing rarely changes the metadata snapshot.
+# End offsets are rounded down to this, so that publishing rarely changes the metadata object.
 _END_OFFSET_STEP: Final = 1 << 20
 
 
@@ -37,16 +36,16 @@ class Expiry:
 
 
 def slot_of_part(name: bytes) -> int:
-    """Return the slot in the state key of a manifest piece."""
+    """Return the slot in the state key of a manifest part."""
     return int.from_bytes(name.removeprefix(COLD_STATE)[:2], "big")
 
 
 def scan_parts(
     store: LogStore, catalogue: Catalogue, slots: Sequence[int]
 ) -> tuple[list[int], dict[bytes, SegmentManifest]]:
-    """Return the slots that were scanned, and their manifest pieces by state key."""
+    """Return the slots that were scanned, and their manifest parts by state key."""
     scanned: list[int] = []
-    pieces: dict[bytes, SegmentManifest] = {}
+    parts: dict[bytes, SegmentManifest] = {}
     next_used = -1
     for slot in slots:
         scanned.append(slot)
@@ -55,17 +54,17 @@ def scan_parts(
                 found = states.seek_ge(COLD_STATE + slot.to_bytes(2, "big"), COLD_STATE)
                 next_used = SLOTS_COUNT if found is None else slot_of_part(found[0])
         if slot == next_used:
-            pieces.update(catalogue.pieces(slot))
-        if len(pieces) >= _PAGE_PIECES:
+            parts.update(catalogue.pieces(slot))
+        if len(parts) >= _PAGE_PARTS:
             break
-    return scanned, pieces
+    return scanned, parts
 
 
-def find_expired(engine: Engine, pieces: Sequence[SegmentManifest], now_ns: int) -> Expiry:
-    """Classify pieces given in offset order. A live range retains later ones in its partition."""
+def find_expired(engine: Engine, parts: Sequence[SegmentManifest], now_ns: int) -> Expiry:
+    """Classify parts given in offset order. A live range retains later ones in its partition."""
     found = Expiry()
     kept: set[tuple[int, int]] = set()
-    for manifest in pieces:
+    for manifest in parts:
         for topic_id, partition, _, _, last, _, since_ns, _, _, expiry_ns in manifest.partitions:
             if not engine.is_needed(topic_id, partition, last + 1):
                 continue

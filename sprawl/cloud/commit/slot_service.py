@@ -10,13 +10,12 @@ from sprawl.cloud.commit import slot_requests as requests
 from sprawl.cloud.commit import slot_scans as scans
 from sprawl.cloud.commit.manifest_log import ManifestLog
 from sprawl.cloud.commit.slot_requests import SlotReport, SlotRequest, decode_message
-from sprawl.cloud.plan.interfaces import Disk, Engine
+from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.cloud.plan.window_queries import Indexes
 from sprawl.errors import Unavailable
 from sprawl.limits import STATES_PUT_MAX
-from sprawl.log.catalogue.segments import COLD_STATE, Catalogue, Record, unapplied_states
+from sprawl.log.catalogue.segments import COLD_STATE, Record, unapplied_states
 from sprawl.log.index.publisher_ids import expired_publisher_id_keys
-from sprawl.log.store.log_store import LogStore
 
 # A slot without a quorum holds up the coordinator for at most this long.
 _TIMEOUT_S: Final = 20.0
@@ -27,24 +26,20 @@ class SlotService:
 
     def __init__(
         self,
-        log: ManifestLog,
+        log: LocalLog,
+        manifests: ManifestLog,
         *,
         has_metadata: Callable[[], bool],
-        engine: Engine,
-        disk: Disk,
-        store: LogStore,
-        catalogue: Catalogue,
         indexes: Indexes,
-        now_ns: Callable[[], int],
     ) -> None:
-        self.log: Final = log
+        self.log: Final = manifests
         self._has_metadata: Final = has_metadata
-        self._engine: Final = engine
-        self._disk: Final = disk
-        self._store: Final = store
-        self._catalogue: Final = catalogue
+        self._engine: Final = log.engine
+        self._disk: Final = log.disk
+        self._store: Final = log.store
+        self._catalogue: Final = log.catalogue
         self._indexes: Final = indexes
-        self._now_ns: Final = now_ns
+        self._now_ns: Final = log.now_ns
         self._tasks: Final[set[asyncio.Task[SlotReport]]] = set()
 
     async def handle(self, body: bytes) -> bytes:
@@ -100,18 +95,18 @@ class SlotService:
             case requests.GetCovers():
                 report.covers = await asyncio.to_thread(scans.read_covers, catalogue, slots)
             case requests.ListSegments():
-                report.slots, pieces = await asyncio.to_thread(
+                report.slots, parts = await asyncio.to_thread(
                     scans.scan_parts, self._store, catalogue, slots
                 )
-                report.segments = sorted({piece.key for piece in pieces.values()})
+                report.segments = sorted({part.key for part in parts.values()})
             case requests.Expire(release):
                 report = await self._expire(slots, set(release))
             case requests.LocateUpload(lasts):
                 ours = {slot: lasts.get(slot, -1) for slot in slots}
                 end_lsn = await self._indexes.query(self._indexes.sealed_until, ours)
                 report.ahead, report.pending = end_lsn is None, bool(end_lsn)
-            case requests.CountPieces(lasts, part):
-                report.pieces = await asyncio.to_thread(
+            case requests.CountParts(lasts, part):
+                report.part_counts = await asyncio.to_thread(
                     lambda: {
                         s: len(catalogue.stored_pieces(s, lasts.get(s, 0), part)) for s in slots
                     }
@@ -135,35 +130,35 @@ class SlotService:
             await self.log.commit(changed, states)
 
     async def _expire(self, slots: list[int], release: Collection[str]) -> SlotReport:
-        slots, pieces = await asyncio.to_thread(
+        slots, parts = await asyncio.to_thread(
             scans.scan_parts, self._store, self._catalogue, slots
         )
         found = await asyncio.to_thread(
-            scans.find_expired, self._engine, list(pieces.values()), self._now_ns()
+            scans.find_expired, self._engine, list(parts.values()), self._now_ns()
         )
         for manifest, topic_id, partition in found.ranges:
             self._engine.skip_cold_ranges(manifest.spans(topic_id, partition))
             # Let publishes run between ranges.
             await asyncio.sleep(0)
-        keys = {piece.key for piece in pieces.values()}
+        keys = {part.key for part in parts.values()}
         if unreadable := keys - found.readable:
             # After the deletion, the log start offset may be the only record of a partition's end.
             await self._disk.save_start_offsets()
         released = unreadable.intersection(release)
-        names = [name for name, piece in pieces.items() if piece.key in released]
+        names = [name for name, part in parts.items() if part.key in released]
         for at in range(0, len(names), STATES_PUT_MAX):
-            await self._remove({name: pieces[name].key for name in names[at : at + STATES_PUT_MAX]})
+            await self._remove({name: parts[name].key for name in names[at : at + STATES_PUT_MAX]})
         oldest_ns = self._catalogue.times[0] or self._now_ns()
         if names := await asyncio.to_thread(expired_publisher_id_keys, self._store, oldest_ns):
             await self._disk.put_states({}, names)
         return SlotReport(slots, segments=sorted(keys - released), readable=sorted(found.readable))
 
-    async def _remove(self, pieces: Mapping[bytes, str]) -> None:
-        """Delete manifest pieces, given as state keys with their segments' keys."""
+    async def _remove(self, parts: Mapping[bytes, str]) -> None:
+        """Delete manifest parts, given as state keys with their segments' keys."""
         tombstones: dict[int, list[tuple[bytes, None]]] = {}
-        for name in pieces:
+        for name in parts:
             key = name.removeprefix(COLD_STATE)
             tombstones.setdefault(scans.slot_of_part(name), []).append((key, None))
         await self.log.append(list(tombstones.items()))
-        await self._disk.put_states({}, list(pieces))
-        await asyncio.to_thread(self._catalogue.remove, pieces, pieces.values())
+        await self._disk.put_states({}, list(parts))
+        await asyncio.to_thread(self._catalogue.remove, parts, parts.values())

@@ -8,12 +8,12 @@ from sprawl.cloud.connection.binding import BucketBinding
 from sprawl.cloud.connection.session import BucketSession
 from sprawl.cloud.fencing.history import split_claim
 from sprawl.cloud.plan import mover as plan
-from sprawl.cloud.plan.interfaces import Disk
+from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.cloud.plan.scheduler import Scheduler
 from sprawl.cloud.plan.window_queries import Indexes
 from sprawl.cloud.store.location import StoreLocation
 from sprawl.errors import SprawlError
-from sprawl.log.catalogue.segments import CLUSTER_STATE, Catalogue
+from sprawl.log.catalogue.segments import CLUSTER_STATE
 from sprawl.log.index.windows import IndexCorrupted
 
 
@@ -22,24 +22,23 @@ class ReplicaAdmission:
 
     def __init__(
         self,
+        log: LocalLog,
         *,
         place: StoreLocation,
         session: BucketSession,
         binding: BucketBinding,
         recorder: Recorder,
         scheduler: Scheduler,
-        catalogue: Catalogue,
         indexes: Indexes,
-        disk: Disk,
     ) -> None:
         self._place: Final = place
         self._session: Final = session
         self._binding: Final = binding
         self._recorder: Final = recorder
         self._scheduler: Final = scheduler
-        self._catalogue: Final = catalogue
+        self._catalogue: Final = log.catalogue
         self._indexes: Final = indexes
-        self._disk: Final = disk
+        self._disk: Final = log.disk
 
     @property
     def claim(self) -> str:

@@ -12,7 +12,7 @@ from sprawl.clock import SECOND_NS
 from sprawl.cloud.connection.binding_plan import BucketStatus
 from sprawl.cloud.connection.session import BucketSession
 from sprawl.cloud.plan.health import Health
-from sprawl.cloud.plan.interfaces import Disk, Peers
+from sprawl.cloud.plan.interfaces import LocalLog, Peers
 from sprawl.cloud.plan.permits import Permits
 from sprawl.errors import SprawlError
 from sprawl.limits import CLOUD_LOCAL_OUTAGE_S, CLOUD_OUTAGE_POLL_S
@@ -42,22 +42,21 @@ class OutageMonitor:
 
     def __init__(
         self,
+        log: LocalLog,
         *,
         session: BucketSession,
         health: Health,
         permits: Permits,
-        disk: Disk,
         claim: Callable[[], str],
         peers: Callable[[], Peers | None],
-        now_ns: Callable[[], int],
     ) -> None:
         self._session: Final = session
         self._health: Final = health
         self._permits: Final = permits
-        self._disk: Final = disk
+        self._disk: Final = log.disk
         self._claim: Final = claim
         self._peers: Final = peers
-        self._now_ns: Final = now_ns
+        self._now_ns: Final = log.now_ns
         self._healthy: Final = HealthyPeers()
 
     @property

@@ -22,11 +22,10 @@ from sprawl.cloud.fencing.history import (
     split_claim,
 )
 from sprawl.cloud.plan.health import Health
-from sprawl.cloud.plan.interfaces import Disk, Peers, ReplicaPositions
+from sprawl.cloud.plan.interfaces import LocalLog, Peers
 from sprawl.cloud.plan.mover import Mover
 from sprawl.cloud.plan.scheduler import POLL_INTERVAL_S
 from sprawl.cloud.store.bucket_reader import parse_manifest_key
-from sprawl.cloud.store.client import RemoteStore
 from sprawl.cloud.store.layout import TOPICS_PREFIX, cluster_prefix
 from sprawl.errors import (
     LogDamaged,
@@ -41,7 +40,6 @@ from sprawl.log.catalogue.segments import (
     CLUSTER_STATE,
     HISTORY_STATE,
     TAKEOVER_STATE,
-    Catalogue,
     Held,
     new_history,
     takeover_state,
@@ -59,35 +57,32 @@ class BucketSession:
 
     def __init__(
         self,
+        log: LocalLog,
         *,
-        remote: RemoteStore,
         cluster_id: str,
-        catalogue: Catalogue,
-        disk: Disk,
         binding: BucketBinding,
         recorder: Recorder,
         mover: Mover,
         health: Health,
-        positions: ReplicaPositions,
         peers: Callable[[], Peers | None],
         may_claim: Callable[[], bool],
     ) -> None:
-        self._remote: Final = remote
-        self._catalogue: Final = catalogue
-        self._disk: Final = disk
-        self._binding: Final = binding
-        self._recorder: Final = recorder
+        self._remote: Final = recorder.prefix.remote
+        self._catalogue: Final = log.catalogue
+        self._disk: Final = log.disk
+        self.binding: Final = binding
+        self.recorder: Final = recorder
         self._ownership: Final = recorder.ownership
         self._prefix: Final = recorder.prefix
         self._mover: Final = mover
-        self._health: Final = health
-        self._positions: Final = positions
+        self.health: Final = health
+        self._positions: Final = log.positions
         self._peers: Final = peers
         self._may_claim: Final = may_claim
         self.cluster_id = cluster_id
-        self.history = catalogue.history()
+        self.history = log.catalogue.history()
         # For a pending takeover: the previous history id, and where each slot ended locally.
-        self._predecessor, self._inherited_ends = catalogue.pending_takeover()
+        self._predecessor, self._inherited_ends = log.catalogue.pending_takeover()
         # Builds in the bucket that contain nothing that this log lacks.
         self._checked_builds: set[str] = set()
         self._must_claim = False
@@ -118,7 +113,7 @@ class BucketSession:
         except (StoreRefused, StartError):
             raise
         except (SprawlError, TimeoutError) as error:
-            self._health.fail(
+            self.health.fail(
                 error.detail if isinstance(error, SprawlError) else "request timed out"
             )
         finally:
@@ -137,7 +132,7 @@ class BucketSession:
         await self._first_attempt_done.wait()
         if not self.is_connected:
             # Without an error, ``open`` raised or was cancelled. Both stop the node.
-            return self._health.error or "the node is shutting down"
+            return self.health.error or "the node is shutting down"
         return await self.reconnect()
 
     async def reconnect(self) -> str:
@@ -146,7 +141,7 @@ class BucketSession:
             await self._connect()
         except SprawlError as error:
             self.is_connected = False
-            self._health.fail(error.detail)
+            self.health.fail(error.detail)
             return error.detail
         return ""
 
@@ -171,9 +166,9 @@ class BucketSession:
         if not self.is_connected:
             return
         if self._mover.error:
-            self._health.fail(self._mover.error)
+            self.health.fail(self._mover.error)
         else:
-            self._health.recover()
+            self.health.recover()
 
     def set_cluster_id(self, cluster_id: str) -> None:
         """Direct all further reads and writes to the prefix of ``cluster_id``."""
@@ -198,12 +193,12 @@ class BucketSession:
 
     async def wait_for_binding(self) -> None:
         """Wait until all replicas have agreed on one bucket. The tier is degraded until then."""
-        while self._binding.is_waiting:
+        while self.binding.is_waiting:
             try:
-                await self._binding.require_consensus()
+                await self.binding.require_consensus()
                 await self._activate_binding()
             except SprawlError as error:
-                self._health.fail(error.detail)
+                self.health.fail(error.detail)
                 await asyncio.sleep(POLL_INTERVAL_S)
 
     async def begin_takeover(self) -> None:
@@ -213,8 +208,8 @@ class BucketSession:
         Raises StartError if they uploaded data that this log lacks. If the store is unreachable,
         that check runs on reconnect.
         """
-        if self._binding.is_waiting:
-            if not self._binding.claim:
+        if self.binding.is_waiting:
+            if not self.binding.claim:
                 # The former peers may still bind to a history id that this node wrote.
                 await self._disk.put_states({HISTORY_STATE: new_history()})
                 return
@@ -230,7 +225,7 @@ class BucketSession:
             except StartError:
                 raise
             except SprawlError as error:
-                self._health.fail(error.detail)
+                self.health.fail(error.detail)
         previous, history = self.history, new_history()
         await self._disk.put_states({HISTORY_STATE: history, **takeover_state(previous, ends)})
         self.history, self._predecessor, self._inherited_ends = history.hex(), previous, ends
@@ -238,10 +233,10 @@ class BucketSession:
     async def _activate_binding(self) -> None:
         """Adopt the cluster id and history id of the bucket that the replicas agreed on."""
         # ``begin_takeover`` may run concurrently, and its new history id must not be overwritten.
-        async with self._recorder.commit_lock:
-            if self._binding.is_waiting:
-                await self._binding.activate()
-                cluster_id, self.history = split_claim(self._binding.claim)
+        async with self.recorder.commit_lock:
+            if self.binding.is_waiting:
+                await self.binding.activate()
+                cluster_id, self.history = split_claim(self.binding.claim)
                 self.set_cluster_id(cluster_id)
                 self._predecessor, self._inherited_ends = "", {}
                 _log.info(
@@ -253,7 +248,7 @@ class BucketSession:
 
         Only an unreplicated log without segments claims a prefix, and only on first contact.
         """
-        if self._binding.is_waiting:
+        if self.binding.is_waiting:
             raise Unavailable("waiting for the other nodes", retry_after_s=1)
         # These can change during the awaits below. The next call sees the new values.
         cluster_id, history, predecessor = self.cluster_id, self.history, self._predecessor

@@ -1,13 +1,16 @@
 """The interfaces that the cloud tier needs from the engine, the disk tier and the cluster."""
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
+from dataclasses import dataclass
 from typing import Protocol
 
+from sprawl._native import Engine
 from sprawl.cloud.plan.permits import Epochs, Sequences
+from sprawl.log.catalogue.segments import Catalogue
 from sprawl.log.cleanup.maintenance import Lost
-from sprawl.log.index.retention_queries import ColdSpan, Expiring
-from sprawl.log.index.windows import Window
+from sprawl.log.index.windows import Window, Windows
+from sprawl.log.store.log_store import LogStore
 
 ReplicaPosition = tuple[int, int, int, int, int, int]
 """Slot, current epoch, last entry's epoch, and the appended, synced and committed end sequences."""
@@ -21,75 +24,6 @@ class ReplicaPositions(Protocol):
 
     def __call__(self, slots: Sequence[int] | None = None) -> Sequence[ReplicaPosition]:
         """Return the positions of ``slots``, or of all slots if None."""
-
-
-class Engine(Expiring, Protocol):
-    """The engine methods that the cloud tier uses. They are thread-safe."""
-
-    def tail_lsn(self) -> int:
-        """Return the oldest LSN that is still in memory."""
-
-    def shared_lsn(self) -> int:
-        """Return the LSN below which all replicas have the entries of this node's slots."""
-
-    def head_lsn(self) -> int:
-        """Return the end of the log."""
-
-    def led_slots(self) -> list[int]:
-        """Return the slots that this node serves as leader, in ascending order."""
-
-    def record_manifests(
-        self, slot: int, records: Sequence[tuple[bytes, bytes | None]], now_ns: int
-    ) -> int:
-        """Append records to a slot of ``$sys.manifest``, and return the LSN after them."""
-
-    def topics_for_segment(
-        self, ids: Sequence[int]
-    ) -> list[tuple[int, str | None, list[tuple[int, int]]]]:
-        """Return the id, name and TTL history of each topic."""
-
-    def topic_states(self, ids: Sequence[int]) -> list[tuple[bytes, bytes]]:
-        """Return the current state record of each topic."""
-
-    def export_topics(
-        self, after: tuple[int, int] | None, limit: int
-    ) -> list[tuple[tuple[int, int], bytes, list[tuple[int, int]]]]:
-        """List up to ``limit`` topics that follow the cursor ``after``, or the first if None.
-
-        Each item is its cursor, the topic record, and each partition's (start, end) offsets.
-        """
-
-    def is_needed(self, topic_id: int, partition: int, end: int) -> bool:
-        """Return whether records before offset ``end`` are still retained, ignoring TTLs."""
-
-    def is_sparse(self, topic_id: int) -> bool:
-        """Return whether compaction may have removed records from a topic."""
-
-    def recount_cold(
-        self,
-        partition: tuple[int, int],
-        offsets: tuple[int, int],
-        totals: Sequence[tuple[int, int, int]],
-    ) -> bool:
-        """Lower a partition's cloud totals to the (expiry time, records, bytes) in ``totals``.
-
-        Return False, without a change, if its cloud-only range is no longer ``offsets``.
-        """
-
-    def compacted_partitions(self, now_ns: int) -> Sequence[object]:
-        """List the partitions of the topics for which ``is_sparse`` holds."""
-
-    def is_cold(self, topic_id: int, partition: int) -> bool:
-        """Return whether a partition's oldest records exist only in the bucket."""
-
-    def last_expiry(self, data: bytes) -> int | None:
-        """Return when the last record of a log entry expires, or None if it never does."""
-
-    def kept_until(self, since_ns: int, until_ns: int) -> int:
-        """Return the expiry time ``until_ns``, extended by the downtime since ``since_ns``."""
-
-    def skip_cold_ranges(self, spans: Sequence[ColdSpan]) -> None:
-        """Advance log start offsets past ranges that exist only in the bucket."""
 
 
 class Disk(Protocol):
@@ -138,6 +72,20 @@ class Disk(Protocol):
 
     async def envelope(self, topic_id: int, partition: int, offset: int) -> bytes:
         """Read the log entry that starts at an offset. Empty if it is deleted or corrupt."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LocalLog:
+    """This node's log, which the cloud tier uploads from and records its uploads in."""
+
+    engine: Engine
+    disk: Disk
+    store: LogStore
+    windows: Windows
+    catalogue: Catalogue
+    positions: ReplicaPositions
+    now_ns: Callable[[], int]
+    """Node time, which the log's append times are in."""
 
 
 class Peers(Protocol):

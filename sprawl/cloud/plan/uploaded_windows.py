@@ -8,15 +8,15 @@ stay above a slot's watermark forever. Partition offsets decide those cases. Run
 import struct
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import groupby
-from typing import Final, Protocol
+from typing import Final
 
-from sprawl._native import last_entries
+from sprawl._native import Engine, last_entries
 from sprawl.clock import SECOND_NS
 from sprawl.cloud.plan.window_queries import INTERNAL_TOPIC_ID_MAX
 from sprawl.errors import LogDamaged
 from sprawl.log.catalogue.segments import Catalogue, ColdRange
 from sprawl.log.index.checkpoint import cut_sequence
-from sprawl.log.index.retention_queries import ColdSpan, Expiring, indexed_expiry
+from sprawl.log.index.retention_queries import ColdSpan, indexed_expiry
 from sprawl.log.index.windows import Window, Windows, newest_sequences
 from sprawl.log.store.log_store import LogStore, Pruned
 
@@ -29,23 +29,7 @@ Partition = tuple[int, int]
 """Topic id and partition number."""
 
 
-class Engine(Expiring, Protocol):
-    """The engine methods that the coverage check uses."""
-
-    def is_needed(self, topic_id: int, partition: int, end: int) -> bool:
-        """Return whether records before offset ``end`` are still retained, ignoring TTLs."""
-
-    def is_sparse(self, topic_id: int) -> bool:
-        """Return whether compaction may have removed records from a topic."""
-
-    def kept_until(self, since_ns: int, until_ns: int) -> int:
-        """Return the expiry time ``until_ns``, extended by the downtime since ``since_ns``."""
-
-    def last_expiry(self, data: bytes) -> int | None:
-        """Return when the last record of a log entry expires, or None. Raises LogDamaged."""
-
-
-class CoveredWindows:
+class UploadedWindows:
     """Checks whether the oldest sealed log windows are fully uploaded, and caches the results."""
 
     def __init__(

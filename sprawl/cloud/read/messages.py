@@ -1,4 +1,4 @@
-"""The ``segments.page`` messages between ``cold.py`` and ``reading.py`` in the worker process.
+"""The ``segments.page`` messages between ``reader.py`` in the node and ``worker.py``.
 
 Both processes run the same version, so the format can change freely.
 """

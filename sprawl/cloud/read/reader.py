@@ -1,6 +1,6 @@
 """Serve reads of data that exists only in the bucket, as pages like those read from disk.
 
-The worker process (``reading.py``) downloads, caches and decodes segments, and verifies them
+The worker process (``worker.py``) downloads, caches and decodes segments, and verifies them
 against their manifests. Only decoded batches reach this process. Sequential reads trigger
 read-ahead.
 """
@@ -48,7 +48,7 @@ class WorkerCaller(Protocol):
         """Call the worker process's handler ``name`` with the request fields in ``members``."""
 
 
-class ColdStats(msgspec.Struct):
+class ReadStats(msgspec.Struct):
     """Read counters since startup. ``kept_reads`` counts cache hits."""
 
     reads: int = 0
@@ -58,7 +58,7 @@ class ColdStats(msgspec.Struct):
     failed: int = 0
 
 
-class ColdReads:
+class CloudReader:
     """Reads pages from the bucket. Use it on the event loop only.
 
     ``locate`` finds the data that follows an offset, in the bucket or on disk. ``check_store``
@@ -77,7 +77,7 @@ class ColdReads:
         skip_expired: Callable[[ColdWant], bool],
         require_current: Callable[[ColdWant], Awaitable[None]] | None = None,
     ) -> None:
-        self.stats: Final = ColdStats()
+        self.stats: Final = ReadStats()
         self.corrupt_count = 0
         self._corrupt: dict[tuple[int, int, int], CorruptRange] = {}
         self._store = store

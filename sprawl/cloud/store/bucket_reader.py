@@ -109,17 +109,17 @@ class Bucket:
             return False
         return True
 
-    def pieces(self, key: str) -> Iterator[bytes]:
+    def chunks(self, key: str) -> Iterator[bytes]:
         """Download an object in chunks of ``BUCKET_CHUNK_BYTES``."""
         start = 0
         while True:
             deadline = _deadline(self._clock)
-            piece = self._store.get(
+            chunk = self._store.get(
                 self._prefix + key, deadline, start=start, length=BUCKET_CHUNK_BYTES
             )
-            yield piece
-            start += len(piece)
-            if len(piece) < BUCKET_CHUNK_BYTES:
+            yield chunk
+            start += len(chunk)
+            if len(chunk) < BUCKET_CHUNK_BYTES:
                 return
 
     def history(self) -> History:

@@ -34,7 +34,7 @@ class RemoteStore:
         upload_bytes_per_s: int = 0,
     ) -> None:
         self.place: Final = place
-        self._worker = worker
+        self.worker = worker
         self._timeout_s = timeout_s
         self._upload_bytes_per_s = upload_bytes_per_s
 
@@ -56,7 +56,7 @@ class RemoteStore:
             "upload_bytes_per_s": self._upload_bytes_per_s,
             **more,
         }
-        await self._worker.call(name, members, timeout_s=timeout_s, urgency=URGENT)
+        await self.worker.call(name, members, timeout_s=timeout_s, urgency=URGENT)
 
     async def put(self, key: str, data: Body, *, create_only: bool = False) -> ObjectInfo:
         """Store an object durably. With ``create_only``, raise ObjectExists if it exists."""
@@ -136,7 +136,7 @@ class RemoteStore:
         wait_s = self._timeout_s if timeout_s is None else timeout_s
 
         async def call() -> Response:
-            return await self._worker.call(name, members, *body, timeout_s=wait_s, urgency=urgency)
+            return await self.worker.call(name, members, *body, timeout_s=wait_s, urgency=urgency)
 
         try:
             return await call()

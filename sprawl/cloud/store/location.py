@@ -48,7 +48,7 @@ class StoreLocation:
     role: Role | None = None
 
 
-def parse_place(
+def parse_location(
     endpoint: str,
     *,
     bucket: str,

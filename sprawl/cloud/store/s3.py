@@ -152,7 +152,7 @@ class _Pool(VerifiedPool):
         response = super().urlopen(
             method,
             url,
-            body=self._pieces(body, deadline) if body else body,
+            body=self._chunks(body, deadline) if body else body,
             headers=headers,
             preload_content=False,
             decode_content=False,
@@ -176,13 +176,13 @@ class _Pool(VerifiedPool):
             decode_content=False,
         )
 
-    def _pieces(self, body: bytes, deadline: Deadline) -> Iterator[bytes]:
+    def _chunks(self, body: bytes, deadline: Deadline) -> Iterator[bytes]:
         for at in range(0, len(body), STORE_CHUNK_BYTES):
             if deadline.has_passed:
                 raise _DeadlineExceeded
-            piece = body[at : at + STORE_CHUNK_BYTES]
-            self._bandwidth.take(len(piece))
-            yield piece
+            chunk = body[at : at + STORE_CHUNK_BYTES]
+            self._bandwidth.take(len(chunk))
+            yield chunk
 
 
 class _Client(Minio):
@@ -629,11 +629,11 @@ def _read(response: BaseHTTPResponse, deadline: Deadline, bytes_max: int) -> byt
     while True:
         if deadline.has_passed:
             raise _DeadlineExceeded
-        piece = response.read1(STORE_CHUNK_BYTES, decode_content=False)
-        if not piece:
+        chunk = response.read1(STORE_CHUNK_BYTES, decode_content=False)
+        if not chunk:
             break
-        parts.append(piece)
-        count += len(piece)
+        parts.append(chunk)
+        count += len(chunk)
         if count > bytes_max:
             raise _BadResponse(f"the response has more than {bytes_max} bytes")
     if announced.isdecimal() and int(announced) != count:

@@ -1,4 +1,4 @@
-"""Worker-process handlers for the ``objects.*`` requests of ``remote.py``.
+"""Worker-process handlers for the ``objects.*`` requests of ``client.py``.
 
 One store is open at a time. Until it is opened, including after a restart, requests raise Closed.
 Credentials arrive over the socket, so they appear in no command line or file.

@@ -1,6 +1,6 @@
 """Determine from a bucket alone which of its rows a reader of the cluster could still read.
 
-Segments keep their rows after a purge, a topic deletion or retention. The metadata snapshot and
+Segments keep their rows after a purge, a topic deletion or retention. The metadata object and
 the topic records of later uploads say which rows those are.
 """
 
@@ -8,14 +8,14 @@ from typing import Final, NamedTuple
 
 from sprawl._native import SegmentManifest, snapshot_entries
 from sprawl.clock import SECOND_NS
-from sprawl.cloud.commit.metadata import METADATA_KEY, MetadataSnapshot, decode_snapshot
+from sprawl.cloud.commit.metadata import METADATA_KEY, BucketMetadata, decode_metadata
 from sprawl.cloud.store.bucket_reader import Bucket, parse_manifest_key
 from sprawl.cloud.store.layout import DATA_PREFIX, TOPICS_PREFIX, object_name, unpack_values
 from sprawl.cloud.store.objects import ObjectInfo
 from sprawl.cloud.tools.restore_topics import merge_topics
 
 _PRIVATE_PREFIX: Final = b"~redrive."
-# An upload that finished this long before the snapshot was stored is assumed to be covered by it.
+# An upload that finished this long before the object was stored is assumed to be covered by it.
 _COMMIT_DELAY_NS: Final = 3600 * SECOND_NS
 
 
@@ -41,19 +41,19 @@ def find_readable(bucket: Bucket) -> Readable:
         if parsed is not None and parsed[0] in builds and name in stored:
             segments.append(stored[name])
             manifests[parsed[0]] = info.key
-    snapshot, stored_ns = _read_snapshot(bucket)
-    sources = [snapshot.topics]
+    metadata, stored_ns = _read_metadata(bucket)
+    sources = [metadata.topics]
     for name in sorted(manifests, key=lambda name: builds[name].modified_ns):
         if builds[name].modified_ns >= stored_ns - _COMMIT_DELAY_NS:
             covers = SegmentManifest(bucket.read(manifests[name])).covers
-            if any(last > snapshot.covers.get(slot, -1) for slot, _, _, last in covers):
+            if any(last > metadata.covers.get(slot, -1) for slot, _, _, last in covers):
                 sources.append(_topic_records(bucket, builds[name]))
     topics = {
         int.from_bytes(key, "big"): topic
-        for key, topic in merge_topics(sources, max(1, snapshot.taken_ns)).items()
+        for key, topic in merge_topics(sources, max(1, metadata.taken_ns)).items()
         if not topic.is_deleted and not topic.name.startswith(_PRIVATE_PREFIX)
     }
-    starts = {(topic_id, number): start for topic_id, number, start, _ in snapshot.offsets}
+    starts = {(topic_id, number): start for topic_id, number, start, _ in metadata.offsets}
     for topic_id, topic in topics.items():
         for number, offset in enumerate(topic.purged_below):
             starts[topic_id, number] = max(offset, starts.get((topic_id, number), 0))
@@ -64,12 +64,12 @@ def find_readable(bucket: Bucket) -> Readable:
     )
 
 
-def _read_snapshot(bucket: Bucket) -> tuple[MetadataSnapshot, int]:
-    """Return the metadata snapshot and the store's time of its upload, or an empty one and 0."""
+def _read_metadata(bucket: Bucket) -> tuple[BucketMetadata, int]:
+    """Return the metadata object and the store's time of its upload, or an empty one and 0."""
     for info in bucket.objects(METADATA_KEY):
         if info.key == METADATA_KEY:
-            return decode_snapshot(bucket.read(METADATA_KEY)), info.modified_ns
-    return MetadataSnapshot(covers={}, topics={}, offsets=[], subscriptions={}, taken_ns=0), 0
+            return decode_metadata(bucket.read(METADATA_KEY)), info.modified_ns
+    return BucketMetadata(covers={}, topics={}, offsets=[], subscriptions={}, taken_ns=0), 0
 
 
 def _topic_records(bucket: Bucket, topics_object: ObjectInfo) -> dict[bytes, bytes]:

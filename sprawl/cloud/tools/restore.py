@@ -15,7 +15,7 @@ from itertools import chain
 from typing import Final
 
 from sprawl._native import SegmentManifest, snapshot_entries
-from sprawl.cloud.commit.metadata import METADATA_KEY, MetadataSnapshot, decode_snapshot
+from sprawl.cloud.commit.metadata import METADATA_KEY, BucketMetadata, decode_metadata
 from sprawl.cloud.store.bucket_reader import Bucket, parse_manifest_key
 from sprawl.cloud.store.layout import (
     DATA_PREFIX,
@@ -81,7 +81,7 @@ class Restored:
     oldest_ns: int = 0
     newest_ns: int = 0
     metadata_ns: int = 0
-    """Time of the metadata snapshot, or 0 if the bucket has none."""
+    """Time of the metadata object, or 0 if the bucket has none."""
 
 
 def restore_states(bucket: Bucket, store: LogStore, start: int, fault: Fault) -> Restored:
@@ -93,7 +93,7 @@ def restore_states(bucket: Bucket, store: LogStore, start: int, fault: Fault) ->
     """
     history = bucket.history()
     found = Restored(bucket.cluster_id, history.history)
-    states, totals = _StateWriter(store), _Totals(_read_snapshot(bucket, fault))
+    states, totals = _StateWriter(store), _Totals(_read_metadata(bucket, fault))
     topics = {info.key.rpartition("/")[2]: info.key for info in bucket.objects(TOPICS_PREFIX)}
     unfinished: set[str] = set()
     for cover, manifest in _manifests(bucket, fault):
@@ -101,15 +101,15 @@ def restore_states(bucket: Bucket, store: LogStore, start: int, fault: Fault) ->
             unfinished.add(cover)
         elif totals.add(cover, manifest):
             _count(found, manifest)
-            states.put(_pieces(manifest))
+            states.put(_parts(manifest))
         else:
             fault(manifest.key, "the manifests of its build contradict each other")
-    found.unfinished_builds, found.partitions = len(unfinished), len(totals.lows)
+    found.unfinished_builds, found.partitions = len(unfinished), len(totals.starts)
     _restore_metadata(bucket, states, totals, topics, found, fault)
     states.put({COVER_STATE + _SLOT.pack(s): counter(last) for s, last in totals.covered.items()})
-    # The snapshot also knows the sequences of segments that have been removed since.
+    # The metadata object also knows the sequences of segments that have been removed since.
     lasts = [
-        max(totals.covered.get(slot, 0), totals.snapshot.covers.get(slot, 0))
+        max(totals.covered.get(slot, 0), totals.metadata.covers.get(slot, 0))
         for slot in range(SLOTS_COUNT)
     ]
     states.put(sequence_states((slot, last + LOST_SEQUENCES, 0) for slot, last in enumerate(lasts)))
@@ -145,13 +145,13 @@ class _StateWriter:
 class _Totals:
     """Partition offset ranges and last uploaded slot sequences, over all restored segments."""
 
-    def __init__(self, snapshot: MetadataSnapshot) -> None:
-        self.snapshot: Final = snapshot
+    def __init__(self, metadata: BucketMetadata) -> None:
+        self.metadata: Final = metadata
         self.newer: Final[set[str]] = set()
-        """The builds that were recorded after the snapshot was taken."""
+        """The builds that were recorded after the metadata object."""
         self.ends: Final[dict[tuple[int, int], int]] = {}
         """End offset of each partition."""
-        self.lows: Final[dict[tuple[int, int], int]] = {}
+        self.starts: Final[dict[tuple[int, int], int]] = {}
         """First offset of each partition."""
         self.covered: Final[dict[int, int]] = {}
         """Last covered sequence of each slot."""
@@ -166,7 +166,7 @@ class _Totals:
         for slot, _, _, last in manifest.covers:
             # Include skipped segments, so that the takeover does not see them as unknown data.
             self.covered[slot] = max(self.covered.get(slot, 0), last)
-            if last > self.snapshot.covers.get(slot, -1):
+            if last > self.metadata.covers.get(slot, -1):
                 self.newer.add(cover)
         parts = manifest.part[1]
         known, newest_ns = self._builds.get(cover, (parts, manifest.newest_ns))
@@ -175,7 +175,7 @@ class _Totals:
         self._builds[cover] = parts, max(newest_ns, manifest.newest_ns)
         for topic_id, partition, _, first, last, *_ in manifest.partitions:
             place = topic_id, partition
-            self.lows[place] = min(self.lows.get(place, first), first)
+            self.starts[place] = min(self.starts.get(place, first), first)
             self.ends[place] = max(self.ends.get(place, 0), last + 1)
         return True
 
@@ -184,14 +184,14 @@ class _Totals:
         return sorted(self._builds, key=lambda cover: self._builds[cover][1])
 
 
-def _read_snapshot(bucket: Bucket, fault: Fault) -> MetadataSnapshot:
-    """Return the bucket's metadata snapshot, or an empty one that is older than every upload."""
+def _read_metadata(bucket: Bucket, fault: Fault) -> BucketMetadata:
+    """Return the bucket's metadata object, or an empty one that is older than every upload."""
     if bucket.has(METADATA_KEY):
         try:
-            return decode_snapshot(bucket.read(METADATA_KEY))
+            return decode_metadata(bucket.read(METADATA_KEY))
         except ObjectDamaged as error:
             fault(METADATA_KEY, error.detail)
-    return MetadataSnapshot(covers={}, topics={}, offsets=[], subscriptions={}, taken_ns=0)
+    return BucketMetadata(covers={}, topics={}, offsets=[], subscriptions={}, taken_ns=0)
 
 
 def _restore_metadata(
@@ -202,32 +202,32 @@ def _restore_metadata(
     found: Restored,
     fault: Fault,
 ) -> None:
-    """Restore topics, subscriptions and offsets from the metadata snapshot and later uploads.
+    """Restore topics, subscriptions and offsets from the metadata object and later uploads.
 
     ``topic_keys`` maps each upload's name to its topics object. Updates the counts in ``found``.
     """
-    snapshot = totals.snapshot
-    now_ns = found.newest_ns or snapshot.taken_ns
+    metadata = totals.metadata
+    now_ns = found.newest_ns or metadata.taken_ns
     newer = (_records(bucket, [topic_keys[c]], fault) for c in totals.covers() if c in totals.newer)
-    topics = merge_topics(chain([snapshot.topics], newer), now_ns)
+    topics = merge_topics(chain([metadata.topics], newer), now_ns)
     states.put(topic_states({key: topic.record for key, topic in topics.items()}))
     found.deleted_topics = sum(topic.is_deleted for topic in topics.values())
-    found.topics, found.metadata_ns = len(topics) - found.deleted_topics, snapshot.taken_ns
+    found.topics, found.metadata_ns = len(topics) - found.deleted_topics, metadata.taken_ns
 
-    subscriptions = snapshot.subscriptions
-    if (totals.newer or not snapshot.taken_ns) and bucket.has(SUBSCRIPTIONS_KEY):
+    subscriptions = metadata.subscriptions
+    if (totals.newer or not metadata.taken_ns) and bucket.has(SUBSCRIPTIONS_KEY):
         subscriptions = _records(bucket, [SUBSCRIPTIONS_KEY], fault)
     states.put(subscription_states(subscriptions))
 
     # Compaction removes a partition's first records without advancing its log start offset.
-    sparse = {int.from_bytes(key, "big") for key, topic in topics.items() if topic.is_sparse}
-    lows = {place: low for place, low in totals.lows.items() if place[0] not in sparse}
+    compacted = {int.from_bytes(key, "big") for key, topic in topics.items() if topic.is_compacted}
+    starts = {place: start for place, start in totals.starts.items() if place[0] not in compacted}
     missing = 0
-    for topic_id, partition, low, end in snapshot.offsets:
+    for topic_id, partition, start, end in metadata.offsets:
         place = topic_id, partition
-        lows[place] = max(low, lows.get(place, 0))
-        missing = max(missing, end - max(low, totals.ends.get(place, 0)))
-    states.put(start_offset_states((*place, low) for place, low in lows.items()))
+        starts[place] = max(start, starts.get(place, 0))
+        missing = max(missing, end - max(start, totals.ends.get(place, 0)))
+    states.put(start_offset_states((*place, start) for place, start in starts.items()))
     # Jump past offsets that are known to have been assigned, for example after an earlier restore.
     jumps = min(1 + math.ceil(missing / _JUMP_OFFSETS), _JUMPS_MAX)
     states.put(corruption_state(range(_LOST_LSN, _LOST_LSN + jumps)))
@@ -284,17 +284,17 @@ def _count(found: Restored, manifest: SegmentManifest) -> None:
     found.newest_ns = max(found.newest_ns, manifest.newest_ns)
 
 
-def _pieces(manifest: SegmentManifest) -> dict[bytes, bytes]:
+def _parts(manifest: SegmentManifest) -> dict[bytes, bytes]:
     """Return the state entries that list a segment in the catalogue, without slot watermarks."""
     states: dict[bytes, bytes] = {}
     for _, records in slot_records(manifest.covers, [manifest]):
-        pieces = [record for record in records if len(record[0]) == MANIFEST_PART_KEY.size]
-        states |= states_of_records(pieces, _GONE_LSN)
+        parts = [record for record in records if len(record[0]) == MANIFEST_PART_KEY.size]
+        states |= states_of_records(parts, _GONE_LSN)
     return states
 
 
 def _records(bucket: Bucket, keys: Iterable[str], fault: Fault) -> dict[bytes, bytes]:
-    """Merge state snapshot objects, given oldest first, into the latest record for each key."""
+    """Merge state objects, given oldest first, into the latest record for each key."""
     newest: dict[bytes, bytes | None] = {}
     for key in keys:
         try:

@@ -28,7 +28,7 @@ class Topic(NamedTuple):
     partitions: int
     created_ns: int
     is_deleted: bool
-    is_sparse: bool
+    is_compacted: bool
     """Whether compaction may have removed records."""
     purged_below: tuple[int, ...] = ()
     """The offset below which each partition was purged."""
@@ -67,13 +67,13 @@ def _parse(record: bytes) -> Topic:
         purged, rest = rest[_COUNT_BYTES : len(rest) - len(after)], after
         if not rest:
             raise ObjectDamaged("a topic record in the bucket is truncated")
-    is_sparse = False
+    is_compacted = False
     if flags & _HAS_KEY_SETTINGS:
         if len(rest) <= _KEY_SETTINGS.size:
             raise ObjectDamaged("a topic record in the bucket is truncated")
-        is_sparse, rest = any(_KEY_SETTINGS.unpack_from(rest)), rest[_KEY_SETTINGS.size :]
+        is_compacted, rest = any(_KEY_SETTINGS.unpack_from(rest)), rest[_KEY_SETTINGS.size :]
     purged_below = tuple(offset for (offset,) in _PURGE_ENTRY.iter_unpack(purged))
-    return Topic(record, rest, partitions, created_ns, deleted_ns != 0, is_sparse, purged_below)
+    return Topic(record, rest, partitions, created_ns, deleted_ns != 0, is_compacted, purged_below)
 
 
 def _skip_list(data: bytes, entry_bytes: int) -> bytes:

@@ -47,7 +47,7 @@ class Result:
 def query(store: ObjectStore, cluster_id: str, sql: str, clock: Clock) -> Iterator[Result]:
     """Run one SELECT over the ``messages`` view, which has the segment columns and ``day``.
 
-    The view has the messages that a reader could read, as of the bucket's metadata snapshot.
+    The view has the messages that a reader could read, as of the bucket's metadata object.
 
     Raises NotAvailable if the ``sql`` extra is not installed, and InvalidRequest unless ``sql`` is
     a single valid SELECT. Store errors propagate.

@@ -145,10 +145,10 @@ def _count(found: Verified, manifest: SegmentManifest) -> None:
 def _object_faults(bucket: Bucket, manifest: SegmentManifest) -> Iterator[str]:
     sha256, size, sums = hashlib.sha256(), 0, _Checksums(manifest.checksums)
     try:
-        for piece in bucket.pieces(manifest.key):
-            sha256.update(piece)
-            size += len(piece)
-            yield from sums.feed(piece)
+        for chunk in bucket.chunks(manifest.key):
+            sha256.update(chunk)
+            size += len(chunk)
+            yield from sums.feed(chunk)
     except ObjectNotFound:
         # If the manifest is gone too, the segment was deleted concurrently.
         if bucket.has(manifest_key(manifest.key)):
@@ -172,9 +172,9 @@ class _Checksums:
         self._at = 0
         self._hash = xxhash.xxh3_64()
 
-    def feed(self, piece: bytes) -> Iterator[str]:
+    def feed(self, chunk: bytes) -> Iterator[str]:
         """Consume the next chunk, and yield an error for each corrupt range that ends in it."""
-        view, end = memoryview(piece), self._at + len(piece)
+        view, end = memoryview(chunk), self._at + len(chunk)
         while self._number < len(self._ranges):
             start, length, expected = self._ranges[self._number]
             stop = start + length

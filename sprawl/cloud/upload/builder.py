@@ -12,7 +12,7 @@ import msgspec
 from sprawl._native import SegmentManifest, sift_envelopes
 from sprawl.cloud.commit.recorder import Recorder
 from sprawl.cloud.commit.subscriptions_object import pack_states
-from sprawl.cloud.plan.interfaces import Disk, Engine, Peers
+from sprawl.cloud.plan.interfaces import LocalLog, Peers
 from sprawl.cloud.plan.mover import BuiltObject, LocalWindow
 from sprawl.cloud.plan.permits import Epochs, Sequences
 from sprawl.cloud.plan.window_queries import ALL_SLOTS, INTERNAL_TOPIC_ID_MAX, Indexes
@@ -21,11 +21,11 @@ from sprawl.cloud.store.layout import SUBSCRIPTIONS_KEY, TOPICS_PREFIX, build_na
 from sprawl.cloud.upload.coordinator_client import HeldPermit
 from sprawl.errors import LogDamaged, ObjectNotFound
 from sprawl.limits import CLOUD_BUILD_TIMEOUT_S, CLOUD_OBJECT_BYTES_PER_S, CLOUD_OBJECT_TIMEOUT_S
-from sprawl.log.catalogue.segments import Catalogue, Record, slot_records
+from sprawl.log.catalogue.segments import Record, slot_records
 from sprawl.log.index.checkpoint import load_subscriptions
-from sprawl.log.index.windows import Window, Windows
+from sprawl.log.index.windows import Window
 from sprawl.log.recovery.scan import corrupt_ranges
-from sprawl.log.store.log_store import Corruption, LogBytes, LogStore
+from sprawl.log.store.log_store import Corruption, LogBytes
 from sprawl.worker.frames import Body
 
 _log: Final = logging.getLogger("sprawl.log")
@@ -77,24 +77,20 @@ class SegmentBuilder:
 
     def __init__(
         self,
+        log: LocalLog,
         *,
         remote: RemoteStore,
         recorder: Recorder,
-        engine: Engine,
-        disk: Disk,
-        store: LogStore,
-        windows: Windows,
-        catalogue: Catalogue,
         indexes: Indexes,
         peers: Callable[[], Peers | None],
     ) -> None:
         self._remote: Final = remote
         self._recorder: Final = recorder
-        self._engine: Final = engine
-        self._disk: Final = disk
-        self._store: Final = store
-        self._windows: Final = windows
-        self._catalogue: Final = catalogue
+        self._engine: Final = log.engine
+        self._disk: Final = log.disk
+        self._store: Final = log.store
+        self._windows: Final = log.windows
+        self._catalogue: Final = log.catalogue
         self._indexes: Final = indexes
         self._peers: Final = peers
 
@@ -141,7 +137,7 @@ class SegmentBuilder:
         try:
             await self._remote.call("segments.put", fields, timeout_s=_timeout_s(built))
         except ObjectNotFound:
-            if built not in (await rebuild()).objects and not _is_state_snapshot(built):
+            if built not in (await rebuild()).objects and not _is_state_object(built):
                 raise BuildMismatch(f"{built.key} changed when it was rebuilt") from None
             await self._remote.call("segments.put", fields, timeout_s=_timeout_s(built))
 
@@ -158,7 +154,7 @@ class SegmentBuilder:
         return response.members["is_equal"] is True
 
     def _object_fields(self, built: BuiltObject) -> dict[str, str]:
-        sha256 = "" if _is_state_snapshot(built) else built.sha256.hex()
+        sha256 = "" if _is_state_object(built) else built.sha256.hex()
         return {"prefix": self._recorder.prefix.path, "key": built.key, "sha256": sha256}
 
     def _find(self, window: LocalWindow) -> Window | None:
@@ -295,6 +291,6 @@ def _timeout_s(built: BuiltObject) -> float:
     return CLOUD_OBJECT_TIMEOUT_S + built.size_bytes / CLOUD_OBJECT_BYTES_PER_S
 
 
-def _is_state_snapshot(built: BuiltObject) -> bool:
+def _is_state_object(built: BuiltObject) -> bool:
     """Return whether an object holds topic or subscription state, which a rebuild may change."""
     return built.key.startswith((TOPICS_PREFIX, SUBSCRIPTIONS_KEY))

@@ -11,15 +11,13 @@ from typing import Final
 from sprawl.clock import SECOND_NS
 from sprawl.cloud.plan import mover as plan
 from sprawl.cloud.plan.health import Health
-from sprawl.cloud.plan.interfaces import Disk, Engine, Peers
+from sprawl.cloud.plan.interfaces import LocalLog, Peers
 from sprawl.cloud.plan.permits import Sequences
 from sprawl.cloud.plan.scheduler import POLL_INTERVAL_S, Scheduler, wait_and_clear
 from sprawl.cloud.plan.window_queries import Indexes
 from sprawl.cloud.upload.coordinator_client import CoordinatorClient
 from sprawl.errors import Unavailable
 from sprawl.limits import CLOUD_EXPEDITED_WINDOWS_MAX, CLOUD_MANIFEST_APPLY_S
-from sprawl.log.catalogue.segments import Catalogue
-from sprawl.log.index.windows import Windows
 from sprawl.model import short_id
 
 _log: Final = logging.getLogger("sprawl.log")
@@ -30,27 +28,23 @@ class Expediter:
 
     def __init__(
         self,
+        log: LocalLog,
         *,
         scheduler: Scheduler,
         coordinator: CoordinatorClient,
-        catalogue: Catalogue,
         health: Health,
-        engine: Engine,
-        disk: Disk,
-        windows: Windows,
         indexes: Indexes,
-        now_ns: Callable[[], int],
         peers: Callable[[], Peers | None],
     ) -> None:
         self._scheduler: Final = scheduler
         self._coordinator: Final = coordinator
-        self._catalogue: Final = catalogue
+        self._catalogue: Final = log.catalogue
         self._health: Final = health
-        self._engine: Final = engine
-        self._disk: Final = disk
-        self._windows: Final = windows
+        self._engine: Final = log.engine
+        self._disk: Final = log.disk
+        self._windows: Final = log.windows
         self._indexes: Final = indexes
-        self._now_ns: Final = now_ns
+        self._now_ns: Final = log.now_ns
         self._peers: Final = peers
         self._wakeup: Final = asyncio.Event()
         self._requested_lsn = 0

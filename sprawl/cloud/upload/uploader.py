@@ -7,12 +7,9 @@ from dataclasses import replace
 from typing import Final
 
 from sprawl.cloud.cleanup.janitor import Janitor
-from sprawl.cloud.commit.recorder import Recorder
 from sprawl.cloud.commit.slot_leaders import SlotsUnavailable
-from sprawl.cloud.connection.binding import BucketBinding
 from sprawl.cloud.connection.session import BucketSession
 from sprawl.cloud.plan import mover as plan
-from sprawl.cloud.plan.health import Health
 from sprawl.cloud.plan.interfaces import Disk
 from sprawl.cloud.plan.mover import BuiltObject, LocalWindow
 from sprawl.cloud.plan.scheduler import POLL_INTERVAL_S, Scheduler
@@ -52,27 +49,24 @@ class Uploader:
         *,
         scheduler: Scheduler,
         session: BucketSession,
-        binding: BucketBinding,
         tracker: WindowTracker,
         builder: SegmentBuilder,
         coordinator: CoordinatorClient,
         expediter: Expediter,
-        recorder: Recorder,
         janitor: Janitor,
-        health: Health,
         disk: Disk,
     ) -> None:
         self._scheduler: Final = scheduler
         self._mover: Final = scheduler.mover
         self._session: Final = session
-        self._binding: Final = binding
+        self._binding: Final = session.binding
         self._tracker: Final = tracker
         self._builder: Final = builder
         self._coordinator: Final = coordinator
         self._expediter: Final = expediter
-        self._recorder: Final = recorder
+        self._recorder: Final = session.recorder
         self._janitor: Final = janitor
-        self._health: Final = health
+        self._health: Final = session.health
         self._disk: Final = disk
         self._build: WindowBuild | None = None
         # Uploaded objects whose commit has not been requested yet.

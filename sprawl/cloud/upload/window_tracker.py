@@ -7,13 +7,11 @@ from typing import Final
 
 from sprawl.clock import SECOND_NS
 from sprawl.cloud.plan import mover as plan
-from sprawl.cloud.plan.interfaces import Disk, Engine
+from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.cloud.plan.mover import LocalWindow, Mover
-from sprawl.cloud.plan.uploaded_windows import CoveredWindows
+from sprawl.cloud.plan.uploaded_windows import UploadedWindows
 from sprawl.limits import COVERED_KEPT_S
-from sprawl.log.catalogue.segments import Catalogue
-from sprawl.log.index.windows import Window, Windows
-from sprawl.log.store.log_store import LogStore
+from sprawl.log.index.windows import Window
 
 
 class WindowTracker:
@@ -23,31 +21,25 @@ class WindowTracker:
     """
 
     def __init__(
-        self,
-        *,
-        mover: Mover,
-        engine: Engine,
-        disk: Disk,
-        store: LogStore,
-        windows: Windows,
-        catalogue: Catalogue,
-        now_ns: Callable[[], int],
-        is_leader: Callable[[], bool],
-        trusts_indexes: bool,
+        self, log: LocalLog, *, mover: Mover, is_leader: Callable[[], bool], trusts_indexes: bool
     ) -> None:
         self._mover: Final = mover
-        self._engine: Final = engine
-        self._disk: Final = disk
-        self._windows: Final = windows
-        self._catalogue: Final = catalogue
-        self._now_ns: Final = now_ns
+        self._engine: Final = log.engine
+        self._disk: Final = log.disk
+        self._windows: Final = log.windows
+        self._catalogue: Final = log.catalogue
+        self._now_ns: Final = log.now_ns
         self._is_leader: Final = is_leader
-        self._covered: Final = CoveredWindows(store, windows, catalogue, engine, now_ns)
+        self._covered: Final = UploadedWindows(
+            log.store, log.windows, log.catalogue, log.engine, log.now_ns
+        )
         # (end LSN, time first seen) of uploaded ranges that are retained for lagging replicas.
         self._retained: Final[deque[tuple[int, int]]] = deque()
         self._released_lsn = 0
         self._reported_lsn = 0
-        self._verified_lsn = windows.all[-1].end_lsn if windows.all and trusts_indexes else 0
+        self._verified_lsn = (
+            log.windows.all[-1].end_lsn if log.windows.all and trusts_indexes else 0
+        )
         # The disk needs the space below this LSN.
         self._pressure_lsn = 0
         self.dropped_count = 0

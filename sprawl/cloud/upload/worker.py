@@ -127,7 +127,7 @@ class SegmentWork:
         )
         manifest, data = old.rewrite(store.get(prefix + old.key, deadline), topics, obsolete, key)
         new = SegmentManifest(manifest)
-        slot_bytes = max(sum(map(len, pieces)) for _, pieces in new.slots(MANIFEST_PART_BYTES))
+        slot_bytes = max(sum(map(len, parts)) for _, parts in new.slots(MANIFEST_PART_BYTES))
         if (obsolete and new.records == old.records) or slot_bytes > REVISION_SLOT_BYTES_MAX:
             return Response()
         store.put(prefix + key, data, deadline)

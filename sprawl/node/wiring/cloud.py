@@ -26,8 +26,9 @@ def build_cloud_tier(
 ) -> "CloudTier":
     """Build the cloud tier. ``peers`` returns None while this node is standalone."""
     from sprawl._native import Replicas
+    from sprawl.cloud.plan.interfaces import LocalLog
     from sprawl.cloud.store.client import RemoteStore
-    from sprawl.cloud.tier import CloudTier
+    from sprawl.cloud.tier import CloudTier, Membership
     from sprawl.log.final_compaction import run_final_pass
     from sprawl.log.tiering_source import TieringSource
 
@@ -41,27 +42,30 @@ def build_cloud_tier(
         upload_bytes_per_s=settings.cloud_upload_rate,
     )
     cloud = CloudTier(
-        worker=worker,
-        remote=remote,
+        LocalLog(
+            engine=engine,
+            disk=TieringSource(disk, engine.last_expiry),
+            store=disk.store,
+            windows=disk.windows,
+            catalogue=disk.catalogue,
+            positions=Replicas(engine).positions,
+            now_ns=view.now_ns,
+        ),
+        remote,
+        Membership(
+            peers=peers,
+            prepare_log=partial(
+                run_final_pass, disk, lambda: engine.has_all and Replicas(engine).has_all_metadata()
+            ),
+            has_metadata=Replicas(engine).has_all_metadata,
+            # An empty node that may join a cluster must not claim a prefix; it adopts the cluster's.
+            may_claim=lambda: not may_join or engine.head_lsn() > 0,
+        ),
         cluster_id=disk.catalogue.cluster_id() or directory.identity.cluster_id,
-        engine=engine,
-        disk=TieringSource(disk, engine.last_expiry),
-        store=disk.store,
-        windows=disk.windows,
-        catalogue=disk.catalogue,
         age_s=settings.disk_to_cloud_age,
         local_bytes_max=settings.disk_max_size,
-        now_ns=view.now_ns,
         run=disk.pool.run,
         locate=disk.reader.read_unverified,
-        positions=Replicas(engine).positions,
-        peers=peers,
-        prepare_log=partial(
-            run_final_pass, disk, lambda: engine.has_all and Replicas(engine).has_all_metadata()
-        ),
-        has_metadata=Replicas(engine).has_all_metadata,
-        # An empty node that may join a cluster must not claim a prefix; it adopts the cluster's.
-        may_claim=lambda: not may_join or engine.head_lsn() > 0,
     )
     disk.use_cloud(cloud.reads.read, cloud.make_room)
     disk.compactor.rewriter = cloud.rewriter

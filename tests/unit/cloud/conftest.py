@@ -11,7 +11,7 @@ import pytest
 from sprawl.clock import SystemClock
 from sprawl.cloud.store.client import WORK_MODULE
 from sprawl.cloud.store.folder import FolderStore
-from sprawl.cloud.store.location import StoreLocation, parse_place
+from sprawl.cloud.store.location import StoreLocation, parse_location
 from sprawl.cloud.store.objects import Deadline, Store
 from sprawl.worker.host import Worker
 from tests.unit.cloud import servers
@@ -55,7 +55,7 @@ def new_store(place: StoreLocation) -> Store:
 def place(kind: str, request: pytest.FixtureRequest, tmp_path: Path) -> StoreLocation:
     if kind == "folder":
         endpoint = f"file://{tmp_path}/objects"
-        return parse_place(endpoint, bucket=servers.new_bucket(), region="us-east-1")
+        return parse_location(endpoint, bucket=servers.new_bucket(), region="us-east-1")
     found: StoreLocation = request.getfixturevalue(f"{kind}_place")
     return replace(found, bucket=servers.new_bucket())
 

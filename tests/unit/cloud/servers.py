@@ -12,7 +12,7 @@ from pathlib import Path
 
 import psutil
 
-from sprawl.cloud.store.location import StoreLocation, parse_place
+from sprawl.cloud.store.location import StoreLocation, parse_location
 from tests.needs import s3s_fs
 from tests.ports import free_port
 
@@ -27,7 +27,7 @@ def new_bucket() -> str:
 
 def place_at(endpoint: str, access_key: str, secret_key: str) -> StoreLocation:
     """Return the location of a new bucket at an endpoint."""
-    return parse_place(
+    return parse_location(
         endpoint,
         bucket=new_bucket(),
         region="us-east-1",

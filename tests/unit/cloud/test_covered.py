@@ -11,7 +11,7 @@ import pytest
 
 from sprawl._native import slot_of, topic_id_parse
 from sprawl.cloud.plan.mover import BuiltObject, LocalWindow
-from sprawl.cloud.plan.uploaded_windows import CoveredWindows
+from sprawl.cloud.plan.uploaded_windows import UploadedWindows
 from sprawl.cloud.store.location import StoreLocation
 from sprawl.cloud.tier import CloudTier
 from sprawl.cloud.upload.uploader import Uploader
@@ -66,9 +66,9 @@ async def upload_until(house: House, cloud: CloudTier, is_reached: Callable[[], 
     await until(is_reached)
 
 
-def covered_windows(house: House) -> CoveredWindows:
+def covered_windows(house: House) -> UploadedWindows:
     assert house.tier.catalogue is not None
-    return CoveredWindows(
+    return UploadedWindows(
         house.tier.store,
         house.tier.windows,
         house.tier.catalogue,

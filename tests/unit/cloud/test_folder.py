@@ -8,7 +8,7 @@ import pytest
 
 from sprawl.cloud.store import folder
 from sprawl.cloud.store.folder import FolderStore
-from sprawl.cloud.store.location import parse_place
+from sprawl.cloud.store.location import parse_location
 from sprawl.errors import StorageFull, StoreRefused, StoreUnreachable
 from tests.unit.cloud.conftest import soon
 
@@ -16,7 +16,7 @@ from tests.unit.cloud.conftest import soon
 @pytest.fixture
 def store(tmp_path: Path) -> FolderStore:
     endpoint = f"file://{tmp_path}/cold"
-    found = FolderStore(parse_place(endpoint, bucket="bucket", region="us-east-1"))
+    found = FolderStore(parse_location(endpoint, bucket="bucket", region="us-east-1"))
     found.prepare(soon())
     return found
 
@@ -31,7 +31,7 @@ def test_check_creatable_changes_nothing(tmp_path: Path) -> None:
 
     def check_creatable(folder: str) -> None:
         endpoint = f"file://{tmp_path}/{folder}"
-        FolderStore(parse_place(endpoint, bucket="bucket", region="us-east-1")).check_creatable(
+        FolderStore(parse_location(endpoint, bucket="bucket", region="us-east-1")).check_creatable(
             soon()
         )
 
@@ -113,7 +113,7 @@ def test_disk_error_is_reported_and_leaves_no_object(
 
 def test_file_in_place_of_the_directory_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "cold").write_text("")
-    place = parse_place(f"file://{tmp_path}/cold", bucket="bucket", region="us-east-1")
+    place = parse_location(f"file://{tmp_path}/cold", bucket="bucket", region="us-east-1")
     with pytest.raises(StoreRefused, match="cannot create its directory"):
         FolderStore(place).prepare(soon())
 

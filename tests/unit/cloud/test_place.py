@@ -2,12 +2,12 @@
 
 import pytest
 
-from sprawl.cloud.store.location import StoreLocation, parse_place
+from sprawl.cloud.store.location import StoreLocation, parse_location
 from sprawl.errors import SettingsError
 
 
 def _parse(endpoint: str, bucket: str = "sprawl-messages", secret: str = "s3cr3t") -> StoreLocation:
-    return parse_place(
+    return parse_location(
         endpoint, bucket=bucket, region="us-east-1", access_key="k3y", secret_key=secret
     )
 
@@ -36,7 +36,7 @@ def test_an_s3_endpoint(endpoint: str, host: str, is_secure: bool, shown: str) -
     [("file:///srv/cold", "/srv/cold"), ("file://localhost/a%20b", "/a b")],
 )
 def test_a_directory_needs_no_keys(endpoint: str, folder: str) -> None:
-    place = parse_place(endpoint, bucket="sprawl-messages", region="us-east-1")
+    place = parse_location(endpoint, bucket="sprawl-messages", region="us-east-1")
     assert (place.folder, place.host) == (folder, "")
 
 

@@ -7,7 +7,7 @@ import psutil
 import pytest
 
 from sprawl.cloud.store.client import RemoteStore
-from sprawl.cloud.store.location import StoreLocation, parse_place
+from sprawl.cloud.store.location import StoreLocation, parse_location
 from sprawl.cloud.store.objects import Upload
 from sprawl.errors import ObjectExists, ObjectNotFound, StoreRefused
 from sprawl.worker.host import Worker
@@ -60,7 +60,7 @@ async def test_store_is_reopened_after_a_worker_restart(
 async def test_wrong_credentials_are_reported_without_leaking_them(
     worker: Worker, minio_place: StoreLocation, caplog: pytest.LogCaptureFixture
 ) -> None:
-    wrong = parse_place(
+    wrong = parse_location(
         minio_place.url,
         bucket=servers.new_bucket(),
         region="us-east-1",

@@ -13,7 +13,7 @@ from sprawl._native import SegmentManifest
 from sprawl.clock import SystemClock
 from sprawl.cloud.store.bucket_reader import Bucket
 from sprawl.cloud.store.folder import FolderStore
-from sprawl.cloud.store.location import parse_place
+from sprawl.cloud.store.location import parse_location
 from sprawl.cloud.tools import restore as module
 from sprawl.cloud.tools.restore import Restored
 from sprawl.errors import ObjectDamaged, ObjectNotFound, StartError
@@ -38,7 +38,7 @@ def restored(made: FolderBucket, path: Path, *, skips: bool = False) -> tuple[Re
         if not skips:
             raise ObjectDamaged(f"{key}: {why}")
 
-    store = FolderStore(parse_place(made.endpoint, bucket=made.name, region=""))
+    store = FolderStore(parse_location(made.endpoint, bucket=made.name, region=""))
     bucket = Bucket(store, CLUSTER, SystemClock())
     found = restore_directory(
         bucket, str(path), bind_port=7946, node_id="", version="1", clock=SystemClock(), fault=fault

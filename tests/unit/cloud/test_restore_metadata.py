@@ -1,18 +1,18 @@
-"""How a restore combines the metadata snapshot with the topic records of uploads."""
+"""How a restore combines the metadata object with the topic records of uploads."""
 
 import struct
 
 import pytest
 from msgspec.structs import replace
 
-from sprawl.cloud.commit.metadata import METADATA_KEY, MetadataSnapshot, encode_snapshot
+from sprawl.cloud.commit.metadata import METADATA_KEY, BucketMetadata, encode_metadata
 from sprawl.cloud.tools.restore_topics import merge_topics
 from sprawl.errors import ObjectDamaged
 from tests.models import segment
 from tests.models.bucket import FolderBucket, filled, topic_record
 from tests.unit.cloud.test_restore import ORDERS, SIZES, named, restored, states
 
-EMPTY = MetadataSnapshot({}, {}, [], {}, taken_ns=segment.APPEND_NS)
+EMPTY = BucketMetadata({}, {}, [], {}, taken_ns=segment.APPEND_NS)
 
 
 def key(topic_id):
@@ -24,7 +24,7 @@ def test_the_snapshot_overrides_only_the_uploads_it_covers(tmp_path, has_later_u
     bucket = FolderBucket(tmp_path)
     covers = {slot: last for slot, _, _, last in bucket.move(segment.window())[0].covers}
     expected = {key(ORDERS): topic_record("orders.eu", deleted_ns=9), key(99): topic_record("idle")}
-    bucket.put(METADATA_KEY, encode_snapshot(replace(EMPTY, covers=covers, topics=expected)))
+    bucket.put(METADATA_KEY, encode_metadata(replace(EMPTY, covers=covers, topics=expected)))
     if has_later_upload:
         bucket.move(segment.window(start=6))
         expected |= {key(i): topic_record(segment.TOPICS[i]) for i in (ORDERS, SIZES)}
@@ -54,13 +54,13 @@ def test_a_stale_record_does_not_shrink_a_topic():
 
 @pytest.mark.parametrize(
     "data",
-    [b"", b"garbage", encode_snapshot(EMPTY)[:-1], encode_snapshot(replace(EMPTY, version=2))],
+    [b"", b"garbage", encode_metadata(EMPTY)[:-1], encode_metadata(replace(EMPTY, version=2))],
     ids=["empty", "garbage", "truncated", "newer"],
 )
 def test_an_unreadable_snapshot_fails_the_restore_unless_skipped(tmp_path, data):
     bucket = filled(tmp_path)
     bucket.put(METADATA_KEY, data)
-    with pytest.raises(ObjectDamaged, match="metadata snapshot"):
+    with pytest.raises(ObjectDamaged, match="metadata object"):
         restored(bucket, tmp_path / "data")
     summary, skipped = restored(bucket, tmp_path / "data", skips=True)
     assert (summary.topics, skipped) == (2, [METADATA_KEY])

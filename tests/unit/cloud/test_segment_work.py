@@ -8,7 +8,7 @@ import pytest
 
 from sprawl._native import SegmentManifest, snapshot_pack
 from sprawl.cloud.store.layout import SUBSCRIPTIONS_KEY, manifest_key, pack_values, topics_key
-from sprawl.cloud.store.location import StoreLocation, parse_place
+from sprawl.cloud.store.location import StoreLocation, parse_location
 from sprawl.cloud.upload.worker import handlers
 from sprawl.errors import ObjectNotFound
 from sprawl.worker.work import Call, Handler, Response
@@ -23,7 +23,7 @@ class Work:
     """The worker handlers, using a directory store."""
 
     def __init__(self, folder: Path) -> None:
-        place = parse_place(f"file://{folder}", bucket="messages", region="")
+        place = parse_location(f"file://{folder}", bucket="messages", region="")
         self.top = folder / "messages" / PREFIX
         self._handlers: dict[str, Handler] = dict(handlers())
         members = {"place": {name: getattr(place, name) for name in StoreLocation.__slots__}}

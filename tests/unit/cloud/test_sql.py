@@ -10,7 +10,7 @@ import pytest
 from sprawl.clock import ManualClock
 from sprawl.cloud.store.folder import FolderStore
 from sprawl.cloud.store.layout import topics_key
-from sprawl.cloud.store.location import parse_place
+from sprawl.cloud.store.location import parse_location
 from sprawl.cloud.store.objects import Deadline
 from sprawl.cloud.tools import sql
 from sprawl.errors import InvalidRequest, NotAvailable, ObjectNotFound, StoreUnreachable
@@ -24,7 +24,7 @@ class CountingStore(FolderStore):
     """A store that records its reads and fails them while ``fails`` is set."""
 
     def __init__(self, made: FolderBucket) -> None:
-        super().__init__(parse_place(made.endpoint, bucket=made.name, region=""))
+        super().__init__(parse_location(made.endpoint, bucket=made.name, region=""))
         self.ranges: list[tuple[str, int, int]] = []
         self.fails = False
 

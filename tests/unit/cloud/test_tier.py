@@ -9,9 +9,10 @@ import pytest
 
 from sprawl._native import Engine, Replicas, topic_id_parse
 from sprawl.cloud.commit.grace_periods import RELEASED_GRACE_S
+from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.cloud.store.client import RemoteStore
 from sprawl.cloud.store.location import StoreLocation
-from sprawl.cloud.tier import CloudTier
+from sprawl.cloud.tier import CloudTier, Membership
 from sprawl.log.index.retention_queries import ColdSpan
 from sprawl.log.index.windows import Window
 from sprawl.log.read.pages import ColdWant
@@ -30,21 +31,22 @@ def _cloud_tier(
     tier = house.tier
     assert tier.catalogue is not None
     return CloudTier(
-        worker=worker,
-        remote=RemoteStore(worker, place, timeout_s=30),
+        LocalLog(
+            engine=engine or house.engine,
+            disk=house.tiering,
+            store=tier.store,
+            windows=tier.windows,
+            catalogue=tier.catalogue,
+            positions=Replicas(house.engine).positions,
+            now_ns=lambda: house.now_ns,
+        ),
+        RemoteStore(worker, place, timeout_s=30),
+        Membership(peers=peers),
         cluster_id=tier.catalogue.cluster_id() or "0" * 32,
-        engine=engine or house.engine,
-        disk=house.tiering,
-        store=tier.store,
-        windows=tier.windows,
-        catalogue=tier.catalogue,
         age_s=3_600,
         local_bytes_max=1 << 30,
-        now_ns=lambda: house.now_ns,
         run=tier.pool.run,
         locate=tier.reader.read_unverified,
-        positions=Replicas(house.engine).positions,
-        peers=peers,
     )
 
 

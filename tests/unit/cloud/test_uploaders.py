@@ -220,7 +220,7 @@ async def test_only_a_disconnected_node_prefers_connected_peers(
     one, other = pair
     assert await other.cloud.outage._poll_peers() == []
     other.cloud.session._remote = RemoteStore(
-        other.cloud.session._remote._worker,
+        other.cloud.session._remote.worker,
         dataclasses.replace(place, bucket="another"),
         timeout_s=30,
     )

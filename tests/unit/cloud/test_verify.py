@@ -8,7 +8,7 @@ import pytest
 from sprawl.clock import SystemClock
 from sprawl.cloud.store.bucket_reader import Bucket, choose_cluster, clusters
 from sprawl.cloud.store.folder import FolderStore
-from sprawl.cloud.store.location import parse_place
+from sprawl.cloud.store.location import parse_location
 from sprawl.cloud.store.objects import Deadline, ObjectInfo
 from sprawl.cloud.tools import verify as module
 from sprawl.cloud.tools.verify import Verified, verify
@@ -29,7 +29,7 @@ FIRST, OTHER = "0" * 32, "f" * 32
 
 
 def store_of(made: FolderBucket) -> FolderStore:
-    return FolderStore(parse_place(made.endpoint, bucket=made.name, region=""))
+    return FolderStore(parse_location(made.endpoint, bucket=made.name, region=""))
 
 
 def verified(
@@ -149,7 +149,7 @@ class RacingStore(FolderStore):
     """A store that calls ``act`` once, after the key or prefix ``place`` is read or listed."""
 
     def __init__(self, made: FolderBucket, place: str, act: Callable[[], object]) -> None:
-        super().__init__(parse_place(made.endpoint, bucket=made.name, region=""))
+        super().__init__(parse_location(made.endpoint, bucket=made.name, region=""))
         self._place = place
         self._act: Callable[[], object] | None = act
 
@@ -254,7 +254,7 @@ def test_cluster_selection_in_a_shared_bucket(tmp_path: Path) -> None:
         choose_cluster(store, clock, "", "s3://x")
     with pytest.raises(StoreRefused, match=r"s3://x has no cluster unknown; it has 0+, 7c0ffee"):
         choose_cluster(store, clock, "unknown", "s3://x")
-    empty = FolderStore(parse_place(made.endpoint, bucket="empty", region=""))
+    empty = FolderStore(parse_location(made.endpoint, bucket="empty", region=""))
     with pytest.raises(StoreRefused, match="no objects found under sprawl/"):
         choose_cluster(empty, clock, "", "s3://x")
     assert not (tmp_path / "empty").exists()

@@ -402,14 +402,14 @@ import asyncio, random, sys
 import sprawl.cli.node, sprawl.node.node
 from sprawl.clock import SystemClock
 from sprawl.errors import StoreUnreachable
-from sprawl.cloud.store.location import parse_place
+from sprawl.cloud.store.location import parse_location
 from sprawl.cloud.store.client import WORK_MODULE, RemoteStore
 from sprawl.worker.host import Worker
 async def main():
     spawn = lambda name, work: asyncio.get_running_loop().create_task(work, name=name)
     worker = Worker([WORK_MODULE, "tests.unit.worker.jobs"], spawn=spawn, clock=SystemClock(),
                     rng=random.Random(7))
-    place = parse_place("127.0.0.1:1", bucket="abc", region="r", access_key="a", secret_key="b")
+    place = parse_location("127.0.0.1:1", bucket="abc", region="r", access_key="a", secret_key="b")
     store = RemoteStore(worker, place, timeout_s=6)
     try:
         await store.head("key")

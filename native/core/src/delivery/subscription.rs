@@ -38,7 +38,7 @@ use super::scope::Scope;
 use crate::credit::Allowance;
 use crate::edge::reader::Filter;
 use crate::log::Log;
-use cold_reads::ColdReads;
+use cold_reads::CloudReader;
 use in_flight::InFlight;
 use retention::RetentionHold;
 use scan::Gaps;
@@ -63,7 +63,7 @@ pub struct Subscription {
     seen: u64,
     /// Partitions that may have deliverable records.
     ready: ReadyQueue,
-    cold: ColdReads,
+    cold: CloudReader,
     /// Partitions ordered by their next lease, retry or delay deadline.
     due: BTreeSet<(i64, u32)>,
     /// Partitions that may have dead records.
@@ -112,7 +112,7 @@ impl Subscription {
             pending_progress: HashMap::new(),
             seen: 0,
             ready: ReadyQueue::default(),
-            cold: ColdReads::default(),
+            cold: CloudReader::default(),
             due: BTreeSet::new(),
             dead: ReadyQueue::default(),
             delivered: ReadyQueue::default(),

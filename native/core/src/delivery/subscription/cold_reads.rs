@@ -9,7 +9,7 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
 #[derive(Default)]
-pub(super) struct ColdReads {
+pub(super) struct CloudReader {
     /// Source indexes that are waiting for a read, in request order.
     queue: VecDeque<(u32, Want)>,
     page: Option<Arc<Page>>,
@@ -17,7 +17,7 @@ pub(super) struct ColdReads {
     want: Option<Want>,
 }
 
-impl ColdReads {
+impl CloudReader {
     pub fn want(&self) -> Option<Want> {
         self.want
     }
