@@ -13,7 +13,7 @@ from sprawl.errors import SprawlError, Unavailable
 from sprawl.limits import SLOTS_COUNT, SNAPSHOT_HOLD_S
 from sprawl.log.catalogue.segments import Catalogue
 from sprawl.log.index.checkpoint import start_offset_states
-from sprawl.log.pruning.state import Batch
+from sprawl.log.index.slot_entries import Batch
 from sprawl.log.store.log_store import LogStore, counter_of
 
 

@@ -27,10 +27,13 @@ from sprawl.limits import (
     SLOTS_COUNT,
 )
 from sprawl.log.compaction.plan import CleanOffset
-from sprawl.log.pruning.remote_fetch import Asked, Envelopes
+from sprawl.log.index.slot_entries import Envelopes
 from sprawl.model import ALL_SLOTS, Absence, Slots, slot_bits, slots_of
 
 T = TypeVar("T")
+
+BatchIds = Sequence[tuple[int, int, Sequence[int]]]
+"""Requested batches, as (topic id, partition, base offsets)."""
 
 # The first byte of a non-empty MessagePack array. Other requests on the channel are text.
 _ARRAYS: Final = (*(bytes([first]) for first in range(0x91, 0xA0)), b"\xdc")
@@ -53,7 +56,7 @@ class StoredLog(Protocol):
     def clean_offsets(self, wanted: Sequence[CleanOffset]) -> list[int]:
         """Return, per partition, the offset below which no tombstone has an older record here."""
 
-    async def serve_batches(self, asked: Asked) -> Sequence[bytes | Absence]:
+    async def serve_batches(self, asked: BatchIds) -> Sequence[bytes | Absence]:
         """Read batches for a peer that pruned them. Return each batch or why it is absent.
 
         ``asked`` lists (topic id, partition, base offsets).
@@ -334,7 +337,7 @@ class SlotCopies:
             raise Unavailable("the cluster's members are not known yet", retry_after_s=1)
         return {name: layout.assigned.get(name, 0) for name in state.members if name != self._me}
 
-    async def batches(self, node_id: str, asked: Asked) -> Sequence[bytes | Absence]:
+    async def batches(self, node_id: str, asked: BatchIds) -> Sequence[bytes | Absence]:
         """Fetch batches from a peer, in request order, with an ``Absence`` for each missing one.
 
         ``asked`` lists (topic id, partition, base offsets). Raises LinkBroken for an invalid

@@ -26,8 +26,9 @@ from sprawl.log.index.snapshot_base import (
     restore_skipped_offsets,
     restore_slot_ends,
 )
+from sprawl.log.index.verification import PRUNED_STATE
 from sprawl.log.index.windows import Windows
-from sprawl.log.pruning.state import PrunedWindows
+from sprawl.log.pruning import Pruning
 from sprawl.log.recovery.scan import (
     FORGOTTEN_STATE,
     LOST_REPLICA,
@@ -83,6 +84,7 @@ def open_tier(
     begin_time: Callable[[int], int],
     now_ns: Callable[[], int],
     failed: Callable[[SprawlError], None],
+    new_pruning: Callable[[DiskTier, EngineT], Pruning],
     replay: Callable[[EngineT, bytes, int, bool], None] | None = None,
     is_volatile: bool = False,
     is_lost: bool = False,
@@ -161,6 +163,7 @@ def open_tier(
             begin_time=begin_time,
             now_ns=now_ns,
             failed=failed,
+            new_pruning=new_pruning,
             replay=replay,
             is_volatile=is_volatile,
         )
@@ -183,6 +186,7 @@ def open_tier(
         memory_age_s=memory_age_s,
         seal_age_s=seal_age_s(memory_age_s, cloud_age_s),
         failed=failed,
+        new_pruning=lambda tier: new_pruning(tier, engine),
         subscriptions={key: subscriptions[key] for key in subscriptions.keys() - stale},
         lost=found.lost,
         catalogue=catalogue,
@@ -246,7 +250,7 @@ def _dispose_of_quarantined_log(directory: Path, store: LogStore, starts: Starts
     """
     if not has_quarantined_log(directory):
         return
-    if not PrunedWindows(store):
+    if next(store.state_iter(PRUNED_STATE), None) is None:
         delete_quarantined_log(directory)
         return
     _log.warning(

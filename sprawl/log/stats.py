@@ -57,9 +57,9 @@ class DiskStats(Struct, frozen=True, kw_only=True):
     shed_bytes: int = 0
     """Bytes pruned because other nodes retain them."""
     lacking_slots: int = 0
-    """The number of slots that this node should retain but has not fully backfilled."""
+    """The number of slots that this node should retain but has not fully refilled."""
     borrowed_bytes: int = 0
-    """Bytes fetched from peers since startup, for reads or backfill."""
+    """Bytes fetched from peers since startup, for reads or refills."""
 
 
 NON_ATOMIC_FENCING: Final = (

@@ -41,10 +41,7 @@ from sprawl.log.index.checkpoint import (
 from sprawl.log.index.corruption import CorruptionRegistry
 from sprawl.log.index.node_time import time_state
 from sprawl.log.index.windows import Windows
-from sprawl.log.pruning.refill import Refiller
-from sprawl.log.pruning.remote_fetch import Engine as FetchEngine
-from sprawl.log.pruning.remote_fetch import RemoteFetcher
-from sprawl.log.pruning.state import PrunedWindows
+from sprawl.log.pruning import Pruning
 from sprawl.log.read.lookups import LogLookups
 from sprawl.log.read.oldest_message import Engine as OldestEngine
 from sprawl.log.read.oldest_message import OldestTimes
@@ -89,7 +86,6 @@ class Engine(
     LocatorEngine,
     MaintenanceEngine,
     OldestEngine,
-    FetchEngine,
     CompactionEngine,
     FloorsEngine,
     Protocol,
@@ -195,6 +191,7 @@ class DiskTier:
         memory_age_s: float,
         seal_age_s: float,
         failed: Callable[[SprawlError], None],
+        new_pruning: Callable[["DiskTier"], Pruning],
         subscriptions: Mapping[bytes, bytes],
         lost: Sequence[CorruptBytes] = (),
         catalogue: Catalogue | None = None,
@@ -246,14 +243,14 @@ class DiskTier:
         self.corruption: Final = CorruptionRegistry(windows, engine.is_known)
         for found in lost:
             self.corruption.record_unindexed(found.lsn, found.claim, found.why)
-        self.pruned: Final = PrunedWindows(store)
+        self.pruning: Final[Pruning] = new_pruning(self)
         self.scrubber: Final = Scrubber(
             store,
             windows,
             self.committer,
             run=run,
             corruption=self.corruption,
-            is_pruned=self.pruned.is_pruned,
+            is_pruned=self.pruning.is_pruned,
         )
         self.index_repair: Final = IndexRepair(self.scrubber, run)
 
@@ -268,7 +265,7 @@ class DiskTier:
             now_ns=now_ns,
             is_pinned=self._is_being_copied,
             keeps_corrupt=lambda: self.replica.is_replica,
-            backfill=lambda: self.refiller,
+            pruning=self.pruning,
             bytes_max=disk_bytes_max,
             cold_ranges=None if catalogue is None else locator.cloud_spans,
         )
@@ -292,34 +289,11 @@ class DiskTier:
         )
         seal = self.sealer.seal_until_now
 
-        self.remote_fetcher: Final = RemoteFetcher(
-            store,
-            windows,
-            engine,
-            self.corruption,
-            lookup=self.index_repair.run,
-            seal=seal,
-            slot_of=locator.slot,
-            find_cold=find_cold,
-        )
-        self.refiller: Final[Refiller] = Refiller(
-            store,
-            windows,
-            self.pruned,
-            self.committer,
-            self.remote_fetcher,
-            self.maintenance,
-            lookup=self.index_repair.run,
-            tail_lsn=engine.tail_lsn,
-            is_pinned=lambda: self.backups.is_active,
-            now_ns=now_ns,
-        )
-
         self.floors: Final = SlotFloors(self, engine, failed)
         self.reclaimer: Final = SpaceReclaimer(self)
 
         self.batch_repair: Final[BatchRepair] = BatchRepair(
-            self, engine, locator.slot, self.remote_fetcher.is_uploaded
+            self, engine, locator.slot, locator.is_uploaded
         )
         self.scrubber.repair_unindexed = self.batch_repair.repair_unindexed
         self.reader: Final = PageReader(
@@ -327,7 +301,7 @@ class DiskTier:
             windows,
             self.pool,
             find_cold=find_cold,
-            fetch_pruned=self.remote_fetcher.page,
+            fetch_pruned=self.pruning.fetch_parts,
             report_corruption=self.corruption.note,
             rebuild_index=self.index_repair.rebuild,
             is_unrepairable=self.scrubber.is_unrepairable,
@@ -338,8 +312,7 @@ class DiskTier:
             windows,
             self.index_repair,
             run=run,
-            seal=seal,
-            fetch_pruned=self.remote_fetcher.stream,
+            fetch_pruned=self.pruning.fetch_entries,
             repair_entry=self.batch_repair.repair_entry,
         )
         self.oldest_times: Final = OldestTimes(
@@ -576,7 +549,7 @@ class DiskTier:
 
     def stats(self) -> DiskStats:
         """Return the current statistics of the disk tier."""
-        stats, windows = self.committer.stats, self.windows.all
+        stats, windows, pruning = self.committer.stats, self.windows.all, self.pruning.stats()
         tail_lsn = self._engine.tail_lsn()
         evicted = [w for w in windows if w.first_lsn < tail_lsn and w.batches]
         return DiskStats(
@@ -604,9 +577,9 @@ class DiskTier:
             rebuilt_count=self.scrubber.rebuilt_count,
             dropped_windows=self.maintenance.dropped_windows,
             cleaned_windows=self.maintenance.cleaned_windows,
-            shed_bytes=self.pruned.shed_bytes,
-            lacking_slots=self.refiller.lacking.bit_count(),
-            borrowed_bytes=self.remote_fetcher.borrowed_bytes,
+            shed_bytes=pruning.shed_bytes,
+            lacking_slots=pruning.lacking_slots,
+            borrowed_bytes=pruning.borrowed_bytes,
         )
 
     @property

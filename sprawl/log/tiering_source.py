@@ -58,7 +58,8 @@ class TieringSource:
         if window is None:
             yield ()
             return
-        async with tier.refiller.whole(window, slots_of(slots)):
+        async with tier.windows.entries_lock:
+            await tier.pruning.refill(window, slots_of(slots))
             async with tier.windows.rewriting:
                 dead = await tier.pool.run(partial(dead_ranges, tier.store, tier.windows, window))
             yield dead

@@ -18,10 +18,10 @@ from sprawl.limits import SLOTS_COUNT, SURPLUS_CHECK_S
 from sprawl.log.backup.leader import LeaderBackup
 from sprawl.log.backup.source import Relay
 from sprawl.log.compaction.plan import CleanOffset
-from sprawl.log.pruning.remote_fetch import Envelopes
 from sprawl.log.snapshot.storage import DiskSnapshots
 from sprawl.log.tier import DiskTier
-from sprawl.model import Absence, Slots
+from sprawl.model import Slots
+from sprawl.upgrade.pruning.pruned_log import PrunedLog
 
 if TYPE_CHECKING:
     # A standalone node never imports the cluster modules.
@@ -72,7 +72,10 @@ class ReplicaStorage:
             engine, disk, lambda: self.on_replicated([]), snapshot_bytes_per_second
         )
         self.read_stream: Final = disk.lookups.read_stream
-        self.serve_batches: Final = disk.remote_fetcher.serve_batches
+        assert isinstance(disk.pruning, PrunedLog)
+        self._pruned: Final = disk.pruning
+        self.serve_batches: Final = self._pruned.serve_batches
+        self.serve_entries: Final = self._pruned.serve_entries
         self.drop_slots: Final = disk.floors.drop
         self.note_shared: Final = disk.replica.set_shared
         self.record_refetched: Final = disk.replica.mark_recovered
@@ -129,7 +132,7 @@ class ReplicaStorage:
     @property
     def pruned_slots(self) -> Slots:
         """A bitmap of the slots whose old data may have been pruned here and left to peers."""
-        return self._disk.pruned.slots
+        return self._pruned.slots
 
     def kept_ends(self) -> dict[int, int]:
         """Return, per slot, the sequence below which all entries are committed and fsynced."""
@@ -140,15 +143,6 @@ class ReplicaStorage:
         """Return, per partition, the offset below which no tombstone has an older record here."""
         return self._disk.compactor.clean_offsets(wanted)
 
-    async def serve_entries(self, slot: int, first: int, end: int) -> Envelopes | Absence:
-        """Read a slot's log entries in ``[first, end)`` for a leader that has pruned them.
-
-        Returns an ``Absence`` with the reason if this node cannot supply them. This node may itself
-        be the follower that needs them.
-        """
-        is_behind = any(synced <= first for *_, synced, _ in self.replicas.positions([slot]))
-        return await self._disk.lookups.serve_stream(slot, first, end, is_behind=is_behind)
-
     async def drop_surplus(self, slots: Collection[int], is_allowed: Callable[[], bool]) -> None:
         """Drop slots that have moved away, unless a backup is running. Raises Unavailable."""
         await self.drop_slots(
@@ -157,16 +151,15 @@ class ReplicaStorage:
 
     async def rewrite_windows(self, copies: "SlotCopies") -> None:
         """Reclaim the space of dropped slots and refill pruned ones, until cancelled."""
-        self._disk.remote_fetcher.peer_slots = copies
-        self._disk.refiller.stored_slots = copies.stored
+        self._pruned.copies = copies
         self._disk.window_rewriter.unpruned_slots = copies.unpruned_slots
         self._disk.compactor.peer_clean_offsets = copies.clean_offsets
         while True:
             await asyncio.sleep(SURPLUS_CHECK_S)
-            for worker in (self._disk.reclaimer, self._disk.refiller):
+            for rewrite in (self._disk.reclaimer.round, self._pruned.refill_stored_slots):
                 # The next round retries.
                 with suppress(Unavailable):
-                    await worker.round()
+                    await rewrite()
 
     @property
     def head_lsn(self) -> int:

@@ -19,7 +19,7 @@ _KILL_POINTS = {
     "checkpoint_changes": "sprawl.log.floors.drop.checkpoint_changes",
     "filter_index": "sprawl.log.floors.drop.filter_index",
     "reclaim_step": "sprawl.log.floors.reclaim.plan_step",
-    "refill_step": "sprawl.log.pruning.refill.write_step",
+    "refill_step": "sprawl.upgrade.pruning.refill.write_step",
 }
 
 

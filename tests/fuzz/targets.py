@@ -48,7 +48,7 @@ from sprawl.cluster.membership import join_protocol
 from sprawl.cluster.rates import decode_rates
 from sprawl.cluster.reads import messages as read_messages
 from sprawl.cluster.replication.messages import decode_positions, decode_transfer
-from sprawl.cluster.slot_copies import SlotCopies
+from sprawl.cluster.slot_copies import BatchIds, SlotCopies
 from sprawl.cluster.tiering_rpc import TieringRpc
 from sprawl.delivery.rpc import messages
 from sprawl.errors import InvalidRequest, LinkBroken, LinkRefused, SprawlError
@@ -58,7 +58,7 @@ from sprawl.limits import (
     MEMBERS_COUNT_MAX,
     REMOTE_FETCH_BATCHES_MAX,
 )
-from sprawl.log.pruning.remote_fetch import Asked, Envelopes
+from sprawl.log.index.slot_entries import Envelopes
 from sprawl.log.snapshot import messages as snapshot_pages
 from sprawl.model import Absence
 from sprawl.security import KeyRing
@@ -353,7 +353,7 @@ class _Shed:
     def kept_ends(self) -> Mapping[int, int]:
         return {7: 1}
 
-    async def serve_batches(self, asked: Asked) -> Sequence[bytes | Absence]:
+    async def serve_batches(self, asked: BatchIds) -> Sequence[bytes | Absence]:
         places = [(*place, base) for *place, bases in asked for base in bases]
         assert len(places) <= REMOTE_FETCH_BATCHES_MAX
         # The values, including the next offset, must fit in an index key.

@@ -29,9 +29,9 @@ from sprawl.log.index.checkpoint import (
 )
 from sprawl.log.index.floors import load_floors
 from sprawl.log.index.publisher_ids import PUBLISHER_ID_STATE, publisher_id_states
+from sprawl.log.index.slot_entries import Batch, batches_of
 from sprawl.log.index.snapshot_base import resume_state
 from sprawl.log.index.windows import Window, Windows
-from sprawl.log.pruning.state import Batch, batches_of
 from sprawl.log.store.log_store import LogStore, Pruned
 from sprawl.model import slot_bits, slots_of
 

@@ -1,7 +1,7 @@
 """Serve a slot leader's steps of a cluster backup. See ``backup_protocol`` for their order."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, nullcontext, suppress
 from functools import partial
 from typing import Final
@@ -118,13 +118,10 @@ class LeaderBackup:
         disk, page = self._disk, BatchPage([], [])
         async with disk.windows.rewriting:
             found = await disk.pool.run(export.next_batches)
-        copies: dict[int, bytes] = {}
+        copies: Mapping[int, bytes] = {}
         if missing := [batch for batch, data in found if not data]:
             await disk.pool.run(export.require_slots)
-            fetched = await disk.remote_fetcher.fetch(missing)
-            if fetched.pending:
-                raise Unavailable(f"cannot fetch missing messages: {fetched.why}", retry_after_s=1)
-            copies = dict(fetched.found)
+            copies = await disk.pruning.fetch_batches(missing)
         for batch, data in found:
             if entry := data or copies.get(batch.lsn):
                 page.entries.append(entry)

@@ -14,7 +14,7 @@ from typing import Annotated, Final, Literal
 
 from msgspec import Meta, Struct
 
-from sprawl.log.pruning.state import Batch
+from sprawl.log.index.slot_entries import Batch
 from sprawl.log.store.log_store import Database
 
 BACKUP_PATH: Final = "/v1/node/backup"

@@ -20,7 +20,7 @@ class Engine(Protocol):
 
 
 class PartitionLocator:
-    """Looks up partitions by topic id. The cloud lookups block and require a catalogue."""
+    """Looks up partitions by topic id. The cloud lookups block."""
 
     def __init__(self, engine: Engine, catalogue: Catalogue | None) -> None:
         self._engine = engine
@@ -43,6 +43,17 @@ class PartitionLocator:
         if slot is None:
             return None
         return self._catalogue.find(slot, topic_id, partition, offset, since_ns)
+
+    def cloud_range_at(self, topic_id: int, partition: int, offset: int) -> ColdRange | None:
+        """Return the cloud range that holds ``offset``, or None, also without a cloud tier."""
+        if self._catalogue is None:
+            return None
+        found = self.find_cloud_range(topic_id, partition, offset, 0)
+        return found if found is not None and found.first <= offset else None
+
+    def is_uploaded(self, topic_id: int, partition: int, offset: int) -> bool:
+        """Return whether the cloud tier has a partition's offset."""
+        return self.cloud_range_at(topic_id, partition, offset) is not None
 
     def cloud_spans(self, topic_id: int, partition: int, offset: int) -> list[ColdSpan]:
         """Return up to ``RETIRE_RANGES_MAX`` of the partition's cloud spans from ``offset``.

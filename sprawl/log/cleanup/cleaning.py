@@ -24,9 +24,8 @@ from sprawl.limits import (
     LOG_STRETCH_BYTES,
 )
 from sprawl.log.index.checkpoint import cleaned_state, end_states, slot_states
-from sprawl.log.index.verification import build_live_index
+from sprawl.log.index.verification import build_live_index, prune_state_key
 from sprawl.log.index.windows import IndexCorrupted, Window, Windows, window_of
-from sprawl.log.pruning.state import prune_state_key
 from sprawl.log.store.log_store import (
     Absent,
     Cleaned,

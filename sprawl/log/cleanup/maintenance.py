@@ -51,11 +51,12 @@ from sprawl.log.index.retention_queries import (
 )
 from sprawl.log.index.retention_queries import Engine as RetentionEngine
 from sprawl.log.index.windows import IndexCorrupted, Window, Windows
+from sprawl.log.pruning import Pruning
 from sprawl.log.recovery.scan import FLAWED_STATE, log_end
 from sprawl.log.store.committer import Committer
 from sprawl.log.store.log_store import Cleaning, LogStore
 from sprawl.log.store.read_pool import Run
-from sprawl.model import ALL_SLOTS, Slots
+from sprawl.model import ALL_SLOTS
 
 _log: Final = logging.getLogger("sprawl.log")
 T = TypeVar("T")
@@ -149,20 +150,6 @@ class Engine(RetentionEngine, CleaningEngine, Protocol):
         """
 
 
-class Backfill(Protocol):
-    """The operations that restore pruned batches before a window is cleaned."""
-
-    def whole(self, window: Window, slots: Slots) -> contextlib.AbstractAsyncContextManager[None]:
-        """Return a context in which ``window`` has all live batches of ``slots``.
-
-        Entering it fetches pruned batches from peers. Raises Unavailable if that fails, or
-        LogDamaged if the window is corrupt.
-        """
-
-    def forget(self, window: Window) -> None:
-        """Drop the pruning state of a window that has been cleaned."""
-
-
 class LogMaintenance:
     """Runs retention, cleaning and size enforcement for one log."""
 
@@ -179,7 +166,7 @@ class LogMaintenance:
         now_ns: Callable[[], int],
         is_pinned: Callable[[], bool],
         keeps_corrupt: Callable[[], bool],
-        backfill: Callable[[], Backfill],
+        pruning: Pruning,
         bytes_max: int,
         cold_ranges: Callable[[int, int, int], Sequence[ColdSpan]] | None,
     ) -> None:
@@ -202,7 +189,7 @@ class LogMaintenance:
         self._now_ns = now_ns
         # Returns True during a snapshot transfer or backup, when windows should not change.
         self._is_pinned = is_pinned
-        self._backfill = backfill
+        self._pruning = pruning
         self._bytes_max = bytes_max
         self._cold_ranges = cold_ranges
         self._cleaner = Cleaner(store, windows, engine, now_ns, keeps_corrupt)
@@ -479,9 +466,10 @@ class LogMaintenance:
                 self._sparse.begin()
                 return
             try:
-                # Backfill first, because the new index is built from the kept batches.
-                async with self._backfill().whole(sparse.window, ALL_SLOTS):
-                    # Batches that have since fallen below the log start offset were not backfilled.
+                async with self._windows.entries_lock:
+                    # Refill first, because the new index is built from the kept batches.
+                    await self._pruning.refill(sparse.window, ALL_SLOTS)
+                    # Batches that have since fallen below the log start offset were not refilled.
                     sparse = await self._run(partial(self._sparse.refresh, sparse))
                     # Those offsets must survive a crash.
                     await self.save_start_offsets()
@@ -497,7 +485,8 @@ class LogMaintenance:
     @contextlib.asynccontextmanager
     async def exclusive(self, window: Window) -> AsyncIterator[None]:
         """Suspend maintenance and drops, and restore the pruned batches of ``window``."""
-        async with self._round_lock, self._backfill().whole(window, ALL_SLOTS):
+        async with self._round_lock, self._windows.entries_lock:
+            await self._pruning.refill(window, ALL_SLOTS)
             yield
 
     async def rewrite(self, sparse: Sparse) -> bool:
@@ -542,7 +531,7 @@ class LogMaintenance:
             self._windows.replace(window, replace(window))
             return False
         self._windows.replace(window, cleaned)
-        self._backfill().forget(cleaned)
+        self._pruning.forget_window(cleaned)
         self.cleaned_windows += 1
         _log.debug("window cleaned", extra={"lsn": window.first_lsn, "end_lsn": window.end_lsn})
         return True

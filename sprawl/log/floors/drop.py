@@ -84,7 +84,7 @@ class SlotFloors:
         async with (
             disk.compactor.forgetting(bitmap),
             disk.maintenance.suspended(),
-            disk.refiller.lock,
+            disk.windows.entries_lock,
         ):
             if not is_allowed():
                 raise Unavailable("the slots are in use again", retry_after_s=1)
@@ -133,7 +133,7 @@ class SlotFloors:
         # The drop removes deletion records, so an older checkpoint would revive a purged topic.
         await disk.maintenance.delete_purged_topics()
         states, deletes = await run(partial(checkpoint_changes, disk.store, slots, partitions))
-        pruned, complete = disk.pruned.remove_slots(slots_of(slots))
+        pruned, complete = disk.pruning.forget_slots(slots_of(slots))
         deletes = [name for name in (*deletes, *complete) if name not in floors]
         await self._put(states | pruned | floors, deletes)
         if disk.catalogue is not None:

@@ -8,8 +8,7 @@ from sprawl.log.cleanup.maintenance import LogMaintenance
 from sprawl.log.compaction.compactor import Compactor
 from sprawl.log.index.corruption import CorruptionRegistry
 from sprawl.log.index.windows import Windows
-from sprawl.log.pruning.refill import Refiller
-from sprawl.log.pruning.state import PrunedWindows
+from sprawl.log.pruning import Pruning
 from sprawl.log.recovery.index_repair import IndexRepair
 from sprawl.log.seal.sealer import WindowSealer
 from sprawl.log.store.committer import Committer
@@ -49,12 +48,8 @@ class Disk(Protocol):
         """Key compaction, which a drop suspends."""
 
     @property
-    def refiller(self) -> Refiller:
-        """Refills, whose lock also excludes uploads."""
-
-    @property
-    def pruned(self) -> PrunedWindows:
-        """The slots that each window lacks."""
+    def pruning(self) -> Pruning:
+        """The pruned batches, which a drop forgets."""
 
     @property
     def catalogue(self) -> Catalogue | None:

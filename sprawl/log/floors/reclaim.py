@@ -59,7 +59,7 @@ class SpaceReclaimer:
             for first_lsn in deleted:
                 del self._reclaimed[first_lsn]
         for first_lsn in await disk.pool.run(partial(windows_with_dead_bytes, disk.store)):
-            async with disk.refiller.lock:
+            async with disk.windows.entries_lock:
                 found = [window for window in disk.windows.all if window.first_lsn == first_lsn]
                 if not found or await self._reclaim(found[0]):
                     await disk.maintenance.put_states({}, [dead_bytes_key(first_lsn)])

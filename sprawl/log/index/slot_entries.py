@@ -1,18 +1,21 @@
-"""Read a slot's entries from disk in sequence order, for a replica that is catching up.
+"""Read a slot's entries from disk in sequence order, and list the batches of slots.
 
-The result has the original bytes and no sequence gaps. Runs on pool threads.
+A replica that is catching up gets the original bytes and no sequence gaps. Runs on pool threads.
 """
 
 import struct
-from typing import Final
+from typing import Final, NamedTuple
 
-from sprawl._native import find_sequences
+from sprawl._native import entries_of_slots, find_sequences
 from sprawl.errors import LogDamaged
 from sprawl.limits import LOG_READ_BYTES_MAX, REPLICA_READ_ENTRIES_MAX
+from sprawl.log.index.checkpoint import INTERNAL_ID_MAX
 from sprawl.log.index.windows import IndexCorrupted, Window, Windows
 from sprawl.log.store.entry_parser import is_corrupt
 from sprawl.log.store.log_store import LogStore, Pruned
+from sprawl.model import Slots, slot_bits
 
+_PARTITIONS: Final = 1
 _SLOTS: Final = 2
 _SECTION: Final = struct.Struct(">QB")
 _PLACE: Final = struct.Struct(">QBHQ")
@@ -20,6 +23,21 @@ _LENGTH: Final = struct.Struct("<I")
 # The record counts in an entry: as appended (little-endian), and as stored (big-endian).
 _ENVELOPE_COUNT: Final = slice(56, 60)
 _BATCH_COUNT: Final = slice(121, 125)
+
+Envelopes = tuple[bytes, int]
+"""Consecutive encoded entries of a slot, and the next sequence."""
+
+
+class Batch(NamedTuple):
+    """An indexed batch: its position in this log and its cluster-wide identity."""
+
+    lsn: int
+    length: int
+    slot: int
+    topic_id: int
+    partition: int
+    base: int
+    records: int
 
 
 class EntryCorrupted(LogDamaged):
@@ -31,9 +49,20 @@ class EntryCorrupted(LogDamaged):
         self.lsn: Final = lsn
 
 
+def batches_of(store: LogStore, window: Window, slots: Slots) -> list[Batch]:
+    """Return a window's client batches in ``slots``, sorted by position. Raises LogDamaged."""
+    bits = slot_bits(slots)
+    return sorted(
+        Batch(window.first_lsn + lsn, length, slot, topic_id, *rest)
+        for _, value in store.index_iter(_SECTION.pack(window.first_lsn, _PARTITIONS))
+        for lsn, length, slot, topic_id, *rest in entries_of_slots(value, bits)
+        if topic_id > INTERNAL_ID_MAX
+    )
+
+
 def read_stream(
     store: LogStore, windows: Windows, slot: int, first: int, end: int, bytes_max: int
-) -> tuple[bytes, int] | Pruned | None:
+) -> Envelopes | Pruned | None:
     """Return about ``bytes_max`` of a slot's entries in ``[first, end)``, and the next sequence.
 
     At least one entry is returned. If entry ``first`` is pruned, return its range instead, and if

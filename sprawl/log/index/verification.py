@@ -37,6 +37,11 @@ class Block(Struct, frozen=True):
     cleaned_bytes: int
 
 
+def prune_state_key(first_lsn: int) -> bytes:
+    """Return the pruning state key of the window that starts at ``first_lsn``."""
+    return PRUNED_STATE + first_lsn.to_bytes(8, "big")
+
+
 def verify_index(values: Iterable[tuple[bytes, bytes]]) -> tuple["_WindowHeader | None", str]:
     """Check that the key-value pairs of a sealed log window's index are intact and complete.
 

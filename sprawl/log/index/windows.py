@@ -150,6 +150,8 @@ class Windows:
     """The sealed, indexed ranges of the log, oldest first, with lookups across their indexes."""
 
     def __init__(self, store: LogStore) -> None:
+        self.entries_lock: Final = asyncio.Lock()
+        """Held while it matters which entries a window has. Take it before ``rewriting``."""
         self.rewriting: Final = asyncio.Lock()
         """Held while rewriting a window, from reading its bytes until its index is replaced."""
         self.has_sparse_rewrites = False

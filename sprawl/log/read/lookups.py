@@ -3,17 +3,13 @@
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 
-from sprawl.errors import LogDamaged
-from sprawl.limits import REPLICA_MESSAGE_BYTES
-from sprawl.log.index.checkpoint import cut_sequence, load_subscriptions
+from sprawl.log.index.checkpoint import load_subscriptions
 from sprawl.log.index.publisher_ids import find_publisher_id
-from sprawl.log.index.slot_entries import EntryCorrupted, read_stream
+from sprawl.log.index.slot_entries import EntryCorrupted, Envelopes, read_stream
 from sprawl.log.index.windows import Found, Window, Windows
-from sprawl.log.pruning.remote_fetch import Envelopes
 from sprawl.log.recovery.index_repair import IndexRepair
 from sprawl.log.store.log_store import LogStore, Pruned
 from sprawl.log.store.read_pool import Run
-from sprawl.model import Absence
 
 
 class LogLookups:
@@ -26,7 +22,6 @@ class LogLookups:
         repair: IndexRepair,
         *,
         run: Run,
-        seal: Callable[[], Awaitable[object]],
         fetch_pruned: Callable[[int, int, int], Awaitable[Envelopes | None]],
         repair_entry: Callable[[Window, int], Awaitable[None]],
     ) -> None:
@@ -34,7 +29,6 @@ class LogLookups:
         self._windows = windows
         self._repair = repair
         self._run = run
-        self._seal = seal
         self._fetch_pruned = fetch_pruned
         self._repair_entry = repair_entry
 
@@ -58,32 +52,6 @@ class LogLookups:
                 repaired_lsn = error.lsn
                 await self._repair_entry(error.window, error.lsn)
         return await self._fetch_pruned(slot, first, end) if isinstance(found, Pruned) else found
-
-    async def serve_stream(
-        self, slot: int, first: int, end: int, *, is_behind: bool
-    ) -> Envelopes | Absence:
-        """Read a slot's sequences ``[first, end)`` for a leader that has pruned its own copy.
-
-        Return the encoded entries and the next sequence, or the reason they are absent.
-        ``is_behind`` means that this replica has not received entry ``first`` yet. Raise
-        Unavailable if the entries may be in a part of the log that cannot be sealed yet.
-        """
-        if is_behind:
-            return Absence.LACKING
-        read = partial(
-            read_stream, self._store, self._windows, slot, first, end, REPLICA_MESSAGE_BYTES
-        )
-        try:
-            found = await self._repair.run(read)
-            if found is None:
-                if await self._run(partial(cut_sequence, self._store, slot)) >= first:
-                    return Absence.GONE
-                await self._seal()
-                found = await self._repair.run(read)
-        except LogDamaged:
-            # The scrubber reports the corruption. Another node may have the entries.
-            return Absence.LACKING
-        return found if isinstance(found, tuple) else Absence.LACKING
 
     async def find_key(self, key: str, below_lsn: int) -> Found | None:
         """Search the next few sealed log windows below ``below_lsn`` for an idempotency key.

@@ -13,11 +13,20 @@ from typing import Final
 from sprawl._native import Page
 from sprawl.errors import Unavailable
 from sprawl.log.index.windows import IndexCorrupted, Window, Windows
-from sprawl.log.read.pages import ColdWant, FindCold, Note, Parts, Want, read_page, read_parts
+from sprawl.log.read.pages import (
+    ColdWant,
+    FindCold,
+    Note,
+    Parts,
+    Want,
+    page_of,
+    read_page,
+    read_parts,
+)
 from sprawl.log.read.repaired_pages import repair_page
 from sprawl.log.repair.batches import BatchRepair
 from sprawl.log.store.entry_parser import is_corrupt
-from sprawl.log.store.log_store import LogStore
+from sprawl.log.store.log_store import LogStore, Pruned
 from sprawl.log.store.read_pool import DiskPool
 
 _log: Final = logging.getLogger("sprawl.log")
@@ -42,7 +51,7 @@ class PageReader:
         pool: DiskPool,
         *,
         find_cold: FindCold | None,
-        fetch_pruned: Callable[[Want, Parts], Awaitable[Page | ColdWant]],
+        fetch_pruned: Callable[[Want, Parts], Awaitable[Parts | ColdWant]],
         report_corruption: Note,
         rebuild_index: Callable[[Window], Awaitable[None]],
         is_unrepairable: Callable[[Window], bool],
@@ -155,13 +164,19 @@ class PageReader:
                 if isinstance(repaired, ColdWant):
                     return repaired
                 parts = repaired
-            # This also builds the page if nothing is pruned.
-            return await self._fetch_pruned(want, parts)
+            if any(isinstance(part, Pruned) for part in parts.data):
+                fetched = await self._fetch_pruned(want, parts)
+                if isinstance(fetched, ColdWant):
+                    return fetched
+                parts = fetched
         except Unavailable as error:
             if (cause := error.detail.partition(": ")[2]) != self._last_fetch_error:
                 _log.warning("failed to read topic id %x: %s", want[0], error.detail)
             self._last_fetch_error = cause
             return None
+        return await self._pool.run(
+            lambda: page_of(self._windows, want, parts, self._report_corruption)
+        )
 
 
 def _result_of(read: "Future[_Result] | asyncio.Task[_Result]") -> _Result:

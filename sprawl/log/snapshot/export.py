@@ -182,7 +182,7 @@ class SnapshotExporter:
         Retention ahead of the pass is harmless, because pages carry the log start offsets.
         """
         disk = self._disk
-        lacking = disk.pruned.slots
+        lacking = disk.pruning.slots
         if cursor.phase <= _Phase.ENTRIES:
             if disk.catalogue is not None and cursor.lsn < self._first_lsn():
                 # The deleted windows are missing from the cloud index that was sent.

@@ -74,6 +74,7 @@ def _open_log(
     from sprawl.log.store.boot_records import Starts
     from sprawl.log.store.volatile import VolatileLog, find_volatile, record_volatile_start
     from sprawl.node.replica_storage import replay
+    from sprawl.upgrade.pruning.pruned_log import PrunedLog
 
     settings, view, directory = context.settings, context.view, context.directory
     is_volatile = not settings.has_disk
@@ -109,6 +110,7 @@ def _open_log(
         begin_time=clock.begin,
         now_ns=time.now_ns,
         failed=context.tasks.fail,
+        new_pruning=PrunedLog,
         replay=replay,
         is_volatile=is_volatile,
         is_lost=place.is_lost,

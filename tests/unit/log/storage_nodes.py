@@ -21,16 +21,16 @@ from sprawl.cluster.control import ClusterState
 from sprawl.cluster.control.commands import FEATURE_PRUNING, Member
 from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.placement import PlacedNode, placement_of
-from sprawl.cluster.slot_copies import SlotCopies
+from sprawl.cluster.slot_copies import BatchIds, SlotCopies
 from sprawl.cluster.surplus import SurplusSlots
 from sprawl.errors import Unavailable
 from sprawl.limits import SLOTS_COUNT
 from sprawl.log.cleanup.sparse import plan_step, steps_of
-from sprawl.log.pruning.remote_fetch import Asked, Envelopes
-from sprawl.log.pruning.state import Batch, PruneState, batches_of, prune_state_record
-from sprawl.log.tier import DiskTier
+from sprawl.log.index.slot_entries import Batch, Envelopes, batches_of
 from sprawl.model import ALL_SLOTS, Absence, Slots, slots_of
 from sprawl.node.replica_storage import ReplicaStorage
+from sprawl.upgrade.pruning.pruned_log import PrunedLog
+from sprawl.upgrade.pruning.state import PruneState, prune_state_record
 from tests.unit.log.test_cleaning import NOW, SECOND, House
 
 NAMES: Final = "abcde"
@@ -136,25 +136,25 @@ class StorageNode(House):
     is_sound = True
 
     @property
+    def pruned(self) -> PrunedLog:
+        return cast(PrunedLog, self.tier.pruning)
+
+    @property
     def pruned_slots(self) -> Slots:
-        return self.tier.pruned.slots
+        return self.pruned.slots
 
     @property
     def replicas(self) -> Replicas:
         return Replicas(self.engine)
 
-    @property
-    def _disk(self) -> DiskTier:
-        return self.tier
-
     def kept_ends(self) -> dict[int, int]:
         return ReplicaStorage.kept_ends(cast(ReplicaStorage, self))
 
-    async def serve_batches(self, asked: Asked) -> Sequence[bytes | Absence]:
-        return await self.tier.remote_fetcher.serve_batches(asked)
+    async def serve_batches(self, asked: BatchIds) -> Sequence[bytes | Absence]:
+        return await self.pruned.serve_batches(asked)
 
     async def serve_entries(self, slot: int, first: int, end: int) -> Envelopes | Absence:
-        return await ReplicaStorage.serve_entries(cast(ReplicaStorage, self), slot, first, end)
+        return await self.pruned.serve_entries(slot, first, end)
 
     async def drop_surplus(self, slots, is_allowed) -> None:
         self.replicas.unassign([(slot, 1) for slot in slots], self.now_ns)
@@ -167,7 +167,7 @@ class StorageNode(House):
     async def round(self) -> None:
         """Advance time past any retry delay and run one refill round."""
         self.now_ns += 10 * SECOND
-        await self.tier.refiller.round()
+        await self.pruned.refill_stored_slots()
 
     async def migrate(self) -> None:
         """Refill, drop surplus slots and reclaim their space."""
@@ -181,7 +181,7 @@ class StorageNode(House):
             batches = batches_of(self.tier.store, window, ALL_SLOTS & ~self.shares.stored())
             self.remove(batches)
             state = PruneState(slots_of(b.slot for b in batches), sum(b.length for b in batches))
-            self.tier.pruned.put(window, state)
+            self.pruned.windows.put(window, state)
             self.tier.store.state_put(prune_state_record(window, state))
 
     def remove(self, batches: Iterable[Batch]) -> None:
@@ -212,7 +212,7 @@ class StorageNode(House):
     async def give_up(self, topic: str, end: int) -> None:
         """Advance a topic's log start offset to ``end`` and remove the data below it."""
         below = [one for one in self.batches(1 << slot_of(topic, 0)) if one.base < end]
-        await self.tier.remote_fetcher._discard(below)
+        await self.pruned.fetcher._discard(below)
         self.remove(below)
 
     async def read(self, topic: str) -> tuple[list[int], list[tuple[int, int, str]]]:
@@ -267,7 +267,7 @@ class StorageCluster:
         # The members are at the pruning level, where each replica applies retention itself.
         holder.replicas.has_members_below_level_9 = True
         holder.state = last.state if last else state_of(name, NAMES, self.epoch)
-        holder.shares = holder.tier.remote_fetcher.peer_slots = SlotCopies(
+        holder.shares = holder.pruned.copies = SlotCopies(
             name,
             cast(Links, _Links(self, name)),
             lambda: holder.state,
@@ -275,7 +275,6 @@ class StorageCluster:
             has_booted=lambda: True,
             is_sound=lambda: holder.is_sound,
         )
-        holder.tier.refiller.stored_slots = holder.shares.stored
         holder.tier.floors.use(holder.replicas, holder.end_tick)
         return holder
 
@@ -334,7 +333,7 @@ async def holders(
 ) -> AsyncIterator[StorageCluster]:
     """A cluster in which a window takes several transactions and retries have no delay."""
     monkeypatch.setattr("sprawl.log.cleanup.sparse.SPARSE_STEP_BYTES", 30_000)
-    monkeypatch.setattr("sprawl.log.pruning.remote_fetch.REMOTE_FETCH_RETRY_S", 0)
+    monkeypatch.setattr("sprawl.upgrade.pruning.remote_fetch.REMOTE_FETCH_RETRY_S", 0)
     monkeypatch.setattr("sprawl.cluster.slot_copies.REMOTE_FETCH_RETRY_S", 0)
     made = StorageCluster(logs, tmp_path)
     yield made

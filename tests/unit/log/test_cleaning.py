@@ -46,6 +46,7 @@ from sprawl.log.store.log_store import (
 from sprawl.log.tier import DiskTier
 from sprawl.log.tiering_source import TieringSource
 from sprawl.node.replica_storage import replay
+from sprawl.upgrade.pruning.pruned_log import PrunedLog
 from tests.models import envelope
 from tests.models.log import TOPIC, envelopes
 
@@ -105,6 +106,7 @@ class House:
             now_ns=lambda: self.now_ns,
             begin_time=lambda known_ns: max(known_ns, self.now_ns),
             failed=_fail,
+            new_pruning=PrunedLog,
             replay=replay,
         )
         # No subscription holds back retention.

@@ -14,14 +14,14 @@ from sprawl.errors import LogDamaged
 from sprawl.limits import DISK_VALUE_BYTES_MAX
 from sprawl.log.cleanup.sparse import plan_step, steps_of
 from sprawl.log.index.windows import Window
-from sprawl.log.pruning.state import (
+from sprawl.log.recovery.scan import corrupt_ranges
+from sprawl.log.store.log_store import LogBytes, LogStore, Pruned
+from sprawl.model import slots_of
+from sprawl.upgrade.pruning.state import (
     PrunedWindows,
     PruneState,
     prune_state_record,
 )
-from sprawl.log.recovery.scan import corrupt_ranges
-from sprawl.log.store.log_store import LogBytes, LogStore, Pruned
-from sprawl.model import slots_of
 from tests.models import batch, envelope
 
 _OWN = 3

@@ -11,9 +11,9 @@ from sprawl.cluster.surplus import SurplusSlots
 from sprawl.errors import LogDamaged, Unavailable
 from sprawl.log.cleanup.maintenance import LogMaintenance
 from sprawl.log.index.retention_queries import indexed_expiry
-from sprawl.log.pruning.state import PrunedWindows, PruneState
 from sprawl.log.store.log_store import Pruned
 from sprawl.model import slots_of
+from sprawl.upgrade.pruning.state import PrunedWindows, PruneState
 from tests.unit.log.storage_nodes import (
     COUNT,
     KEPT,
@@ -39,7 +39,7 @@ def require_counted(holder: StorageNode) -> None:
     stored = holder.stored()
     missing = slots_of(b.slot for b in holder.batches() if (b.topic_id, b.base) not in stored)
     size = sum(part.end_lsn - part.lsn for part in pruned_ranges(holder))
-    for lacks in (holder.tier.pruned, PrunedWindows(holder.tier.store)):
+    for lacks in (holder.pruned.windows, PrunedWindows(holder.tier.store)):
         assert (missing & ~lacks.slots, lacks.shed_bytes) == (0, size)
 
 
@@ -109,10 +109,10 @@ async def test_crash_at_any_transaction_allows_the_refill_to_finish(
         await a.assert_intact()
         holders.agree("abc")
         await a.round()
-        assert (a.log(), bool(a.tier.pruned)) == (before, False)
+        assert (a.log(), bool(a.pruned.windows)) == (before, False)
 
 
-async def test_nearly_full_disk_is_not_backfilled(
+async def test_nearly_full_disk_is_not_refilled(
     holders: StorageCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     a = holders["a"]
@@ -123,10 +123,10 @@ async def test_nearly_full_disk_is_not_backfilled(
     assert (a.tier.stats().lacking_slots, len(a.stored())) == (len(PRUNED), COUNT * len(KEPT))
 
 
-# --- Failed backfills ---
+# --- Failed refills ---
 
 
-async def test_backfill_waits_for_an_unreachable_peer(
+async def test_refill_waits_for_an_unreachable_peer(
     holders: StorageCluster, caplog: pytest.LogCaptureFixture
 ) -> None:
     holders.prune()
@@ -135,7 +135,7 @@ async def test_backfill_waits_for_an_unreachable_peer(
     holders.agree(left, members=left)
     holders.silent = {last}
     await a.round()
-    assert a.tier.refiller.lacking >> slot_of(PRUNED[0], 0) & 1
+    assert a.pruned.lacking >> slot_of(PRUNED[0], 0) & 1
     assert f"node {last} may have it" in caplog.text
     assert a.tier.corruption.count == 0
     holders.silent = set()
@@ -143,20 +143,20 @@ async def test_backfill_waits_for_an_unreachable_peer(
     assert len(a.stored()) == COUNT * len(TOPICS)
 
 
-async def test_lost_batches_are_reported_and_do_not_block_backfill(holders: StorageCluster) -> None:
+async def test_lost_batches_are_reported_and_do_not_block_refill(holders: StorageCluster) -> None:
     holders.prune()
     a = holders["a"]
     left = "".join(name for name in NAMES if name not in retaining_nodes(PRUNED[0]))
     holders.agree(left, members=left)
     await a.round()
     lost = [topic for topic in PRUNED if retaining_nodes(topic) == retaining_nodes(PRUNED[0])]
-    assert (a.tier.refiller.lacking, a.tier.corruption.count) == (0, COUNT * len(lost))
+    assert (a.pruned.lacking, a.tier.corruption.count) == (0, COUNT * len(lost))
     # A snapshot from another node could not repair this.
     assert a.tier.corruption.own_count == 0
     assert await a.reads_all(topic for topic in TOPICS if topic not in lost)
 
 
-async def test_slots_are_backfilled_for_an_upload(
+async def test_slots_are_refilled_for_an_upload(
     holders: StorageCluster,
 ) -> None:
     a = holders["a"]
@@ -212,7 +212,7 @@ async def test_corrupt_run_table_is_not_mistaken_for_pruning(
     assert sum(end - first for _, gaps in reads for first, end, _ in gaps) == len(listed) > 0
     holders.agree("abc")
     await a.round()
-    assert a.tier.refiller.lacking
+    assert a.pruned.lacking
 
 
 async def test_index_of_a_pruned_window_is_not_rebuilt(
@@ -236,7 +236,7 @@ async def test_index_is_rebuilt_if_slots_are_marked_but_no_bytes_are_pruned(
     holders: StorageCluster,
 ) -> None:
     a = holders["a"]
-    a.tier.pruned.put(a.tier.windows.all[0], PruneState(PRUNED_SLOTS))
+    a.pruned.windows.put(a.tier.windows.all[0], PruneState(PRUNED_SLOTS))
     assert a.pruned_slots == PRUNED_SLOTS
     overwrite(a, "index", *next(a.tier.store.index_iter(bytes(8) + b"\1")), -1)
     await a.tier.scrubber.round(1e12)
@@ -359,7 +359,7 @@ async def test_cleaning_waits_until_live_batches_can_be_fetched(
     assert await a.reads_all(PRUNED[:1])
 
 
-async def test_cleaning_succeeds_when_backfill_advances_the_start_offset(
+async def test_cleaning_succeeds_when_refill_advances_the_start_offset(
     holders: StorageCluster,
 ) -> None:
     holders.prune()

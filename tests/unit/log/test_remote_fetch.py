@@ -95,7 +95,7 @@ async def test_unreachable_peer_causes_an_error_not_a_gap(
 
 
 async def test_unknown_membership_causes_an_error_not_a_gap(a: StorageNode) -> None:
-    a.tier.remote_fetcher.peer_slots = None
+    a.pruned.copies = None
     with pytest.raises(Unavailable):
         await a.read(TOPIC)
     assert await a.reads_all(KEPT)
@@ -126,7 +126,7 @@ async def test_invalid_batch_is_fetched_from_another_peer(
     holders: StorageCluster, a: StorageNode, monkeypatch: pytest.MonkeyPatch, fault: str
 ) -> None:
     def muddle(name: str) -> None:
-        lend = holders[name].tier.remote_fetcher.serve_batches
+        lend = holders[name].pruned.fetcher.serve_batches
 
         async def muddled(asked: Any) -> Sequence[bytes]:
             found: Any = await lend(asked)
@@ -134,7 +134,7 @@ async def test_invalid_batch_is_fetched_from_another_peer(
                 return [*found[1:], found[0]]
             return [one[:-1] + (b"!" if fault == "flipped" else b"") for one in found]
 
-        monkeypatch.setattr(holders[name].tier.remote_fetcher, "serve_batches", muddled)
+        monkeypatch.setattr(holders[name].pruned.fetcher, "serve_batches", muddled)
 
     for name in THREE[:2]:
         muddle(name)
@@ -149,9 +149,7 @@ async def test_peer_serves_unsealed_batches(holders: StorageCluster) -> None:
     c = holders["c"]
     await c.publish(TOPIC, 2)
     topic_id = c.batches(1 << SLOT)[0].topic_id
-    found = await c.tier.remote_fetcher.serve_batches(
-        [(topic_id, 0, [COUNT, COUNT + 2]), (9, 0, [0])]
-    )
+    found = await c.pruned.fetcher.serve_batches([(topic_id, 0, [COUNT, COUNT + 2]), (9, 0, [0])])
     assert [one if isinstance(one, Absence) else None for one in found] == [
         None,
         Absence.LACKING,
@@ -164,12 +162,10 @@ async def test_oversized_request_is_rejected(
 ) -> None:
     c = holders["c"]
     first, *_ = c.batches(1 << SLOT)
-    monkeypatch.setattr("sprawl.log.pruning.remote_fetch.REMOTE_FETCH_BYTES_MAX", first.length)
-    assert isinstance(
-        (await c.tier.remote_fetcher.serve_batches([(first.topic_id, 0, [0])]))[0], bytes
-    )
+    monkeypatch.setattr("sprawl.upgrade.pruning.remote_fetch.REMOTE_FETCH_BYTES_MAX", first.length)
+    assert isinstance((await c.pruned.fetcher.serve_batches([(first.topic_id, 0, [0])]))[0], bytes)
     with pytest.raises(InvalidRequest, match="borrow_bytes_max"):
-        await c.tier.remote_fetcher.serve_batches([(first.topic_id, 0, [0, 0])])
+        await c.pruned.fetcher.serve_batches([(first.topic_id, 0, [0, 0])])
 
 
 # --- Log start offsets ---
@@ -210,7 +206,7 @@ async def test_start_offset_ignores_nodes_that_do_not_retain_the_slot(
     holders: StorageCluster, a: StorageNode
 ) -> None:
     (other,) = set(NAMES) - {"a", *THREE}
-    await holders[other].tier.remote_fetcher._discard(holders[other].batches(1 << SLOT))
+    await holders[other].pruned.fetcher._discard(holders[other].batches(1 << SLOT))
     holders.agree(NAMES, members="a" + other)
     assert await a.read(TOPIC) == ([], [(0, COUNT, "damaged")])
 
@@ -224,11 +220,13 @@ def in_cloud(holder: StorageNode) -> ColdRange:
         ColdRange("key", b"", 0, COUNT - 1, COUNT, 1, 0, 0),
         holder.batches(1 << SLOT)[0].topic_id,
     )
-    holder.tier.remote_fetcher._find_cold = lambda *place: cold if place[0] == topic_id else None
+    holder.pruned.fetcher._locator.cloud_range_at = lambda *place: (
+        cold if place[0] == topic_id else None
+    )
     return cold
 
 
-async def test_cloud_only_data_is_read_from_the_cloud_and_not_backfilled(
+async def test_cloud_only_data_is_read_from_the_cloud_and_not_refilled(
     holders: StorageCluster, a: StorageNode
 ) -> None:
     for name in THREE:

@@ -9,6 +9,7 @@ from sprawl._native import Replicas, slot_of
 from sprawl.log.startup import open_tier
 from sprawl.log.store.boot_records import Starts
 from sprawl.node.replica_storage import replay
+from sprawl.upgrade.pruning.pruned_log import PrunedLog
 from tests.unit.log import test_cleaning as cleaning
 
 
@@ -64,6 +65,7 @@ def test_unsealed_replica_tail_is_uncommitted_after_a_restart(tmp_path: Path) ->
             now_ns=lambda: house.now_ns,
             begin_time=lambda known_ns: max(known_ns, house.now_ns),
             failed=cleaning._fail,
+            new_pruning=PrunedLog,
             replay=replay,
         )
         assert tier.replica.is_replica

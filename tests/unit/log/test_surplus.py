@@ -61,5 +61,5 @@ async def test_pruned_replica_refills_before_its_source_drops(holders):
     for name in NAMES:
         await holders[name].migrate()
         assert min(holders.copies()) >= 3
-        assert not holders[name].tier.pruned
+        assert not holders[name].pruned.windows
     assert holders.copies("abc") == holders.copies() == {3}

@@ -8,9 +8,9 @@ import pytest
 
 from sprawl import _native
 from sprawl.log.index.windows import Window
-from sprawl.log.pruning.state import PruneState, prune_state_record
 from sprawl.log.store.log_store import cleaned_item
 from sprawl.model import slot_bits, slots_of
+from sprawl.upgrade.pruning.state import PruneState, prune_state_record
 from tests.golden import make
 
 GOLDEN = Path(make.__file__).resolve().parent

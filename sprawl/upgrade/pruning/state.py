@@ -1,4 +1,4 @@
-"""Track which slots an older version pruned from each window.
+"""Track which slots version 0.1.0 pruned from each window.
 
 A slot stays marked until all its batches are restored, or until it is dropped. The index lists every
 batch, pruned or not. Functions that take a store block, so call them on pool threads.
@@ -10,11 +10,11 @@ from functools import reduce
 from operator import or_
 from typing import Final, NamedTuple
 
-from sprawl._native import entries_of_slots
 from sprawl.errors import LogDamaged
 from sprawl.limits import SLOTS_COUNT
-from sprawl.log.index.checkpoint import INTERNAL_ID_MAX, Changes
-from sprawl.log.index.verification import PRUNED_STATE
+from sprawl.log.index.checkpoint import Changes
+from sprawl.log.index.slot_entries import Batch
+from sprawl.log.index.verification import PRUNED_STATE, prune_state_key
 from sprawl.log.index.windows import Window
 from sprawl.log.store.log_store import LogStore, Pruned
 from sprawl.model import Slots, slot_bits
@@ -22,20 +22,6 @@ from sprawl.model import Slots, slot_bits
 _VERSION: Final = 1
 _BITS_BYTES: Final = SLOTS_COUNT // 8
 _VALUE: Final = struct.Struct(f"<B?6xQ{_BITS_BYTES}s")
-_SECTION: Final = struct.Struct(">QB")
-_PARTITION_ORDER: Final = 1
-
-
-class Batch(NamedTuple):
-    """An indexed batch: its position in this log and its cluster-wide identity."""
-
-    lsn: int
-    length: int
-    slot: int
-    topic_id: int
-    partition: int
-    base: int
-    records: int
 
 
 class PruneState(NamedTuple):
@@ -63,10 +49,6 @@ class PrunedWindows:
 
     def __bool__(self) -> bool:
         return bool(self._states)
-
-    def is_pruned(self, window: Window) -> bool:
-        """Return True if bytes were actually removed from a window, not just marked for removal."""
-        return self.of(window).shed_bytes > 0
 
     def of(self, window: Window) -> PruneState:
         """Return the slots and byte count pruned from a log window, which are zero by default."""
@@ -111,11 +93,6 @@ def _encode_state(state: PruneState) -> bytes:
     return _VALUE.pack(_VERSION, state.is_settled, state.shed_bytes, slot_bits(state.slots))
 
 
-def prune_state_key(first_lsn: int) -> bytes:
-    """Return the pruning state key of the window that starts at ``first_lsn``."""
-    return PRUNED_STATE + first_lsn.to_bytes(8, "big")
-
-
 def _decode_state(value: bytes) -> PruneState:
     if len(value) != _VALUE.size or value[0] != _VERSION:
         raise LogDamaged(
@@ -123,17 +100,6 @@ def _decode_state(value: bytes) -> PruneState:
         )
     _, is_settled, shed_bytes, bits = _VALUE.unpack(value)
     return PruneState(int.from_bytes(bits, "little"), shed_bytes, is_settled)
-
-
-def batches_of(store: LogStore, window: Window, slots: Slots) -> list[Batch]:
-    """Return a window's client batches in ``slots``, sorted by position. Raises LogDamaged."""
-    bits = slot_bits(slots)
-    return sorted(
-        Batch(window.first_lsn + lsn, length, slot, topic_id, *rest)
-        for _, value in store.index_iter(_SECTION.pack(window.first_lsn, _PARTITION_ORDER))
-        for lsn, length, slot, topic_id, *rest in entries_of_slots(value, bits)
-        if topic_id > INTERNAL_ID_MAX
-    )
 
 
 def filter_pruned(store: LogStore, batches: Sequence[Batch]) -> list[Batch]:

@@ -7,75 +7,37 @@ retains the slot and no other such peer is unreachable.
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial, reduce
 from itertools import groupby, islice, takewhile
 from operator import or_
-from typing import Final, Protocol, TypeVar
+from typing import Final
 
-from sprawl._native import Lifespans, Page
+from sprawl._native import Engine, Lifespans, Page, Replicas
+from sprawl.cluster.slot_copies import BatchIds, SlotCopies
 from sprawl.errors import InvalidRequest, LogDamaged, SprawlError, Unavailable
-from sprawl.limits import REMOTE_FETCH_BYTES_MAX, REMOTE_FETCH_RETRY_S, RETIRE_BATCHES_MAX
-from sprawl.log.index.corruption import CorruptionRegistry
+from sprawl.limits import (
+    REMOTE_FETCH_BYTES_MAX,
+    REMOTE_FETCH_RETRY_S,
+    REPLICA_MESSAGE_BYTES,
+    RETIRE_BATCHES_MAX,
+)
+from sprawl.log.catalogue.locator import PartitionLocator
+from sprawl.log.index.checkpoint import cut_sequence
 from sprawl.log.index.retention_queries import Stored
-from sprawl.log.index.windows import Located, Windows
-from sprawl.log.pruning.state import Batch
-from sprawl.log.read.pages import ColdWant, FindCold, Parts, Want, page_of
+from sprawl.log.index.slot_entries import Batch, Envelopes, read_stream
+from sprawl.log.index.windows import Located
+from sprawl.log.read.pages import ColdWant, Parts, Want
 from sprawl.log.stats import CorruptRange
-from sprawl.log.store.log_store import Absent, Cleaned, LogStore, Pruned
+from sprawl.log.store.log_store import Absent, Cleaned, Pruned
+from sprawl.log.tier import DiskTier
 from sprawl.model import Absence, Slots, short_id
 
 _log: Final = logging.getLogger("sprawl.log")
 # The location of the batch's base offset in a log entry.
 _BASE: Final = slice(64, 72)
 _NO_REPLICA: Final = "no node has it any more"
-
-T = TypeVar("T")
-
-Asked = Sequence[tuple[int, int, Sequence[int]]]
-"""Requested batches, as (topic id, partition, base offsets)."""
-
-Envelopes = tuple[bytes, int]
-"""Consecutive encoded entries of a slot, and the next sequence."""
-
-
-class Peers(Protocol):
-    """The RPC interface to the other members. A failed request raises SprawlError."""
-
-    def peer_slots(self) -> Mapping[str, Slots]:
-        """Return each peer's retained slots. Raise Unavailable while membership is unknown."""
-
-    async def batches(self, node_id: str, asked: Asked) -> Sequence[bytes | Absence]:
-        """Request batches from a peer. Return each one's bytes or the reason for its absence."""
-
-    async def stream(self, node_id: str, slot: int, first: int, end: int) -> Envelopes | Absence:
-        """Request a slot's entries with sequences in ``[first, end)`` from a peer."""
-
-
-class Engine(Protocol):
-    """The engine operations that decide which batches are still live."""
-
-    def is_known(self, topic_id: int) -> bool:
-        """Return True if the topic exists, or is deleted but not yet purged."""
-
-    def is_needed(self, topic_id: int, partition: int, end: int) -> bool:
-        """Return True if the partition exists and ``end`` is above its log start offset."""
-
-    def discard(
-        self, place: tuple[int, int], batches: Sequence[Stored], lifespans: Lifespans
-    ) -> None:
-        """Advance a partition's log start offset past ``batches``.
-
-        ``place`` is the (topic id, partition), and ``lifespans`` holds the batches' TTLs.
-        """
-
-
-class RunLookup(Protocol):
-    """Runs a lookup on a pool thread, rebuilding a corrupt index and retrying once."""
-
-    def __call__(self, work: Callable[[], T], /) -> Awaitable[T]:
-        """Run ``work`` and return its result."""
 
 
 @dataclass(slots=True)
@@ -93,46 +55,39 @@ class FetchResult:
 
 
 class RemoteFetcher:
-    """Exchanges pruned batches with peers. The cluster sets ``peer_slots`` once it is connected.
+    """Exchanges pruned batches with peers.
 
-    ``seal`` seals everything appended so far. ``slot_of`` returns a partition's slot, or None if
-    its topic is purged.
+    ``peers`` returns None until the node is in a cluster. ``on_fetched`` counts received bytes.
     """
 
     def __init__(
         self,
-        store: LogStore,
-        windows: Windows,
+        disk: DiskTier,
         engine: Engine,
-        corruption: CorruptionRegistry,
-        *,
-        lookup: RunLookup,
-        seal: Callable[[], Awaitable[object]],
-        slot_of: Callable[[int, int], int | None],
-        find_cold: FindCold | None,
+        peers: Callable[[], SlotCopies | None],
+        on_fetched: Callable[[int], None],
     ) -> None:
-        self.peer_slots: Peers | None = None
-        self.borrowed_bytes = 0
-        self._store = store
-        self._windows = windows
+        self._store = disk.store
+        self._windows = disk.windows
         self._engine = engine
-        self._corruption = corruption
-        self._lookup = lookup
-        self._seal = seal
-        self._slot_of = slot_of
-        self._find_cold = find_cold
+        self._corruption = disk.corruption
+        self._lookup = disk.index_repair.run
+        self._seal = disk.sealer.seal_until_now
+        self._locator = PartitionLocator(engine, disk.catalogue)
+        self._peers = peers
+        self._on_fetched = on_fetched
         self._turn = 0
 
     # --- Fetching ---
 
-    async def page(self, want: Want, parts: Parts) -> Page | ColdWant:
+    async def fetch_parts(self, want: Want, parts: Parts) -> Parts | ColdWant:
         """Complete a partly pruned page from peers, up to the first batch that is unavailable.
 
         ``parts`` is the local result of the read request ``want``. If no peer returns the page's
         first batch, return its location in the cloud, or raise Unavailable if it is not there.
         """
         topic_id, partition, *_ = want
-        slot = self._slot_of(topic_id, partition) or 0
+        slot = self._locator.slot(topic_id, partition) or 0
         pruned = [
             Batch(one.lsn, one.length, slot, topic_id, partition, one.base, one.records)
             for one, part in zip(parts.located, parts.data, strict=True)
@@ -156,18 +111,13 @@ class RemoteFetcher:
             for part in parts.data[: len(located)]
         ]
         gaps = [gap for gap in lost.values() if gap[0] < end]
-        whole = Parts(end, located, data, gaps)
-        return await self._lookup(
-            partial(page_of, self._windows, want, whole, self._corruption.note)
-        )
+        return Parts(end, located, data, gaps)
 
     async def _in_cloud(self, want: Want, batch: Batch, why: str) -> ColdWant:
         """Locate in the cloud a batch that no peer returned. Raise Unavailable if it is absent."""
-        find = self._find_cold
-        if find is not None:
-            cold = await self._lookup(partial(find, batch.topic_id, batch.partition, batch.base, 0))
-            if cold is not None and cold.first <= batch.base:
-                return ColdWant(want, cold, min(cold.last + 1, want[4]))
+        cold = await self._lookup(partial(self._locator.cloud_range_at, *batch[3:6]))
+        if cold is not None:
+            return ColdWant(want, cold, min(cold.last + 1, want[4]))
         raise Unavailable(f"offset {batch.base} is stored on other nodes: {why}", retry_after_s=1)
 
     async def fetch(self, wanted: Sequence[Batch]) -> FetchResult:
@@ -179,14 +129,14 @@ class RemoteFetcher:
         left = {batch.lsn: batch for batch in wanted if self._needs(batch)}
         if not left:
             return result
-        peers, shares = self._rotated_peers()
+        peers, peer_slots = self._rotated_peers()
         removed: set[int] = set()
         moved: set[int] = set()
         unreachable: set[str] = set()
-        for is_share in (True, False):
-            for node_id, share in shares:
+        for is_retained in (True, False):
+            for node_id, retained in peer_slots:
                 requested = [
-                    one for one in left.values() if bool(share >> one.slot & 1) == is_share
+                    one for one in left.values() if bool(retained >> one.slot & 1) == is_retained
                 ]
                 if not requested or node_id in unreachable:
                     continue
@@ -201,12 +151,12 @@ class RemoteFetcher:
                         result.found[left.pop(batch.lsn).lsn] = response
                     elif response == Absence.MOVED:
                         moved.add(batch.lsn)
-                    elif response == Absence.GONE and is_share:
+                    elif response == Absence.GONE and is_retained:
                         removed.add(batch.lsn)
-        self.borrowed_bytes += sum(map(len, result.found.values()))
+        self._on_fetched(sum(map(len, result.found.values())))
         # One peer may have dropped a corrupt batch that an unreachable peer still has.
         unreachable_slots = reduce(
-            or_, (share for node_id, share in shares if node_id in unreachable), 0
+            or_, (retained for node_id, retained in peer_slots if node_id in unreachable), 0
         )
         gone = (left[lsn] for lsn in left.keys() & (removed - moved))
         await self._discard([one for one in gone if not unreachable_slots >> one.slot & 1])
@@ -228,7 +178,7 @@ class RemoteFetcher:
             await self._seal()
         has_unreachable = bool(result.why)
         for batch in await self._lookup(
-            lambda: [one for one in left if not self.is_uploaded(*one[3:6])]
+            lambda: [one for one in left if not self._locator.is_uploaded(*one[3:6])]
         ):
             if has_unreachable or batch.lsn in moved:
                 result.why = result.why or "it has just moved to the cloud"
@@ -245,7 +195,7 @@ class RemoteFetcher:
                 )
 
     async def _request(
-        self, peers: Peers, node_id: str, requested: Sequence[Batch]
+        self, peers: SlotCopies, node_id: str, requested: Sequence[Batch]
     ) -> list[tuple[Batch, bytes | Absence]]:
         """Request and verify batches from a peer. An invalid batch counts as lacking."""
         ordered = sorted(requested, key=lambda batch: batch[3:6])
@@ -277,47 +227,42 @@ class RemoteFetcher:
         stored = [(batch.base, batch.records, batch.length, batch.append_ns) for batch in located]
         return (stored, self._windows.lifespans_of(*place, located)) if located else None
 
-    async def stream(self, slot: int, first: int, end: int) -> Envelopes | None:
+    async def fetch_entries(self, slot: int, first: int, end: int) -> Envelopes | None:
         """Fetch a slot's entries in ``[first, end)`` from peers. Return None if they are gone.
 
         Raises Unavailable, after a short delay, if an unreachable peer may have them.
         """
-        peers, shares = self._rotated_peers()
+        peers, peer_slots = self._rotated_peers()
         why, is_gone = "", False
-        for node_id, share in sorted(shares, key=lambda one: not one[1] >> slot & 1):
+        for node_id, retained in sorted(peer_slots, key=lambda one: not one[1] >> slot & 1):
             try:
                 found = await peers.stream(node_id, slot, first, end)
             except SprawlError as error:
                 why = f"node {short_id(node_id)} may have it: {error.detail}"
                 continue
             if not isinstance(found, Absence):
-                self.borrowed_bytes += len(found[0])
+                self._on_fetched(len(found[0]))
                 return found
-            is_gone = is_gone or (found == Absence.GONE and bool(share >> slot & 1))
+            is_gone = is_gone or (found == Absence.GONE and bool(retained >> slot & 1))
         if is_gone or not why:
             return None
         await asyncio.sleep(REMOTE_FETCH_RETRY_S)
         raise Unavailable(f"sequence {first} is stored on other nodes: {why}", retry_after_s=1)
 
-    def _rotated_peers(self) -> tuple[Peers, list[tuple[str, Slots]]]:
+    def _rotated_peers(self) -> tuple[SlotCopies, list[tuple[str, Slots]]]:
         """Return the peers and their retained slots, rotating the order on each call."""
-        if self.peer_slots is None:
+        if (peers := self._peers()) is None:
             raise Unavailable("this node has not joined a cluster yet", retry_after_s=1)
-        shares = sorted(self.peer_slots.peer_slots().items())
-        self._turn = (self._turn + 1) % max(1, len(shares))
-        return self.peer_slots, shares[self._turn :] + shares[: self._turn]
+        peer_slots = sorted(peers.peer_slots().items())
+        self._turn = (self._turn + 1) % max(1, len(peer_slots))
+        return peers, peer_slots[self._turn :] + peer_slots[: self._turn]
 
     def _needs(self, batch: Batch) -> bool:
         return self._engine.is_needed(batch.topic_id, batch.partition, batch.base + batch.records)
 
-    def is_uploaded(self, topic_id: int, partition: int, offset: int) -> bool:
-        """Return whether the cloud tier has a partition's offset. Blocks."""
-        cold = self._find_cold and self._find_cold(topic_id, partition, offset, 0)
-        return cold is not None and cold.first <= offset
-
     # --- Serving ---
 
-    async def serve_batches(self, asked: Asked) -> list[bytes | Absence]:
+    async def serve_batches(self, asked: BatchIds) -> list[bytes | Absence]:
         """Serve a peer's fetch: return each batch's bytes, or the reason for its absence.
 
         ``asked`` lists (topic id, partition, base offsets). Raise InvalidRequest if the batches
@@ -329,7 +274,31 @@ class RemoteFetcher:
             found, _ = await self._lookup(partial(self._read, asked))
         return found
 
-    def _read(self, asked: Asked) -> tuple[list[bytes | Absence], bool]:
+    async def serve_entries(self, slot: int, first: int, end: int) -> Envelopes | Absence:
+        """Read a slot's sequences ``[first, end)`` for a leader that has pruned its own copy.
+
+        Return the encoded entries and the next sequence, or the reason they are absent. Raise
+        Unavailable if the entries may be in a part of the log that cannot be sealed yet.
+        """
+        # This node may itself be the follower that needs them.
+        if any(synced <= first for *_, synced, _ in Replicas(self._engine).positions([slot])):
+            return Absence.LACKING
+        read = partial(
+            read_stream, self._store, self._windows, slot, first, end, REPLICA_MESSAGE_BYTES
+        )
+        try:
+            found = await self._lookup(read)
+            if found is None:
+                if await self._lookup(partial(cut_sequence, self._store, slot)) >= first:
+                    return Absence.GONE
+                await self._seal()
+                found = await self._lookup(read)
+        except LogDamaged:
+            # The scrubber reports the corruption. Another node may have the entries.
+            return Absence.LACKING
+        return found if isinstance(found, tuple) else Absence.LACKING
+
+    def _read(self, asked: BatchIds) -> tuple[list[bytes | Absence], bool]:
         """Read requested batches from windows. Also return whether some may not be sealed yet."""
         named = [
             (topic_id, partition, base, batch)
@@ -369,7 +338,11 @@ class RemoteFetcher:
             return Absence.LACKING
         if not self._engine.is_needed(topic_id, partition, base + 1):
             return Absence.GONE
-        return Absence.MOVED if self.is_uploaded(topic_id, partition, base) else Absence.LACKING
+        return (
+            Absence.MOVED
+            if self._locator.is_uploaded(topic_id, partition, base)
+            else Absence.LACKING
+        )
 
 
 def _verified(batch: Batch, response: bytes | Absence) -> tuple[Batch, bytes | Absence]:
@@ -378,9 +351,7 @@ def _verified(batch: Batch, response: bytes | Absence) -> tuple[Batch, bytes | A
     end = batch.base + batch.records
     try:
         if len(response) != batch.length or int.from_bytes(response[_BASE], "big") != batch.base:
-            raise ValueError(
-                "its length or base offset does not match the index"
-            )  # Page also raises ValueError
+            raise ValueError("its length or base offset does not match the index")
         Page((batch.topic_id, batch.partition, batch.base, 0, end, 0), end, [response], [])
     except (ValueError, LogDamaged) as error:
         _log.warning(

@@ -7,115 +7,69 @@ one at a time in bounded steps, and never during a backup.
 import asyncio
 import logging
 from bisect import bisect_left
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
-from typing import Final, Protocol
+from typing import Final
 
 from sprawl.clock import SECOND_NS
 from sprawl.errors import LogDamaged, SprawlError, Unavailable
 from sprawl.limits import REFILL_RETRY_S
 from sprawl.log.cleanup.sparse import plan_step, steps_of, write_step
-from sprawl.log.index.windows import Window, Windows
-from sprawl.log.pruning.remote_fetch import RemoteFetcher, RunLookup
-from sprawl.log.pruning.state import (
+from sprawl.log.index.slot_entries import batches_of
+from sprawl.log.index.verification import prune_state_key
+from sprawl.log.index.windows import Window
+from sprawl.log.tier import DiskTier
+from sprawl.model import Slots, slots_of
+from sprawl.upgrade.pruning.remote_fetch import RemoteFetcher
+from sprawl.upgrade.pruning.state import (
     PrunedWindows,
     PruneState,
-    batches_of,
     filter_pruned,
-    prune_state_key,
     prune_state_record,
 )
-from sprawl.log.store.committer import Committer
-from sprawl.log.store.log_store import LogStore
-from sprawl.model import Slots, slots_of
 
 _log: Final = logging.getLogger("sprawl.log")
 
 
-class Maintenance(Protocol):
-    """The log maintenance operations that a refill uses."""
-
-    @property
-    def state(self) -> str:
-        """Disk usage relative to the size limit: ``ok``, ``warning`` or ``refusing``."""
-
-    async def put_states(
-        self, states: Mapping[bytes, bytes], deletes: Sequence[bytes] = ()
-    ) -> None:
-        """Write and delete state records, and wait for the sync."""
-
-    async def save_start_offsets(self) -> None:
-        """Persist the log start offsets."""
-
-
 class Refiller:
-    """Fetches pruned batches from peers and stores them. The cluster sets ``stored_slots``."""
+    """Fetches pruned batches from peers and stores them."""
 
     def __init__(
         self,
-        store: LogStore,
-        windows: Windows,
+        disk: DiskTier,
         pruned: PrunedWindows,
-        committer: Committer,
         fetcher: RemoteFetcher,
-        maintenance: Maintenance,
-        *,
-        lookup: RunLookup,
         tail_lsn: Callable[[], int],
-        is_pinned: Callable[[], bool],
-        now_ns: Callable[[], int],
     ) -> None:
-        self.stored_slots: Callable[[], Slots] = lambda: 0
-        self._store = store
-        self._windows = windows
+        self._store = disk.store
+        self._windows = disk.windows
+        self._committer = disk.committer
+        self._maintenance = disk.maintenance
+        self._lookup = disk.index_repair.run
+        self._is_pinned: Callable[[], bool] = lambda: disk.backups.is_active
+        self._now_ns = disk.now_ns
         self._pruned = pruned
-        self._committer = committer
         self._fetcher = fetcher
-        self._maintenance = maintenance
-        self._lookup = lookup
         self._tail_lsn = tail_lsn
-        self._is_pinned = is_pinned
-        self._now_ns = now_ns
-        self.lock: Final = asyncio.Lock()
-        """Held while it matters which entries a window has. Take it before the rewrite lock."""
         # The retry time after a failure, by window start.
         self._retry_at_ns: dict[int, int] = {}
         self._last_cause = ""
 
-    @property
-    def lacking(self) -> Slots:
-        """A bitmap of the stored slots that are not fully refilled."""
-        return self._pruned.slots & self.stored_slots() if self._pruned else 0
-
-    async def round(self) -> None:
+    async def round(self, stored_slots: Callable[[], Slots]) -> None:
         """Refill each window once. A later round retries failures."""
         await self._forget_gone()
-        for window in self._windows.all if self.lacking else ():
+        for window in self._windows.all if self._pruned.slots & stored_slots() else ():
             if self._is_pinned() or self._maintenance.state == "refusing":
                 return
             if self._now_ns() < self._retry_at_ns.get(window.first_lsn, 0):
                 continue
             try:
-                async with self.lock:
-                    await self._refill(window, self.stored_slots())
+                async with self._windows.entries_lock:
+                    await self.refill(window, stored_slots())
             except SprawlError as error:
                 self._retry_at_ns[window.first_lsn] = self._now_ns() + REFILL_RETRY_S * SECOND_NS
                 self._log_failure(window, error)
-
-    @asynccontextmanager
-    async def whole(self, window: Window, slots: Slots) -> AsyncIterator[None]:
-        """Restore a log window's pruned batches of ``slots``, and suspend drops until exit.
-
-        Raises Unavailable if peers cannot supply them yet, or LogDamaged if the window is corrupt.
-        """
-        async with self.lock:
-            await self._refill(window, slots)
-            yield
-
-    def forget(self, window: Window) -> None:
-        """Drop the in-memory pruning state of a window that was refilled and then cleaned."""
-        self._pruned.forget(lambda first_lsn: first_lsn == window.first_lsn)
 
     async def _forget_gone(self) -> None:
         """Drop the pruning state of deleted windows."""
@@ -125,7 +79,7 @@ class Refiller:
         if not self._is_pinned() and (names := self._pruned.forget(lambda lsn: lsn < first_lsn)):
             await self._maintenance.put_states({}, names)
 
-    async def _refill(self, window: Window, slots: Slots) -> None:
+    async def refill(self, window: Window, slots: Slots) -> None:
         """Fetch a log window's pruned batches of ``slots`` from peers and store them again.
 
         Raise Unavailable if some batches cannot be fetched yet.
